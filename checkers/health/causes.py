@@ -27,7 +27,7 @@ _REFUSED = re.compile(rf"({NO_CONNECTION}.*)?(connection ?refused|ECONNREFUSED)"
 """Matches the start of an error if the client itself was refused. A node may also pass on that another one refuses."""
 
 _OF_DISK = re.compile(
-    r"no space left|ENOSPC|input/output error|\bEIO\b|corrupt"
+    r"no space left|ENOSPC|space exceeded|disk (is )?full|disk quota|input/output error|\bEIO\b|corrupt"
     r"|(bad|wrong|invalid) (checksum|crc)|(checksum|crc)\w* (mismatch|error|fail)",
     re.IGNORECASE,
 )
@@ -35,6 +35,13 @@ _OF_BUG = re.compile(
     r"null ?pointer|nil pointer|IndexOutOfBounds|ClassCast|ConcurrentModification|function_clause|assertion failed",
     re.IGNORECASE,
 )
+_OF_AFTERMATH = re.compile(
+    r"time[d ]*out|deadline|no answer|expired|cancel|connect|closed|reset|pipe|eof|end of|column 1 |socket|reach|route"
+    r"|availab|leader|primary|master|replica|elect|quorum|majority|respon|session|read.?only|moved|region|partition"
+    r"|start|stop|shut|load|recover|sync|ready|not yet|busy|again|retry|lost|gone|down|\b50[234]\b",
+    re.IGNORECASE,
+)
+"""Matches the errors of elections, of new connections, and of nodes that catch up."""
 
 SPARE_DISKS = (
     "partition",
@@ -63,7 +70,7 @@ class Cause:
     end_ns: int = NEVER
     clients: list[int] | None = None
     """The clients whose processes it hits, if it is such a fault."""
-    healed_ns: int = NEVER
+    heal_began_ns: int = NEVER
     """When the heal of its last node began."""
 
 
@@ -92,6 +99,10 @@ class Causes:
         if _OF_BUG.search(error):
             return ""
         found = self.list_between(since_ns, op.end_ns if op.complete else NEVER)
+        if not _OF_AFTERMATH.search(error):  # the client was served after these heals
+            found = (
+                each for each in found if each.family not in SPARE_DISKS or since_ns <= each.heal_began_ns
+            )
         if _OF_DISK.search(error):  # damage outlasts its heal, and other nodes pass the error on
             found = (each for each in self.list_between(0, op.end_ns) if each.family not in SPARE_DISKS)
         hit = set[str | None]()
@@ -109,13 +120,17 @@ class Causes:
 
     def explain_by_death(self, op: Operation) -> str:
         """Returns the family of a fault that had ended the operation's node, so that it cannot have answered, or ""."""
-        standing = (each for each in self.list_between(op.end_ns, op.end_ns) if op.end_ns < each.healed_ns)
+        standing = (
+            each for each in self.list_between(op.end_ns, op.end_ns) if op.end_ns < each.heal_began_ns
+        )
         deadly = (each for each in standing if each.family in ENDS_NODES and op.node in each.nodes)
         return next((each.family for each in deadly if self._is_direct), "")
 
     def is_calm(self, op: Operation) -> bool:
         """Whether no fault stood during an operation. An aftermath does not count."""
-        return all(each.healed_ns < op.invoke.time for each in self.list_between(op.invoke.time, op.end_ns))
+        return all(
+            each.heal_began_ns < op.invoke.time for each in self.list_between(op.invoke.time, op.end_ns)
+        )
 
     def _hinders(self, cause: Cause, op: Operation, client: int, error: str) -> bool:
         """Whether a fault on clients can hit this operation. Their locks and open transactions also hold up others."""
@@ -142,7 +157,7 @@ def _list_faults(history: History) -> list[Cause]:
             continue
         if op.f == SETTLE:
             for cause in found[round_at:]:
-                cause.end_ns, cause.healed_ns = end_ns, min(cause.healed_ns, op.invoke.time)
+                cause.end_ns, cause.heal_began_ns = end_ns, min(cause.heal_began_ns, op.invoke.time)
             round_at, unhealed = len(found), []
         elif not op.invoke.meta.get("heal"):
             nodes = nodes_hit(op, history.header.nodes)
@@ -156,7 +171,7 @@ def _list_faults(history: History) -> list[Cause]:
                 if HEAL_OF[fault.f] == op.f and (fault.f != "custom" or cause.family == family_of(op)):
                     left.difference_update(about.get("nodes") or cause.nodes)
                     if not left:
-                        cause.end_ns, cause.healed_ns = end_ns + AFTERMATH_NS, op.invoke.time
+                        cause.heal_began_ns, cause.end_ns = op.invoke.time, end_ns + AFTERMATH_NS
             unhealed = [each for each in unhealed if each[2]]
     return found
 

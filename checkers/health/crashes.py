@@ -241,6 +241,8 @@ class _Node:
         )
         if window := next((each for each in self._windows if _is_expected(ended, each, said)), None):
             self.excepted.append(f"an exit of {self._node}, {window}")
+        elif FATAL_SIGNALS.get(ended.how) == "SIGILL" and child.age_ns < 1e9:
+            self._doubts.append(f"{what}: if it only tries out the processor, waive node:{self._node}")
         elif ended.how in FATAL_SIGNALS:
             self._add_crash(seen, _alarm_before(ended, [each for each in said if each.is_alarm]))
         elif not child.is_server and _may_give_up(self._history, ended, child):

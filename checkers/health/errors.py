@@ -3,6 +3,7 @@
 A failed read shows nothing, so it can hide any wrong answer. The obligation `errors` is met only if nothing is open.
 
 * Judged: the database has refused a change, or has answered that a condition is false. Checkers hold it to that.
+  A series of refusals needs a cause too, unless the change has a condition.
 * Explained: a fault that can cause this error on this node has struck since the client's last success (causes.py). Or
   other clients were in its way. Or it has not been served yet, as on a standby, which `load` and `formation` judge.
   Or the user knows the error.
@@ -19,8 +20,17 @@ from sunder.checkers.health.causes import Causes, names_defect
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Proof, and_more, how_often, mark_met, mark_unmet
-from sunder.history.history import History, Operation
-from sunder.history.op import CLIENT_EXITED, GARBLED, NO_CONNECTION, UNCHANGED, UNREADABLE, Header, Process
+from sunder.history.history import NEVER, History, Operation
+from sunder.history.op import (
+    CLIENT_EXITED,
+    GARBLED,
+    NO_CONNECTION,
+    UNCHANGED,
+    UNREADABLE,
+    Header,
+    Process,
+    is_auditor,
+)
 
 OBLIGATION = "errors"
 
@@ -31,8 +41,13 @@ PLAIN_READS = ("get", "read", "poll", "watch")
 READS = (*PLAIN_READS, "balances", "txn that only reads")
 """These operations end as `fail` even if they get no answer."""
 
+PLAIN_WRITES = ("put", "add", "enqueue", "send")
+REFUSALS_MAX = 4
+"""A race may refuse a plain write. If one client meets more refusals in a row, the database does not serve it."""
+
 _CONFLICT = re.compile(
-    r"serializ(able|ation.?fail|e access)|conflict|contention|deadlock|another transaction|\block"
+    r"serializ(able|ation.?fail|e access)|conflict|contention|deadlock|another transaction"
+    r"|\blocked\b|\block.?(wait|time|not|is held|held)|(obtain|acquire|for) (a |the )?lock"
     r"|(transaction|txn).*(abort|roll(ed )?back|retry)|(abort|restart|retry)\w* (the )?transaction|^aborted\b",
     re.IGNORECASE,
 )
@@ -135,7 +150,11 @@ def is_too_general(words: str) -> bool:
 
 
 def is_known(header: Header, op: Operation) -> bool:
-    return any(words in error_of(op) for words in header.known_errors or ())
+    """An error that speaks of damage or of a bug is known only if the user's words speak of it too."""
+    error = error_of(op)
+    return any(
+        each in error and names_defect(each) == names_defect(error) for each in header.known_errors or ()
+    )
 
 
 def identify_client(header: Header, process: Process) -> Process:
@@ -172,32 +191,63 @@ def _is_conflict(op: Operation) -> bool:
 
 def _book(history: History) -> Iterator[tuple[Operation, str]]:
     """Yields each failed operation with its account."""
-    causes = Causes(history)
-    served = {(op.node, op.f) for op in history.client if op.type == "ok"}
+    causes, header = Causes(history), history.header
+    unread = _find_unread_keys(history, causes)
+    serving: set[tuple[str | None, str]] = set()
     served_ns: dict[tuple[Process, str], int] = {}
     """For each client and kind of operation, when the last success began."""
+    refusals, early = Counter[tuple[Process, str]](), list[tuple[Operation, tuple[Process, str]]]()
     for op in history.client:
         if op.parent is not None:
             continue
-        client, kind = identify_client(history.header, op.process), kind_of(op) if op.f == "txn" else op.f
+        asker = client, kind = identify_client(header, op.process), kind_of(op) if op.f == "txn" else op.f
         if op.type == "ok":
-            served_ns[client, kind] = op.invoke.time
-        elif not history.weigh(op):
+            served_ns[asker], refusals[asker] = op.invoke.time, 0
+            serving.add((op.node, op.f))
             continue
-        elif is_known(history.header, op):
+        error, since_ns = error_of(op), served_ns.get(asker, 0)
+        refusals[asker] += op.f in PLAIN_WRITES and not (is_answer(op) or _ROLE.search(error))
+        if not history.weigh(op):
+            continue
+        if is_known(header, op):
             yield op, KNOWN
         elif is_fault_of_client(op):  # a parser may stumble over the end of its connection
-            yield op, (UNREADABLE in error_of(op) and causes.explain_by_death(op)) or OPEN
+            yield op, (UNREADABLE in error and causes.explain_by_death(op)) or OPEN
         elif not isinstance(client, int):  # sunder repeats its own reads, and judges the outcome
-            yield op, JUDGED
-        elif names_defect(error := error_of(op)):
+            yield op, OPEN if (op.node, op.key) in unread else JUDGED
+        elif names_defect(error):
             yield op, causes.explain(op, client, error, 0) or OPEN
-        elif _is_judged(op, kind):
+        elif _is_judged(op, kind) and (
+            refusals[asker] <= REFUSALS_MAX or any(causes.list_between(since_ns, op.end_ns))
+        ):
             yield op, JUDGED
-        elif _is_conflict(op):
+        elif _is_conflict(op) and header.config.get("concurrency") != 1:
             yield op, CONFLICT
-        elif cause := causes.explain(op, client, error, served_ns.get((client, kind), 0)):
-            yield op, cause
-        else:  # a node may still be starting, or may have a role
-            may_refuse = (op.node, op.f) in served or op.type == "fail" or _ROLE.search(error)
-            yield op, UNSERVED if may_refuse and (client, kind) not in served_ns else OPEN
+        elif (cause := causes.explain(op, client, error, since_ns)) or asker in served_ns:
+            yield op, cause or OPEN
+        else:
+            early.append((op, asker))
+    for op, asker in early:  # a node may still be starting, or may have a role
+        is_standby = op.type == "fail" and (op.node, op.f) not in serving
+        yield op, UNSERVED if asker in served_ns or is_standby or _ROLE.search(error_of(op)) else OPEN
+
+
+def _find_unread_keys(history: History, causes: Causes) -> set[tuple[str | None, object]]:
+    """Returns each node and key that sunder's readers tried in vain, although the node and the key both served others."""
+    own = [
+        op
+        for op in history.client
+        if op.f in PLAIN_READS and not (isinstance(op.process, int) or is_auditor(op.process))
+    ]
+    read = {(op.node, op.key) for op in own if op.type == "ok"}
+    nodes, since = {node for node, _ in read}, {op.key: op.end for op in reversed(own) if op.type == "ok"}
+    failed = Counter(
+        (op.node, op.key)
+        for op in own
+        if (op.node, op.key) not in read
+        and op.node in nodes
+        and op.index > since.get(op.key, NEVER)
+        and not (error_of(op).startswith(NO_CONNECTION) or _ROLE.search(error_of(op)))
+        and causes.is_calm(op)
+    )
+    return {each for each, count in failed.items() if count > 1 and not history.header.has_quorums}

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, get_args
 import msgspec
 
 from sunder.checkers.health import expected
+from sunder.checkers.health.causes import Causes
 from sunder.checkers.health.faults import description
 from sunder.checkers.observations import is_partial, list_exits, select_records
 from sunder.checkers.scope import Scope
@@ -53,9 +54,10 @@ _NOT_UP = re.compile(
     re.IGNORECASE,
 )
 _SLIP = re.compile(
-    r"runtime error|out of (?:range|bounds)|NullPointer|unreachable code|panic: unreachable|assert",
+    r"runtime error|out of (?:range|bounds)|NullPointer|unreachable code|panic: unreachable|assert(?!ionError: )",
     re.IGNORECASE,
 )
+_OF_SHUTDOWN = re.compile(r"(?i:exception in thread).*\b(?:Interrupted|RejectedExecution)Exception")
 
 LABELS = {
     "assertion": "Failed assertion",
@@ -206,7 +208,9 @@ def _sorted_out(
         if window is not None:
             excepted.append(f"an alarm of {node}, {window}")
         elif (
-            alarm.kind in ("crash", "thread") and between_ns[1] <= 0 and _gave_up_early(history, node, alarm)
+            (alarm.kind in ("crash", "thread") or (alarm.kind == "assertion" and lacks_peer(alarm)))
+            and between_ns[1] <= 0
+            and _gave_up_early(history, node, alarm)
         ):
             excepted.append(f"{node} exited before the cluster had formed: {alarm.text}")
         elif alarm.kind != "disk" or not _is_of_disk_fault(history, node, alarm):
@@ -255,6 +259,17 @@ def _is_of_disk_fault(history: History, node: str, alarm: Match) -> bool:
     return False
 
 
+def _find_stray_shutdown(history: History, said: list[Match]) -> Match | None:
+    """Java's threads die in this way when a node stops or changes its role. During a run, that needs a fault."""
+    deaths = [each for each in said if each.kind == "exception" and _OF_SHUTDOWN.search(each.text)]
+    for each in deaths if history.header.keeps_books and "final" in history.phases else ():
+        first_ns, last_ns = each.between_ns or (0, NEVER)
+        is_in_run = last_ns > 0 and first_ns < history.event(history.phases["final"]).time
+        if is_in_run and not any(Causes(history).list_between(first_ns, last_ns)):
+            return each
+    return None
+
+
 def _proof(history: History, scan: Scan, node: str, excepted: list[str]) -> Proof:
     name = f"log:{node}"
     if scan.is_partial:
@@ -263,6 +278,11 @@ def _proof(history: History, scan: Scan, node: str, excepted: list[str]) -> Proo
         return mark_unmet(name, f"the log of {node} is incomplete: {scan.unread[node]}")
     if node not in scan.matches:
         return mark_unmet(name, f"the log of {node} was not scanned")
+    if dead := _find_stray_shutdown(history, scan.matches[node]):
+        return mark_unmet(
+            name,
+            f"a thread of {node} ended as in a shutdown, but no fault explains one: {dead.text}. If it may, use --known-line",
+        )
     if excepted and scan.left_out.get(node):
         return mark_unmet(
             name, f"the log of {node} has too many alarms to tell whether all of them are expected"

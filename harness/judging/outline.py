@@ -144,6 +144,8 @@ class Outline:
             client = process % self._clients if isinstance(process, int) else process
             outcome, served = done.type, None
             if outcome == "ok":
+                if (client, kind) not in self._served:
+                    kept[index] = op
                 self._served[client, kind] = op
             else:
                 served = self._served.get((client, kind))

@@ -15,6 +15,7 @@ NODES = ("n1", "n2", "n3")
 HEADER = Header(
     nodes=NODES,
     keeps_books=True,
+    has_quorums=False,
     known_errors=("too many",),
     config={"concurrency": 3, "recovery_time": "10s"},
 )
@@ -67,6 +68,12 @@ SCENES = {
     "advice to retry is no conflict": ("open", [ask(1, "internal error, retry", "put", outcome="info")]),
     "a garbled row is no conflict": ("open", [ask(1, "SerializationException", "cas", outcome="info")]),
     "a transaction has lost": ("conflict", [ask(1, "transaction aborted", "cas", outcome="info")]),
+    "a poisoned lock is no conflict": ("open", [ask(1, "lock poisoned", "cas", outcome="info")]),
+    "a known error hides no damage": ("open", [ask(1, "too many pages are corrupt")]),
+    "a kill fills no disk": ("open", [KILL, ask(2, "database space exceeded")]),
+    "an aftermath garbles nothing": ("open", [KILL, RESTART, ask(3), ask(4, "invalid character")]),
+    "a node serves only other clients": ("open", [pair(1, 1, "get", "fail", error="full", node="n1")]),
+    "the client is served later": ("not yet served", [ask(1, "warming up", client=1), ask(2, client=1)]),
     "damage is no conflict": ("open", [ask(1, "checksum mismatch, aborting", "put", outcome="info")]),
     "a refusal speaks of damage": ("open", [ask(1, "index is corrupt", "put")]),
     "a node only verifies its files": ("kill", [KILL, ask(2, "verifying checksums")]),
@@ -147,6 +154,24 @@ def test_a_failure_is_booked_in_one_account(name: str) -> None:
     ledger = Ledger(tell(*steps))
     assert ledger.sum_accounts() == {account: 1}
     assert ledger.prove(Scope(3, "operations")).is_met is (account != "open")
+
+
+def test_a_series_of_refusals_needs_a_fault_or_a_role() -> None:
+    def book(error: str, *before: list[Op]) -> dict[str, int]:
+        return Ledger(tell(*before, *(ask(at, error, "put") for at in range(3, 9)))).sum_accounts()
+
+    assert book("status 500") == {"judged": 4, "open": 2}
+    assert book("status 500", KILL) == book("read only") == {"judged": 6}
+
+
+def test_a_node_that_serves_must_read_every_key_in_the_end() -> None:
+    def read(node: str, key: str, outcome: str = "ok") -> list[Op]:
+        return pair(5, f"reader-{node}", "get", outcome, key=key, node=node)
+
+    tries = read("n1", "k0"), read("n2", "k0", "fail"), read("n2", "k0", "fail")
+    assert Ledger(tell(*tries, read("n2", "k1"))).sum_accounts() == {"open": 2}
+    assert Ledger(tell(*tries, read("n2", "k0"))).sum_accounts() == {"judged": 2}
+    assert Ledger(tell(*tries)).sum_accounts() == {"judged": 2}
 
 
 def test_a_failover_may_restart_a_node_if_the_nodes_have_roles() -> None:

@@ -84,6 +84,21 @@ def test_an_always_must_be_evaluated() -> None:
     assert (found["assertion:kept"], found["assertion:rare"]) == ("met", "open")
 
 
+def test_only_a_fault_explains_that_a_thread_dies_as_in_a_shutdown() -> None:
+    text = 'Exception in thread "flusher" java.lang.InterruptedException'
+    found = {"n1": [{"line": 1, "kind": "exception", "text": text, "between_ns": [2 * S, 2 * S]}]}
+    end = [Op("nemesis", "info", "phase", value="final", time=9 * S), *observe(9, "logs", found)]
+    for steps, status in (([], "open"), (STOP, "met")):
+        decision = judge(tell(steps, end, guarantees={"logs": True}, keeps_books=True))
+        assert [each.status for each in decision.obligations if each.name == "log:n1"] == [status]
+
+
+@pytest.mark.parametrize(("age_ns", "verdict"), [(S // 10, "unknown"), (5 * S, "invalid")])
+def test_a_young_child_may_try_out_the_processor(age_ns: int, verdict: str) -> None:
+    ended = exited(6, how="exit status 132", child={"age_ns": age_ns})
+    assert judge(tell(observe(9, "processes", ended), guarantees={"crashes": True})).verdict == verdict
+
+
 SLOW_START = heal(2, "restart", nodes=["n1", "n2"], after={"n1": STARTING})
 LOOKS = [*observe(3, "cluster-state", {"silent": ["n1"]}), *observe(4, "cluster-state", {})]
 

@@ -68,11 +68,19 @@ async def _pass_value(cluster: Cluster) -> str:
                 closing(Marker(cluster, marking, "checks", writer.key)) as reader,
             ):
                 empty = await writer.read(node)
-                if empty.type == "ok" and (await writer.write(node)).type == "ok":
+                if empty.type == "ok" and await _write(writer, node):
                     if await _await_value(cluster, node, writer, reader, empty.value):
                         return node
                     break
     return ""
+
+
+async def _write(writer: Marker, node: str) -> bool:
+    """Tries a second connection too, so that one bad connection does not leave out the control."""
+    if (outcome := (await writer.write(node)).type) == "fail":
+        writer.close()
+        outcome = (await writer.write(node)).type
+    return outcome == "ok"
 
 
 async def _await_value(cluster: Cluster, node: str, writer: Marker, reader: Marker, empty: object) -> bool:
