@@ -9,7 +9,7 @@ from sunder.history.generator import Ask, Context
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads.connection import Operations
-from sunder.workloads.markers import SIGNAL, Signal
+from sunder.workloads.markers import SIGNALS, Signal
 from sunder.workloads.pass_through import (
     PassThrough,
     PassThroughInvoker,
@@ -38,14 +38,14 @@ class _Invoker(PassThroughInvoker):
         if done.type == "ok" and not op.meta.get("final"):
             self._next |= {partition: offset + 1 for partition, offset, _ in done.value}
         if done.type == "ok":
-            return replace(done, value=[each for each in done.value if each[2] != SIGNAL])
+            return replace(done, value=[each for each in done.value if each[2] not in SIGNALS])
         return done
 
 
 class _Log(PassThrough, frozen=True, kw_only=True):
     def make_signal(self, options: Options, guarantees: Mapping[str, Any]) -> Signal | None:
         first = partitions(options)[0]
-        return Signal(self.name, Ask("poll", value={first: 0}), Ask("send", first, SIGNAL))
+        return Signal(self.name, Ask("poll", value={first: 0}), lambda value: Ask("send", first, value))
 
 
 @workload(

@@ -22,8 +22,8 @@ class Marking(msgspec.Struct, frozen=True):
     """Removes from the answer of a read what differs between keys with equal data."""
 
 
-SIGNAL = FIRST + 1
-"""The value that a `Signal` writes."""
+SIGNALS = (FIRST + 1, FIRST + 2)
+"""What the two writes of a control store. They differ, because a queue may drop duplicates."""
 
 
 class Signal(msgspec.Struct, frozen=True):
@@ -31,13 +31,17 @@ class Signal(msgspec.Struct, frozen=True):
 
     workload: str
     read: Ask
-    write: Ask | None = None
-    """Stores SIGNAL, which the workload's invoker then keeps out of the history. None if any write would be judged."""
+    write: Callable[[int], Ask] | None = None
+    """Stores one of SIGNALS, which the workload's invoker then keeps out of the history. None if any write would be judged."""
 
     @property
     def marking(self) -> Marking:
         """The same operations for every key. Without a write, it only reads."""
-        return Marking(self.workload, lambda key, turn: self.write or self.read, lambda key: self.read)
+        return Marking(
+            self.workload,
+            lambda key, turn: self.write(SIGNALS[turn > 1]) if self.write else self.read,
+            lambda key: self.read,
+        )
 
 
 def mark_with(workload: str, write: str, read: str, argument: Any = None) -> Marking:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from sunder.history.generator import Ask, Context
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
-from sunder.workloads.markers import SIGNAL, Signal
+from sunder.workloads.markers import SIGNALS, Signal
 from sunder.workloads.pass_through import PassThrough, PassThroughInvoker, workload
 from sunder.workloads.workload import Options
 
@@ -24,9 +24,9 @@ class _Invoker(PassThroughInvoker):
     async def invoke(self, op: Op, recorder: Recorder) -> Op:
         done = await super().invoke(op, recorder)
         if op.f == "drain" and done.type == "ok":
-            return replace(done, value=[each for each in done.value if each != SIGNAL])
+            return replace(done, value=[each for each in done.value if each not in SIGNALS])
         for _ in range(SIGNALS_MAX):
-            if op.f != "dequeue" or done.value != SIGNAL:
+            if op.f != "dequeue" or done.value not in SIGNALS:
                 break
             done = await super().invoke(op, recorder)
         return done
@@ -38,7 +38,7 @@ class _Queue(PassThrough, frozen=True, kw_only=True):
             case {"initial": [_, *_]}:  # the control would take one of these messages
                 return None
             case _:
-                return Signal(self.name, Ask("dequeue", KEY), Ask("enqueue", KEY, SIGNAL))
+                return Signal(self.name, Ask("dequeue", KEY), lambda value: Ask("enqueue", KEY, value))
 
 
 @workload(

@@ -224,8 +224,11 @@ class _Node:
         panic = next((each for each in said if each.kind == "crash" and not logs.lacks_peer(each)), None)
         alarm = panic or _alarm_before(ended, said)
         what = f"{self._node} exited before the run ({ended.how or 'no exit status'})"
-        if panic or ended.how in FATAL_SIGNALS or (is_final and ended.how not in FROM_OUTSIDE):
+        is_node = self._node in self._history.header.nodes
+        if panic or ended.how in FATAL_SIGNALS or (is_final and is_node and ended.how not in FROM_OUTSIDE):
             self._add_crash(seen, alarm)
+        elif is_final and not is_node:
+            self._doubts.append(f"{what}, so the set-up may be incomplete: read its log")
         elif alarm and logs.lacks_peer(alarm):
             self.unjudged.append(f"{what} for lack of a peer: {alarm.text}")
         elif ended.cause == PEERS_READY or (alarm and alarm.where):
@@ -312,7 +315,7 @@ def _may_give_up(history: History, ended: Exit, child: Child) -> bool:
 
 def _follows_fault(history: History, ended: Exit) -> bool:
     """Whether a process has ended during a fault, or soon after its heal."""
-    for fault in expected.disruptions(history):
+    for fault in reversed(expected.disruptions(history)):  # the latest one usually decides
         if fault.invoke.time <= ended.at_ns:
             hit = expected.nodes_hit(fault, history.header.nodes)
             end_ns = expected.end_ns(history, fault, hit) if fault.f in HEAL_OF else fault.end_ns

@@ -210,6 +210,8 @@ def _proof(history: History) -> Proof:
         history.select_observations(name), "checks", formed.saw or linked or history.header.serving
     )
     if formed.saw:
+        reached = [node for node in formed.saw if node not in formed.bypassed]
+        scope = Scope.of(history.select_observations(name), "checks", reached)
         return mark_met(name, formed.summary() + "; this held again at the end" * bool(later), scope)
     if linked:
         return mark_met(name, f"{weaker}, but {', '.join(linked)} shared data of the workload", scope)

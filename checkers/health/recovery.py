@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import msgspec
 
-from sunder.checkers.health.errors import error_of, generalize, is_answer, is_fault_of_client
+from sunder.checkers.health.errors import error_of, generalize, is_answer, is_fault_of_client, is_known
 from sunder.checkers.health.faults import family_of
 from sunder.checkers.health.formation import Formation, Formed
 from sunder.checkers.health.outages import kind_of
@@ -20,9 +20,6 @@ from sunder.history.op import SETTLE
 
 NEED_OPERATOR = ("wipe", "rollback", "rot", "fsync", "disk-full", "membership", "backup")
 """After faults of these families, a correct node may refuse to serve until someone repairs it."""
-
-UNCONDITIONAL = ("get", "put", "delete")
-"""No content of a key is a reason to refuse these operations."""
 
 ATTEMPTS_MIN = 5
 SECONDS_MIN = 5.0
@@ -43,10 +40,10 @@ def find_lasting_failures(history: History) -> list[Anomaly]:
 
 
 def _list_kinds(history: History, op: Operation) -> list[str]:
-    """Returns what an operation stands for: its kind, and its kind on its key. An excerpt has too few of each key."""
+    """Returns what an operation stands for: its kind, and for a write also its key. An excerpt has too few of each key."""
     if op.parent is not None or op.f in ("acquire", "release"):  # a client may never have released its lock
         return []
-    if op.f in UNCONDITIONAL and op.key is not None and not history.is_excerpt:
+    if op.f == "put" and not (op.key is None or history.is_excerpt or is_known(history.header, op)):
         return [op.f, f"{op.f} of {op.key}"]
     return [kind_of(op) if op.f == "txn" else op.f]
 

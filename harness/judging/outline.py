@@ -9,7 +9,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
 from typing import Any, cast
 
-from sunder.checkers.health.errors import error_of, generalize
+from sunder.checkers.health.errors import error_of, generalize, is_known
 from sunder.checkers.health.outages import OUTAGE_NS_MIN, SILENCE_NS_MAX, kind_of
 from sunder.history.excerpt import Excerpt
 from sunder.history.history import Operation
@@ -150,7 +150,12 @@ class Outline:
             else:
                 served = self._served.get((client, kind))
                 error = generalize(error_of(op)) if len(standing) < OUTCOMES_MAX else ""
-                outcome = outcome, error, served and served.index > self._since_index
+                outcome = (
+                    outcome,
+                    error,
+                    is_known(self._header, op),
+                    served and served.index > self._since_index,
+                )
             if (
                 index < self._since_index
                 or process.__class__ is not int

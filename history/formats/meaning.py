@@ -461,8 +461,8 @@ def translate(events: Events, model: DataType, *, keyed: bool, answers: Answers 
             more.pop("parts", None)
         elif kind == "ok" and asked.f in REFUSABLE and model.operations and _refuses(value, keyed):
             kind = "ok" if _refuses(events.value[at], keyed) else "fail"  # clients may also write `false`
-        # A write may also answer with another pair, such as its value and its version.
-        if kind == "ok" and keyed and is_pair(value) and (convert or value[1] == asked.value):
+        # Only a read must name its key. A write may answer with its value and its version.
+        if kind == "ok" and keyed and is_pair(value) and convert is not None:
             _check_key(value[0], asked)
             value = value[1]
         if kind == "ok" and convert is not None:

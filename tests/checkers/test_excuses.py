@@ -11,8 +11,8 @@ from sunder.checkers.health.maintenance import ATTEMPTS_MAX, prove_maintenance
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.judging.verdicts import judge
-from sunder.history.alarms import DEPARTURE
-from sunder.history.cluster_state import STARTING
+from sunder.history.alarms import DEPARTURE, PEERS_STARTING
+from sunder.history.cluster_state import EXITED, STARTING
 from sunder.history.history import NEVER, History
 from sunder.history.op import Header, Op
 
@@ -97,6 +97,13 @@ def test_only_a_fault_explains_that_a_thread_dies_as_in_a_shutdown() -> None:
 def test_a_young_child_may_try_out_the_processor(age_ns: int, verdict: str) -> None:
     ended = exited(6, how="exit status 132", child={"age_ns": age_ns})
     assert judge(tell(observe(9, "processes", ended), guarantees={"crashes": True})).verdict == verdict
+
+
+@pytest.mark.parametrize(("service", "verdict"), [("init", "unknown"), ("n1", "invalid")])
+def test_a_job_that_fails_before_the_run_accuses_no_database(service: str, verdict: str) -> None:
+    ended = exited(-1, service, cause=PEERS_STARTING) | {"down": {service: EXITED}}
+    history = tell(observe(9, "processes", ended), guarantees={"crashes": True}, others=("init",))
+    assert judge(history).verdict == verdict
 
 
 SLOW_START = heal(2, "restart", nodes=["n1", "n2"], after={"n1": STARTING})

@@ -102,9 +102,10 @@ async def _await_value(cluster: Cluster, node: str, writer: Marker, reader: Mark
     if not await shows(writer, 0):
         return False
     if not await shows(writer, 0):  # the read has taken the value away, as `dequeue` does
-        if (await writer.write(node)).type != "ok":
+        writer.close()  # its driver may fetch messages ahead
+        if (await writer.write(node, turn=2)).type != "ok":
             return False
-        writer.close()  # its driver may hold messages that it has fetched ahead
+        writer.close()
     if (has_arrived := await shows(reader, patience)) is False:
         raise refuse_set_up(
             f"a client read its own write through {node}, but another client did not see it there within "

@@ -251,7 +251,6 @@ class Containers(Provider):
             "NET_ADMIN",
             "NET_RAW",
             "SYS_PTRACE",
-            CAPABILITY,
             *(c for each in self._mechanisms for c in each.capabilities),
         }
         options = {
@@ -263,8 +262,17 @@ class Containers(Provider):
             "tmpfs": {DIRECTORY: f"size={program.directory_mb}m"},
             "log_config": docker.types.LogConfig(type="none"),
         }
-        made = self._make(client, self._image, name, options)
-        client.api.start(made)
+        made = ""
+        try:
+            made = self._make(
+                client, self._image, name, options | {"cap_add": sorted({*capabilities, CAPABILITY})}
+            )
+            client.api.start(made)
+        except docker.errors.APIError:  # without this right, the verdict says that children are not watched
+            if made:
+                client.api.remove_container(made, force=True)
+            made = self._make(client, self._image, name, options)
+            client.api.start(made)
         return client, made
 
     def _make(self, client: Engine, image: str, node: str, options: dict[str, Any]) -> str:

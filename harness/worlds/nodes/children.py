@@ -25,6 +25,7 @@ RECORD = struct.Struct("=BB2xI8xII4xf16x16s")
 """The flags, the version, the status, the PID, the parent, the age in hundredths of a second, and the name."""
 FORKED, VERSION = 1, 3
 
+ATTEMPTS_MAX = 3
 CONTROL_STATUS = 42
 ENABLE = f"import ctypes, sys; ctypes.CDLL(None).acct(sys.argv[1].encode()); sys.exit({CONTROL_STATUS})"
 """Turns accounting on. The end of this program is the known signal that shows that it works."""
@@ -75,6 +76,8 @@ class Children:
         self.failures: list[Exit] = []
         self.ordinary: int | None = None
         """The number of all other ends. None if children are not watched."""
+        self.is_proved = True
+        """False until the control of the present launch has arrived."""
         self._looked_ns = time.monotonic_ns()
 
     async def look(self, first: int, server: int, cause: str, *, is_dead: bool) -> None:
@@ -106,14 +109,16 @@ class AccountedChildren(Children):
         """With `is_outside`, the shell runs in a helper. Accounting stops when `folder` is unmounted."""
         super().__init__(node)
         self._remote, self._file, self._is_outside = remote, f"{folder}/{FILE}", is_outside
-        self._first = self._server = self._read = 0
+        self._first = self._server = self._read = self._attempts = 0
         self._members: set[int] = set()
         """The program's processes, by the PIDs that the node sees. Health checks and sunder's commands are not among them."""
 
     async def _take(self, first: int, server: int, *, is_dead: bool) -> Sequence[End]:
         if first != self._first and not is_dead:
+            self._first, self._members, self._attempts, self.is_proved = first, set(), 0, False
+        if not (self.is_proved or is_dead) and self._attempts < ATTEMPTS_MAX:
+            self._attempts += 1
             await self._enable(first)
-            self._first, self._members = first, set()
         trees = "" if is_dead else "".join(f"tree {each}; " for each in sorted({first, server}))
         reply = await self._remote.run(
             f'{{ {TREE} {trees} for each in $tree; do line=; read -rd "" line </proc/$each/status; '
@@ -149,6 +154,6 @@ class AccountedChildren(Children):
                     (pid, End(called, status, int(age * 1e7), bool(flags & FORKED), parent == self._server))
                 )
             elif status == CONTROL_STATUS:
-                self.ordinary = self.ordinary or 0
+                self.ordinary, self.is_proved = self.ordinary or 0, True
         self._members -= {pid for pid, _ in found}
         return [end for pid, end in reversed(found) if pid != (1 if self._is_outside else self._first)]

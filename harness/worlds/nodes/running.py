@@ -489,6 +489,8 @@ class NodesWorld:
         watched = self._watched
         down = await from_each(watched.values() if recovered else (), _down)
         back = [watched[name] for name, problem in down.items() if not (problem or watched[name].has_left)]
+        # Only a node can take the place of another one.
+        back = [each for each in back if each.name in self.nodes or each.name not in self._unhealthy]
         down |= await await_health(back, self._unhealthy)
         await asyncio.sleep(max(0, settled - time.monotonic()))
         async with self._noticing:
@@ -506,7 +508,11 @@ class NodesWorld:
             self.list_exits(),
             {name: problem for name in watched if (problem := down.get(name) or unseen[name])},
             up if recovered else msgspec.UNSET,
-            {name: count for name in watched if (count := watched[name].children.ordinary) is not None},
+            {
+                name: count
+                for name in watched
+                if watched[name].children.is_proved and (count := watched[name].children.ordinary) is not None
+            },
         )
 
     def list_exits(self) -> tuple[alarms.Exit, ...]:

@@ -398,6 +398,12 @@ def test_a_response_for_another_key_is_refused(body: bytes) -> None:
         catalog.parse_history(body)
 
 
+def test_a_write_may_answer_with_its_value_and_its_version() -> None:
+    wrote = ("invoke", "write", "[7 1]"), ("ok", "write", "[1 1]")
+    body = keyed(*wrote, ("invoke", "read", "[7 nil]"), ("ok", "read", "[7 1]"))
+    assert [op.type for op in catalog.parse_history(body).history.client] == ["ok", "ok"]
+
+
 def test_the_key_nil_differs_from_the_text_nil() -> None:
     said = [("write", "[nil 5]"), ("write", '["nil" 6]'), ("read", "[nil nil]")]
     body = keyed(*((kind, f, value) for f, value in said for kind in ("invoke", "ok")))

@@ -101,6 +101,9 @@ class FakeNode:
     async def answers(self, _seconds: float) -> bool:
         return True
 
+    async def is_healthy(self) -> bool:
+        return True
+
     async def state(self) -> str:
         return "dead"
 
