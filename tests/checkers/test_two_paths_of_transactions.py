@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from typing import Any
 
 import pytest
 import random_transactions
@@ -131,6 +132,17 @@ def sequential(transactions: list[tuple[int, str]]) -> list[Op]:
         answer = [[f, key, values if f == "r" else values[0]] for f, key, values in steps]
         events += [Op(process, "invoke", "txn", value=asked), Op(process, "ok", "txn", value=answer)]
     return events
+
+
+@pytest.mark.parametrize(
+    ("outcome", "writes", "reads", "anomaly"),
+    [("ok", "x1 x2", {"x": 1}, "G1b"), ("info", "x1 y1", {"x": 1, "y": None}, "fractured-read")],
+)
+def test_kernels_judge_the_very_first_write(outcome: Any, writes: str, reads: Any, anomaly: str) -> None:
+    first = Op(0, "invoke", "txn", value=[["w", key, int(value)] for key, value in writes.split()])
+    second = Op(1, "invoke", "txn", value=[["r", key, None] for key in reads])
+    answer = second.complete_as("ok", [["r", *each] for each in reads.items()])
+    assert judged([first, second, first.complete_as(outcome, first.value), answer], "serializable")[anomaly]
 
 
 def test_a_write_between_two_write_skews_is_no_contradiction() -> None:
