@@ -62,6 +62,9 @@ NO_CONNECTION = "no connection"
 UNCHANGED = "changed nothing"
 """The last words of the error of a failed operation, if the method of a user's client has returned False."""
 
+QUIET_STREAM = "the stream has delivered nothing new"
+"""The error of a watch that found no change. The checker of watches judges whether one is missing."""
+
 UNREADABLE = "the client could not read the answer"
 """The last words of an error, if the client's own code has stumbled over what the database returned."""
 

@@ -25,6 +25,7 @@ from sunder.history.op import (
     CLIENT_EXITED,
     GARBLED,
     NO_CONNECTION,
+    QUIET_STREAM,
     UNCHANGED,
     UNREADABLE,
     Header,
@@ -179,7 +180,7 @@ def is_answer(op: Operation) -> bool:
 def _is_judged(op: Operation, kind: str) -> bool:
     if op.type != "fail" or error_of(op).startswith(NO_CONNECTION):
         return False
-    return kind not in READS or is_answer(op)
+    return kind not in READS or is_answer(op) or error_of(op) == QUIET_STREAM
 
 
 def _is_conflict(op: Operation) -> bool:

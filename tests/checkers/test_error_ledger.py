@@ -59,6 +59,7 @@ SCENES = {
     "a write gets no answer without a fault": ("open", [ask(1, "timeout", "put", outcome="info")]),
     "a write finds no connection without a fault": ("open", [ask(1, REFUSED, "put")]),
     "the client has a new number": ("open", [ask(1, "timeout", client=3)]),
+    "a stream is quiet": ("judged", [ask(1, "the stream has delivered nothing new", "watch")]),
     "a write is refused": ("judged", [ask(1, "read only", "put")]),
     "a final reader tries again": ("judged", [pair(1, "reader", "get", "fail", error="timeout")]),
     "a standby refuses": ("not yet served", [ask(1, "standby", client=1)]),

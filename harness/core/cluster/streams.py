@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, Protocol
 
+from sunder.history.op import QUIET_STREAM
 from sunder.workloads.connection import Definite, Delivery, Position
 
 
@@ -87,7 +88,7 @@ class Watcher:
             _move_changes(stream.waiting, delivery)
             reported = [delivery.until, delivery.compacted, *(at for at, _ in delivery.changes)]
             if not any(reported):
-                raise Definite("the stream has delivered nothing new")
+                raise Definite(QUIET_STREAM)
             stream.position = max(position, *reported)
             self._shared.highest = max(self._shared.highest, *reported)
             return delivery
