@@ -98,8 +98,6 @@ class Causes:
         """Returns the family of a fault since this time that can have caused the error, or ""."""
         if _OF_BUG.search(error):
             return ""
-        if CLIENT_KILLED in error:  # a stream first delivers what it had got before the kill
-            since_ns = 0
         found = self.list_between(since_ns, op.end_ns if op.complete else NEVER)
         if not _OF_AFTERMATH.search(error):  # the client was served after these heals
             found = (

@@ -127,10 +127,6 @@ SCENES = {
         "client",
         [fault(1, "kill-clients", "client", clients=[0]), ask(2, CLIENT_KILLED)],
     ),
-    "the kill shows later": (
-        "client",
-        [fault(1, "kill-clients", "client", clients=[0]), SETTLE, ask(4), ask(5, CLIENT_KILLED)],
-    ),
     "another client is paused": (
         "open",
         [fault(1, "pause-clients", "client", clients=[1]), ask(2, "timeout")],
