@@ -8,10 +8,12 @@ key's vector clock lost entries, the store no longer knows which values were rep
 not reported.
 """
 
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 
+from sunder.checkers.health.restore import Restored, restores
 from sunder.checkers.observations import keys_with_hints
 from sunder.checkers.registers.resurrection import old_value
 from sunder.checkers.registers.version_graph import Graph, Reply, version_graphs
@@ -44,7 +46,7 @@ class Siblings(Checker):
 
     def check(self, history: History) -> Verdict:
         # While a hint is pending, old values are allowed.
-        owing = keys_with_hints(history)
+        owing, restored = keys_with_hints(history), restores(history)
         counts, found = SiblingCounts(), Findings(self.rank)
         waiting: list[str] = []
         for graph in version_graphs(history).values():
@@ -54,7 +56,7 @@ class Siblings(Checker):
             counts.siblings_max = max([counts.siblings_max, *(len(r.ids) for r in several or graph.replies)])
             wrong = Findings(self.rank) if graph.truncated else found
             wrong.include(duplicates(((r.op, r.ids) for r in several), graph.puts, "sibling"))
-            _find_false_concurrency(graph, several, wrong)
+            _find_false_concurrency(graph, several, restored, wrong)
             # If the final reads differ, a replica is only behind, and the checker `convergence` judges that.
             agreed = history.header.has_quorums or len({frozenset(r.ids) for r in graph.finals}) == 1
             if agreed and graph.final is not None and len(graph.final.value or ()) > 1:
@@ -72,7 +74,9 @@ class Siblings(Checker):
         return conclude(history, self, found, waiting, counts=counts, scope=scope)
 
 
-def _find_false_concurrency(graph: Graph, replies: list[Reply], wrong: Findings) -> None:
+def _find_false_concurrency(
+    graph: Graph, replies: list[Reply], restored: Sequence[Restored], wrong: Findings
+) -> None:
     """Finds replies that contain a value together with a newer value that replaced it."""
     covers, puts = graph.descent, graph.puts
     found: set[tuple[Any, Any]] = set()
@@ -86,10 +90,25 @@ def _find_false_concurrency(graph: Graph, replies: list[Reply], wrong: Findings)
         for ancestor in ancestors:
             for write in here if ancestor in new else new:
                 pair = write, ancestor
-                if pair not in found and covers(write, ancestor):
+                if (
+                    pair not in found
+                    and covers(write, ancestor)
+                    and not _is_forgotten(graph, *pair, restored)
+                ):
                     found.add(pair)
                     witness = reply.op.index, puts[write].index, puts[ancestor].index
                     wrong.add("false-concurrency", witness, _explain_false_siblings, graph, reply, *pair)
+
+
+def _is_forgotten(graph: Graph, write: Any, ancestor: Any, restored: Sequence[Restored]) -> bool:
+    """Whether a restore may have undone the writes through which this one has replaced its ancestor.
+
+    A client keeps its context across a restore. The database then cannot know what an undone write had replaced.
+    """
+    return ancestor not in graph.contexts[write] and any(
+        graph.puts[ancestor].index < each.backup_end and each.begin < graph.puts[write].end
+        for each in restored
+    )
 
 
 def _explain_false_siblings(graph: Graph, reply: Reply, write: Any, ancestor: Any) -> Anomaly:

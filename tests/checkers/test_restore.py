@@ -110,3 +110,13 @@ def test_elements_of_a_set_survive_a_restore(kept: list[int], *, valid: bool) ->
     one, two, three = (did("add", value) for value in (1, 2, 3))
     parts = one, two, did("read", answer=[1, 2]), backup(), three, restore(), did("read", answer=kept)
     assert (verdict(*parts, checker="set_full") is not Valid.INVALID) is valid
+
+
+@pytest.mark.parametrize(("context", "expected"), [([2], Valid.VALID), ([1], Valid.INVALID)])
+def test_a_restore_forgets_what_an_undone_write_had_replaced(context: list[int], expected: Valid) -> None:
+    def replaces(value: int, old: list[int]) -> list[Op]:
+        return [Op(0, "invoke", "put", "x", value, meta={"context": old}), Op(0, "ok", "put", "x", value)]
+
+    before = replaces(1, []), reads(1), backup(replaces(2, [1])), reads(2)
+    after = restore(), replaces(3, context), reads(1, 3)
+    assert verdict(*before, *after, checker="siblings") is expected
