@@ -192,7 +192,9 @@ class Cluster:
         if number is None:
             return connect()
         has_streams = find_workload(workload).watches and has_method(self.client, "stream")
-        watcher = self.streams.get_watcher(number, node, connect) if has_streams else None
+        # Faults on clients find the worker of a connection by the remainder of its number.
+        for_streams = partial(connect, number=test.concurrency * len(workloads) + first + number)
+        watcher = self.streams.get_watcher(number, node, for_streams) if has_streams else None
         return connect(number=first + number, watcher=watcher)
 
     def connection_to(
