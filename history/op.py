@@ -126,6 +126,9 @@ class Op(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 FORMAT = "sunder-history"
 VERSION = 1
 
+OWN_SYSTEMS = ("dynamo", "txdb")
+"""The databases whose code is a part of sunder."""
+
 BUILT_IN = "dynamo"
 """The name of the built-in Dynamo store."""
 

@@ -26,6 +26,7 @@ from sunder.harness.config.objects import world_settings
 from sunder.harness.config.registry import DATABASES, MissingDriver, find_world, fitting, options_of_system
 from sunder.harness.config.settings import BUILT_IN, SEED_MAX, Settings
 from sunder.harness.worlds.containers.world import ContainerWorld
+from sunder.history.op import OWN_SYSTEMS
 
 JOBS_MAX = 1_000_000
 """The maximum number of jobs in a campaign. More would need too much memory."""
@@ -94,7 +95,9 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def repositories(self) -> tuple[Repository, ...]:
         """The repositories in which to search for the causes of failures."""
-        return (self.repository,) if self.repository else own_repositories()
+        if self.repository:
+            return (self.repository,)
+        return own_repositories() if any(each.system in OWN_SYSTEMS for each in self.configurations) else ()
 
     @property
     def own_settings(self) -> set[tuple[str, str]]:

@@ -13,7 +13,7 @@ from sunder.checkers.verdict import Verdict, readable
 from sunder.history.controls import list_controls
 from sunder.history.durations import duration_seconds
 from sunder.history.history import History, Malformed, Operation, TooLarge
-from sunder.history.op import BUILT_IN, SETTLE, SHARED_PROCESS
+from sunder.history.op import OWN_SYSTEMS, SETTLE, SHARED_PROCESS
 
 ERROR_MAX = 50
 
@@ -61,7 +61,7 @@ def describe_controls(history: History) -> str:
     with suppress(Malformed, TooLarge):
         if passed := list_controls(history):
             return f"passed for {', '.join(passed)}"
-    if history.header.simulated and history.header.system in (BUILT_IN, "txdb"):
+    if history.header.simulated and history.header.system in OWN_SYSTEMS:
         return "none in this run; for the built-in databases, planted bugs prove the sensors"
     return "none; the verdict trusts that the history shows what happened"
 
