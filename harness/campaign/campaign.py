@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from datetime import UTC, datetime
+from functools import cached_property
 from math import inf
 from pathlib import Path
 from typing import IO
@@ -25,6 +26,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import grouping, pool, small_runs
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.dask import ClusterLost
+from sunder.harness.campaign.green_runs import GreenRuns
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.outcomes.database import NotWritten, Outcomes, not_written, run_name
@@ -125,6 +127,10 @@ class Campaign:
             total=self.total, counts=self.outcomes.counts(self.night, final=True), now=time.monotonic()
         )
 
+    @cached_property
+    def green_runs(self) -> GreenRuns:
+        return GreenRuns.load(self.plan.folder, self.night.id)
+
     def results(self, look: Callable[[str], None] = lambda progress: None) -> Iterator[FinishedJob]:
         """Runs the remaining jobs.
 
@@ -217,6 +223,7 @@ class Campaign:
                 self.outcomes.set_untested(self.night, self.untested)
         except sqlite3.OperationalError as problem:
             raise not_written(self.outcomes.path, problem) from None
+        self.green_runs.add(done)
         self.left -= 1
         if may_shrink(s, result):
             self.failed_at = min(self.failed_at, time.monotonic())

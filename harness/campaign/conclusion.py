@@ -84,6 +84,7 @@ def write_page(running: campaigns.Campaign, progress: str) -> None:
     with tolerating(running.plan.folder):
         now = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
         pages.write(running.plan.folder, summarise_night(running), running.outcomes, f"{now}: {progress}")
+        running.green_runs.save(running.plan.folder)
 
 
 def delete_summaries(folder: Path) -> None:
@@ -143,6 +144,8 @@ def write_summaries(
     with tolerating(plan.folder):
         for entry in night.entries:
             if entry.bug.run is not None:
+                if entry.jobs:
+                    running.green_runs.annotate(plan.folder / entry.bug.run)
                 pack_bug(plan.folder / entry.bug.run)
         files = {
             SUMMARY: message.markdown(night),
@@ -152,6 +155,7 @@ def write_summaries(
         }
         run_folder.write_files(plan.folder, files)
         pages.write(plan.folder, night, running.outcomes)
+        running.green_runs.save(plan.folder)
 
 
 def pack_bug(run: Path) -> None:

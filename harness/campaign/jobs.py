@@ -94,6 +94,8 @@ class FinishedJob(msgspec.Struct, frozen=True, omit_defaults=True):
     """The obligations that a valid or invalid job has met."""
     gaps: tuple[str, ...] = ()
     """The open obligations, if other seeds can prove all of them."""
+    templates: tuple[str, ...] = ()
+    """The kinds of log lines and errors of a valid job (harness/results/unusual.py)."""
     archive: bytes = b""
     """The run folder as a ZIP archive, if the job ran on another machine."""
 

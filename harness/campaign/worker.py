@@ -33,6 +33,7 @@ from sunder.harness.reproduce.reseeding import RareMoments
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.report import costs
 from sunder.harness.results.tally import make_tally, read_agreement
+from sunder.harness.results.unusual import list_templates
 
 KEPT = (Valid.INVALID, Valid.HARNESS_ERROR)
 """The folder of a simulated run is kept only if the run has one of these verdicts. The folders of runs on real nodes
@@ -143,6 +144,9 @@ def work(
         situations=list_situations(request.settings, settings, result),
         proved=list_proved(result),
         gaps=list_gaps(result),
+        templates=tuple(sorted(list_templates(result.history, result.recorded.logs)))
+        if result.verdict is Valid.VALID
+        else (),
     )
 
 

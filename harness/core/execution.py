@@ -9,6 +9,8 @@ from pathlib import Path
 from time import perf_counter
 from typing import TYPE_CHECKING
 
+from msgspec import structs
+
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import UsageError, describe_error
@@ -76,6 +78,8 @@ def run(
     decision, history = followed[0] if followed else _judge(test, recorded, folder)
     if folder is not None and decision.verdict is not Valid.INVALID:
         test.world.discard_evidence(folder)
+    if decision.verdict is not Valid.INVALID:
+        recorded = structs.replace(recorded, capture=b"")
     seconds = perf_counter() - began
     result = build_result(decision, history, recorded=recorded, repeated=test.schedule, seconds=seconds)
     if recorded.mistake and result.verdict is not Valid.INVALID:

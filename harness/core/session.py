@@ -189,6 +189,7 @@ class Session:
             journal=b"" if self.follower else self.journal.bytes(),
             is_cut=self.journal.is_cut,
             trace=summary.trace,
+            capture=summary.capture,
             situations=dict(summary.situations),
             errors=tuple(errors),
             is_partial=bool(self.fatal),

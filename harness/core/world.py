@@ -57,6 +57,8 @@ class World:
     """Whether real programs run in simulated time, in which computing takes none. Reports then say so."""
     confirmed_in: ClassVar[str] = ""
     """The world in which to try a failure again, because only this world's model may have caused it."""
+    dumps_cores: ClassVar[bool] = False
+    """Whether the world has `dump_core`."""
     compares_with: ClassVar[str] = ""
     """The command of sunder that shows where two runs of one seed begin to differ, if there is one."""
     where: ClassVar[str] = "on real nodes"
@@ -185,6 +187,13 @@ class World:
         raise UsageError(
             "without --branches, --until opens a shell in the emulated machine: add --world vm or --branches"
         )
+
+    def dump_core(self, test: Test, node: str, wall_ns: int, folder: Path) -> Recorded:
+        """Runs the test, and dumps each process of a node at this time. Called only if the world `dumps_cores`.
+
+        Each process gets a folder in `folder`, with the files `core` and `program`, and with its libraries.
+        """
+        raise NotImplementedError
 
     def prepare_branches(self, test: Test, seconds: float) -> None:
         """Called before several runs that equal this test up to this time. A world may save its state at that time."""
@@ -473,6 +482,8 @@ class Summary(NamedTuple):
     """The world's own errors."""
     run_id: str = ""
     """The id with which `sunder reap` removes the nodes, if they still run."""
+    capture: bytes = b""
+    """The messages and disk events, if the world sees them (harness/common/capture.py)."""
 
 
 UNMOVABLE = Support("new-address", remedy=FIXED_ADDRESSES)

@@ -44,6 +44,8 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     environment: dict[str, Any] = {}
     trace: str | None = None
     """A hash of all events in the simulator."""
+    capture: bytes = b""
+    """The messages and disk events of a red run, if the world sees them."""
     situations: dict[str, bool] = {}
     """The rare situations that can occur in the simulator, and whether each occurred in this run."""
 

@@ -13,6 +13,11 @@ REPORT = "report.html"
 FAULTS = "faults.yaml"
 """The file with a copy of the user's fault schedule. The command that repeats the run reads this copy."""
 
+CAPTURE = "capture.msgpack.gz"
+"""The messages and disk events of a red run in simulated time (harness/common/capture.py)."""
+UNUSUAL = "unusual.json"
+"""The log lines and errors that no green run of the night has."""
+
 KEPT = "kept"
 """While this file exists, the containers of a run with --fail-fast are not removed."""
 

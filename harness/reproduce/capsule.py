@@ -21,6 +21,8 @@ PARTS = (
     run_files.ENVIRONMENT,
     run_files.REPORT,
     run_files.FAULTS,
+    run_files.CAPTURE,
+    run_files.UNUSUAL,
     samples.FILE,
 )
 _EARLIEST_ZIP_TIME = (1980, 1, 1, 0, 0, 0)

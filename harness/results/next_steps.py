@@ -12,6 +12,7 @@ from sunder.harness.config import configuration, plugins
 from sunder.harness.config.objects import world_settings
 from sunder.harness.config.registry import WORLDS, find_world
 from sunder.harness.config.settings import Settings
+from sunder.harness.judging import run_files
 from sunder.harness.results import run_folder
 
 REGRESSIONS = "tests/regressions"
@@ -48,6 +49,20 @@ def after_run(folder: object, settings: Settings, recorded: Iterable[str], *, fa
         for name in chosen
         if name in commands
     ]
+
+
+def look_closer(folder: Path, settings: Settings, node: str, at_ns: int) -> list[Step]:
+    """Returns the commands that give the traffic of a red run, and the memory of a node at this time."""
+    steps: list[Step] = []
+    if (folder / run_files.CAPTURE).is_file():
+        command = f"sunder report {shlex.quote(str(folder))} --pcap traffic.pcap"
+        steps.append(Step("Get all messages as a file for Wireshark", command))
+    if find_world(settings.world).dumps_cores:
+        replay, moment = dict(next_commands(folder, settings))["replay"], f"{node}@{at_ns / 1e9:.6f}s"
+        steps.append(
+            Step("Get a core dump of any node at any time", f"{replay} --core {shlex.quote(moment)}")
+        )
+    return steps
 
 
 def next_commands(folder: object, settings: Settings) -> Iterator[tuple[str, str]]:

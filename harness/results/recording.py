@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gzip
 import html
 import os
 import shlex
@@ -12,6 +13,7 @@ import traceback
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +21,7 @@ import msgspec
 
 from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Valid
-from sunder.harness.common import screen
+from sunder.harness.common import capture, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.settings import Settings
@@ -28,9 +30,10 @@ from sunder.harness.core.logs import log_lines
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.results import environment as surroundings
-from sunder.harness.results import next_steps, output, run_folder
+from sunder.harness.results import next_steps, output, run_folder, unusual
 from sunder.harness.results.report.charts import metrics
 from sunder.harness.results.report.page import render
+from sunder.harness.results.report.why.section import Clues
 from sunder.history.blocks import compress
 from sunder.history.history import History
 from sunder.history.stream import has_operations
@@ -105,6 +108,8 @@ class Recording:
         more |= {f"{run_files.NODES}/{node}.log": log for node, log in recorded.logs.items()}
         if recorded.journal and (recorded.is_cut or not (self.folder / run_files.HISTORY).exists()):
             more[run_files.HISTORY] = compress(recorded.journal)
+        if recorded.capture:
+            more[run_files.CAPTURE] = gzip.compress(recorded.capture, 1, mtime=0)
         for verdict in result.checks:
             more |= find_checker(verdict.checker).list_files(verdict)
         self.conclude(result, more)
@@ -274,6 +279,11 @@ def write_report(
         if (folder / samples.FILE).is_file()
         else [],
         steps=next_steps.after_run(folder, run.settings, run.plugins, failed=failed),
+        clues=Clues(
+            capture.read(folder / run_files.CAPTURE),
+            unusual.read(folder),
+            partial(next_steps.look_closer, folder, run.settings),
+        ),
     )
     file = file or folder / run_files.REPORT
     run_folder.write_file(file, page)

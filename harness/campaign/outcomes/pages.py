@@ -20,10 +20,11 @@ from sunder.harness.campaign.outcomes.database import Bug, LongestOutage, Night,
 from sunder.harness.campaign.outcomes.summary import Counts, Entry, Summary, repeat_command, total
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
-from sunder.harness.results import run_folder, tally
+from sunder.harness.results import run_folder, tally, unusual
 from sunder.harness.results.report import lists
 from sunder.harness.results.report.markup import Markup, el
 from sunder.harness.results.report.parts import command_box, facts, format_message, picture, table
+from sunder.harness.results.report.why.section import list_unusual
 from sunder.harness.results.wording import count, join_items
 
 NIGHTS_MAX = 60
@@ -34,6 +35,7 @@ JOBS_MAX = 20_000
 
 OPEN_JOBS_MAX = 12
 """The maximum number of jobs in a list that is expanded when the page opens. Longer lists are folded."""
+LINES_SHOWN = 3
 OUTAGES_SHOWN = 10
 REACHED_SHOWN = 40
 _BAD = PRECEDENCE[:3]
@@ -101,6 +103,7 @@ def _bug(entry: Entry, folder: Path) -> Markup:
             }
         ),
         _configurations(entry) if entry.may_be_several else None,
+        list_unusual(lines, LINES_SHOWN) if bug.run and (lines := unusual.read(folder / bug.run)) else None,
         command_box(entry.command, "repeat the bug"),
         el("p", *links) if links else None,
         class_=f"bug tone-{'valid' if entry.accepted else entry.verdict}",

@@ -20,7 +20,7 @@ from sunder.harness.judging import resource_limits
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
-from sunder.harness.reproduce import inputs, replaying
+from sunder.harness.reproduce import cores, inputs, replaying
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.results import output
 from sunder.harness.results.next_steps import next_commands
@@ -41,6 +41,7 @@ from sunder.nemeses.schedule import encode_schedule
     "continue from --until with this many other seeds, or with a range of seeds such as 21..40",
     "COUNT",
 )
+@option("--core", "lockstep: write a core dump of a node at a time of the run, such as n1@2.5s", "NODE@TIME")
 @option("--dry-run", "print the schedule as JSON, to edit and replay it, and run nothing")
 @with_memory_limit
 @with_json
@@ -51,6 +52,7 @@ def replay(
     time: str | None,
     until: str | None,
     branches: str | None,
+    core: str | None,
     dry_run: bool,
     as_json: bool,
     allowed: ResourceLimits,
@@ -72,6 +74,8 @@ def replay(
         raise UsageError(
             "--until does not repeat the whole run: leave out --times and --time, and also --json"
         )
+    if core is not None and (until or times > 1 or as_json):
+        raise UsageError("--core repeats the run once: leave out --until, --times and --json")
     if branches is not None and until is None:
         raise UsageError("--branches needs the time from which to continue: add --until")
     source = inputs.read(path, allowed)
@@ -82,6 +86,10 @@ def replay(
     settings = inputs.settings_in(source, world or source.settings.world, own)
     if settings.mutant is not None and apply.current() is None:
         return running.repeat_with_mutant(settings.mutant)
+    if core is not None:
+        for command in cores.dump(source, settings, core):
+            screen.out(command)
+        return exits.VALID
     if until is not None:
         moment = positive_seconds("--until", until)
         if branches is None:

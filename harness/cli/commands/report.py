@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from sunder.harness.cli.commands.check import progress_on
 from sunder.harness.cli.options import FILE, option, with_format, with_limits
-from sunder.harness.common import exits, screen
+from sunder.harness.common import capture, exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.histories import GUESS, FormatOptions, check_file, read_journal
@@ -29,12 +29,14 @@ from sunder.history.stream import find_windowed_header
     "FILE",
 )
 @option("--open opens", "open the report in a browser")
+@option("--pcap", "write the messages of a red run to this file for Wireshark, instead of the report", "FILE")
 @with_limits
 @with_format
 def report(
     paths: tuple[Path, ...],
     output: Path | None,
     opens: bool,
+    pcap: Path | None,
     allowed: ResourceLimits,
     options: FormatOptions,
 ) -> int:
@@ -46,6 +48,15 @@ def report(
         sunder report runs/latest --open
         sunder report etcd_000.log -o etcd.html
     """
+    if pcap is not None:
+        if len(paths) != 1 or output or opens:
+            raise UsageError(
+                "--pcap writes the messages of one run: give one path, and neither --output nor --open"
+            )
+        with allowed.history(), allowed.step("report"):
+            _write_pcap(paths[0], pcap)
+        screen.out(str(pcap))
+        return exits.VALID
     if output is not None and len(paths) > 1:
         raise UsageError(f"--output names one file for {len(paths)} reports: give one path at a time")
     for path in paths:
@@ -58,6 +69,23 @@ def report(
             where = output or f"the report of {path}"
             raise UsageError(f"cannot write {where}: {problem.strerror}: choose another --output") from None
     return exits.VALID
+
+
+def _write_pcap(path: Path, file: Path) -> None:
+    from sunder.harness.results import pcap
+
+    events = capture.read(run_folder.find_run(sources.open_source(path)) / run_files.CAPTURE)
+    if not events:
+        raise UsageError(
+            f"{path} has no readable capture of messages: give a red run in lockstep or in the simulator"
+        )
+    try:
+        with file.open("wb") as opened:
+            pcap.write(opened, events)
+    except OSError as problem:
+        raise UsageError(f"cannot write {file}: {problem.strerror}: choose another --pcap") from None
+    except ValueError:
+        raise UsageError(f"the capture of {path} is damaged: repeat the run") from None
 
 
 def _write(path: Path, output: Path | None, options: FormatOptions, allowed: ResourceLimits) -> Path:

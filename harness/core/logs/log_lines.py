@@ -155,16 +155,39 @@ def moment(line: str) -> tuple[int, bool, str] | None:
     return None
 
 
+def strip_time(node: str, line: str) -> str:
+    """Returns a line as `read` does: without the time and the node's name at its beginning."""
+    return (found[2] if (found := moment(line)) else line).removeprefix(f"{node} ").rstrip()
+
+
+def flatten(text: str) -> str:
+    """Returns a log line in JSON as plain text, without its time. Returns other lines unchanged.
+
+    >>> flatten('{"level": "warn", "ts": 17, "term": 3, "msg": "lost leader"}')
+    'warn lost leader term=3'
+    """
+    fields = _read_fields(text)
+    words = [str(fields.pop(key)) for key in ("level", "msg", "message") if key in fields]
+    words += [
+        f"{key}={value}" for key, value in fields.items() if key not in ("t", "ts", "time", "timestamp")
+    ]
+    return " ".join(words) or text
+
+
+def _read_fields(text: str) -> dict[str, Any]:
+    try:
+        return msgspec.json.decode(text.encode(), type=dict[str, Any])
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return {}
+
+
 def message(text: str) -> str:
     """Returns only the message of a log line in JSON, with the error if there is one. Returns other lines unchanged.
 
     >>> message('{"level": "info", "msg": "Failing over", "name": "pg"}')
     'Failing over'
     """
-    try:
-        found = msgspec.json.decode(text.encode(), type=dict[str, Any])
-    except msgspec.DecodeError:
-        return text
+    found = _read_fields(text)
     parts = [str(found[key]) for key in ("msg", "message", "error") if found.get(key)]
     return ": ".join(parts) or text
 

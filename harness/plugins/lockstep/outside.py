@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 import sunder
-from sunder.harness.common import scratch
+from sunder.harness.common import capture, scratch
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import MachineProblem, NodeProblem, UsageError
 from sunder.harness.config import plugins
@@ -47,6 +47,7 @@ from sunder.harness.plugins.lockstep.protocol import (
     Mount,
     Start,
 )
+from sunder.harness.plugins.lockstep.supervisor.clock import EPOCH_NS, TRUE_OFFSET_NS
 from sunder.harness.worlds.client_programs.client import ClientProgram, list_hellos, split_command
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.world import ContainerWorld
@@ -64,7 +65,11 @@ overlap without stalls."""
 
 
 def record(
-    world: ContainerWorld, test: Test, folder: Path | None, progress: Callable[[Progress], None] | None
+    world: ContainerWorld,
+    test: Test,
+    folder: Path | None,
+    progress: Callable[[Progress], None] | None,
+    dump: protocol.Dump | None = None,
 ) -> Recorded:
     """Does what `World.record` does. Raises UsageError if a program does something that lockstep cannot model."""
 
@@ -79,7 +84,7 @@ def record(
 
     with scratch.folder("lockstep") as exchange:
         try:
-            answer, end, job = _ask(world, test, exchange, hear)
+            answer, end, job = _ask(world, test, exchange, hear, dump=dump)
         except BaseException:
             save_history()
             raise
@@ -95,7 +100,12 @@ def record(
         | inputs.hash_services({**job.blueprints, protocol.CLIENTS: job.client}),
     }
     is_cut = answer.recorded.is_cut or not is_saved
-    return msgspec.structs.replace(answer.recorded, trace=end.trace, environment=environment, is_cut=is_cut)
+    captured = capture.pack(
+        end.capture, answer.recorded.environment.get("began_ns", EPOCH_NS) - TRUE_OFFSET_NS
+    )
+    return msgspec.structs.replace(
+        answer.recorded, capture=captured, trace=end.trace, environment=environment, is_cut=is_cut
+    )
 
 
 def _append_rest(source: Path, copy: Path) -> bool:
@@ -125,6 +135,7 @@ def _ask(
     hear: Callable[[Event], object],
     *,
     only_tries: bool = False,
+    dump: protocol.Dump | None = None,
 ) -> tuple[Answer, End, Job]:
     if found := launch.find_wrong_system():
         raise UsageError(f"{doctor.explain_system(found)}: {doctor.OTHER_WORLDS}")
@@ -146,7 +157,7 @@ def _ask(
     )
     (shared := exchange / "shared").mkdir()
     (shared / messages.JOB).write_bytes(msgspec.msgpack.encode(job))
-    start = _plan_controller(test, shared, folders)
+    start = msgspec.structs.replace(_plan_controller(test, shared, folders), dump=dump)
     end = launch.supervise(start, exchange, lambda line: hear(msgspec.json.decode(line, type=Event)))
     if end.obstacle:
         raise MachineProblem(f"Lockstep cannot {end.obstacle} on this machine: {doctor.advise()}.")

@@ -49,6 +49,14 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     group: int = 0
 
 
+class Dump(msgspec.Struct, frozen=True):
+    """Asks for core dumps of a node, when a true wall clock shows this time."""
+
+    node: str
+    wall_ns: int
+    folder: str
+
+
 class Start(msgspec.Struct, frozen=True, kw_only=True):
     seed: int
     stall_share: float = 0
@@ -58,6 +66,7 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
     machine: Machine
     """The machine of the controller. The run ends when its command does."""
     command: Command
+    dump: Dump | None = None
 
 
 class End(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,6 +74,8 @@ class End(msgspec.Struct, frozen=True, kw_only=True):
     """The exit status of the controller."""
     trace: str = ""
     """The hash of the trace."""
+    capture: bytes = b""
+    """The encoded events of the capture, on the monotonic clock."""
     inputs: list[tuple[str, str, str]] = []
     """The node, the path and the hash of each file from outside that a program has read."""
     hides_processor: bool = True

@@ -13,7 +13,7 @@ from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import Diagnosis, Tell
 from sunder.harness.judging.result import Recorded
-from sunder.harness.plugins.lockstep.protocol import TRACE
+from sunder.harness.plugins.lockstep.protocol import TRACE, Dump
 from sunder.harness.worlds.containers.world import ContainerWorld
 
 MEMORY_MB = 2_000
@@ -30,6 +30,7 @@ class Lockstep(ContainerWorld):
     simulates_time = True
     confirmed_in = "docker"
     compares_with = "first-difference"
+    dumps_cores = True
     measures = ()
 
     preempt: int = option(
@@ -66,6 +67,11 @@ class Lockstep(ContainerWorld):
         from sunder.harness.plugins.lockstep import outside
 
         return outside.record(self, test, folder, progress)
+
+    def dump_core(self, test: Test, node: str, wall_ns: int, folder: Path) -> Recorded:
+        from sunder.harness.plugins.lockstep import outside
+
+        return outside.record(self, test, None, None, Dump(node, wall_ns, str(folder)))
 
     def try_database(self, test: Test, tell: Tell, here: Callable[[], list[str]]) -> list[str]:
         from sunder.harness.plugins.lockstep import outside

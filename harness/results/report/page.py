@@ -28,11 +28,12 @@ from sunder.harness.results.report.parts import (
     titled_section,
 )
 from sunder.harness.results.report.run_data import RunData
+from sunder.harness.results.report.why import section as why
 from sunder.harness.results.wording import count, duration, join_items, mapping, plain, seconds
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS, PROBE, Header
 
-STYLES = ("base.css", "page.css")
+STYLES = ("base.css", "page.css", "why.css")
 SCRIPTS = ("copy.js", "common.js", "data.js", "stack.js", "panels.js", "metrics.js", "page.js")
 MARKS_MAX = 2_000
 FAULTS_MAX = 3
@@ -58,6 +59,7 @@ def render(
     environment: Mapping[str, Any] | None = None,
     samples: Sequence[Sample] = (),
     steps: Sequence[Step] = (),
+    clues: why.Clues | None = None,
 ) -> str:
     """Renders the report as one HTML file that needs no other files. The same input always gives the same file.
 
@@ -66,6 +68,7 @@ def render(
         command: The command that repeats the run.
         samples: The metrics of the nodes.
         steps: Commands that the reader may want to run next.
+        clues: What else may explain a red run.
     """
     environment = environment or {}
     verdicts = order_checks(result.checks)
@@ -76,6 +79,7 @@ def render(
     own = [pair for v in verdicts for pair in find_checker(v.checker).describe(v).items()]
     parts = {
         "Witness": sections.witnesses(run, shown),
+        "Why": why.render(run, [a for v, a in shown if v.fails], lines, clues or why.Clues()),
         "Timeline": _timeline(run, [a for _, a in shown], lines),
         "Faults": sections.faults(
             run.faults,
@@ -367,7 +371,7 @@ def _timeline(run: RunData, anomalies: Sequence[Anomaly], logs: log_lines.Logs) 
         lead,
         el("div", class_="stack", data_stack="run"),
         el("noscript", el("p", no_script, class_="notice")),
-        *(el("div", sections.moment(run, a, logs, i), class_="moment") for i, a in enumerate(anomalies)),
+        *(el("div", sections.moment(run, a, logs), class_="moment") for a in anomalies),
     )
 
 

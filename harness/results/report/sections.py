@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
@@ -35,7 +34,6 @@ from sunder.harness.results.wording import count, cut, duration, items, mapping,
 from sunder.history.history import Operation
 from sunder.history.op import BUILT_IN, NEMESIS, Header
 
-LOG_LINES_MAX = 240
 MEANWHILE_MAX = 40
 LOG_TEXT_MAX = 400
 FAULTS_SHOWN = 60
@@ -154,16 +152,14 @@ def operation_summary(o: Operation, teller: WitnessText) -> str:
     return cut(f"{client_name(o)}: {_request(o, teller)} → {teller.result(o)}", OPERATION_MAX)
 
 
-def moment(run: RunData, anomaly: Anomaly, logs: Logs, position: int) -> Markup:
-    """Shows what the nodes had stored and logged when an anomaly happened. Shows nothing if the anomaly names no
+def moment(run: RunData, anomaly: Anomaly, logs: Logs) -> Markup:
+    """Shows what the nodes had stored when an anomaly happened. Shows nothing if the anomaly names no
     operations.
     """
     if not run.witness(anomaly):
         return Markup()
-    most = LOG_LINES_MAX if position < ANOMALIES_SHOWN else LOG_LINES_MAX // 8
-    lines = _logs(logs, run.window(anomaly), run.witness(anomaly), run.text(anomaly), most)
     manager = find_world(run.history.header.world).orchestrator
-    return join(_replicas(run, anomaly), *lines, *_meanwhile(logs, run.witness(anomaly), manager))
+    return join(_replicas(run, anomaly), *_untimed(logs), *_meanwhile(logs, run.witness(anomaly), manager))
 
 
 def _replicas(run: RunData, anomaly: Anomaly) -> Markup:
@@ -202,38 +198,10 @@ def _replicas(run: RunData, anomaly: Anomaly) -> Markup:
     return join(heading("What each node answered", hint), table(rows, row_heads=True))
 
 
-def _logs(
-    logs: Logs, window: tuple[int, int], operations: Sequence[Operation], teller: WitnessText, most: int
-) -> list[Markup]:
-    """Shows the node logs from the time of the witness, together with its operations."""
-    found: list[Markup] = []
-    if lines := logs.between(*window):
-        # Show only the lines that are closest in time to an operation of the witness.
-        times = [o.invoke.time for o in operations]
-        places = [bisect_left(lines, t, key=lambda line: line.at_ns) for t in times]
-        close = sorted({i for at in places for i in range(max(0, at - most), min(len(lines), at + most))})
-        near = sorted((lines[i] for i in close), key=lambda line: min(abs(line.at_ns - t) for t in times))[
-            :most
-        ]
-        rows = [(line.at_ns, _log_line(line.at_ns, line.node, line.text)) for line in near]
-        for i, o in enumerate(operations, 1):
-            rows.append(
-                (o.invoke.time, _log_line(o.invoke.time, f"({i})", operation_summary(o, teller), "mark"))
-            )
-        notes = [count(len(near), "line")]
-        if logs.is_cut:
-            notes.append("more in the run's folder")
-        elif omitted := len(lines) - len(near):
-            notes.append(f"{omitted:,} more in the run's folder")
-        if logs.aligned:
-            notes.append("times are accurate to about half a second, because each node has its own clock")
-        found.append(heading("Node logs", "; ".join(notes)))
-        found.append(_log_list(line for _, line in sorted(rows, key=lambda row: row[0])))
-    if logs.untimed:
-        hint = "these lines have no readable timestamps, so they may not be from the time of the anomaly"
-        found.append(heading("Last log lines", hint))
-        found.append(_log_list(_log_line(None, node, text) for node, text in logs.untimed))
-    return found
+def _untimed(logs: Logs) -> list[Markup]:
+    hint = "these lines have no readable timestamps, so they may not be from the time of the anomaly"
+    lines = [_log_line(None, node, text) for node, text in logs.untimed]
+    return [heading("Last log lines", hint), _log_list(lines)] if lines else []
 
 
 def _meanwhile(logs: Logs, operations: Sequence[Operation], orchestrator: str) -> list[Markup]:
@@ -261,13 +229,13 @@ def _log_list(lines: Iterable[Markup]) -> Markup:
     return el("ol", *lines, class_="log", tabindex=0, aria_label="Node logs")
 
 
-def _log_line(at_ns: int | None, node: str, text: str, class_: str | None = None) -> Markup:
+def _log_line(at_ns: int | None, node: str, text: str) -> Markup:
     cells = (
         el("span", "" if at_ns is None else f"{at_ns / 1e9:.{6 if at_ns < 10**13 else 3}f}", class_="at"),
         el("span", node, class_="node"),
         el("span", cut(text, LOG_TEXT_MAX)),
     )
-    return el("li", *cells, class_=class_)
+    return el("li", *cells)
 
 
 def faults(

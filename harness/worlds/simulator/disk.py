@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from heapq import heappush
 
+from sunder.harness.common.capture import WRITE_BYTES_MAX, Event
 from sunder.harness.common.draws import Draws, Latencies, moment, table_of
 from sunder.harness.worlds.simulator.future import Future
 from sunder.harness.worlds.simulator.loop import Gate, SimLoop
@@ -225,13 +226,14 @@ class Platter:
 class SimDisk:
     """Gives one node process access to its disk. Implements store.runtime.Disk."""
 
-    __slots__ = ("_code", "_gate", "_loop", "_platter", "_trace_add")
+    __slots__ = ("_capture", "_code", "_gate", "_loop", "_platter", "_trace_add")
 
     def __init__(self, loop: SimLoop, gate: Gate, platter: Platter, trace: Trace) -> None:
         self._loop = loop
         self._gate = gate
         self._platter = platter
         self._trace_add = trace.add
+        self._capture = trace.capture
         self._code = trace.code(f"fsync {platter.node}")
 
     def _file(self, name: str) -> _File:
@@ -278,6 +280,10 @@ class SimDisk:
             platter.pending.append(create)
         if content:
             file.write(len(file.cache), bytes(content))
+            if self._capture:
+                self._capture.add(
+                    Event(self._loop.now_ns, "write", platter.node, name, content[:WRITE_BYTES_MAX])
+                )
 
     def truncate(self, name: str, size: int) -> None:
         file = self._file(name)
@@ -319,21 +325,25 @@ class SimDisk:
         if self._platter.fsyncs_to_fail:
             self._platter.fsyncs_to_fail -= 1
             ended = self._sync_failed
-        heappush(loop.heap, (when_ns, loop.sequence(), ended, (file, upto, done), self._gate))
+        event = Event(loop.now_ns, "sync", self._platter.node, name)
+        if self._capture:
+            self._capture.add(event)
+        heappush(loop.heap, (when_ns, loop.sequence(), ended, (file, upto, done, event), self._gate))
         return done
 
-    def _sync_failed(self, file: _File, upto: int, done: Future) -> None:
+    def _sync_failed(self, file: _File, upto: int, done: Future, event: Event) -> None:
         """Drops the writes of a failed sync. As on Linux, later syncs do not report the error again."""
         self._platter.failed += 1
         file.sync(upto, failed=True)
         done.set_exception(DiskError("cannot fsync: Input/output error"))
 
-    def _finish_sync(self, file: _File, upto: int, done: Future) -> None:
+    def _finish_sync(self, file: _File, upto: int, done: Future, event: Event) -> None:
         # To save time, add only the last synced write to the trace. If two runs differ in an earlier write, they also
         # differ in a frame or response, and the trace contains all frames and responses.
         covered = file.writes[upto - file.synced - 1][1] if upto > file.synced else b""
         self._trace_add((self._loop.now_ns, self._code, covered))
         file.sync(upto)
+        event.done_ns = self._loop.now_ns
         done.set_result()
 
     def fsync_dir(self) -> Future:

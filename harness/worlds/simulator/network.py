@@ -10,11 +10,12 @@ One difference from TCP is deliberate (docs/decisions/005). If a link is cut in 
 works, although its acknowledgements cannot arrive.
 """
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from heapq import heapify, heappush
 from typing import Literal
 
+from sunder.harness.common.capture import Event
 from sunder.harness.common.draws import Draws, Latencies, moment, table_of
 from sunder.harness.worlds.link_quality import Quality, Train
 from sunder.harness.worlds.simulator.impairment import Impairment
@@ -58,6 +59,12 @@ class Link:
         self.stalled: list[bytes] = []
         self.stalled_since_ns = 0
         self.give_up: Handle | None = None
+        self.sent = deque[Event](maxlen=4_096)
+        """The latest frames in the capture. A fault may still change their arrival."""
+
+    def note_arrival(self, frame: bytes, when_ns: int | None) -> None:
+        if event := next((each for each in reversed(self.sent) if each.content is frame), None):
+            event.done_ns = when_ns
 
     def update_clear(self) -> None:
         self.clear = self.handler is not None and not self.blocked and self.impairment is None
@@ -103,6 +110,8 @@ class Network:
             if src != node:
                 link = outgoing[node]
                 lost += self._drop_stalled(link)
+                for entry in self._in_flight(link):
+                    link.note_arrival(entry[3][1], None)
                 link.handler = link.gate = None
                 link.clear = False
         for link in self.links[node].values():
@@ -133,6 +142,8 @@ class Network:
 
     def send_impeded(self, link: Link, frame: bytes) -> None:
         """Sends a frame over a link that a fault affects, or whose destination does not listen."""
+        if capture := self._trace.capture:
+            link.sent.append(capture.add(Event(self._loop.now_ns, "tcp", link.src, link.dst, frame)))
         if link.blocked:
             self.hit += 1
             if link.blocked == "drop" and link.handler is not None:
@@ -155,6 +166,7 @@ class Network:
 
     def _carry(self, link: Link, frame: bytes, when_ns: int) -> None:
         link.last_ns = when_ns
+        link.note_arrival(frame, when_ns)
         self._trace.add((when_ns, link.code, frame))
         heappush(
             self._loop.heap, (when_ns, self._loop.sequence(), link.handler, (link.src, frame), link.gate)
@@ -252,6 +264,8 @@ class Network:
         lost = frames[keep:]
         if lost:
             self._unschedule(lost)
+            for entry in lost:
+                link.note_arrival(entry[3][1], None)
             # The trace already contains the arrival of these frames. So add their loss to the trace too.
             self._trace.add((self._loop.now_ns, link.code, b"cut %d" % len(lost)))
         return len(lost)
@@ -279,7 +293,7 @@ class Network:
 class SimNet:
     """Gives one node process access to the network. Implements store.runtime.Network."""
 
-    __slots__ = ("_add", "_gate", "_heap", "_links", "_loop", "_network", "_node", "_sequence")
+    __slots__ = ("_add", "_capture", "_gate", "_heap", "_links", "_loop", "_network", "_node", "_sequence")
 
     def __init__(self, loop: SimLoop, network: Network, node: str, gate: Gate, trace: Trace) -> None:
         self._loop = loop
@@ -290,6 +304,7 @@ class SimNet:
         self._heap = loop.heap
         self._sequence = loop.sequence
         self._add = trace.add
+        self._capture = trace.capture
 
     def send(self, dst: str, frame: bytes) -> None:
         link = self._links.get(dst)
@@ -303,6 +318,8 @@ class SimNet:
             link.last_ns = when_ns
             # Add the frame to the trace here, because the loop will call the handler directly.
             self._add((when_ns, link.code, frame))
+            if self._capture:
+                link.sent.append(self._capture.add(Event(now_ns, "tcp", self._node, dst, frame, when_ns)))
             heappush(self._heap, (when_ns, self._sequence(), link.handler, (self._node, frame), link.gate))
         else:
             self._network.send_impeded(link, frame)

@@ -16,6 +16,7 @@ from types import FrameType
 from typing import Any
 
 from sunder.checkers.health.resources import Usage
+from sunder.harness.common import capture
 from sunder.harness.common.draws import Draws, Latencies, table_of
 from sunder.harness.common.processes import handling, interruptible
 from sunder.harness.core.client import Client
@@ -159,6 +160,7 @@ class SimWorld:
         around: Callable[[], AbstractContextManager[None]] = nullcontext,
         watch: Callable[["SimWorld"], Watcher] = lambda world: Watcher(),
         clients: int = 0,
+        captures: bool = False,
     ) -> None:
         """`begin` is called when all nodes answer, and `around` stays open during the run. `clients` is the number of
         workers, if faults may hit them.
@@ -169,7 +171,8 @@ class SimWorld:
         self.seed = seed
         self.nodes = nodes
         self.loop = SimLoop()
-        self.trace = Trace()
+        self.trace = Trace(capture.Capture() if captures else None)
+        self._captured = b""
         self.started_ns = 0
         """The simulated time at which the run began."""
         draws = Draws(seed, "world")
@@ -307,7 +310,12 @@ class SimWorld:
         return evidence
 
     def summary(self) -> Summary:
-        return Summary(trace=self.trace.hash, situations=self.watcher.list_situations(), errors=self.errors)
+        return Summary(
+            trace=self.trace.hash,
+            situations=self.watcher.list_situations(),
+            errors=self.errors,
+            capture=self._captured,
+        )
 
     def logs(self) -> dict[str, str]:
         return {node: self._log(node) for node in self.machines}
@@ -370,6 +378,8 @@ class SimWorld:
 
     def _close(self) -> None:
         self.trace.seal()
+        if self.trace.capture:
+            self._captured = capture.pack(self.trace.capture.encode(), self.started_ns)
         self._stop_nodes()
         self.watcher.close()
         # Drop the pending callbacks of nodes, but not those of asyncio, which have None instead of arguments.

@@ -9,15 +9,19 @@ from hashlib import sha256
 
 import msgspec
 
+from sunder.harness.common.capture import Capture
+
 CHUNK_EVENTS = 1024
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class Trace:
-    __slots__ = ("_codes", "_pending", "_state", "add", "hash")
+    __slots__ = ("_codes", "_pending", "_state", "add", "capture", "hash")
 
-    def __init__(self) -> None:
+    def __init__(self, capture: Capture | None = None) -> None:
+        self.capture = capture
+        """Keeps messages and disk events for the report. It is no part of the hash."""
         self._pending: list[int | bytes] = []
         self.add: Callable[[tuple[int, int, bytes]], None] = self._pending.extend
         """Adds the event (time_ns, code, payload). This is `list.extend`, because a method of this class would be

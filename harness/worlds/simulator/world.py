@@ -9,6 +9,7 @@ from pathlib import Path
 
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
+from sunder.harness.core.following import is_followed
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import Diagnosis, World
 from sunder.harness.worlds.simulator.runtime import SimNode
@@ -57,6 +58,7 @@ class Simulator(World):
             around=database.while_simulated,
             watch=database.watch,
             clients=test.concurrency if "client" in test.families else 0,
+            captures=not (test.lean or is_followed(test)),
         )
 
     def problems(self, test: Test) -> Iterator[str]:

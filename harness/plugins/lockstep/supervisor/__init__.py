@@ -13,5 +13,6 @@ Its files, in the order in which to read them:
       procfs, system
     stepper, preemption, points          run one thread until its next stop
     output, trace                        what nodes print, and what makes two runs equal
+    cores                                core dumps
     sandbox, control, __main__           build the nodes, and answer the controller
 """

@@ -19,8 +19,8 @@ import msgspec
 
 from sunder.harness.plugins.lockstep import protocol
 from sunder.harness.plugins.lockstep.protocol import CONTROLLER, End, Start
-from sunder.harness.plugins.lockstep.supervisor import linux, processor, sandbox
-from sunder.harness.plugins.lockstep.supervisor.clock import BEGIN_NS
+from sunder.harness.plugins.lockstep.supervisor import cores, linux, processor, sandbox
+from sunder.harness.plugins.lockstep.supervisor.clock import BEGIN_NS, TRUE_OFFSET_NS
 from sunder.harness.plugins.lockstep.supervisor.control import Control
 from sunder.harness.plugins.lockstep.supervisor.kernel import Kernel
 from sunder.harness.plugins.lockstep.supervisor.scheduler import Scheduler, Thread
@@ -46,6 +46,12 @@ def supervise(start: Start, folder: Path) -> End:
     table = build_table(kernel, control.request)
     machines.filter = build_filter(table)
     stepper = Stepper(kernel, table, start)
+    if dump := start.dump:
+        nodes = kernel.scheduler.nodes
+        kernel.scheduler.call_at(
+            dump.wall_ns - TRUE_OFFSET_NS,
+            lambda: dump.node in nodes and cores.dump(nodes[dump.node], Path(dump.folder)),
+        )
     _tune()
     control.add_node(start.machine)
     control.start(CONTROLLER, start.command, is_program=True, ends_with_first=True)
@@ -61,6 +67,7 @@ def supervise(start: Start, folder: Path) -> End:
     return End(
         status=controller.status or 0,
         trace=trace.close(),
+        capture=kernel.scheduler.capture.encode(),
         inputs=control.hash_inputs(),
         hides_processor=kernel.processes.hides_processor,
     )

@@ -6,11 +6,12 @@ import errno
 import os
 import stat
 
+from sunder.harness.common.capture import Event
 from sunder.harness.plugins.lockstep.supervisor.clock import US
 from sunder.harness.plugins.lockstep.supervisor.descriptors import Descriptor, OpenFile, Transfer
 from sunder.harness.plugins.lockstep.supervisor.disk import Disk
 from sunder.harness.plugins.lockstep.supervisor.metadata import Key, Metadata
-from sunder.harness.plugins.lockstep.supervisor.output import Outputs
+from sunder.harness.plugins.lockstep.supervisor.output import Outputs, name_file
 from sunder.harness.plugins.lockstep.supervisor.scheduler import (
     Blocking,
     Node,
@@ -70,6 +71,13 @@ class RegularFiles(OpenFile):
 
     def sync(self, thread: Thread, key: Key, descriptor: Descriptor | None) -> Blocking:
         """Syncs one file or folder, through a descriptor or a mapping. Takes 0.2 to 3.2 ms, as on a fast disk."""
+        path = name_file(descriptor) if descriptor else "a mapped file"
+        event = self._scheduler.capture.add(Event(self._scheduler.now_ns, "sync", thread.node.name, path))
+        if not (result := (yield from self._sync(thread, key, descriptor))):
+            event.done_ns = self._scheduler.now_ns
+        return result
+
+    def _sync(self, thread: Thread, key: Key, descriptor: Descriptor | None) -> Blocking:
         disk, inode = self.find_journal(key)
         if disk is None or inode is None:
             yield from self._scheduler.stall(self.draw_sync_ns(thread.node))

@@ -272,7 +272,7 @@ class Control:
         job, printed = Job(node, is_program, ends_with_first), self._logs[name] if is_program else Pieces()
         self.jobs.append(job)
         self._printed.append(printed)
-        streams = dict.fromkeys(range(1, 3), self._kernel.outputs.open_pipe(node, printed))
+        streams = dict.fromkeys(range(1, 3), self._kernel.outputs.open_pipe(node, printed, is_log=is_program))
         for number, pipe in enumerate(pipes):
             assert self._asker is not None
             streams[number] = linux.copy_descriptor(self._asker.process.pidfd, pipe)

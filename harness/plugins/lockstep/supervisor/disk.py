@@ -134,6 +134,9 @@ class Disk:
 
     def cut_power(self) -> None:
         self.power_cut = True
+        self._scheduler.capture.note(
+            self._scheduler.now_ns, self._node.name, "loses power: no sync completes from now on"
+        )
 
     def release(self) -> None:
         """Lets the syncs continue that have waited because the power was cut."""

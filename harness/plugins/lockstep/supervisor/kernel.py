@@ -39,6 +39,14 @@ class Kernel:
         """The nodes in which a fault waits for a point."""
         self.processes.on_program.append(self._tell_points_of_program)
         self.processes.on_end.append(self._tell_points_of_end)
+        self.processes.on_program.append(lambda process: self._note(process, "starts"))
+        self.processes.on_end.append(lambda process: self._note(process, "ends"))
+
+    def _note(self, process: Process, what: str) -> None:
+        if process.job.is_program and process is process.job.first:
+            self.scheduler.capture.note(
+                self.scheduler.now_ns, process.node.name, f"the process {process.name} {what}"
+            )
 
     def _tell_points_of_program(self, process: Process) -> None:
         if points := self.points.get(process.node):

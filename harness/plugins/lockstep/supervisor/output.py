@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 
+from sunder.harness.common.capture import WRITE_BYTES_MAX, Event
 from sunder.harness.plugins.lockstep.supervisor.descriptors import Descriptor
 from sunder.harness.plugins.lockstep.supervisor.scheduler import Node, Scheduler, Thread
 from sunder.harness.worlds.nodes.log_files import BYTES_MAX, HEAD_BYTES, is_log
@@ -40,13 +41,15 @@ class Outputs:
         self.assertions: dict[Node, list[tuple[str, bytes]]] = {}
         """The writes of the Antithesis SDK that the controller has not taken yet, each with its file."""
 
-    def open_pipe(self, node: Node, pieces: Pieces) -> int:
+    def open_pipe(self, node: Node, pieces: Pieces, *, is_log: bool) -> int:
         """Returns a file descriptor whose bytes are added to `pieces`. What the controller prints is passed on."""
         scheduler, (reader, writer) = self._scheduler, os.pipe()
 
         def keep(content: bytes) -> None:
             scheduler.trace.add_bytes(scheduler.now_ns, node.name, "prints", content)
             pieces.append((scheduler.now_ns, content))
+            if is_log:
+                scheduler.capture.add(Event(scheduler.now_ns, "log", node.name, "", content))
 
         os.set_blocking(reader, False)
         scheduler.watch(reader, lambda _: self._drain(reader, _pass_on if node.is_controller else keep))
@@ -94,6 +97,10 @@ class Outputs:
             if not file.is_log:
                 head = b"".join(piece[:HEAD_BYTES] for _, piece in file.pieces)
                 file.is_log = is_log(file.path, head.decode(errors="replace"))
+        kind, kept = ("log", content) if file.is_log else ("write", content[:WRITE_BYTES_MAX])
+        self._scheduler.capture.add(
+            Event(self._scheduler.now_ns, kind, node.name, name_file(descriptor), kept)
+        )
         file.size, file.last_ns = file.size + len(content), self._scheduler.now_ns
         if file.size >= HEAD_BYTES and not file.is_log:
             file.pieces.clear()
@@ -106,6 +113,11 @@ class Outputs:
             return
         self._scheduler.unwatch(reader)
         os.close(reader)
+
+
+def name_file(descriptor: Descriptor) -> str:
+    """Returns the current path of a file, as valid Unicode."""
+    return descriptor.path.encode(errors="replace").decode()
 
 
 def _pass_on(content: bytes) -> None:

@@ -117,7 +117,11 @@ class Points:
         return True
 
     def _hold(self) -> Generator[Wait, None, None]:
+        self._note(f"a thread is held at `{self._reached}`")
         yield from self._scheduler.stall(self._hold_ns)
+        self._note(
+            "all threads stop" if self._freezes and not self._has_left else "the held thread continues"
+        )
         if self._has_left:
             return
         self._held_ns = max(1, self._scheduler.now_ns - self._reached_ns)
@@ -126,6 +130,9 @@ class Points:
             for process in self._frozen:
                 process.is_stopped = True
             yield Wait(self._scheduler.now_ns, interrupted=None)
+
+    def _note(self, text: str) -> None:
+        self._scheduler.capture.note(self._scheduler.now_ns, self._node.name, text)
 
     def _leave(self) -> None:
         self._has_left = True

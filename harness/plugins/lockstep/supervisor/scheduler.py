@@ -20,6 +20,7 @@ from weakref import ref
 
 from msgspec import Struct
 
+from sunder.harness.common.capture import Capture
 from sunder.harness.common.draws import Draws
 from sunder.harness.plugins.lockstep.supervisor.clock import BOOT_NS, NEVER, US, Clock
 from sunder.harness.plugins.lockstep.supervisor.trace import Trace
@@ -207,6 +208,7 @@ class Scheduler:
     def __init__(self, seed: int, trace: Trace) -> None:
         self.now_ns = BOOT_NS
         self.trace = trace
+        self.capture = Capture()
         self.nodes: dict[str, Node] = {}
         self.draws = Draws(seed, "lockstep")
         self._streams: dict[tuple[str, ...], Random] = {}

@@ -12,6 +12,7 @@ from functools import partial
 from types import GeneratorType
 from typing import Any
 
+from sunder.harness.common.capture import Event
 from sunder.harness.plugins.lockstep.protocol import Start
 from sunder.harness.plugins.lockstep.supervisor import preemption, processor
 from sunder.harness.plugins.lockstep.supervisor.clock import NOW, READINGS_LEFT, SPIN, US
@@ -79,7 +80,9 @@ class Stepper:
             if not thread.turns % BUSY_TURNS:
                 scheduler.suspend(thread, min(8 * thread.turns, 10_000) * US)
             elif self._random.random() < self._stall_share and not thread.node.is_controller:
-                scheduler.suspend(thread, spread(self._random, 200 * US, 8))
+                scheduler.suspend(thread, stall_ns := spread(self._random, 200 * US, 8))
+                text = b"thread %d gets no CPU for %.1f ms" % (thread.local_id, stall_ns / 1e6)
+                scheduler.capture.add(Event(scheduler.now_ns, "stall", thread.node.name, "", text))
             elif self._take_turn(thread):
                 scheduler.add(thread)
 

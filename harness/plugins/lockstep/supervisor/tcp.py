@@ -16,6 +16,7 @@ from collections import Counter, deque
 from contextlib import suppress
 from typing import Literal
 
+from sunder.harness.common.capture import Event
 from sunder.harness.plugins.lockstep.supervisor.addresses import Endpoint, InternetSocket
 from sunder.harness.plugins.lockstep.supervisor.clock import MS, SECOND
 from sunder.harness.plugins.lockstep.supervisor.descriptors import Descriptor, Transfer
@@ -97,7 +98,7 @@ class End:
         """`wire` is the other end of the Unix socket that the program holds."""
         self.owner, self.node, self._wire, self._connections = owner, owner.node, wire, connections
         self._scheduler, self._links = connections.scheduler, connections.links
-        self._segments = deque[tuple[int, Segment]]()
+        self._segments = deque[tuple[int, Segment, Event]]()
         self._bytes = 0
         self.received = 0
         """The number of segments with data that have arrived."""
@@ -192,7 +193,10 @@ class End:
             )  # Linux tries more often than the simulator
         self._has_sent_all |= not size
         self._bytes += size
-        self._segments.append((now_ns + delay_ns, segment))
+        kind, content = ("tcp", segment) if isinstance(segment, bytes) else (segment, b"")
+        route = self.peer.owner.remote or self.owner.local, self.owner.remote or self.peer.owner.local
+        event = Event(now_ns, kind, self.node.name, self.peer.node.name, content, None, route)
+        self._segments.append((now_ns + delay_ns, segment, self._scheduler.capture.add(event)))
         if len(self._segments) == 1:
             self._schedule(now_ns + delay_ns)
 
@@ -205,7 +209,7 @@ class End:
         self._is_scheduled = False
         segments, was_full = self._segments, self._bytes >= WINDOW_BYTES
         while segments:
-            due_ns, segment = segments[0]
+            due_ns, segment, _ = segments[0]
             if due_ns > self._scheduler.now_ns:
                 self._schedule(due_ns)
                 break
@@ -239,7 +243,9 @@ class End:
 
     def _hand_over(self, segment: Segment) -> bool:
         """Gives the first segment to the peer. Returns False if no further one can follow now."""
-        peer = self.peer
+        peer, (due_ns, _, event) = self.peer, self._segments[0]
+        if not (peer.is_closed or event.content):
+            event.done_ns = self._scheduler.now_ns
         if peer.is_closed or segment == "RST":
             peer.abort(errno.ECONNRESET)
             self.abort(errno.ECONNRESET)
@@ -265,10 +271,12 @@ class End:
             done = len(segment)  # the program has only said that it will read no more
         self._bytes -= done
         peer.received += done > 0
-        due_ns, _ = self._segments.popleft()
+        self._segments.popleft()
         if done < len(segment):
-            self._segments.appendleft((due_ns, segment[done:]))
+            self._segments.appendleft((due_ns, segment[done:], event))
             self._scheduler.watch_writing(peer._wire.fileno())
+        else:
+            event.done_ns = self._scheduler.now_ns
         return done == len(segment)
 
     def _is_abandoned(self) -> bool:

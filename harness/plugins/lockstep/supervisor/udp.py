@@ -7,6 +7,7 @@ import socket
 from collections import deque
 from itertools import count
 
+from sunder.harness.common.capture import Event
 from sunder.harness.plugins.lockstep.supervisor.addresses import ANY, Endpoint, InternetSocket, Ports, route
 from sunder.harness.plugins.lockstep.supervisor.descriptors import Descriptor, Invented, Transfer
 from sunder.harness.plugins.lockstep.supervisor.links import Links
@@ -72,13 +73,16 @@ class Datagrams:
             impairment.hits.update(
                 lost=bool(packet.lost), duplicated=packet.duplicated, reordered=packet.reordered
             )
+        event = scheduler.capture.add(
+            Event(scheduler.now_ns, "udp", here.name, there.name, content, None, (source, target))
+        )
         for _ in range(copies):
             scheduler.call_at(
-                scheduler.now_ns + delay_ns, lambda: self._arrive(sender, source, there, target, content)
+                scheduler.now_ns + delay_ns, lambda: self._arrive(sender, source, there, target, event)
             )
 
     def _arrive(
-        self, sender: UdpSocket, source: Endpoint, there: Node, target: Endpoint, content: bytes
+        self, sender: UdpSocket, source: Endpoint, there: Node, target: Endpoint, event: Event
     ) -> None:
         links, here = self._links, sender.node
         if not links.carries(here, there):
@@ -87,7 +91,8 @@ class Datagrams:
                 return
         elif receivers := [each for each in self.ports.find(there, target) if each.remote in (None, source)]:
             if len(receivers[0].inbox) < INBOX_MAX:
-                receivers[0].inbox.append((source, content))
+                receivers[0].inbox.append((source, event.content))
+                event.done_ns = self._scheduler.now_ns
                 receivers[0].set_readable()
             return
         if sender.remote == target and links.carries(there, here):

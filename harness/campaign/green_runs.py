@@ -1,0 +1,67 @@
+"""Remembers which log lines and errors the green runs of a night have, and compares its red runs with them."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign.jobs import FinishedJob
+from sunder.harness.common.errors import UsageError
+from sunder.harness.judging import run_files
+from sunder.harness.results import run_folder, unusual
+from sunder.harness.results.recording import Recording, write_report
+from sunder.history import limits
+from sunder.history.history import Malformed
+from sunder.history.journal import read_journal
+from sunder.history.stream import find_windowed_header
+
+FILE = "green-runs.json"
+TEMPLATES_MAX = 50_000
+
+
+class GreenRuns(msgspec.Struct):
+    """The number of green runs of each system, and their templates (harness/results/unusual.py)."""
+
+    night: int
+    runs: dict[str, int] = {}
+    templates: dict[str, set[str]] = {}
+
+    @classmethod
+    def load(cls, folder: Path, night: int) -> GreenRuns:
+        """Returns what an earlier command has saved for this night in the campaign's folder, if anything."""
+        with suppress(OSError, ValueError, msgspec.MsgspecError, RecursionError):
+            saved = msgspec.json.decode(limits.read_stored_file(folder / FILE), type=cls)
+            if saved.night == night:
+                return saved
+        return cls(night)
+
+    def save(self, folder: Path) -> None:
+        run_folder.write_file(folder / FILE, msgspec.json.encode(self))
+
+    def add(self, done: FinishedJob) -> None:
+        known = self.templates.setdefault(system := done.job.settings.system, set())
+        if done.verdict is Valid.VALID and len(known) < TEMPLATES_MAX:
+            known.update(done.templates)
+            self.runs[system] = self.runs.get(system, 0) + 1
+
+    def annotate(self, folder: Path) -> None:
+        """Saves what only this red run has in its folder, and puts it into its report. `unusual.read` returns it.
+
+        Does nothing if the system has no green run, or if the run is damaged or too long to load.
+        """
+        with suppress(UsageError, Malformed):
+            run_folder.refuse_links(folder)
+            saved, file = run_folder.read_run(folder), run_files.find_history(folder)
+            runs = self.runs.get(system := saved.settings.system)
+            if not (runs and saved.result and file.is_file()) or find_windowed_header(file):
+                return
+            history, logs = read_journal(file), run_folder.list_logs(folder)
+            found = unusual.compare_with_green(history, logs, self.templates.get(system, ()), runs)
+            run_folder.write_file(folder / run_files.UNUSUAL, msgspec.json.encode(found))
+            is_replay = bool(saved.environment.get("scheduled"))
+            write_report(
+                saved, history, logs, command=Recording(folder, saved.settings, {}, is_replay).command
+            )

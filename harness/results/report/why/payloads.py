@@ -1,0 +1,170 @@
+"""Makes bytes legible without knowing their protocol.
+
+It tries common encodings, and accepts one only if it accounts for every byte: HTTP/1 and HTTP/2, text, MessagePack and
+Protocol Buffers. In other bytes, it looks for such messages behind their lengths, and for words. All of this is a guess.
+"""
+
+import base64
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from typing import Any, cast
+
+import msgspec
+
+BYTES_MAX, DEPTH_MAX, LENGTHS_MAX, HEX_BYTES_MAX = 8_192, 8, 48, 12
+
+_HTTP = re.compile(rb"(?s)([A-Z]+ \S+(?= HTTP/1)|HTTP/1\.\d \d+).*?\r\n\r\n")
+_CHUNK = re.compile(rb"([0-9a-f]{1,6})\r\n")
+_BASE64 = re.compile(r'"([A-Za-z0-9+/]{2,}={0,2})"(?!:)')
+_LENGTH = re.compile(rb"(?s)(?=\0\0(?!\0\0)..|(?!\0\0)..\0\0)")
+_FRAMES = ("DATA", "HEADERS", "PRIORITY", "RST_STREAM", "SETTINGS", "PUSH", "PING", "GOAWAY", "WINDOW_UPDATE")
+
+
+def describe(content: bytes, depth: int = 0) -> str:
+    r"""Returns one line. Fields of Protocol Buffers appear as `{number:value}`, and unknown bytes as `<hex>`.
+
+    >>> describe(b"\x01\0\0\0\x08\x08\x03\x12\x04\x0a\x02k7")
+    '<01> {1:3 2:{1:"k7"}}'
+    """
+    content = content[:BYTES_MAX]
+    if depth > DEPTH_MAX:
+        return _find_words(content)
+    for decode in (_read_http, _read_text, _read_http2, _read_message):
+        with suppress(ValueError):
+            return decode(content, depth + 1)
+    return (
+        " ".join(filter(None, _split_at_lengths(content, depth + 1))) if depth < 3 else _find_words(content)
+    )
+
+
+def _read_http(content: bytes, depth: int) -> str:
+    if head := _HTTP.match(content):
+        return f"{head[1].decode()} {describe(content[head.end() :], depth)}".rstrip()
+    chunks: list[bytes] = []
+    while (size := _CHUNK.match(content)) and content.startswith(
+        b"\r\n", end := size.end() + int(size[1], 16)
+    ):
+        chunks.append(content[size.end() : end])
+        content = content[end + 2 :]
+    if content or not chunks:
+        raise ValueError
+    return describe(b"".join(chunks), depth)
+
+
+def _read_text(content: bytes, depth: int) -> str:
+    text = re.sub(r"[\r\n\t]+", " ", content.decode()).strip(" ")
+    if not text.isprintable():
+        raise ValueError
+    return _BASE64.sub(_read_base64, text)
+
+
+def _read_base64(quoted: re.Match[str]) -> str:
+    with suppress(ValueError):
+        if (text := base64.b64decode(quoted[1]).decode("ascii")).isprintable():
+            return f"base64({text})"
+    return quoted[0]
+
+
+def _read_http2(content: bytes, depth: int) -> str:
+    frames: list[tuple[str, int, bytes]] = []
+    while content:
+        end, stream = 9 + int.from_bytes(content[:3]), int.from_bytes(content[5:9])
+        if end > len(content) or content[3] >= len(_FRAMES) or stream >> 24 or not (stream or content[3] > 3):
+            raise ValueError
+        frames.append((_FRAMES[content[3]], stream, content[9:end]))
+        content = content[end:]
+    return " ".join(
+        f"{name}({stream})" + (f" {describe(body, depth)}" if name == "DATA" else "")
+        for name, stream, body in frames
+    )
+
+
+def _read_message(content: bytes, depth: int) -> str:
+    with suppress(ValueError, msgspec.MsgspecError, RecursionError, TypeError):
+        if b"\x81" <= content[:1] <= b"\x9f":  # a short map or array
+            return _show(msgspec.msgpack.decode(content), depth)
+    fields = [*_read_fields(iter(content))]
+    return (
+        "{" + " ".join(f"{number}:{_show(value, depth)}" for number, value in fields if _is_set(value)) + "}"
+    )
+
+
+def _is_set(value: int | bytes) -> bool:
+    """Whether a field differs from its default. Some encoders also send zeros, and messages that have only zeros."""
+    with suppress(ValueError):
+        if isinstance(value, bytes) and len(value) < 32:
+            return any(_is_set(each) for _, each in _read_fields(iter(value)))
+    return bool(value)
+
+
+def _read_fields(stream: Iterator[int]) -> Iterator[tuple[int, int | bytes]]:
+    """Yields the fields of a message of Protocol Buffers. Raises ValueError if it is none."""
+    for first in stream:
+        number, kind = divmod(first if first < 128 else first - 128 + (_read_varint(stream) << 7), 8)
+        if not 0 < number < 2_048 or kind not in (0, 1, 2, 5):
+            raise ValueError
+        if kind == 0:
+            yield number, _read_varint(stream)
+            continue
+        size = {1: 8, 5: 4}.get(kind) or _read_varint(stream)
+        if len(content := bytes(islice(stream, size))) < size:
+            raise ValueError
+        yield number, content if kind == 2 else int.from_bytes(content, "little")
+
+
+def _read_varint(stream: Iterator[int]) -> int:
+    value = 0
+    for place, byte in enumerate(islice(stream, 10)):
+        value |= (byte & 127) << 7 * place
+        if byte < 128:
+            return value
+    raise ValueError
+
+
+def _show(value: Any, depth: int) -> str:
+    match value:
+        case list() | dict() if depth > DEPTH_MAX:
+            return "…"
+        case list():
+            return f"[{' '.join(_show(each, depth + 1) for each in cast('list[Any]', value))}]"
+        case dict():
+            pairs = cast("dict[Any, Any]", value).items()
+            return "{" + " ".join(f"{name}:{_show(each, depth + 1)}" for name, each in pairs) + "}"
+        case bytes():
+            is_word = value.isascii() and value.decode().isprintable()
+            return _quote(value.decode()) if is_word else describe(value, depth)
+        case int() if value >= 1 << 48:  # probably an id, which logs tend to have in hex
+            return f"{f'{value:x}'[:4]}…{value & 0xFFFF:04x}"
+        case _:
+            return msgspec.json.encode(value, enc_hook=lambda _: "?").decode()
+
+
+def _quote(text: str) -> str:
+    return text if text.startswith('"') else f'"{text}"'
+
+
+def _split_at_lengths(content: bytes, depth: int) -> Iterator[str]:
+    """Finds the messages that follow their length, which may have either byte order, and four more bytes after it."""
+    done = 0
+    for at in (each.start() for each in islice(_LENGTH.finditer(content), LENGTHS_MAX)):
+        size = min(int.from_bytes(content[at : at + 4]), int.from_bytes(content[at : at + 4], "little"))
+        for start in (at + 4, at + 8):
+            end = start + size
+            if at >= done and start + 4 <= end <= len(content):
+                with suppress(ValueError):
+                    yield from (_find_words(content[done:at]), _read_message(content[start:end], depth))
+                    done = end
+    yield _find_words(content[done:])
+
+
+def _find_words(content: bytes) -> str:
+    """Returns the words, and the bytes between them in hex. Leaves out zeros, which mostly pad numbers."""
+    parts: list[str] = []
+    for number, part in enumerate(re.split(rb"([ -~]{4,}|\w{2,}|(?<=\x01)\w)", content)):
+        if number % 2:
+            parts.append(part.decode())
+        elif part := re.sub(rb"\0\0+", b"\0", part).strip(b"\0"):
+            parts.append(f"<{part[:HEX_BYTES_MAX].hex()}{'…' * (len(part) > HEX_BYTES_MAX)}>")
+    return " ".join(parts)

@@ -1,0 +1,198 @@
+"""Draws the section: the lines that only a red run has, and a sequence diagram for each kind of anomaly."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+
+from sunder.checkers.verdict import Anomaly
+from sunder.harness.common.capture import Event
+from sunder.harness.core.logs import log_lines
+from sunder.harness.core.logs.log_lines import Line, Logs
+from sunder.harness.results import unusual
+from sunder.harness.results.next_steps import Step
+from sunder.harness.results.report.markup import Content, Markup, el, join
+from sunder.harness.results.report.parts import command_box, format_message, heading, more, titled_section
+from sunder.harness.results.report.run_data import RunData
+from sunder.harness.results.report.why.sequence import Row, Story, find_period
+from sunder.harness.results.unusual import CLIENTS, Comparison
+from sunder.harness.results.wording import count, cut, duration, join_items, seconds
+from sunder.history.alarms import CONTROL_LINE
+
+DIAGRAMS_MAX, KINDS_SHOWN, LANES_MAX, ERRORS_MAX = 3, 6, 12, 100_000
+TEXT_MAX, LANE_WIDTH = 400, 36
+PAUSE_NS = 100_000_000
+NOUNS = {
+    "note": "process event",
+    "heal": "ended fault",
+    "late": "message",
+    "unusual": "log line",
+    "log": "log line",
+    "disk": "disk event",
+    "operation": "client event",
+}
+
+CAPTURED = (
+    "Time runs down, in seconds. An arrow stands where its message was sent. Contents are decoded without a schema: "
+    "`{1:5}` is field 1 of Protocol Buffers, and `<0a>` are other bytes. The keys and values of the witness are marked. "
+    "Events far from the witness and its faults are left out, unless they carry its values."
+)
+UNCAPTURED = (
+    "Time runs down, in seconds. Runs in lockstep and in the simulator also show messages and syncs here."
+)
+ESTIMATED = " Log lines have the times of their nodes' clocks, which a fault may have changed."
+
+
+@dataclass(frozen=True)
+class Clues:
+    """What a run folder has beside the history and the logs."""
+
+    events: Sequence[Event] = ()
+    comparison: Comparison | None = None
+    """The comparison with the green runs of a night."""
+    list_steps: Callable[[str, int], Sequence[Step]] = lambda node, at_ns: ()
+    """Returns the commands that look closer at a node and a time."""
+
+
+def render(run: RunData, anomalies: Sequence[Anomaly], logs: Logs, clues: Clues) -> Markup:
+    """`anomalies` are those that count, the worst first. Returns nothing if the history is all that there is."""
+    if not (anomalies and (logs.lines or logs.untimed or clues.events)):
+        return Markup()
+    lines = _read_lines(clues.events) or logs.lines
+    start_ns, end_ns = find_period(run, anomalies[0])
+    comparison = clues.comparison or unusual.compare_with_earlier(
+        [*lines, *_list_errors(run)], start_ns, end_ns
+    )
+    templates, diagrams = {each.template for each in comparison.kinds}, list[Markup]()
+    for kind in [*dict.fromkeys(each.kind for each in anomalies)][:DIAGRAMS_MAX]:
+        story = Story(run, anomaly := next(each for each in anomalies if each.kind == kind))
+        title = el("summary", format_message(cut(anomaly.message, TEXT_MAX)))
+        drawn = _draw(story, story.list_rows(clues.events, lines, templates))
+        diagrams.append(el("details", title, drawn, class_="sequence", open=not diagrams))
+    legend = CAPTURED if clues.events else UNCAPTURED + ESTIMATED * logs.aligned
+    if clues.events and clues.events[0].at_ns > start_ns + PAUSE_NS:
+        legend += f" The capture begins only at {seconds(clues.events[0].at_ns)}."
+    first = next((o for o in run.proof(anomalies[0]) if o.node and o.type == "ok"), None)
+    steps = (
+        clues.list_steps(str(first.node), first.invoke.time)
+        if first
+        else clues.list_steps("n1", max(start_ns, 1_000))
+    )
+    return titled_section(
+        "Why",
+        "What the nodes did around the anomaly.",
+        list_unusual(comparison, KINDS_SHOWN),
+        heading("In order of time", ""),
+        el("p", format_message(legend), class_="hint"),
+        *diagrams,
+        *(join(el("p", each.purpose), command_box(each.command, each.purpose)) for each in steps),
+    )
+
+
+def list_unusual(comparison: Comparison, shown: int) -> Markup:
+    """Lists the log lines and errors with their counts, for a report or for the card of a night."""
+    title, hint = "New log lines and errors", "not seen before the round in which the anomaly began"
+    if comparison.green_runs:
+        title, hint = (
+            "Only in red runs",
+            f"compared with {count(comparison.green_runs, 'green run')} of the night",
+        )
+    rows = [
+        el(
+            "li",
+            el("b", f"{each.count:,}\N{MULTIPLICATION SIGN}"),
+            el("span", join_items(each.nodes, 3)),
+            el("code", cut(log_lines.flatten(each.example), TEXT_MAX)),
+        )
+        for each in comparison.kinds[: unusual.KINDS_MAX]
+    ]
+    return join(
+        heading(title, f"({hint})"),
+        el("ul", *rows[:shown], class_="counted") if rows else el("p", "No such log line or error."),
+        more(len(rows[shown:]), el("ul", *rows[shown:], class_="counted")),
+    )
+
+
+def _read_lines(events: Sequence[Event]) -> list[Line]:
+    """Returns the log lines of a capture. Their times are exact, whatever the clocks of the nodes show."""
+    lines, rests = list[Line](), dict[tuple[str, str], bytes]()
+    for each in events:
+        if each.kind == "log":
+            log = each.node, each.target
+            *whole, rests[log] = (rests.get(log, b"")[: unusual.LINE_MAX] + each.content).split(b"\n")
+            texts = (log_lines.strip_time(each.node, line.decode(errors="replace")) for line in whole)
+            lines += [Line(each.at_ns, each.node, text) for text in texts if text and text != CONTROL_LINE]
+    return lines
+
+
+def _list_errors(run: RunData) -> Iterator[Line]:
+    errors = run.clients.error
+    for at in map(int, (run.clients.type * (run.clients.depth == 0)).nonzero()[0][:ERRORS_MAX]):
+        if error := errors.names[int(errors.codes[at])]:
+            yield Line(int(run.clients.answered_ns[at]), CLIENTS, str(error))
+
+
+def _draw(story: Story, rows: Sequence[Row]) -> Markup:
+    names = {name for row in rows for name in (row.node, row.target)} - {"", CLIENTS}
+    lanes = {
+        name: LANE_WIDTH * i + LANE_WIDTH // 2 for i, name in enumerate([CLIENTS, *sorted(names)][:LANES_MAX])
+    }
+    titles = (el("text", name[-7:], x=x, y=15) for name, x in lanes.items())
+    parts = [el("div", el("time"), el("svg", *titles, width=LANE_WIDTH * len(lanes)), class_="step head")]
+    for is_open, group in groupby(rows, lambda row: row.is_open):
+        own = [*group]
+        drawn = [_draw_row(story, row, lanes) for row in own]
+        if is_open:
+            parts += drawn
+            continue
+        kinds, span_ns = Counter(NOUNS.get(row.kind, row.kind) for row in own), own[-1].at_ns - own[0].at_ns
+        title = ", ".join(count(number, noun) for noun, number in kinds.most_common())
+        parts.append(
+            el("details", el("summary", title + f" from {duration(span_ns)}" * (span_ns > PAUSE_NS)), *drawn)
+        )
+    return el("div", *parts)
+
+
+def _draw_row(story: Story, row: Row, lanes: dict[str, int]) -> Markup:
+    here, there, path = lanes.get(row.node), lanes.get(row.target), None
+    if here and there and here != there:
+        back = 6 if there < here else -6
+        tip = (
+            f"H{there + 2 * back}m-4-4l8 8m0-8l-8 8"
+            if row.is_lost
+            else f"H{there}m{back}-4l{-back} 4l{back} 4"
+        )
+        path = f"M{here} 11{tip}"
+    elif here:
+        path = f"M{here - 4} 7h8v8h-8z" if row.kind == "disk" else f"M{here} 7l4 4l-4 4l-4-4z"
+    who = " → ".join(cut(each, 40) for each in (row.node, row.target) if each)
+    return el(
+        "div",
+        el("time", f"{row.at_ns / 1e9:.6f}"),
+        el("svg", path and el("path", d=path), width=LANE_WIDTH * len(lanes), aria_hidden="true"),
+        el(
+            "span",
+            el("b", who),
+            " ",
+            *_mark(story, row.text),
+            " ",
+            row.remark and el("i", cut(row.remark, TEXT_MAX)),
+        ),
+        class_=f"step is-{row.kind}" + " is-lost" * row.is_lost,
+    )
+
+
+def _mark(story: Story, text: str) -> list[Content]:
+    """Shortens a text, but keeps the witness's value in it. Values are marked only beside a key, because numbers are common."""
+    if (found := story.key.search(text)) is None:
+        return [cut(text, TEXT_MAX)]
+    value = next(
+        (each for each in story.words.finditer(text, found.end()) if not story.key.match(each[0])), found
+    )
+    if value.start() > TEXT_MAX * 3 // 4:
+        text = f"{text[: TEXT_MAX // 4]} … {text[value.start() - TEXT_MAX // 4 :]}"
+    return [
+        el("mark", part) if i % 2 else part for i, part in enumerate(story.words.split(cut(text, TEXT_MAX)))
+    ]

@@ -1,0 +1,112 @@
+"""Finds the log lines and the errors that set a red run apart from green runs, or from its own earlier rounds.
+
+Lines are compared by their templates, which leave out times, numbers and ids.
+"""
+
+import re
+from collections.abc import Container, Iterable, Iterator, Mapping
+from functools import lru_cache
+from pathlib import Path
+
+import msgspec
+
+from sunder.checkers.health.errors import generalize
+from sunder.harness.core.logs import log_lines
+from sunder.harness.core.logs.log_lines import Line
+from sunder.harness.judging import run_files
+from sunder.history import limits
+from sunder.history.alarms import CONTROL_LINE
+from sunder.history.history import History
+
+CLIENTS = "clients"
+"""Takes the place of the node, if a line is the error of an operation."""
+
+LOG_MAX = 16 << 20
+"""Only this many characters of each log are compared."""
+LINE_MAX, TEMPLATE_MAX, KINDS_MAX = 2_000, 160, 100
+
+_SEVERE = re.compile(r"(?i)\b(warn|err|fatal|panic|crit|severe|fail|corrupt)|exception")
+
+
+class Kind(msgspec.Struct):
+    """All lines of a run that have one template."""
+
+    template: str
+    example: str
+    nodes: list[str]
+    count: int = 0
+
+
+class Comparison(msgspec.Struct, frozen=True):
+    """What only a red run has. Warnings and errors come first."""
+
+    kinds: list[Kind]
+    green_runs: int = 0
+    """With how many runs it was compared. If 0, it was compared with its own earlier rounds."""
+
+
+@lru_cache(maxsize=4_096)
+def make_template(text: str) -> str:
+    """Returns what all lines of one logging statement have in common.
+
+    >>> make_template('{"ts": 17, "msg": "8e9e05c5 lost peers [n2, n3] after 1.5s"}')
+    '# lost peers [#] after #'
+    """
+    general = generalize(log_lines.message(text)[:LINE_MAX])
+    return " ".join(re.sub(r"#(?:[-\s.,:/]+#)+", "#", general).split())[:TEMPLATE_MAX]
+
+
+def list_templates(history: History, logs: Mapping[str, log_lines.Text]) -> set[str]:
+    """Returns the templates of all log lines and errors of a run."""
+    return {make_template(each.text) for each in _list_lines(history, logs)}
+
+
+def compare_with_green(
+    history: History, logs: Mapping[str, log_lines.Text], usual: Container[str], green_runs: int
+) -> Comparison:
+    """Returns the lines of a run that no green run has. `usual` has the templates of these runs."""
+    lines = (each for each in _list_lines(history, logs) if make_template(each.text) not in usual)
+    return Comparison(_count(lines), green_runs)
+
+
+def compare_with_earlier(lines: Iterable[Line], start_ns: int, end_ns: int) -> Comparison:
+    """Returns the lines that first appear in this period, with their counts in the whole run."""
+    known = [(make_template(each.text), each) for each in sorted(lines)]
+    new = {template for template, each in known if each.at_ns <= end_ns}
+    new -= {template for template, each in known if each.at_ns < start_ns}
+    return Comparison(_count(each for template, each in known if template in new))
+
+
+def read(folder: Path) -> Comparison | None:
+    """Returns the comparison that a night has left in a run folder, unless it is missing or damaged."""
+    try:
+        content = limits.read_stored_file(folder / run_files.UNUSUAL, 1 << 20)
+        return msgspec.json.decode(content, type=Comparison)
+    except (OSError, ValueError, msgspec.MsgspecError, RecursionError):
+        return None
+
+
+def _list_lines(history: History, logs: Mapping[str, log_lines.Text]) -> Iterator[Line]:
+    """Yields all log lines and errors, without their times."""
+    for node, log in logs.items():
+        for line in log[:LOG_MAX].splitlines():
+            if line != CONTROL_LINE and (text := log_lines.strip_time(node, line)):
+                yield Line(0, node, text)
+    for each in history.client:
+        if each.parent is None and each.complete is not None and each.complete.error:
+            yield Line(0, CLIENTS, str(each.complete.error))
+
+
+def _count(lines: Iterable[Line]) -> list[Kind]:
+    kinds: dict[str, Kind] = {}
+    for line in lines:
+        template = make_template(line.text)
+        kind = kinds.setdefault(template, Kind(template, line.text[:LINE_MAX], []))
+        kind.count += 1
+        if line.node not in kind.nodes:
+            kind.nodes.append(line.node)
+    return sorted(kinds.values(), key=_is_harmless)[:KINDS_MAX]
+
+
+def _is_harmless(kind: Kind) -> bool:
+    return CLIENTS not in kind.nodes and not _SEVERE.search(kind.example)
