@@ -29,6 +29,8 @@ def describe(content: bytes, depth: int = 0) -> str:
     '<01> {1:3 2:{1:"k7"}}'
     """
     content = content[:BYTES_MAX]
+    if content and not any(content):
+        return "<00>"
     if depth > DEPTH_MAX:
         return _find_words(content)
     for decode in (_read_http, _read_text, _read_http2, _read_message):

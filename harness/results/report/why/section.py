@@ -18,12 +18,13 @@ from sunder.harness.results.report.parts import command_box, format_message, hea
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why.sequence import Row, Story, find_period
 from sunder.harness.results.unusual import CLIENTS, Comparison
-from sunder.harness.results.wording import count, cut, duration, join_items, seconds
+from sunder.harness.results.wording import count, cut, join_items, seconds
 from sunder.history.alarms import CONTROL_LINE
 
 DIAGRAMS_MAX, KINDS_SHOWN, LANES_MAX, ERRORS_MAX = 3, 6, 12, 100_000
 TEXT_MAX, LANE_WIDTH = 400, 36
-PAUSE_NS = 100_000_000
+PAUSE_NS = 1_000_000_000
+"""If a capture begins this much after a period, it has lost its oldest events."""
 NOUNS = {
     "note": "process event",
     "heal": "ended fault",
@@ -76,9 +77,9 @@ def render(run: RunData, anomalies: Sequence[Anomaly], logs: Logs, clues: Clues)
         legend += f" The capture begins only at {seconds(clues.events[0].at_ns)}."
     first = next((o for o in run.proof(anomalies[0]) if o.node and o.type == "ok"), None)
     steps = (
-        clues.list_steps(str(first.node), first.invoke.time)
+        clues.list_steps(str(first.node), first.end_ns)
         if first
-        else clues.list_steps("n1", max(start_ns, 1_000))
+        else clues.list_steps(next(iter(run.history.header.nodes), ""), max(start_ns, 1_000))
     )
     return titled_section(
         "Why",
@@ -147,11 +148,9 @@ def _draw(story: Story, rows: Sequence[Row]) -> Markup:
         if is_open:
             parts += drawn
             continue
-        kinds, span_ns = Counter(NOUNS.get(row.kind, row.kind) for row in own), own[-1].at_ns - own[0].at_ns
+        kinds = Counter(NOUNS.get(row.kind, row.kind) for row in own)
         title = ", ".join(count(number, noun) for noun, number in kinds.most_common())
-        parts.append(
-            el("details", el("summary", title + f" from {duration(span_ns)}" * (span_ns > PAUSE_NS)), *drawn)
-        )
+        parts.append(el("details", el("summary", title), *drawn))
     return el("div", *parts)
 
 

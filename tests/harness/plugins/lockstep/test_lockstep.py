@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import html
 import json
 import re
 import shlex
@@ -14,6 +15,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+import dpkt
 import pytest
 from commands import ROOT, environment, python, run_tests
 from containers import needs_compose, node_image
@@ -113,6 +115,41 @@ def test_a_missing_fsync_is_found_and_run_twice(failure: tuple[Path, str]) -> No
     assert "Lost write" in printed and "a second run gave the same history, byte for byte" in printed
     [confirm] = [line for line in printed.splitlines() if line.startswith("confirm")]
     assert confirm.endswith("--plugin tiny_store.py --world docker --times 3")
+
+
+def find_command(place: Path, option: str) -> str:
+    page = html.unescape((place / "runs/latest/report.html").read_text())
+    return re.findall(rf"<code>sunder ([^<]* {option} [^<]*)", page)[0]
+
+
+@pytest.mark.slow
+def test_the_report_shows_the_write_before_the_power_loss_and_offers_the_traffic(failed: Path) -> None:
+    page = (failed / "runs/latest/report.html").read_text()
+    assert re.search(r"writes \S*log: \[&quot;<mark>.*?loses power.*?the store is ready", page)
+    sunder(find_command(failed, "--pcap"), failed)
+    with (failed / "traffic.pcap").open("rb") as file:
+        packets = [dpkt.ip.IP(packet) for _, packet in dpkt.pcap.Reader(file)]
+    assert (2, 1, 7000, b'["k') in {(p.src[-1], p.dst[-1], p.tcp.dport, p.tcp.data[:3]) for p in packets}
+
+
+@pytest.mark.nightly
+def test_the_report_offers_a_core_dump_that_does_not_change_the_run(failed: Path) -> None:
+    printed = sunder(find_command(failed, "--core"), failed)
+    assert "the same as the run, byte for byte" in printed
+    [words] = [shlex.split(line) for line in printed.splitlines() if re.match("gdb .*python", line)]
+    assert b"the store is ready" in (failed / words[-1]).read_bytes()
+    if shutil.which("gdb"):
+        assert "Py_BytesMain" in subprocess.check_output(
+            [*words, "-batch", "-ex", "bt"], cwd=failed, text=True
+        )
+    for moment, problem in {
+        "n9@1s": "names none of",
+        "n1@1h": "outside the run",
+        "n1@0.8s": "no process",
+    }.items():
+        assert problem in sunder(
+            f"replay runs/latest --plugin tiny_store.py --core {moment}", failed, exits.USAGE
+        )
 
 
 @pytest.mark.slow

@@ -229,7 +229,7 @@ def test_answers_are_shown_up_to_the_last_operation_of_a_witness_that_ends_after
     text = rendered(history, sample_runs.results(*sample_runs.verdicts(lost)), {"n1": "+9 much later"}).text
     assert "until 0.004 s, when the last operation of the witness ended" in text
     assert "get of x → nothing, at 0.004 s" in text
-    assert "Node logs" not in text
+    assert "much later" not in text
 
 
 @pytest.mark.slow
