@@ -143,9 +143,9 @@ def write_summaries(
     plan = running.plan
     with tolerating(plan.folder):
         for entry in night.entries:
+            if entry.run and entry.jobs and entry.verdict is Valid.INVALID:
+                running.green_runs.annotate(plan.folder / entry.run)
             if entry.bug.run is not None:
-                if entry.jobs:
-                    running.green_runs.annotate(plan.folder / entry.bug.run)
                 pack_bug(plan.folder / entry.bug.run)
         files = {
             SUMMARY: message.markdown(night),

@@ -56,7 +56,8 @@ class GreenRuns(msgspec.Struct):
             run_folder.refuse_links(folder)
             saved, file = run_folder.read_run(folder), run_files.find_history(folder)
             runs = self.runs.get(system := saved.settings.system)
-            if not (runs and saved.result and file.is_file()) or find_windowed_header(file):
+            is_red = saved.result is not None and saved.result.verdict is Valid.INVALID
+            if not (runs and is_red and file.is_file()) or find_windowed_header(file):
                 return
             history, logs = read_journal(file), run_folder.list_logs(folder)
             found = unusual.compare_with_green(history, logs, self.templates.get(system, ()), runs)

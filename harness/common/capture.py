@@ -25,16 +25,16 @@ Endpoint = tuple[str, Annotated[int, msgspec.Meta(ge=0, le=65_535)]]
 
 
 class Event(msgspec.Struct, array_like=True, gc=False):
-    """Something that a node or a client did. The world words a `stall` or a `note` itself, as in `etcd starts`."""
+    """Something that a node or a client did. The world words a `stall`, a `hold` or a `note` itself, as in `etcd starts`."""
 
     at_ns: Time
-    kind: Literal["tcp", "udp", "FIN", "RST", "log", "write", "sync", "stall", "note"]
+    kind: Literal["tcp", "udp", "FIN", "RST", "log", "write", "sync", "stall", "hold", "note"]
     node: str
     target: str = ""
     """The receiver of a message, or the path of a file."""
     content: bytes = b""
     done_ns: Time | None = None
-    """When the message arrived, or the sync succeeded. None if that never happened."""
+    """When the message arrived, the sync succeeded, or the hold ended. None if that never happened."""
     route: tuple[Endpoint, Endpoint] | None = None
     """The addresses and ports of the sender and the receiver, if the world has any."""
 

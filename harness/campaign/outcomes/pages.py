@@ -81,7 +81,7 @@ def _bug(entry: Entry, folder: Path) -> Markup:
     bug = entry.bug
     said = bug.message.partition(": ")[2] or bug.message
     state = ", ".join(filter(None, ("new" if entry.new else "", str(entry.note))))
-    links = [el("a", "Report", href=f"{bug.run}/{run_files.REPORT}")] if bug.run else []
+    links = [el("a", "Report", href=f"{quote(entry.run)}/{run_files.REPORT}")] if entry.run else []
     if bug.run and small_runs.is_small(folder / bug.run):
         links += [Markup(" · "), el("a", "Regression test", href=f"{bug.run}/{small_runs.TEST}")]
     if bug.run and (folder / bug.run / exports.CAPSULE).is_file():
@@ -103,7 +103,9 @@ def _bug(entry: Entry, folder: Path) -> Markup:
             }
         ),
         _configurations(entry) if entry.may_be_several else None,
-        list_unusual(lines, LINES_SHOWN) if bug.run and (lines := unusual.read(folder / bug.run)) else None,
+        list_unusual(lines, LINES_SHOWN)
+        if entry.run and (lines := unusual.read(folder / entry.run))
+        else None,
         command_box(entry.command, "repeat the bug"),
         el("p", *links) if links else None,
         class_=f"bug tone-{'valid' if entry.accepted else entry.verdict}",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
@@ -50,6 +51,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     bug: Bug
+    run: str | None = None
+    """The folder of the smallest run, or else of a job that shows the bug, relative to the campaign's folder."""
     verdict: Valid = Valid.INVALID
     """INVALID for a bug of the system, HARNESS_ERROR for a problem with the harness or the machine, and UNKNOWN for a
     bug that may come from the main branch."""
@@ -249,6 +252,7 @@ def summarise(
         verdict = Valid.UNKNOWN if bug.undecided else Valid.INVALID
         return Entry(
             bug=bug,
+            run=run if run and _is_folder_in(folder, run) else None,
             verdict=Valid.HARNESS_ERROR if example.verdict is Valid.HARNESS_ERROR else verdict,
             shown=shown,
             ran=ran,
@@ -317,3 +321,7 @@ def settings_of(row: Row, chosen: Mapping[str, Settings]) -> Settings:
 def repeat_command(row: Row, chosen: Mapping[str, Settings]) -> str:
     """Returns the command that runs a job again. `chosen` is as in `settings_of`."""
     return run_folder.command_of(settings_of(row, chosen))
+
+
+def _is_folder_in(folder: Path, name: str) -> bool:
+    return os.path.isdir(folder / name) and folder.resolve() in (folder / name).resolve().parents

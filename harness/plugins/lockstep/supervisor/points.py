@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Any
 
+from sunder.harness.common.capture import Event
 from sunder.harness.plugins.lockstep.supervisor.processes import list_program
 from sunder.harness.plugins.lockstep.supervisor.scheduler import (
     Blocking,
@@ -117,10 +118,14 @@ class Points:
         return True
 
     def _hold(self) -> Generator[Wait, None, None]:
-        self._note(f"a thread is held at `{self._reached}`")
+        capture, text = self._scheduler.capture, f"a thread is held at `{self._reached}`"
+        hold = capture.add(
+            Event(self._scheduler.now_ns, "hold", self._node.name, "", text.encode(errors="replace"))
+        )
         yield from self._scheduler.stall(self._hold_ns)
-        self._note(
-            "all threads stop" if self._freezes and not self._has_left else "the held thread continues"
+        hold.done_ns, stops = self._scheduler.now_ns, self._freezes and not self._has_left
+        capture.note(
+            hold.done_ns, self._node.name, "all threads stop" if stops else "the held thread continues"
         )
         if self._has_left:
             return
@@ -130,9 +135,6 @@ class Points:
             for process in self._frozen:
                 process.is_stopped = True
             yield Wait(self._scheduler.now_ns, interrupted=None)
-
-    def _note(self, text: str) -> None:
-        self._scheduler.capture.note(self._scheduler.now_ns, self._node.name, text)
 
     def _leave(self) -> None:
         self._has_left = True

@@ -32,6 +32,7 @@ NEAR_NS, CLOSE_NS = 2_000_000_000, 100_000_000
 LATE_NS = 20_000_000
 """A message that takes longer gets a second row when it arrives."""
 FAULTS_MAX, SUSPECTS_MAX, SEARCHED_MAX, NEW_LINES_MAX, NOTES_MAX = 12, 3, 300, 40, 100
+FILE_EVENTS_MAX = 6
 
 
 @dataclass(frozen=True)
@@ -80,7 +81,8 @@ class Story:
         values = {plain(o.invoke.value) for o in self._writes}
         self.key = match_words(self._keys)
         self.words = match_words(self._keys | values)
-        self._faults = self._choose_faults(anomaly)
+        self._accused = str(anomaly.key) if anomaly.key in run.history.header.nodes else ""
+        self._faults = self._choose_faults()
         self._suspects = self._faults[: 1 if self._writes else SUSPECTS_MAX]
         self._moments = {t for o in own for t in (o.invoke.time, o.end_ns)} | {
             f.start_ns for f in self._suspects
@@ -97,14 +99,14 @@ class Story:
         ]
         return [*self._fold_repeats(sorted(rows, key=lambda row: row.at_ns))]
 
-    def _choose_faults(self, anomaly: Anomaly) -> list[FaultSpan]:
+    def _choose_faults(self) -> list[FaultSpan]:
         """Returns the faults of the period. Those on an accused node come first, then those that follow the last write."""
         written_ns = max((o.invoke.time for o in self._writes), default=self.start_ns)
         faults = (f for f in self._run.faults if f.injected and f.start_ns <= self.end_ns)
         return sorted(
             (f for f in faults if self._find_end(f) >= self.start_ns),
             key=lambda f: (
-                str(anomaly.key) not in f.effects,
+                self._accused not in f.effects,
                 self._find_end(f) < written_ns,
                 abs(f.start_ns - (written_ns if self._writes else self.end_ns)),
             ),
@@ -183,20 +185,18 @@ class Story:
             each = events[at]
             is_lost = (each.is_message or each.kind == "sync") and each.done_ns is None
             is_during = any(start_ns <= each.at_ns <= end_ns for start_ns, end_ns in self._spans)
-            chosen[at] = is_during or (is_close and (is_lost or not self._writes))
+            is_suspect = not self._writes and self._accused in ("", each.node, each.target)
+            chosen[at] = is_during or (is_close and (is_lost or is_suspect))
         late = sorted((each.done_ns or 0, at) for at, each in enumerate(events) if _is_late(each))
         for near, is_close in self._find_near([done_ns for done_ns, _ in late], CLOSE).items():
             chosen[late[near][1]] = is_close or chosen.get(late[near][1], False)
         period = range(bisect_left(times, self.start_ns), bisect_right(times, self.end_ns))
-        for at in islice((at for at in period if events[at].kind == "note"), NOTES_MAX):
+        for at in islice((at for at in period if events[at].kind in ("note", "hold")), NOTES_MAX):
             chosen[at] = any(
                 f.requested_ns <= times[at] <= self._find_end(f) + CLOSE_NS for f in self._suspects
             )
-            if chosen[at] and not self._writes:  # there is no value to follow, so show what led up to this
-                own = (
-                    i for i in range(at, max(-1, at - SEARCHED_MAX), -1) if events[i].node == events[at].node
-                )
-                chosen |= dict.fromkeys(islice(own, CLOSE), True)
+            if chosen[at] and events[at].kind == "hold":
+                chosen |= dict.fromkeys(_find_disk_events(events, at), True)
         for write in self._writes:
             later = range(bisect_left(times, write.invoke.time), period.stop)
             chosen |= dict.fromkeys(self._follow(write, events, later), True)
@@ -243,6 +243,8 @@ class Story:
         text, file = payloads.describe(event.content), "/".join(event.target.split("/")[-2:])
         row = Row(event.at_ns, "disk", node, text, is_open=is_open)
         match event.kind:
+            case "hold":
+                yield replace(row, kind="note")
             case "note" | "stall" | "log":
                 yield replace(row, kind=event.kind)
             case "write":
@@ -296,6 +298,16 @@ class Story:
                 seen.add(shape)
             else:
                 yield row
+
+
+def _find_disk_events(events: Sequence[Event], hold: int) -> list[int]:
+    """Returns the first writes and syncs of each file that other threads make while one is held."""
+    held, files = events[hold], dict[str, list[int]]()
+    end = bisect_right(events, held.done_ns or held.at_ns + NEAR_NS, key=lambda each: each.at_ns)
+    for at in range(hold, end):
+        if events[at].node == held.node and events[at].kind in ("write", "sync"):
+            files.setdefault(events[at].target, []).append(at)
+    return [at for own in islice(files.values(), CLOSE) for at in own[:FILE_EVENTS_MAX]]
 
 
 def _is_late(event: Event) -> bool:

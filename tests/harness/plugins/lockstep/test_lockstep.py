@@ -152,6 +152,17 @@ def test_the_report_offers_a_core_dump_that_does_not_change_the_run(failed: Path
         )
 
 
+@pytest.mark.nightly
+def test_the_report_shows_where_a_thread_was_held(place: Path) -> None:
+    (place / "faults.yaml").write_text(
+        "- {at: 0.8s, fault: power-loss-at-point, nodes: n1, point: '* write log', for: 0.3s}"
+    )
+    sunder(f"{RUN} --time 2s --rate 60 --keys 20 --faults faults.yaml --option syncs=false", place, 1)
+    assert re.search(
+        "a thread is held at `.*?all threads stop", (place / "runs/latest/report.html").read_text()
+    )
+
+
 @pytest.mark.slow
 def test_with_the_fsync_a_power_loss_loses_nothing(place: Path) -> None:
     (place / "faults.yaml").write_text(POWER_LOSS)
