@@ -105,7 +105,11 @@ def _answers(requests: Sequence[Request], execute: str, seconds: float, code: by
                 return
             here = msgspec.structs.replace(request, runs=str(runs) if request.runs is not None else None)
             answer = worker.run(here)
-            worker.shrink(request.settings, answer.result, request.shrink_seconds)
+            if (result := answer.result).folder and request.shrinking.covers(request.settings, result):
+                worker.backlog.add(answer.job, result.folder, result.fingerprints)
+            while task := worker.backlog.take():  # now, because the folder leaves this machine
+                worker.shrink(task, request.shrinking, worker.backlog.count_unexplained())
+                worker.backlog.finish(task)
             yield pack_folder(answer)
 
 

@@ -11,8 +11,8 @@ import os
 import shutil
 import sqlite3
 import time
-from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from datetime import UTC, datetime
 from functools import cached_property
@@ -33,10 +33,11 @@ from sunder.harness.campaign.outcomes.database import NotWritten, Outcomes, not_
 from sunder.harness.campaign.progress import Tally
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.scheduler import RunJobs
-from sunder.harness.campaign.worker import may_shrink
+from sunder.harness.campaign.worker import Shrinking
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Result
+from sunder.harness.reproduce.conditions import Conditions
 from sunder.harness.results.environment import revision
 from sunder.harness.results.recording import point_latest
 
@@ -44,12 +45,10 @@ DATABASE = "campaign.sqlite"
 LOCK = ".lock"
 
 FOLDERS_MAX = 20
-"""The maximum number of run folders with the same failures. Each takes about 1 MB."""
+"""The maximum number of run folders with the same failures, for each kind of fault and each option. Each takes about 1 MB."""
 
 RESERVE = 0.2
-"""The share of the budget that is reserved after a failure: one half to shrink the failure, the other half to find its
-cause.
-"""
+"""The share of the budget that is reserved for shrinking after a failure. A search for its cause gets half of it."""
 
 BUILD_RESERVE = 0.6
 BUILD_RESERVE_SECONDS = 3600.0
@@ -60,13 +59,21 @@ only up to this time. Five sixths of it are for the search."""
 class Campaign:
     """One night of a campaign. `results` runs the remaining jobs, and `finish` marks the night as complete."""
 
-    def __init__(self, plan: Plan, *, resume: bool, run_jobs: RunJobs | None = None) -> None:
+    def __init__(
+        self, plan: Plan, *, resume: bool, run_jobs: RunJobs | None = None, compares: bool = False
+    ) -> None:
         """Begins a new night, or continues the last one if `resume` is True.
 
         `run_jobs` is the function that runs the jobs. By default, they run on this machine. Raises UsageError if
-        the campaign's folder cannot be used.
+        the campaign's folder cannot be used. `compares` says whether failures will be repeated on other versions.
         """
         self.plan = plan
+        self.compares = compares or plan.repository is not None
+        self.shrinking = Shrinking(
+            failure_seconds=plan.shrink_seconds,
+            total_seconds=plan.budget_seconds and RESERVE * plan.budget_seconds,
+            planted=plan.planted,
+        )
         self.revision = plan.repository.revision() if plan.repository else revision()
         self.run_jobs = run_jobs or pool.run_jobs
         self.end = inf
@@ -110,14 +117,10 @@ class Campaign:
         """The time of the night's first failure, on the monotonic clock."""
         if self.untested != self.outcomes.find_untested_systems(self.night):
             self.outcomes.set_untested(self.night, self.untested)
-        self.unshrunk = list[tuple[Job, Result]]()
-        """The failures that the interrupted command has not shrunk yet."""
-        for row in self.outcomes.rows(self.night):
-            # The stored path may come from a stranger, so use only its last parts.
-            folder = plan.folder / run_name(row.folder or "")
-            if row.job in jobs and row.folder and small_runs.is_unshrunk(folder):
-                found = Result(verdict=row.verdict, message=row.message, path=str(folder), again=row.again)
-                self.unshrunk.append((jobs[row.job], found))
+        self.searches = bool(self.compares or plan.repositories or self.outcomes.bugs(self.night))
+        """Whether the night needs time after shrinking: to find commits, or to confirm that older bugs are gone."""
+        self.backlog = small_runs.Backlog()
+        self._resume_shrinking(jobs)
         for key in self.outcomes.list_done_jobs(self.night):
             jobs.pop(key, None)
         self.left = len(jobs)
@@ -130,6 +133,18 @@ class Campaign:
     @cached_property
     def green_runs(self) -> GreenRuns:
         return GreenRuns.load(self.plan.folder, self.night.id)
+
+    def _resume_shrinking(self, jobs: Mapping[str, Job]) -> None:
+        """Puts the failures of an interrupted command into the backlog."""
+        shown = defaultdict[str | None, list[str]](list)
+        for finding in self.outcomes.findings(self.night):
+            shown[finding.run].append(finding.fingerprint)
+        for row in self.outcomes.rows(self.night):
+            # The stored path may come from a stranger, so use only its last parts.
+            folder = self.plan.folder / run_name(row.folder or "")
+            found = Result(verdict=row.verdict, message=row.message, path=str(folder), again=row.again)
+            if row.job in jobs and row.folder and self.shrinking.covers(jobs[row.job].settings, found):
+                self.backlog.add(jobs[row.job], folder, shown[row.folder])
 
     def results(self, look: Callable[[str], None] = lambda progress: None) -> Iterator[FinishedJob]:
         """Runs the remaining jobs.
@@ -155,8 +170,9 @@ class Campaign:
                     watch=watch,
                     again=self.plan.file.again,
                     branches=self.plan.file.branches,
-                    unshrunk=self.unshrunk,
-                    shrink_seconds=self.plan.shrink_seconds,
+                    backlog=self.backlog,
+                    shrinking=self.shrinking,
+                    seconds_left=lambda: self.search_start - time.monotonic(),
                 )
             ) as running:
                 for done in map(self._without_folder, running):
@@ -175,6 +191,8 @@ class Campaign:
         """The time after which no further job may start. After a failure, a part of the budget is reserved for
         examining it.
         """
+        if self.plan.shrink_seconds == 0 and not self.compares:
+            return self.end
         budget_seconds = self.plan.budget_seconds or 0
         for_builds = min(BUILD_RESERVE * budget_seconds, BUILD_RESERVE_SECONDS) if self.plan.repository else 0
         reserve_seconds = max(RESERVE * budget_seconds, for_builds)
@@ -183,8 +201,8 @@ class Campaign:
     @property
     def search_start(self) -> float:
         """The time at which running jobs are stopped, so that the search for causes can begin."""
-        if self.end == inf:
-            return inf
+        if self.end == inf or not self.searches:
+            return self.end
         return self.jobs_end + (self.end - self.jobs_end) * (1 / 6 if self.plan.repository else 1 / 2)
 
     def is_late(self) -> bool:
@@ -200,8 +218,10 @@ class Campaign:
             or result.verdict is not Valid.INVALID
         ):
             return done
-        self.folders[result.fingerprints] += 1
-        if self.folders[result.fingerprints] <= FOLDERS_MAX:
+        had = small_runs.read_conditions(result.folder) or Conditions()
+        kinds = [(word, *result.fingerprints) for word in ("", *had.words) if word not in had.tuning]
+        self.folders.update(kinds)
+        if min(self.folders[kind] for kind in kinds) <= FOLDERS_MAX:
             return done
         shutil.rmtree(result.folder, ignore_errors=True)
         return done.change_result(path=None)
@@ -225,7 +245,7 @@ class Campaign:
             raise not_written(self.outcomes.path, problem) from None
         self.green_runs.add(done)
         self.left -= 1
-        if may_shrink(s, result):
+        if Shrinking(planted=self.plan.planted).covers(s, result):
             self.failed_at = min(self.failed_at, time.monotonic())
         self.tally.add(result.verdict, done.job.settings.mutant)
         if result.verdict is Valid.INVALID and done.job.settings.mutant is None and result.folder:

@@ -33,9 +33,6 @@ JOBS_MAX = 1_000_000
 
 CONFIGURATIONS_MAX = 20_000
 
-SHRINK_SHARE = 0.05
-"""The share of the budget that shrinking one job of the user's repository may take. The search for commits needs the rest."""
-
 
 class Part(msgspec.Struct, frozen=True, kw_only=True):
     """A part of a campaign. Each of its configurations runs with each of its seeds.
@@ -97,6 +94,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         """The repositories in which to search for the causes of failures."""
         if self.repository:
             return (self.repository,)
+        if self.planted:
+            return ()
         return own_repositories() if any(each.system in OWN_SYSTEMS for each in self.configurations) else ()
 
     @property
@@ -106,10 +105,10 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def shrink_seconds(self) -> float | None:
-        """The time limit for shrinking the failures of one job. None for the usual limit."""
-        if self.file.shrink is not None:
-            return positive_seconds("shrink", str(self.file.shrink)) if self.file.shrink else 0.0
-        return SHRINK_SHARE * self.budget_seconds if self.repository and self.budget_seconds else None
+        """The time limit for shrinking one failure. None for the usual limit."""
+        if self.file.shrink is None:
+            return None
+        return positive_seconds("shrink", str(self.file.shrink)) if self.file.shrink else 0.0
 
     def missing(self, *, optional: bool) -> dict[str, str]:
         """Returns the systems that cannot run here, each with the reason. Considers only parts with this value of
@@ -173,7 +172,7 @@ class File(_Part, kw_only=True):
     """The shell command that builds the database. It runs in the folder of the file."""
     budget: str | int | float | None = None
     shrink: str | bool | None = None
-    """The time limit for shrinking the failures of one job."""
+    """The time limit for shrinking one failure."""
     workers: Annotated[int, Meta(ge=1)] | None = None
     again: Annotated[float, Meta(ge=0, le=1)] = 0.02
     """The share of passing jobs that run twice, to check that both runs are equal. Failing jobs always run twice."""

@@ -2,26 +2,36 @@
 
 Failures have the same cause if the same commit introduced them. To find that commit, sunder shrinks each failure to a
 run with few operations and faults, and repeats this small run on earlier commits.
+
+If no commit is known, a bug is a symptom together with the faults and settings that it needs. A failure that was not
+shrunk joins a bug whose needs its run satisfies. If there is none, it gets a provisional card for its symptom.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
+from functools import cache, reduce
 from pathlib import Path
 from types import MappingProxyType
 
-import msgspec
+from msgspec.structs import replace
 
+from sunder.checkers.verdict import LOST
 from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.outcomes import causes
-from sunder.harness.campaign.outcomes.database import Bug, Commit, Finding, Night, Outcomes
-from sunder.harness.campaign.tracing import Shape, Tracer
+from sunder.harness.campaign.outcomes.database import Bug, Commit, Finding, Night, Outcomes, run_name
+from sunder.harness.campaign.tracing import EVENTS_MAX, Shape, Tracer
 from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, repeats
-from sunder.harness.judging import failure_names
+from sunder.harness.common.errors import UsageError
+from sunder.harness.judging import failure_names, run_files
 from sunder.harness.judging.result import order_checks
+from sunder.harness.reproduce import inputs
+from sunder.harness.reproduce.conditions import Conditions, find_conditions, name_bug
 from sunder.harness.results import run_folder
+from sunder.history.history import Malformed
+from sunder.nemeses.schedule import load_schedule
 
 
 def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Search()) -> None:  # noqa: B008  it is immutable
@@ -61,7 +71,7 @@ def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Searc
                     part = [f for f in shape.findings if f.fingerprint == fingerprint]
                     others[fingerprint].append((cause, shape._replace(findings=part)))
     described = {
-        fingerprint: msgspec.structs.replace(
+        fingerprint: replace(
             _bug(fingerprint, [shape for _, shape in members], folder),
             between=members[0][0].between,
         )
@@ -76,7 +86,7 @@ def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Searc
         if gone:
             outcomes.mark_fixed(bug, night)
         elif bug.unconfirmed != (gone is None):
-            outcomes.assign(night, msgspec.structs.replace(bug, unconfirmed=gone is None), [])
+            outcomes.assign(night, replace(bug, unconfirmed=gone is None), [])
 
 
 def _compare_with_main(
@@ -96,7 +106,7 @@ def _compare_with_main(
 
 def _copy_comparison(bug: Bug, like: Bug | Cause) -> Bug:
     """Returns the bug with the result of a comparison with the main branch."""
-    return msgspec.structs.replace(bug, inherited=like.inherited, undecided=like.undecided)
+    return replace(bug, inherited=like.inherited, undecided=like.undecided)
 
 
 def _from_finding(fingerprint: str, findings: Sequence[Finding]) -> Bug:
@@ -116,7 +126,7 @@ def _bug(name: str, shapes: Sequence[Shape], folder: Path, commit: Commit | None
     """Describes a bug by its worst failure, and by the smallest run that shows this failure."""
     worst = min(shapes, key=lambda shape: (failure_names.severity(shape.worst), shape.events))
     saved = run_folder.read_run(worst.run)
-    found = saved.result
+    found, needs = saved.result, small_runs.read_conditions(worst.run)
     assert found is not None
     sentences = {
         failure_names.fingerprint(saved.settings.system, *failure_names.signature(v.checker, a)): a.message
@@ -130,6 +140,8 @@ def _bug(name: str, shapes: Sequence[Shape], folder: Path, commit: Commit | None
         commit=commit,
         run=str(worst.run.relative_to(folder)),
         events=saved.environment.get(small_runs.EVENTS, ""),
+        conditions=needs,
+        is_final=commit is not None and needs is not None and small_runs.is_small(worst.run),
     )
 
 
@@ -137,8 +149,12 @@ def _worst(bug: Bug, other: Bug) -> Bug:
     """Merges two descriptions of the same bug. Returns `bug`, but with the failure of `other` if that one is worse."""
     if failure_names.severity(other.failure) >= failure_names.severity(bug.failure):
         return bug
-    bug = msgspec.structs.replace(bug, message=other.message, failure=other.failure)
-    return msgspec.structs.replace(bug, run=other.run, events=other.events) if other.run else bug
+    bug = replace(bug, message=other.message, failure=other.failure)
+    return (
+        replace(bug, run=other.run, events=other.events, conditions=other.conditions, is_final=other.is_final)
+        if other.run
+        else bug
+    )
 
 
 def group_alike(
@@ -151,12 +167,8 @@ def group_alike(
 ) -> None:
     """Assigns failures to bugs if no commit is known to cause them.
 
-    All failures with the same fingerprint belong to one bug. It is the first of these that exists:
-
-    * the most frequent bug with this fingerprint and a known commit,
-    * a bug that more than half of the jobs with this fingerprint also show (a stack trace joins only a guilty
-      commit, and only if it has `vanished` without this commit),
-    * a new bug.
+    Failures join a bug with a known commit if it has their fingerprint, or if more than half of their jobs show it too.
+    A stack trace must also have `vanished` without this commit. The other failures are grouped by what they need.
 
     `untraced` describes the bugs for which the search found no commit, by fingerprint.
 
@@ -174,32 +186,158 @@ def group_alike(
             shown[finding.job].add(finding.bug)
         else:
             rest[finding.fingerprint].append(finding)
-    for fingerprint, members in sorted(
-        rest.items(), key=lambda item: (not failure_names.is_alarm(item[0]), -len(item[1]))
-    ):
+    cards = Cards(outcomes, night)
+    for fingerprint in sorted(rest, key=failure_names.severity):
+        members = rest[fingerprint]
         # Keep the result of an earlier search for the cause of these failures.
         earlier = untraced.get(fingerprint) or known.get(members[0].bug or "")
         was_searched = fingerprint in untraced or (not untraced and earlier is not None and bool(earlier.run))
         described = _copy_comparison(_from_finding(fingerprint, members), earlier or UNKNOWN)
-        together = Counter(
-            bug
-            for finding in members
-            for bug in shown[finding.job]
-            # If the search found no commit for this fingerprint, its failures cannot belong to a bug whose commit is
-            # known. And failures that the main branch has never share a bug with those that it lacks.
-            if (not was_searched or known[bug].commit is None) and known[bug].excused == described.excused
-        )
+        # If the search found no commit for this fingerprint, or the main branch has it, no guilty commit causes it.
+        may_join = not (was_searched or described.excused)
+        may_join &= not failure_names.is_alarm(fingerprint) or fingerprint in vanished
+        together = Counter(bug for finding in members for bug in shown[finding.job] if may_join)
         near = [bug for bug, jobs in together.most_common(1) if 2 * jobs > len(members)]
-        if failure_names.is_alarm(
-            fingerprint
-        ):  # a stack trace names its own bug, so appearing together proves nothing
-            near = [bug for bug in near if known[bug].commit and fingerprint in vanished]
-        name = [*(bug for bug, _ in alike[fingerprint].most_common(1)), *near, fingerprint][0]
-        bug = _worst(known.get(name, described), untraced.get(fingerprint, described))
-        known[name] = _copy_comparison(bug, described) if name == fingerprint else bug
-        outcomes.assign(night, known[name], members)
-        for finding in members:
-            shown[finding.job].add(name)
+        if names := [*(bug for bug, _ in alike[fingerprint].most_common(1)), *near]:
+            known[names[0]] = _worst(known[names[0]], untraced.get(fingerprint, described))
+            outcomes.assign(night, known[names[0]], members)
+        else:
+            own = known.get(fingerprint, described)
+            cards.add(members, _copy_comparison(own if own.failure == fingerprint else described, described))
+    cards.store()
+
+
+class Cards:
+    """Sorts the failures without a guilty commit into final and provisional cards."""
+
+    def __init__(self, outcomes: Outcomes, night: Night) -> None:
+        self.outcomes, self.night, self.folder = outcomes, night, outcomes.path.parent
+        self.open = outcomes.bugs(night)
+        self.final = {name: bug for name, bug in self.open.items() if bug.is_final and not bug.commit}
+        self.members: defaultdict[str, list[Finding]] = defaultdict(list)
+        self.unshrunk: list[tuple[Bug, list[Finding]]] = []
+        self._list_symptoms = cache(_list_symptoms)
+
+    def add(self, findings: Sequence[Finding], searched: Bug) -> None:
+        """Takes the failures of one fingerprint, the worst first. `searched` has what the search for a commit found."""
+        self.unshrunk.append((searched, [each for each in findings if not self._add_shrunk(each, searched)]))
+
+    def _add_shrunk(self, finding: Finding, searched: Bug) -> bool:
+        """Gives a failure the card of its small run. Returns False if its needs are unknown."""
+        run = small_runs.folder_of(self.folder / run_name(finding.run or ""), finding.fingerprint)
+        if (needs := small_runs.read_conditions(run)) is None:
+            return False
+        try:
+            new = _bug(name_bug(finding.fingerprint, needs), [Shape(run, 0, [finding])], self.folder)
+        except UsageError:
+            return False  # a damaged file must not prevent the summary of the night
+        alike = (
+            bug
+            for bug in self.final.values()
+            if bug.conditions
+            and bug.conditions.words == needs.words
+            and self._has_symptom(bug, searched, run)
+        )
+        old = self.final.get(new.id) or next(alike, new)
+        # Prefer a run of this night, because a seed belongs to one build.
+        bug = min(old, new, key=self._rank) if self.members[old.id] else new
+        self.final[old.id] = replace(
+            bug, id=old.id, is_final=True, fingerprints=old.fingerprints, between=old.between
+        )
+        self._join(old.id, finding, searched)
+        return True
+
+    def _rank(self, bug: Bug) -> tuple[object, ...]:
+        """Puts the worst failure first, and then the smallest run."""
+        return failure_names.severity(bug.failure), (
+            self.folder / str(bug.run) / run_files.SCHEDULE
+        ).stat().st_size
+
+    def _has_symptom(self, bug: Bug, other: Bug, run: Path | None = None) -> bool:
+        """Whether the failure of `other`, whose small run is `run`, can be a symptom of the bug.
+
+        Several checkers may report one defect. They do so if a tiny run for one of them also fails the other.
+        """
+        if other.failure in bug.fingerprints:
+            return True
+        if bug.excused != other.excused or any(map(failure_names.is_alarm, (bug.failure, other.failure))):
+            return False
+        ours = {*map(_name_symptom, bug.fingerprints)}
+        return _name_symptom(other.failure) in ours | self._list_symptoms(self.folder / str(bug.run)) or (
+            run is not None and not ours.isdisjoint(self._list_symptoms(run))
+        )
+
+    def _join(self, name: str, finding: Finding, searched: Bug) -> None:
+        bug = self.final[name]
+        # A card is excused only as far as all its failures are.
+        like = bug if self.members[name] and bug.excused < searched.excused else searched
+        self.final[name] = replace(
+            _copy_comparison(bug, like),
+            fingerprints=tuple(sorted({*bug.fingerprints, finding.fingerprint})),
+            between=searched.between or bug.between,
+        )
+        self.members[name].append(finding)
+
+    def store(self) -> None:
+        """Finds a card for each failure that was not shrunk, and stores all cards."""
+        for searched, findings in self.unshrunk:
+            if left := [each for each in findings if not self._add_unshrunk(each, searched)]:
+                self._store_provisional(searched, left)
+        for name, members in sorted(self.members.items(), key=lambda item: -len(item[1])):
+            self.outcomes.assign(self.night, bug := self.final[name], members)
+            for old in filter(None, map(self.open.get, bug.fingerprints)):
+                had = None if old.is_final else old.conditions or self._recover_conditions(old)
+                if not old.is_final and bug.conditions and (had is None or had.satisfy(bug.conditions)):
+                    self.outcomes.merge(old, bug, self.night)  # the card has become final
+
+    def _add_unshrunk(self, finding: Finding, searched: Bug) -> bool:
+        """Gives a failure the card that fits its run best. Returns False if none fits."""
+        had = self._read_conditions(finding)
+        fitting = [
+            (len({*needs.words} & {*had.words}) if had else 0, len(self.members.get(name, ())), name)
+            for name, bug in self.final.items()
+            if (needs := bug.conditions) and self._has_symptom(bug, searched)
+            # A night deletes a run folder only if it has many of the same sort.
+            if finding.run is None or name == finding.fingerprint or (had and had.satisfy(needs))
+        ]
+        if fitting:
+            self._join(max(fitting)[-1], finding, searched)
+        return bool(fitting)
+
+    def _store_provisional(self, bug: Bug, findings: Sequence[Finding]) -> None:
+        if bug.run and any(bug.failure in each.fingerprints for each in self.final.values()):
+            bug = _copy_comparison(_from_finding(bug.id, findings), bug)  # its run may show a final bug
+        had = [*filter(None, map(self._read_conditions, findings))]
+        shared = reduce(Conditions.intersect, had) if had else None
+        self.outcomes.assign(self.night, replace(bug, conditions=shared), findings)
+
+    def _read_conditions(self, finding: Finding) -> Conditions | None:
+        return small_runs.read_conditions(self.folder / run_name(finding.run)) if finding.run else None
+
+    def _recover_conditions(self, bug: Bug) -> Conditions | None:
+        """Returns the conditions of a bug that an earlier release of sunder has stored, if its run still exists."""
+        with suppress(UsageError):
+            source = inputs.read(self.folder / str(bug.run))
+            return find_conditions(source.settings, source.schedule)
+
+
+def _list_symptoms(run: Path) -> set[str]:
+    """Returns the symptoms of a run that is too small to show several bugs by chance."""
+    with suppress(UsageError, Malformed):
+        result = run_folder.read_run(run).result
+        if result is not None and len(load_schedule(run / run_files.SCHEDULE).events) <= EVENTS_MAX:
+            return {*map(_name_symptom, result.fingerprints)}
+    return set()
+
+
+def _name_symptom(fingerprint: str) -> str:
+    """Returns the fingerprint, but the same name for all lost data of a system, whichever workload has noticed it.
+
+    >>> _name_symptom("cart/lost/redis") == _name_symptom("lost_writes/vanished/redis") != _name_symptom("cart/lost")
+    True
+    """
+    _, kind, system = f"{fingerprint}//".split("/")[:3]
+    return f"lost/{system}" if kind in LOST else fingerprint
 
 
 def _is_traced(finding: Finding, known: Mapping[str, Bug]) -> bool:

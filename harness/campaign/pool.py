@@ -10,6 +10,7 @@ from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
+from math import inf
 from threading import Timer
 from types import MappingProxyType
 from typing import Any
@@ -20,17 +21,16 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.jobs import FinishedJob, Job, fail_job
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.scheduler import Scheduler, Slot, has_clusters
-from sunder.harness.campaign.small_runs import limit_seconds
-from sunder.harness.campaign.worker import Request, may_shrink
+from sunder.harness.campaign.small_runs import OPERATIONS_SHARE, Backlog, Order, Task, limit_seconds
+from sunder.harness.campaign.worker import Request, Shrinking
 from sunder.harness.common import screen
 from sunder.harness.common.child import Child
 from sunder.harness.common.processes import count_cores
 from sunder.harness.config.registry import find_world
-from sunder.harness.config.settings import Settings
 from sunder.harness.judging.resource_limits import free_bytes
-from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.worlds.leftovers import reap_dead_runs
 
 SLOWDOWN_MAX = 4
 """A slow machine may make a run this many times as long as its `time`."""
@@ -44,8 +44,8 @@ GRACE_SECONDS = 300.0
 BUILD_SECONDS = 7200.0
 """How much longer a job in a slow world may take. The first job of each system builds the emulated machine."""
 
-CLUSTERS_OF_PROCESSOR = 2
-"""How many database clusters in containers can share a processor."""
+SAVING_SHARE = 0.1
+"""The share of the time for shrinking that is kept for the last attempt, and for writing the small run."""
 
 CLUSTER_MB = 3_000
 """The memory that a database cluster in containers may need."""
@@ -69,6 +69,9 @@ class Worker:
         self.variables = variables
         self.mutant: str | None = None
         self._child: Child | None = None
+        self.backlog = Backlog()
+        """The failures of its jobs, if no pool collects them."""
+        self._shrunk_seconds = 0.0
         self._outside = False
         self._stopped = False
         self._variant = ExitStack()
@@ -91,7 +94,7 @@ class Worker:
         )
         # Allow time for a complete run even when shrinking, because shrinking ends with such a run.
         seconds_max = run_seconds + (
-            request.branches * run_seconds if request.failure is None else limit_seconds(s)
+            request.branches * run_seconds if request.failure is None else request.failure.seconds
         )
         seconds_max += BUILD_SECONDS if find_world(s.world).is_slow else 0
         end = time.monotonic() + seconds_max
@@ -108,15 +111,26 @@ class Worker:
             self.close()
             return fail_job(s, message, error=errors)
 
-    def shrink(self, settings: Settings, result: Result, seconds: float | None = None) -> list[FinishedJob]:
-        """Shrinks the failure of a job, if that is possible. If the process dies, the result of the job stays the
-        same. Returns an empty list, because shrinking gives no new result.
+    def shrink(
+        self, task: Task, limits: Shrinking, others: int, seconds_left: float = inf
+    ) -> list[FinishedJob]:
+        """Shrinks a failure if time is left, and spares some for the `others` that wait for a card.
+
+        If the process dies, the result of the job stays the same. Returns an empty list, because there is no new result.
         """
-        if may_shrink(settings, result) and seconds != 0:
-            shrunk = self.run(Request(settings=settings, failure=result.path, shrink_seconds=seconds)).result
+        left = (1 - SAVING_SHARE) * min(seconds_left, (limits.total_seconds or inf) - self._shrunk_seconds)
+        seconds, began = (
+            min(left, limits.failure_seconds or limit_seconds(task.job.settings)),
+            time.monotonic(),
+        )
+        if seconds > 0:
+            for_operations = OPERATIONS_SHARE * min(seconds, left / (1 + others))
+            order = Order(str(task.folder), task.fingerprint, seconds, for_operations)
+            shrunk = self.run(Request(settings=task.job.settings, failure=order)).result
+            self._shrunk_seconds += time.monotonic() - began
             if shrunk.verdict is Valid.HARNESS_ERROR and not self._stopped:
                 why = (shrunk.error.splitlines() or [shrunk.message])[-1]
-                screen.note(f"the failure in {result.path} could not be shrunk: {why}")
+                screen.note(f"the failure in {task.folder} could not be shrunk: {why}")
         return []
 
     def _start(self, mutant: str | None) -> Child:
@@ -167,7 +181,7 @@ def clusters_max() -> int:
     if free is None:  # Docker Desktop gives half of the memory to its engine
         free = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2
     free_mb = free >> 20
-    return max(1, min(CLUSTERS_OF_PROCESSOR * count_cores(), free_mb // CLUSTER_MB))
+    return max(1, min(count_cores(), free_mb // CLUSTER_MB))
 
 
 def run_jobs(
@@ -175,19 +189,11 @@ def run_jobs(
 ) -> Generator[FinishedJob]:
     """Yields the result of each job as soon as it is known. Closing the iterator stops the workers.
 
-    `workers` is the number of processes. By default, there is one for each processor, and more for database clusters in
-    containers, which wait most of the time. The fields of `Scheduler` describe the other options.
+    `workers` is the number of processes. By default, there is one for each processor.
+    The fields of `Scheduler` describe the other options.
     """
     queue = jobs if isinstance(jobs, Queue) else Queue(list(jobs))
-    clusters = clusters_max() if workers is None else min(workers, clusters_max())
-    simulated = workers or count_cores()
-    pool = Pool(
-        queue=queue,
-        size=max(simulated, clusters if any(map(has_clusters, queue.worlds)) else 0),
-        simulated_max=simulated,
-        clusters_max=clusters,
-        **options,
-    )
+    pool = Pool(queue=queue, size=workers or count_cores(), clusters_max=clusters_max(), **options)
     with closing(pool):
         yield from pool.results()
 
@@ -208,29 +214,20 @@ class Pool(Scheduler):
         }
         self.free = [Slot(name) for name in self.workers]
         self.threads = ThreadPoolExecutor(self.size)
+        self.tasks: dict[Slot, Task] = {}
+        self.has_clusters = any(map(has_clusters, self.queue.worlds))
 
     def assign(self) -> None:
-        """Gives work to every free slot.
-
-        Failures in the simulator are shrunk before more jobs start. Failures on real nodes are shrunk after all jobs
-        have started, because this takes minutes.
-        """
-        if not self.go_on():
-            self.queue.drop()
-        while self.free:
-            startable = {name for name in self.startable() if not self.queue or find_world(name).simulated}
-            found = next((each for each in self.unshrunk if each[0].settings.world in startable), None)
-            if found is None:
-                break
-            self.unshrunk.remove(found)
-            job, result = found
+        """Gives work to every free slot. Shrinking begins after the last job has started, so it delays none."""
+        super().assign()
+        while self.free and not self.queue and (task := self.backlog.take(self.startable())):
             slot = self.free.pop()
-            slot.mutant, slot.jobs = None, ((job, 1),)
+            slot.mutant, slot.jobs, self.tasks[slot] = task.job.settings.mutant, ((task.job, 1),), task
+            others = self.backlog.count_unexplained() // self.size
             shrinking = self.threads.submit(
-                self.workers[slot.worker].shrink, job.settings, result, self.shrink_seconds
+                self.workers[slot.worker].shrink, task, self.shrinking, others, self.seconds_left()
             )
             self.begin(slot, shrinking, shrinks=True)
-        super().assign()
 
     def submit(self, slot: Slot, requests: Sequence[Request]) -> Future[list[FinishedJob]]:
         worker = self.workers[slot.worker]
@@ -242,12 +239,13 @@ class Pool(Scheduler):
         """
         answers = future.result()
         if not answers:  # the slot has shrunk a failure
+            self.backlog.finish(self.tasks.pop(slot))
             self.free.append(slot)
             return
         yield from self.accept(slot, answers)
         [[job, _]] = slot.jobs
-        if may_shrink(job.settings, answers[0].result):
-            self.unshrunk.append((job, answers[0].result))
+        if (result := answers[0].result).folder and self.shrinking.covers(job.settings, result):
+            self.backlog.add(job, result.folder, result.fingerprints)
 
     def close(self) -> None:
         # Stop all workers at the same time, because real nodes take some seconds to stop.
@@ -257,3 +255,5 @@ class Pool(Scheduler):
         self.threads.shutdown()
         for worker in self.workers.values():
             worker.close()
+        if self.has_clusters:  # a worker that was killed has left its nodes running
+            reap_dead_runs()

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
+from math import inf
 from queue import Empty, SimpleQueue
 from typing import Any
 
@@ -20,7 +21,8 @@ import msgspec
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.queue import Queue
-from sunder.harness.campaign.worker import Request
+from sunder.harness.campaign.small_runs import Backlog
+from sunder.harness.campaign.worker import Request, Shrinking
 from sunder.harness.config.registry import WORLDS, find_world
 from sunder.harness.core.world import World
 from sunder.harness.judging.result import Result
@@ -78,16 +80,14 @@ class Scheduler(ABC):
     """How many times to continue a valid run from its first rare moment, each time with another seed (see
     `reseeding.RareMoments`)."""
 
-    unshrunk: list[tuple[Job, Result]] = field(default_factory=list[tuple[Job, Result]])
+    backlog: Backlog = field(default_factory=Backlog)
     """Failures that are stored, but not shrunk yet."""
-
-    shrink_seconds: float | None = None
-    """The time limit for shrinking the failures of one job, if it is shorter than the usual one."""
+    shrinking: Shrinking = field(default_factory=Shrinking)
+    seconds_left: Callable[[], float] = lambda: inf
+    """A function that returns the time until `is_late`."""
 
     clusters_max: int = 1
     """The maximum number of database clusters in containers that run at once."""
-    simulated_max: int | None = None
-    """The maximum number of jobs that run in the simulator at once."""
 
     free: list[Slot] = field(default_factory=list[Slot])
     busy: dict[Future[Any], Slot] = field(default_factory=dict[Future[Any], Slot])
@@ -151,7 +151,7 @@ class Scheduler(ABC):
             runs=self.runs,
             twice=twice,
             branches=self.branches,
-            shrink_seconds=self.shrink_seconds,
+            shrinking=self.shrinking,
         )
 
     def startable(self) -> set[str]:
@@ -164,7 +164,7 @@ class Scheduler(ABC):
 
         def may_start(name: str, world: type[World]) -> bool:
             if world.simulated:
-                return self.simulated_max is None or running[name] < self.simulated_max
+                return True
             if world.deterministic:
                 return running[name] < world.runs_max()
             return not shared and len(real) < self.clusters_max if world.is_disposable else not real

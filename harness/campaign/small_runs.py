@@ -1,7 +1,7 @@
 """Shrinks the failures of a campaign's jobs to small runs. Each small run gets a folder of its own inside the folder
 of the job.
 
-The small run contains only the operations and faults that the bug needs.
+The small run contains only the faults, settings and operations that the bug needs.
 """
 
 from __future__ import annotations
@@ -9,32 +9,45 @@ from __future__ import annotations
 import gc
 import hashlib
 import re
-import time
-from collections import Counter
-from math import inf
+import shutil
+from collections import Counter, defaultdict
+from collections.abc import Container, Iterable
 from pathlib import Path
+from typing import NamedTuple
 
+import msgspec
+
+from sunder.harness.campaign.jobs import Job
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
-from sunder.harness.config.registry import find_world
+from sunder.harness.config.registry import WORLDS, find_world
 from sunder.harness.config.settings import Settings
-from sunder.harness.judging import failure_names, run_files
-from sunder.harness.judging.result import Failure
+from sunder.harness.judging import failure_names
 from sunder.harness.reproduce import emitting, inputs, smallest
+from sunder.harness.reproduce.conditions import Conditions, find_conditions
 from sunder.harness.reproduce.inputs import Input
+from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import environment, run_folder, wording
 from sunder.harness.results.recording import Recording
+from sunder.history import limits
+from sunder.history.history import Malformed
 from sunder.nemeses.fault import tag_of
 from sunder.nemeses.schedule import Schedule
 
-EXAMPLES_MAX = 2
-"""A worker shrinks at most this many failures with the same fingerprint, each from a different configuration."""
+EXAMPLES_MAX = 4
+"""A failure is not shrunk if its run has all that this many shrunk failures of its kind have needed."""
 
-JOB_SECONDS = 20.0
-"""The time limit for shrinking all failures of a job in the simulator."""
+SIMULATOR_SECONDS = 60.0
+NODES_SECONDS = 600.0
+"""The time limits for shrinking one failure."""
 
-NODES_SECONDS = 300.0
-"""The time limit for shrinking all failures of a job on real nodes, where each attempt takes seconds."""
+OPERATIONS_SHARE = 1 / 3
+"""The share of this time for removing single operations, after the needs of the failure are known."""
+
+CONDITIONS = "conditions.json"
+"""The file with the conditions of a failed job. A small run has it only if all its conditions are known to be needed."""
+
+CONDITIONS_BYTES_MAX = 20_000
 
 TEST = "test_bug.py"
 NAME_MAX = 100
@@ -75,9 +88,17 @@ def showing(job: Path) -> dict[str, Path]:
     return found
 
 
-def is_unshrunk(job: Path) -> bool:
-    """Returns whether the run folder of a job exists and contains no small run."""
-    return run_files.find_history(job).is_file() and not any(job.glob(f"*/{TEST}"))
+def read_conditions(run: Path) -> Conditions | None:
+    """Returns what `write_conditions` has written. Returns None if the file is missing or damaged."""
+    try:
+        with limits.regular(run / CONDITIONS) as file:
+            return msgspec.json.decode(file.read(CONDITIONS_BYTES_MAX), type=Conditions)
+    except (OSError, ValueError, RecursionError, Malformed):
+        return None
+
+
+def write_conditions(run: Path, settings: Settings, schedule: Schedule) -> None:
+    run_folder.write_file(run / CONDITIONS, run_folder.as_json(find_conditions(settings, schedule)))
 
 
 def is_small(run: Path) -> bool:
@@ -85,58 +106,116 @@ def is_small(run: Path) -> bool:
     return (run / TEST).is_file()
 
 
-class Shrinker:
-    """Shrinks the failures that a worker process finds."""
+class Task(NamedTuple):
+    """One kind of failure in the run folder of a job."""
+
+    job: Job
+    folder: Path
+    fingerprint: str
+    conditions: Conditions
+
+
+class Backlog:
+    """The failures that wait to be shrunk. Those that most probably show a new bug come first."""
 
     def __init__(self) -> None:
-        self._examples: Counter[str] = Counter()
-        self._shrunk: set[tuple[str, str]] = set()
+        self._waiting: list[Task] = []
+        self._taken: defaultdict[str, dict[Path, Conditions]] = defaultdict(dict)
+        """For each fingerprint, what the failure of each job needs, as far as this is known."""
 
-    def shrink(self, job: Path, settings: Settings, seconds: float | None = None) -> None:
-        """Shrinks each kind of failure in a job's run folder, unless there are enough examples of it.
+    def add(self, job: Job, folder: Path, fingerprints: Iterable[str]) -> None:
+        for fingerprint in fingerprints:
+            task = Task(job, folder, fingerprint, read_conditions(folder) or Conditions())
+            if read_conditions(folder_of(folder, fingerprint)):
+                self.finish(task)
+            else:
+                self._waiting.append(task)
 
-        `settings` are the settings of the job, with its hosts and paths. `seconds` shortens the time limit.
-        """
-        # Turn garbage collection on again. Workers turn it off for single runs, but shrinking makes many runs.
-        gc.enable()
-        source = inputs.read(job)
-        until = time.monotonic() + min(limit_seconds(settings), inf if seconds is None else seconds)
-        for signature, failure in source.signatures().items():
-            fingerprint = failure_names.fingerprint(settings.system, *signature)
-            example = (settings.title, fingerprint)
-            if example in self._shrunk or self._examples[fingerprint] >= EXAMPLES_MAX:
-                continue
-            if time.monotonic() > until:
-                return
-            shown = _shrink(source, settings, failure, folder_of(job, fingerprint), until)
-            self._examples[fingerprint] += 1
-            # One small run often shows several failures, so do not shrink them again in this configuration. In other
-            # configurations, they may have another cause.
-            self._shrunk |= {(settings.title, each) for each in (fingerprint, *shown)}
+    def take(self, worlds: Container[str] = WORLDS) -> Task | None:
+        """Removes the next failure that can be shrunk in one of these worlds, and returns it."""
+        self._waiting = [each for each in self._waiting if self._count_examples(each) < EXAMPLES_MAX]
+        possible = (each for each in self._waiting if each.job.settings.world in worlds)
+        if task := min(possible, key=self._rank, default=None):
+            self._waiting.remove(task)
+            self._taken[task.fingerprint][task.folder] = task.conditions
+        return task
+
+    def finish(self, task: Task) -> None:
+        """Notes what a failure has turned out to need."""
+        needs, had = read_conditions(folder_of(task.folder, task.fingerprint)), task.conditions
+        if needs is not None:
+            # If a milder fault was enough, the example is one for the fault that the job had.
+            faults = needs.faults if {*needs.faults} <= {*had.faults} else had.faults
+            self._taken[task.fingerprint][task.folder] = msgspec.structs.replace(needs, faults=faults)
+
+    def count_unexplained(self) -> int:
+        """Returns how many different failures wait that no shrunk one explains."""
+        new = (each for each in self._waiting if not self._count_examples(each))
+        return len(
+            {(each.fingerprint, each.conditions.faults, *each.conditions.options.items()) for each in new}
+        )
+
+    def _count_examples(self, task: Task) -> int:
+        had, taken = task.conditions, self._taken[task.fingerprint].values()
+        if failure_names.is_alarm(task.fingerprint):  # it names its own bug
+            return len(taken)
+        return sum(had.satisfy(needs) and {*needs.faults} <= {*had.faults} for needs in taken)
+
+    def _rank(self, task: Task) -> tuple[object, ...]:
+        return (
+            self._count_examples(task),
+            not find_world(task.job.settings.world).deterministic,
+            len(self._taken[task.fingerprint]),
+            failure_names.severity(task.fingerprint),
+            len(task.conditions.words),  # each costs attempts
+        )
 
 
 def limit_seconds(settings: Settings) -> float:
-    """Returns the time limit for shrinking all failures of a job."""
-    return JOB_SECONDS if find_world(settings.world).simulated else NODES_SECONDS
+    """Returns the time limit for shrinking one failure."""
+    return SIMULATOR_SECONDS if find_world(settings.world).simulated else NODES_SECONDS
 
 
-def _shrink(
-    source: Input, settings: Settings, wanted: Failure, folder: Path, until: float
-) -> tuple[str, ...]:
-    """Writes the small run and its regression test. Returns the fingerprints of all failures that the small run shows.
+class Order(msgspec.Struct, frozen=True):
+    """Tells a worker which failure to shrink, and for how long."""
 
-    Writes nothing if the failure does not appear again.
+    folder: str
+    fingerprint: str
+    seconds: float
+    operations_seconds: float
+
+
+def shrink(order: Order, settings: Settings) -> None:
+    """Writes the small run of a failure, and its regression test. Writes nothing if the failure does not appear again.
+
+    `settings` are those of the job, with its hosts and paths. An interrupt is raised again, after the run is written.
     """
-    own = configuration.own_settings(settings)
-    settings, shrunk = smallest.shrink(source, own, [wanted], until - time.monotonic())
+    # Turn garbage collection on again. Workers turn it off for single runs, but shrinking makes many runs.
+    gc.enable()
+    source, own = inputs.read(Path(order.folder)), configuration.own_settings(settings)
+    for signature, failure in source.signatures().items():
+        if failure_names.fingerprint(settings.system, *signature) == order.fingerprint:
+            small, shrunk = smallest.shrink(
+                source, own, [failure], order.seconds, None, order.operations_seconds
+            )
+            _save(source, small, shrunk, folder_of(Path(order.folder), order.fingerprint))
+            if shrunk.interrupted:
+                raise KeyboardInterrupt
+
+
+def _save(source: Input, settings: Settings, shrunk: Shrunk, folder: Path) -> None:
     if shrunk.result is None:
-        return ()
+        return
+    shutil.rmtree(folder, ignore_errors=True)  # an earlier command may have run out of time
     folder.mkdir()
     events = ", ".join(wording.count(n, kind) for kind, n in kinds(shrunk.schedule).items())
     around = {**environment.describe(), "shrunk_from": source.name, EVENTS: events}
-    recording = Recording(folder, settings, around, is_replay=True)
+    recording = Recording(
+        folder, msgspec.structs.replace(settings, seed=shrunk.result.seed), around, is_replay=True
+    )
     recording.save_all(shrunk.result)
     if recording.problems:
         raise OSError(recording.problems[0])
     emitting.write_test(source, settings, shrunk, folder / TEST)
-    return shrunk.result.fingerprints
+    if shrunk.knows_needs:
+        write_conditions(folder, settings, shrunk.schedule)

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import gc
 import pkgutil
+import signal
 import sys
 import time
 import traceback
 from collections.abc import Callable
-from pathlib import Path
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
 from sunder.checkers.verdict import Valid
+from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.jobs import FinishedJob, Job, fail_job
 from sunder.harness.campaign.reach import list_gaps, list_proved, list_situations
-from sunder.harness.campaign.small_runs import Shrinker
+from sunder.harness.campaign.small_runs import Order
 from sunder.harness.common.child import serve_parent
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import exit_with_parent
@@ -34,11 +36,30 @@ from sunder.harness.results.recording import Recording
 from sunder.harness.results.report import costs
 from sunder.harness.results.tally import make_tally, read_agreement
 from sunder.harness.results.unusual import list_templates
+from sunder.history.history import Malformed
 
 KEPT = (Valid.INVALID, Valid.HARNESS_ERROR)
 """The folder of a simulated run is kept only if the run has one of these verdicts. The folders of runs on real nodes
 are always kept.
 """
+
+
+class Shrinking(msgspec.Struct, frozen=True, kw_only=True):
+    """Which failures a night shrinks, and for how long."""
+
+    failure_seconds: float | None = None
+    """The time limit for one failure, instead of the usual one. With 0, nothing is shrunk."""
+    total_seconds: float | None = None
+    """The time limit for all failures that one worker shrinks."""
+    planted: str | None = None
+    """The planted bug that counts as a real one."""
+
+    def covers(self, settings: Settings, result: Result) -> bool:
+        """Returns whether a job has failures that can be shrunk. That would take too long in the emulated machine."""
+        kept = result.folder is not None and result.folder.is_dir()
+        failed = result.verdict is Valid.INVALID and kept and result.again in (None, SAME)
+        is_wanted = self.failure_seconds != 0 and settings.mutant in (None, self.planted)
+        return failed and is_wanted and not find_world(settings.world).is_slow
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,16 +71,15 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     `branches` says how many times to continue a valid run from its first rare moment, each time with another seed (see
     `reseeding.RareMoments`).
 
-    If `failure` is the run folder of an earlier job, the worker shrinks this failure instead of running a job.
-    `shrink_seconds` shortens the time limit for that.
+    With a `failure`, the worker shrinks it instead of running the job.
     """
 
     settings: Settings
     runs: str | None = None
     twice: bool | None = None
     branches: int = 0
-    failure: str | None = None
-    shrink_seconds: float | None = None
+    failure: Order | None = None
+    shrinking: Shrinking = Shrinking()
 
 
 def work(
@@ -109,6 +129,9 @@ def work(
         if recording is not None:
             recording.save_all(result)
             error = "\n".join(filter(None, (error, *recording.problems)))
+            if result.verdict is Valid.INVALID:
+                with suppress(Malformed):  # the failure then gets a provisional card
+                    small_runs.write_conditions(recording.folder, settings, result.schedule)
     except (OSError, UsageError) as problem:
         # Writing the run folder failed. Keep the verdict, because it is known without the folder.
         error = error or f"The run folder is incomplete: {problem}"
@@ -150,26 +173,19 @@ def work(
     )
 
 
-def may_shrink(settings: Settings, result: Result) -> bool:
-    """Returns whether to shrink a job's failures. Shrinking would take too long in the emulated machine."""
-    kept = result.folder is not None and result.folder.is_dir()
-    failed = result.verdict is Valid.INVALID and kept and result.again in (None, SAME)
-    return failed and not find_world(settings.world).is_slow and settings.mutant is None
-
-
 def answering(execute_name: str) -> Callable[[Request], FinishedJob]:
     """Loads everything that a request needs, and returns the function that runs a request."""
     execute = pkgutil.resolve_name(execute_name)
     apply.current()  # raises an error if this process has not imported the planted bug
     plugins.load_all()
-    second, shrinker, rare = SecondProcess(execute_name), Shrinker(), RareMoments()
+    second, rare = SecondProcess(execute_name), RareMoments()
 
     def answer(request: Request) -> FinishedJob:
         # Simulated runs are short, so it is faster to collect garbage only once, after the run.
         (gc.disable if find_world(request.settings.world).simulated else gc.enable)()
         if request.failure is not None:
             try:
-                shrinker.shrink(Path(request.failure), request.settings, request.shrink_seconds)
+                small_runs.shrink(request.failure, request.settings)
             except Exception as problem:
                 return fail_job(request.settings, str(problem), error=traceback.format_exc())
             return FinishedJob(Job(request.settings), Result(verdict=Valid.UNKNOWN, message=""))
@@ -180,4 +196,6 @@ def answering(execute_name: str) -> Callable[[Request], FinishedJob]:
 
 if __name__ == "__main__":
     exit_with_parent()
+    # The night stops its workers with this signal, which a command in the background of a script ignores.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     serve_parent(Request, lambda: answering(sys.argv[1]))

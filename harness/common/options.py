@@ -67,6 +67,8 @@ class Option(Help, frozen=True, kw_only=True):
     """The values from which the seed chooses with `--vary`, besides the default."""
     is_tuning: bool = False
     """Whether the option changes no guarantee, so that shrinking may reset it."""
+    protects_from: tuple[str, ...] = ()
+    """The faults under which it does change a guarantee."""
 
     @property
     def help(self) -> str:
@@ -143,6 +145,7 @@ def option(
     default: Any,
     *others: Any,
     varies: Sequence[Any] = (),
+    protects_from: Sequence[str] = (),
     metavar: str = "",
     name: str = "",
 ) -> Any:
@@ -153,7 +156,8 @@ def option(
     can choose only the default or one of these values. Otherwise, any value of the default's type is allowed.
 
     `varies` lists values that change no guarantee, such as thresholds that a short run reaches. With `--vary`, the seed
-    chooses among them and the default.
+    chooses among them and the default. If the default is known to fail under some faults, such as `power-loss`, and these
+    values must not, list the faults in `protects_from`. Shrinking then keeps the option as long as it keeps such a fault.
 
     The option of a world is a flag of its own, such as `--zone`. `name` replaces the attribute's name there, and `metavar`
     stands for the value in the help.
@@ -177,6 +181,7 @@ def option(
         default=default,
         varies=tuple(varies),
         is_tuning=bool(varies),
+        protects_from=tuple(protects_from),
         by_file=bool(others) or not isinstance(default, str),
     )
 

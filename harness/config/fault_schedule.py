@@ -140,6 +140,20 @@ def text_of(value: Any) -> str:
     return text.rstrip()
 
 
+def join_lines(text: str) -> str:
+    r"""Returns the same schedule in one line, as a printed command needs it.
+
+    >>> join_lines("- {at: 1s, fault: kill}  # a comment\n- at: 2s\n  fault: pause")
+    '[{at: 1s, fault: kill}, {at: 2s, fault: pause}]'
+    """
+    with yaml_text.document(text, HERE) as (loader, top):
+        content = top and loader.construct_object(top, deep=True)
+    entries = cast("dict[str, Any]", content).get("faults") if isinstance(content, dict) else content
+    return yaml.dump(
+        entries, Dumper=yaml_text.DUMPER, default_flow_style=True, sort_keys=False, width=2**30
+    ).strip()
+
+
 def parse(text: str) -> list[Entry]:
     """Reads the entries of a schedule. Raises UsageError if one of them is wrong."""
     with yaml_text.document(text, HERE) as (loader, top):

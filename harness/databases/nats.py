@@ -50,7 +50,11 @@ class Nats(sunder.Database):
     )
     membership = NatsMembership()
     sync_interval = sunder.option(
-        "how often NATS syncs its files; needs version 2.10 or later", "2m", "always", varies=("always",)
+        "how often NATS syncs its files; needs version 2.10 or later",
+        "2m",
+        "always",
+        varies=("always",),
+        protects_from=("power-loss", "power-loss-at-point"),
     )
     replicas_min = sunder.option("fewest replicas that the maintenance gives the bucket", 5, varies=(1, 3))
     history = sunder.option("values that the bucket keeps for each key", 1, varies=(2, 64))

@@ -31,6 +31,7 @@ from sunder.harness.results import run_folder
 from sunder.history import journal as journals
 from sunder.history import limits
 from sunder.history.history import History, Malformed
+from sunder.history.op import OWN_SYSTEMS
 from sunder.history.shape import ClientMeta
 from sunder.history.stream import find_windowed_header
 from sunder.nemeses import pacing
@@ -74,6 +75,11 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
                 found.setdefault(name, (verdict.checker, anomaly.kind, anomaly.key))
         return found
 
+    def find_signature(self, failure: Failure) -> tuple[str, str]:
+        """Returns the signature of one of the `failures`. Two crashes with different stack traces differ in it."""
+        found = (a for v, a in self._anomalies() if (v.checker, a.kind, a.key) == failure)
+        return next((failure_names.signature(failure[0], a) for a in found), failure[:2])
+
     def choose_failures(self, name: str | None) -> list[Failure]:
         """Returns the failures to look for: the first with this name (checker or checker/kind), or by default all of them.
 
@@ -98,14 +104,22 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
     def anomaly(self, failure: tuple[str, str, Any]) -> Anomaly | None:
         """Returns the original run's anomaly with this checker, kind and key.
 
-        If an operation of its witness is part of a larger operation, names the larger one instead.
+        If an operation of its witness is part of a larger operation, names the larger one instead. The witness names
+        events by their `order` in the schedule.
         """
         found = next((a for v, a in self._anomalies() if (v.checker, a.kind, a.key) == failure), None)
         if found is None or (history := self._read_history()) is None:
             return None
         whole = {o.index: o.parent for o in history.at(found.witness) if o.parent is not None}
+        orders: dict[int, int] = {}
+        beyond = 0
+        if self.environment.get("scheduled"):  # the schedule has the numbers of an earlier history
+            played = pacing.match_schedule(self.schedule, history) or {}
+            orders = {o.index: event.order for queue in played.values() for event, o in queue}
+            beyond = max(orders.values(), default=-1) + 1
         witness, context = (
-            tuple(whole.get(index, index) for index in part) for part in (found.witness, found.context)
+            tuple(orders.get(index, beyond + index) for index in (whole.get(each, each) for each in part))
+            for part in (found.witness, found.context)
         )
         return msgspec.structs.replace(found, witness=witness, context=context)
 
@@ -186,6 +200,12 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
     unused = held.keys() if WORLDS[world].simulated else of_worlds - world_settings(WORLDS[world]).keys()
     if missing := {key: text for key, text in held.items() if key not in {*given, *unused}}:
         raise configuration.must_repeat(source.name, missing)
+    # Only now are all options known. One that the file has may need one that the user has added, such as a release.
+    original = configuration.merge_settings(
+        configuration.values(source.settings), {"options": given.get("options", ())}
+    )
+    if not WORLDS[world].simulated and not find_world(source.settings.world).simulated:
+        configuration.validate(settings_from(original), elsewhere=True)
     settings = settings_from(
         configuration.merge_settings(configuration.values(source.settings), {**given, "world": world})
     )
@@ -198,6 +218,13 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
         raise UsageError(f"{source.name}: {problem}")
     check_schedule(source.name, source.schedule, test)
     return settings
+
+
+def _validate(settings: Settings) -> None:
+    """Checks the settings of a file. If they may lack options that only the user can add, `settings_in` checks the rest."""
+    configuration.check_names(settings)
+    if find_world(settings.world).simulated or settings.system in OWN_SYSTEMS:
+        configuration.validate(settings, elsewhere=True)
 
 
 def _with_code(run: run_folder.SavedRun, problem: UsageError) -> UsageError:
@@ -231,7 +258,7 @@ def _run(run: run_folder.SavedRun) -> Input:
             f"{run.folder} has no {run_files.HISTORY}: run the test again with `{run_folder.repeating(run)}`"
         )
     try:
-        configuration.validate(run.settings, elsewhere=True)
+        _validate(run.settings)
     except UsageError as problem:
         raise _with_code(run, problem) from None
     journal, stretch = (None, None) if run.result is None else _read_original(history, run.result)
@@ -307,7 +334,7 @@ def settings_of(schedule: Schedule) -> Settings:
             config["options"] = {name: v for name, v in options.items() if "." not in name}
         about = {"world": schedule.world, "system": schedule.system, "seed": schedule.seed}
         settings = configuration.read_saved_settings({**config, **about}, source="its config")
-        configuration.validate(settings, elsewhere=True)
+        _validate(settings)
         if schedule.workload not in ("", settings.workload):
             raise UsageError(
                 f"its `workload` is {schedule.workload}, but its `config` names the workload {settings.workload}: "

@@ -5,7 +5,7 @@ them fails, the checker says which operations prove the failure. The search keep
 only the other events.
 
 In containers and on hosts, the same schedule does not fail every time, so it gets several attempts. In the emulated
-machine, one attempt is enough. In simulated time, each further attempt needs another seed.
+machine, one attempt is enough. In simulated time, any change alters all that follows, so each schedule gets several seeds.
 """
 
 import time
@@ -18,14 +18,22 @@ from sunder.harness.common import screen
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
-from sunder.harness.judging.failure_names import lasting_kind
+from sunder.harness.judging.failure_names import signature
 from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce import confidence, rounds
 from sunder.harness.reproduce.in_simulator import GONE, difference
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.replaying import aim
 from sunder.harness.reproduce.reseeding import variant
-from sunder.harness.reproduce.shrinking import CONCURRENT_NS, Judged, Minimiser, Shrunk, disruptions_of, part
+from sunder.harness.reproduce.shrinking import (
+    CONCURRENT_NS,
+    BudgetSpent,
+    Judged,
+    Minimiser,
+    Shrunk,
+    disruptions_of,
+    part,
+)
 from sunder.nemeses import pacing
 from sunder.nemeses.schedule import Schedule, TimedFault
 
@@ -38,21 +46,36 @@ DISRUPTIONS_MAX = 4
 PAUSE_NS_MAX = 400_000_000
 """The maximum pause between events after `_shorten_pauses` has shortened a schedule. It is long enough to inject a fault."""
 
+SEEDS_MIN = 3
+"""In simulated time, a schedule passes only if it passes with this many seeds."""
+
 CONFIRM_ATTEMPTS = 3
 CONFIRM_SHARE = 0.25
 """The share of the time budget that is reserved for measuring how often the minimised schedule fails."""
 
 
 class Attempts:
-    """Runs schedules on real nodes to see whether they show the wanted failure. Keeps the results that showed it."""
+    """Runs schedules to see whether they show the wanted failure. Keeps the results that showed it."""
 
     def __init__(
-        self, settings: Settings, wanted: Failure, show: Callable[[Callable[[], str]], None]
+        self,
+        source: Input,
+        settings: Settings,
+        wanted: Failure,
+        show: Callable[[Callable[[], str]], None],
+        until: float,
     ) -> None:
+        """`repeat` starts no attempt that would end after the time `until` on the monotonic clock."""
+        self.until = until
         self.settings = settings
         self.is_deterministic = find_world(settings.world).deterministic
-        self.simulates_time = find_world(settings.world).simulates_time
+        self.simulates_time = (
+            find_world(settings.world).simulates_time or find_world(settings.world).simulated
+        )
+        self.rate = confidence.Rate(1, 1)
+        """The combined failure rate of all schedules that `repeat` has made fail."""
         self.wanted = wanted
+        self.signature = source.find_signature(wanted)
         self.count = 0
         self.doing = ""
         """The purpose of the current attempts, as the progress line shows it."""
@@ -60,6 +83,22 @@ class Attempts:
         """How the result of the last attempt differed from the failure that it should show."""
         self._failed: dict[bytes, Result] = {}
         self._show = show
+        self._last_seconds = 0.0
+
+    def repeat(self, schedule: Schedule, *, complete: bool = False) -> Schedule | None:
+        """Runs a schedule until it fails, and returns it with the seed of this attempt. The rarer the failure, the more
+        attempts must pass for the answer None. Raises BudgetSpent if the time is over before that.
+        """
+        times = confidence.attempts_needed(self.rate.likely)
+        times = max(SEEDS_MIN, times) if self.simulates_time else 1 if self.is_deterministic else times
+        for missed in range(times):
+            if time.monotonic() + self._last_seconds > self.until:
+                raise BudgetSpent
+            if self.once(tried := variant(schedule, self.settings.world, missed), complete=complete):
+                self.rate = confidence.Rate(self.rate.matched + 1, self.rate.times + missed + 1)
+                return tried
+        self.last += f" (0 of {times})" * (times > 1)
+        return None
 
     def once(self, schedule: Schedule, *, complete: bool = False) -> bool:
         """Returns whether the schedule fails. A schedule that needs no final reads runs without them, unless `complete`
@@ -69,14 +108,22 @@ class Attempts:
         self._show(lambda: f"attempt {self.count}: {self.doing}")
         repeated = rounds.repeat_schedule(aim(schedule, self.settings.world), self.settings.world)
         complete |= self.simulates_time  # there, a lean run may have another timing than the regression test
+        began = time.monotonic()
         result = run_settings(self.settings, repeated, lean=not schedule.end and not complete)
-        # Compare only the checker and the kind of anomaly. On real nodes, the same faults may affect another key.
-        same = self.wanted[:2] in {failure[:2] for failure in result.failures}
+        self._last_seconds = time.monotonic() - began
+        same = self.find_failure(result) is not None
         if same:
             self._failed[msgspec.json.encode(schedule)] = result
         else:
             self.last = difference(result, self.wanted)
         return same
+
+    def find_failure(self, result: Result) -> Failure | None:
+        """Returns the first failure of the wanted kind. The same faults may affect another key in each attempt."""
+        shown = ((v.checker, a) for v in result.checks if v.fails for a in v.anomalies)
+        return next(
+            ((name, a.kind, a.key) for name, a in shown if signature(name, a) == self.signature), None
+        )
 
     def result_of(self, schedule: Schedule) -> Result | None:
         return self._failed.get(msgspec.json.encode(schedule))
@@ -91,10 +138,7 @@ class Attempts:
         if result is None or played is None:
             return {}
         anomaly = next(
-            a
-            for v in result.checks
-            for a in v.anomalies
-            if lasting_kind(v.checker, a.kind) == lasting_kind(*self.wanted[:2])
+            a for v in result.checks for a in v.anomalies if signature(v.checker, a) == self.signature
         )
         if anomaly.unproven:
             return {}
@@ -120,14 +164,14 @@ def shrink(source: Input, settings: Settings, wanted: Failure, budget_s: float) 
     shrunk, rate = Shrunk(schedule=schedule, attempts=0), confidence.Rate()
     interrupted = False
     with screen.line() as show:
-        attempts = Attempts(settings, wanted, show)
+        until = began + budget_s * (1 - CONFIRM_SHARE)
+        attempts = Attempts(source, settings, wanted, show, until)
         try:
-            until = began + budget_s * (1 - CONFIRM_SHARE)
             start = _failing_part(attempts, source, schedule, until)
             if start is not None:
                 shrunk = _minimiser(attempts, start, len(schedule.events), until).run()
                 attempts.doing = "measuring how often the smallest schedule fails"
-                while not shrunk.interrupted and rate.times < CONFIRM_ATTEMPTS:
+                while not (shrunk.interrupted or attempts.simulates_time) and rate.times < CONFIRM_ATTEMPTS:
                     if rate.times and time.monotonic() - began >= budget_s:
                         break
                     rate = rate.after(attempts.once(shrunk.schedule, complete=True))
@@ -200,6 +244,8 @@ def _parts(schedule: Schedule, anomaly: Anomaly | None, *, repeats: bool) -> Ite
     alone = [] if repeats else [(mine, list[TimedFault]())]
     for ops, standing in (*alone, (mine, faults), (close, faults), (so_far, faults)):
         yield msgspec.structs.replace(part(schedule, ops, standing, anomaly), end=0)
+    if repeats:
+        yield schedule
 
 
 def _shorten_pauses(schedule: Schedule) -> Schedule:
@@ -214,25 +260,16 @@ def _shorten_pauses(schedule: Schedule) -> Schedule:
 
 def _minimiser(attempts: Attempts, start: Schedule, total: int, until: float) -> Minimiser:
     """Returns a minimiser that stops at the time `until`. `total` is the number of events in the original run."""
-    rate = confidence.Rate(1, 1)
-    """The combined failure rate of all schedules that the minimiser has accepted."""
 
     def judge(candidate: Schedule) -> Judged:
-        nonlocal rate
         remaining = {event.order for event in candidate.events}
         for order, otherwise in attempts.proof(minimiser.best).items():
             if order not in remaining:
                 return Judged(False, otherwise)
         left = max(0.0, until - time.monotonic())
         attempts.doing = f"{len(candidate.events)} of {total} operations and faults (best: {len(minimiser.best.events)}); {left:.0f} s left"
-        times = 1 if attempts.is_deterministic else confidence.attempts_needed(rate.likely)
-        for missed in range(times):
-            if missed and time.monotonic() > until:
-                break
-            if attempts.once(candidate):
-                rate = confidence.Rate(rate.matched + 1, rate.times + missed + 1)
-                return Judged(True, "as before")
-        return Judged(False, attempts.last + (f" (0 of {times})" if times > 1 else ""))
+        failed = attempts.repeat(candidate)
+        return Judged(True, "as before", failed.seed) if failed else Judged(False, attempts.last)
 
     minimiser = Minimiser(start, judge, until=until)
     return minimiser

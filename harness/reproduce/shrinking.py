@@ -8,7 +8,7 @@ values that the simulator draws for the remaining events.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from math import inf
 from typing import Any
@@ -17,10 +17,11 @@ import msgspec
 
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.config.objects import read_tuning
+from sunder.harness.config.registry import options_of_system
 from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce.confidence import Rate
 from sunder.nemeses import pacing
-from sunder.nemeses.fault import Disruption, Rollback, Settle
+from sunder.nemeses.fault import Disruption, Rollback, Settle, tag_of
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 from sunder.workloads import find_workload
 
@@ -39,6 +40,8 @@ class Judged(msgspec.Struct, frozen=True):
 
     same: bool
     message: str
+    seed: int | None = None
+    """The seed with which the schedule failed, if that may be another one than its own."""
 
 
 Judge = Callable[[Schedule], Judged]
@@ -58,6 +61,8 @@ class Shrunk(msgspec.Struct, frozen=True, kw_only=True):
     attempts: int
     """How many runs the search took."""
     minimal: bool = False
+    knows_needs: bool = False
+    """Whether each kind of fault and each setting is known to be needed."""
     needed: tuple[Needed, ...] = ()
     """The events that the failure needs, as far as this was tested by removing each of them."""
     interrupted: bool = False
@@ -142,16 +147,16 @@ class Minimiser:
     def _try(self, candidate: Schedule, step: str) -> bool:
         if candidate == self.best:
             return False
-        if not self.judge_candidate(candidate).same:
+        if not (judged := self.judge_candidate(candidate)).same:
             return False
-        self.best = candidate
+        self.best = candidate if judged.seed is None else msgspec.structs.replace(candidate, seed=judged.seed)
         self.minimal = False
         self.tell(self, step)
         return True
 
     def _coarse(self) -> None:
         """Removes large parts of the schedule first, such as everything after the failure or the operations on other keys."""
-        self._try(_with_tuning(self.best, {}), "changed constants")
+        self._reset(list_tuning(self.best))
         guesses = (msgspec.structs.replace(guess, config=self.best.config) for guess in self.guesses)
         if not any(self._try(guess, "everything but the witness") for guess in guesses):
             self._cut()
@@ -204,12 +209,11 @@ class Minimiser:
         for number in range(len(self.best.faults)):
             for field in ("blocked", "links", "nodes"):
                 self._narrow(number, field)
-        _fewer(lambda: list(read_tuning(self.best)), self._reset)
+        _fewer(lambda: list_tuning(self.best), self._reset)
 
     def _reset(self, names: Sequence[str]) -> bool:
         """Resets some options to their defaults."""
-        left = {name: value for name, value in read_tuning(self.best).items() if name not in names}
-        return self._try(_with_tuning(self.best, left), "a changed constant")
+        return self._try(reset_tuning(self.best, names), "a changed setting")
 
     def _narrow(self, number: int, field: str) -> None:
         """Removes links or nodes from one field of a fault."""
@@ -334,11 +338,18 @@ def _with_fewer_calls(schedule: Schedule, number: int) -> Iterator[Schedule]:
         )
 
 
-def _with_tuning(schedule: Schedule, values: Mapping[str, Any]) -> Schedule:
-    if (tuning := read_tuning(schedule)) == values:
+def list_tuning(schedule: Schedule) -> list[str]:
+    """Returns the options that shrinking may reset. Leaves out those that protect from a fault of the schedule."""
+    known, tags = options_of_system(schedule.system) or {}, {tag_of(each.fault) for each in schedule.faults}
+    return [name for name in read_tuning(schedule) if tags.isdisjoint(known[name].protects_from)]
+
+
+def reset_tuning(schedule: Schedule, names: Collection[str]) -> Schedule:
+    """Returns the schedule with the defaults of these options."""
+    if not names:
         return schedule
-    options = {name: v for name, v in schedule.config.get("options", {}).items() if name not in tuning}
-    return msgspec.structs.replace(schedule, config={**schedule.config, "options": {**options, **values}})
+    options = {name: value for name, value in schedule.config["options"].items() if name not in names}
+    return msgspec.structs.replace(schedule, config={**schedule.config, "options": options})
 
 
 def without(schedule: Schedule, gone: Iterable[TimedOp | TimedFault]) -> Schedule:

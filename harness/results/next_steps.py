@@ -92,7 +92,7 @@ def next_commands(folder: object, settings: Settings) -> Iterator[tuple[str, str
     if other := find_world(settings.world).confirmed_in:
         kept = configuration.own_settings(settings).items()
         flags = configuration.own_flags(
-            {key: each for key, each in kept if key in world_settings(WORLDS[other])}
+            {key: each for key, each in kept if key in ("options", *world_settings(WORLDS[other]))}
         )
         yield (
             "confirm",

@@ -10,6 +10,7 @@ import msgspec
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
+from sunder.harness.config.fault_schedule import join_lines
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
@@ -209,8 +210,9 @@ def command_of(
 
     If the settings come from a file, the user must fill in each path and host, such as `--hosts FILE`.
     """
-    if folder is not None and settings.faults is not None and "\n" in settings.faults:
-        settings = msgspec.structs.replace(settings, faults=str(folder / run_files.FAULTS))
+    if settings.faults is not None and "\n" in settings.faults:
+        faults = join_lines(settings.faults) if folder is None else str(folder / run_files.FAULTS)
+        settings = msgspec.structs.replace(settings, faults=faults)
     chosen = configuration.read(configuration.variables(environment or {}), configuration.ENVIRONMENT)
     also = {*chosen, *dict(chosen.get("options", ()))}
     own, flags = plugins.words(settings.system), configuration.flags(settings, also=also)

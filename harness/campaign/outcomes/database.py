@@ -17,6 +17,7 @@ from sunder.harness.campaign.outcomes import causes, schema
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.settings import Settings
+from sunder.harness.reproduce.conditions import Conditions
 from sunder.history.limits import printable, short
 
 MISSED = "missed/"
@@ -93,7 +94,7 @@ class Bug(msgspec.Struct, frozen=True, kw_only=True):
     """One cause of failures, which keeps its id from night to night.
 
     If the commit that introduced the bug is known, the id is that commit. Otherwise it is the fingerprint of the
-    failures.
+    failures, followed by what they need (harness/campaign/grouping.py).
     """
 
     id: str
@@ -111,6 +112,12 @@ class Bug(msgspec.Struct, frozen=True, kw_only=True):
     """The folder of the smallest run that shows the bug, relative to the campaign's folder."""
     events: str = ""
     """The operations and faults of this run in words, such as `3 puts, 1 partition`."""
+    conditions: Conditions | None = None
+    """What the bug needs, if it `is_final`. Otherwise, what all its runs had."""
+    is_final: bool = False
+    """Whether shrinking has found out what the bug needs."""
+    fingerprints: tuple[str, ...] = ()
+    """All kinds of failures that a final bug has shown."""
     unconfirmed: bool = False
     """Whether the bug did not appear in the latest night, but this night ended before it could confirm the fix."""
 
@@ -536,6 +543,19 @@ class Outcomes:
                 "INSERT OR REPLACE INTO finding VALUES (?, ?, ?, ?, ?)",
                 [(f.fingerprint, night.id, f.configuration, f.seed, bug.id) for f in findings],
             )
+
+    def merge(self, old: Bug, new: Bug, night: Night) -> None:
+        """Gives the failures that a bug had before this night to another bug."""
+        self.connection.execute(
+            "UPDATE finding SET bug = ? WHERE bug = ? AND night < ?", (new.id, old.id, night.id)
+        )
+
+    def list_final_bugs(self) -> list[Bug]:
+        """Returns the final bugs of all nights, even fixed ones. The oldest comes first, then the most frequent of its night."""
+        found = self._ask(
+            "SELECT about FROM bug JOIN finding ON bug = id GROUP BY id, night ORDER BY night, count(*) DESC, id"
+        )
+        return [bug for (about,) in dict.fromkeys(found) if (bug := _bug(about)).is_final]
 
     def bugs(self, night: Night) -> dict[str, Bug]:
         """Returns the bugs that are open in this night, by id."""

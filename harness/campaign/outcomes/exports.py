@@ -71,6 +71,8 @@ def _bug(entry: Entry, address: str, known: Collection[str]) -> dict[str, Any]:
         "jobs": entry.jobs,
         "configurations": entry.shown,
         "ran": entry.ran,
+        "provisional": entry.is_provisional,
+        "conditions": bug.conditions and msgspec.structs.asdict(bug.conditions),
         "events": bug.events or None,
         "command": entry.command,
         "report": f"{folder}/{run_files.REPORT}" if bug.run else None,

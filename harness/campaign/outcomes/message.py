@@ -113,12 +113,26 @@ def origin(entry: Entry) -> str:
     return ", ".join(filter(None, (since, fix, str(entry.note))))
 
 
+def conditions(entry: Entry) -> str:
+    """Says what a bug needs, or that this is not known yet."""
+    found, said = entry.bug.conditions, ""
+    if found is not None:
+        settings = ", ".join(map("=".join, (found.options | found.tuning).items()))
+        said = (", ".join(found.faults) or "no fault") + f", with {settings}" * bool(settings)
+        said = cut(printable(said), TEXT_MAX)
+    if entry.is_provisional:
+        shared = f" Its runs share {said}." if found and found.words else ""
+        return f"Provisional: shrinking has not found out what it needs.{shared}"
+    return f"Needs {said}. Shows on {count(found.nodes, 'node')}." if found and entry.bug.is_final else ""
+
+
 def markdown(s: Summary) -> str:
     """Returns the message, the open bugs and the untested configurations as Markdown, for the summary of a CI job."""
     lines = [f"# {literal(state(s))}", "", literal(" ".join(filter(None, (bugs(s), rest(s))))), ""]
     for entry in s.entries:
         about = literal(f"({origin(entry)}): {entry.bug.message}")
         lines += [f"* **{literal(title(entry.bug))}** {about}", f"  {code(entry.command)}"]
+        lines += [f"  {literal(said)}"] if (said := conditions(entry)) else []
         if entry.may_be_several:
             lines.append(f"  It appears in {len(entry.shown)} configurations, so it may be several bugs.")
     for label, reason in [*s.undecided.items()][:LISTED_MAX]:

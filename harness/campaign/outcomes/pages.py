@@ -80,8 +80,10 @@ def _bug(entry: Entry, folder: Path) -> Markup:
     """Returns the part of the page about one bug."""
     bug = entry.bug
     said = bug.message.partition(": ")[2] or bug.message
-    state = ", ".join(filter(None, ("new" if entry.new else "", str(entry.note))))
     links = [el("a", "Report", href=f"{quote(entry.run)}/{run_files.REPORT}")] if entry.run else []
+    state = ", ".join(
+        filter(None, ("new" if entry.new else "", "provisional" * entry.is_provisional, str(entry.note)))
+    )
     if bug.run and small_runs.is_small(folder / bug.run):
         links += [Markup(" · "), el("a", "Regression test", href=f"{bug.run}/{small_runs.TEST}")]
     if bug.run and (folder / bug.run / exports.CAPSULE).is_file():
@@ -93,6 +95,7 @@ def _bug(entry: Entry, folder: Path) -> Markup:
         "section",
         el("h2", message.title(bug), el("span", state, class_="state") if state else None),
         el("p", format_message(f"{said[:1].upper()}{said[1:]}.")),
+        el("p", needs) if (needs := message.conditions(entry)) else None,
         facts(
             {
                 "Introduced by": _render_commit(bug, entry.commit_page),

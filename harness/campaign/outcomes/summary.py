@@ -17,8 +17,9 @@ from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import PRECEDENCE, Proof, Valid, Verdict, mark_met, mark_unmet
 from sunder.harness.campaign import reach
 from sunder.harness.campaign.jobs import Job
-from sunder.harness.campaign.notes import Note
+from sunder.harness.campaign.notes import Note, find_id
 from sunder.harness.campaign.outcomes.database import (
+    MISSED,
     Bug,
     Count,
     LongestConvergence,
@@ -64,6 +65,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the night can pass despite this bug, because the bug is muted or known, or because the main branch has it
     too."""
     note: Note = Note()
+    note_id: str = ""
+    """The id under which the note is stored. The bug may have had another one at that time."""
     command: str
     """The command that repeats the bug."""
     commit_page: str | None = None
@@ -75,9 +78,15 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
         return sum(self.shown.values())
 
     @property
+    def is_provisional(self) -> bool:
+        """Whether neither shrinking nor a commit has identified the bug."""
+        is_known = self.bug.is_final or self.bug.commit or self.bug.id.startswith(MISSED)
+        return not is_known and self.verdict is not Valid.HARNESS_ERROR
+
+    @property
     def may_be_several(self) -> bool:
-        """Whether the failures may have several causes: no commit is known, and they appear in several configurations."""
-        return self.bug.commit is None and self.verdict is Valid.INVALID and len(self.shown) > 1
+        """Whether the failures of a provisional card appear in several configurations."""
+        return self.is_provisional and len(self.shown) > 1
 
     @property
     def unconfirmed(self) -> bool:
@@ -238,13 +247,15 @@ def summarise(
     untested = outcomes.find_untested_systems(night)
     day = date.fromisoformat(night.started[:10])
 
+    final = outcomes.list_final_bugs()
+
     def entry(bug: Bug) -> Entry:
         # The run folder can be missing, for example if CI kept only the database.
         if bug.run is not None and not (folder / bug.run).is_dir():
             bug = msgspec.structs.replace(bug, run=None)
         since, example = outcomes.since(bug), outcomes.example(bug)
         shown, ran = outcomes.frequency(bug, night)
-        note = notes.get(bug.id, Note())
+        note = notes.get(note_id := find_id(bug, notes, final) or "", Note())
         command = repeat_command(example, settings)
         if bug.run:
             command = dict(next_commands(folder / bug.run, settings_of(example, settings)))["replay"]
@@ -260,6 +271,7 @@ def summarise(
             new=since.id == night.id,
             accepted=note.accepts(day, options_of(shown)) or bug.inherited,
             note=note,
+            note_id=note_id,
             commit_page=f"{forge}/commit/{bug.commit.id}"
             if forge and bug.commit and re.fullmatch(r"[0-9a-f]{7,40}", bug.commit.id)
             else None,

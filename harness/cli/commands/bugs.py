@@ -39,7 +39,8 @@ def bugs(
 ) -> int:
     """List the open bugs of a campaign, and assign or mute them.
 
-    FILE is the campaign file. Decisions are stored in a small file next to it, which you can commit.
+    FILE is the campaign file. Decisions are stored in a small file next to it, which you can commit. After
+    `sunder campaign --system NAME`, give this NAME instead.
 
     \b
         sunder bugs nightly.yaml
@@ -48,7 +49,10 @@ def bugs(
     until = day_of(known_until) if known_until is not None else None
     notes_file = notes.file_for(file)
     decided = notes.read(notes_file)
-    campaign = runs / config.checked_name(read_yaml(file).get("name") or file.stem, str(file))
+    has_file = file.is_file() or not (runs / file.name / DATABASE).is_file()
+    campaign = runs / config.checked_name(
+        (read_yaml(file) if has_file else {}).get("name") or file.stem, str(file)
+    )
     entries = open_bugs(campaign, decided)
     if not names:
         flags = {"--assign": owner, "--known-until": until, "--mute": mutes, "--clear": clears}
@@ -56,6 +60,8 @@ def bugs(
             raise UsageError(f"{changes[0]} needs a bug: add its id, which `sunder bugs {file}` shows")
         for entry in entries:
             screen.out(f"{entry.bug.id}  {message.title(entry.bug)} ({message.origin(entry)})")
+            if about := message.conditions(entry):
+                screen.out(f"  {about}")
             screen.out(f"  {entry.command}")
         if not entries:
             screen.note(f"no bug is open in {campaign}")
@@ -67,9 +73,17 @@ def bugs(
             raise refuse_unknown("bug", name, known)
         given: dict[str, Any] = {"owner": owner, "known_until": until, "muted": mutes or None}
         entry = shown.get(name)
+        for heir in entries:  # store inherited notes under the final id, before this decision changes them
+            if (
+                heir.bug.is_final
+                and heir.note_id in decided
+                and name in (heir.bug.id, entry and heir.note_id)
+            ):
+                decided[heir.bug.id] = replace(decided.pop(heir.note_id), conditions=heir.bug.conditions)
         if entry is not None and entry.shown and entry.bug.commit is None and (until or mutes):
             # With other options, the same effect may have another cause.
             given["options"] = summary.options_of(entry.shown)
+            given["conditions"] = entry.bug.conditions
         old = notes.Note() if clears else decided.get(name, notes.Note())
         decided[name] = replace(old, **{key: value for key, value in given.items() if value is not None})
         screen.out(f"{name}: {str(decided[name]) or 'nothing recorded'}")

@@ -18,7 +18,7 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import campaign as campaigns
-from sunder.harness.campaign import conclusion, config, unaimed
+from sunder.harness.campaign import conclusion, config, notes, unaimed
 from sunder.harness.campaign import dask as clusters
 from sunder.harness.campaign.outcomes import exports, message, summary, webhook
 from sunder.harness.campaign.repository import BuildFailed, Repository, find_repository
@@ -53,6 +53,7 @@ every PAGE_SECONDS."""
 @option("--client", "the same for your own database: its client, as a Python file or a program", "FILE")
 @plugin_option()
 @option("--budget", "end after this time, such as 6h", "DURATION")
+@option("--no-shrink", "shrink no failure, and give the jobs the whole budget")
 @with_workers
 @option(
     "--cluster",
@@ -83,6 +84,7 @@ def campaign(
     client: Path | None,
     plugin_names: tuple[str, ...],
     budget: str | None,
+    no_shrink: bool,
     workers: int | None,
     cluster: str | None,
     versions: str | None,
@@ -139,6 +141,8 @@ def campaign(
         workers=None if cluster else workers or plan.workers,
         repository=repository and repository.with_checks(tests),
         build_seconds=build_seconds,
+        file=msgspec.structs.replace(plan.file, shrink=False) if no_shrink else plan.file,
+        notes=plan.notes if file else notes.read(notes.file_for(Path(plan.name))),
     )
     base = find_branch_point(plan, since) if since else ""
     for name, reason in {**plan.missing(optional=True), **plan.missing(optional=False)}.items():
@@ -158,11 +162,23 @@ def campaign(
     }
     flags = [word for option, value in options.items() if value is not None for word in (option, value)]
     resuming = shlex.join(
-        ["sunder", "campaign", *([str(file)] if file else []), *flags, *plugins.words(), "--resume"]
+        [
+            "sunder",
+            "campaign",
+            *([str(file)] if file else []),
+            *flags,
+            *["--no-shrink"] * no_shrink,
+            *plugins.words(),
+            "--resume",
+        ]
     )
     with (
         clusters.connect_machines(cluster, screen.note) as machines,
-        closing(campaigns.Campaign(plan, resume=resume, run_jobs=machines.run_jobs)) as running,
+        closing(
+            campaigns.Campaign(
+                plan, resume=resume, run_jobs=machines.run_jobs, compares=bool(base or releases)
+            )
+        ) as running,
         freeze_code(revision()),
     ):
         was_reported = running.night.finished is not None and (plan.folder / exports.JSON).is_file()
@@ -317,6 +333,8 @@ def conclude(
     screen.prose(f"{screen.verdict(night.verdict)}  {message.text(night)}")
     for entry in night.entries[:LISTED_MAX]:
         screen.out(f"    {message.title(entry.bug)} ({message.origin(entry)})")
+        if about := message.conditions(entry):
+            screen.out(f"      {about}")
         screen.out(f"      {entry.command}")
     screen.out(f"page     {plan.folder / lists.INDEX}")
     conclusion.notify(plan, night, earlier)

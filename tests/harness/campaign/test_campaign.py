@@ -33,7 +33,6 @@ from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import junit, message, summary
 from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.campaign.pool import Worker, run_jobs
-from sunder.harness.campaign.small_runs import Shrinker
 from sunder.harness.campaign.worker import Request, work
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
@@ -733,7 +732,7 @@ def test_failures_of_real_databases_are_shrunk_on_real_nodes(
     answer = work(Request(settings=settings, runs=str(tmp_path)), fake_runner.run)
     assert (answer.verdict, answer.result.error) == (Valid.INVALID, "")
     assert answer.result.path is not None
-    Shrinker().shrink(Path(answer.result.path), settings)
+    small_runs.shrink(small_runs.Order(answer.result.path, answer.result.fingerprints[0], 60, 20), settings)
     assert shrunk == [("etcd", "docker")]
 
 
@@ -741,7 +740,7 @@ def test_failures_of_real_databases_are_shrunk_on_real_nodes(
 def test_a_failure_stays_known_if_its_worker_dies_while_shrinking(monkeypatch: pytest.MonkeyPatch) -> None:
     stored: list[int] = []
 
-    def die(worker: Worker, settings: Settings, answer: Result, seconds: float | None) -> list[Result]:
+    def die(worker: Worker, *_: object) -> list[Result]:
         with closing(sqlite3.connect("runs/night/campaign.sqlite")) as database:
             stored.append(
                 database.execute("SELECT count(*) FROM result WHERE verdict = 'invalid'").fetchone()[0]
@@ -758,8 +757,8 @@ def test_a_failure_stays_known_if_its_worker_dies_while_shrinking(monkeypatch: p
 def test_a_resumed_night_shrinks_the_failures_that_were_left(monkeypatch: pytest.MonkeyPatch) -> None:
     left: list[str | None] = []
 
-    def note(worker: Worker, settings: Settings, result: Result, seconds: float | None) -> list[FinishedJob]:
-        left.append(result.path)
+    def note(worker: Worker, task: small_runs.Task, *_: object) -> list[FinishedJob]:
+        left.append(str(task.folder))
         return []
 
     monkeypatch.setattr(Worker, "shrink", note)
@@ -770,20 +769,20 @@ def test_a_resumed_night_shrinks_the_failures_that_were_left(monkeypatch: pytest
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("world", "order"), [("sim", [7, "shrink", 5]), ("docker", [7, 5, "shrink"])])
-def test_failures_on_real_nodes_are_shrunk_after_all_jobs_have_run(
-    world: str, order: list[Any], alone: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("world", ["sim", "docker"])
+def test_failures_are_shrunk_after_all_jobs_have_run(
+    world: str, alone: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     happened: list[Any] = []
 
-    def note(worker: Worker, settings: Settings, answer: Result, seconds: float | None) -> list[Result]:
+    def note(worker: Worker, *_: object) -> list[Result]:
         happened.append("shrink")
         return []
 
     monkeypatch.setattr(Worker, "shrink", note)
     for result in run_jobs(jobs(7, 5, world=world), 1, runs=str(alone)):
         happened.append(result.job.settings.seed)
-    assert happened == order
+    assert happened == [7, 5, "shrink"]
     happened.clear()
     for result in run_jobs(jobs(7, 5, world=world), 1, runs=str(alone), go_on=lambda: not happened):
         happened.append(result.job.settings.seed)

@@ -132,9 +132,9 @@ def started(jobs: Sequence[Job], **options: Any) -> Counter[str]:
 
 
 def test_clusters_run_at_the_same_time_while_there_is_memory() -> None:
-    assert started(planned(worlds=["docker", "sim"], seeds=9), clusters_max=4, simulated_max=1) == {
+    assert started(planned(worlds=["docker", "sim"], seeds=9), clusters_max=4) == {
         "docker": 4,
-        "sim": 1,
+        "sim": 2,
     }
 
 

@@ -1,0 +1,98 @@
+"""The conditions of a run: its kinds of faults, and its settings. Those that a failure needs tell one bug from another."""
+
+from __future__ import annotations
+
+import msgspec
+
+from sunder.harness.config import configuration
+from sunder.harness.config.objects import read_tuning
+from sunder.harness.config.registry import options_of_system
+from sunder.harness.config.settings import Settings
+from sunder.harness.judging.failure_names import is_alarm
+from sunder.history.op import MAINTENANCE
+from sunder.nemeses.fault import Action, Custom, Disruption, tag_of
+from sunder.nemeses.point import AtPoint
+from sunder.nemeses.schedule import Schedule
+
+MILDER = {
+    "power-loss-at-point": ("kill", "power-loss", "kill-at-point"),
+    **dict.fromkeys(("kill-at-point", "power-loss", "wipe", "rollback", "new-address", "stop"), ("kill",)),
+}
+"""The faults that include others. For example, a bug that needs a kill also shows after a power loss."""
+
+
+class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What a run has, or what a failure needs."""
+
+    faults: tuple[str, ...] = ()
+    tuning: dict[str, str] = {}
+    """The options that shrinking may reset. Their values do not tell bugs apart: any low threshold may do."""
+    options: dict[str, str] = {}
+    """The other options that the user has chosen. They may change a guarantee, so they always stay."""
+    nodes: int = 0
+
+    @property
+    def words(self) -> tuple[str, ...]:
+        """What tells these conditions from others.
+
+        >>> Conditions(faults=("kill",), tuning={"snapshot_count": "10"}, options={"reads": "local"}, nodes=3).words
+        ('kill', 'snapshot_count', 'reads=local')
+        """
+        return (*self.faults, *self.tuning, *map("=".join, self.options.items()))
+
+    @property
+    def implied(self) -> set[str]:
+        """The words, and the milder faults that its faults include."""
+        return {*self.words, *(each for name in self.faults for each in MILDER.get(name, ()))}
+
+    def satisfy(self, needs: Conditions) -> bool:
+        """Whether a bug with these needs can show under these conditions."""
+        return {*needs.words} <= self.implied and needs.options == self.options
+
+    def intersect(self, other: Conditions) -> Conditions:
+        """Returns what both have."""
+        return Conditions(
+            faults=tuple(sorted({*self.faults, *other.faults} & self.implied & other.implied)),
+            tuning={name: value for name, value in self.tuning.items() if name in other.tuning},
+            options=dict(sorted(self.options.items() & other.options.items())),
+            nodes=self.nodes if self.nodes == other.nodes else 0,
+        )
+
+
+def find_conditions(settings: Settings, schedule: Schedule) -> Conditions:
+    """Returns the conditions of a run. Leaves out the options of its preset, and paths, such as that of a release."""
+    known = options_of_system(settings.system) or {}
+    preset = configuration.settings_of(configuration.defaults(settings.preset, settings.world)).options
+    own = [pair for pair in configuration.screen_settings(settings).options if pair not in preset]
+    return Conditions(
+        faults=tuple(sorted(list_faults(schedule))),
+        tuning={name: known[name].text(value) for name, value in sorted(read_tuning(schedule).items())},
+        options={name: known[name].text(value) for name, value in own if not known[name].is_tuning},
+        nodes=len(schedule.nodes),
+    )
+
+
+def name_bug(fingerprint: str, needs: Conditions) -> str:
+    """Returns the id of a bug. An alarm keeps its fingerprint, because its stack trace or log line names the bug.
+
+    >>> name_bug("set_full/lost/nats", Conditions(faults=("power-loss",), tuning={"sync_interval": "always"}))
+    'set_full/lost/nats+power-loss+sync_interval'
+    """
+    if is_alarm(fingerprint):
+        return fingerprint
+    return "+".join((fingerprint, *(() if needs.faults else ("no-fault",)), *needs.words))
+
+
+def list_faults(schedule: Schedule) -> list[str]:
+    """Returns the kinds of faults in a schedule. The one that strikes last comes last."""
+    latest_first = (name_fault(each.fault) for each in reversed(schedule.faults))
+    return [*dict.fromkeys(filter(None, latest_first))][::-1]
+
+
+def name_fault(fault: Action) -> str:
+    """Returns the kind of a fault: mostly its family, or the operation of maintenance. Returns "" for a heal."""
+    if isinstance(fault, Custom) and fault.family == MAINTENANCE:
+        return str(dict(fault.values).get("operation", MAINTENANCE))
+    if isinstance(fault, AtPoint) or tag_of(fault) in MILDER:
+        return tag_of(fault)
+    return fault.family if isinstance(fault, Disruption) else ""

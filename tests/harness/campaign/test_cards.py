@@ -1,0 +1,259 @@
+"""One card for each bug: what a failure needs tells it from others, and a decision about a bug covers only this bug."""
+
+from __future__ import annotations
+
+import html
+import json
+import re
+import shlex
+import shutil
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from commands import ROOT, printed, python, run_tests
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign import grouping, notes, small_runs
+from sunder.harness.campaign.campaign import DATABASE, Campaign
+from sunder.harness.campaign.jobs import FinishedJob, Job
+from sunder.harness.campaign.outcomes import message, summary
+from sunder.harness.campaign.outcomes.database import Outcomes
+from sunder.harness.config.configuration import encode_settings, resolve
+from sunder.harness.judging import run_files
+from sunder.harness.judging.result import Result
+from sunder.harness.reproduce.conditions import Conditions
+from sunder.nemeses.schedule import Schedule
+
+LOST, DIVERGED = "lost_writes/lost", "convergence/diverged"
+FOLDER = Path("runs/dynamo")
+KILL, POWER = f"{LOST}+kill", f"{LOST}+power-loss"
+
+Failed = tuple[str, dict[str, str | None]]
+"""The conditions of a job, and what each of its failures needs. None if it was not shrunk."""
+
+
+@pytest.fixture(autouse=True)
+def elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def lost(had: str, needs: str | None = None) -> Failed:
+    return had, {LOST: needs}
+
+
+def write_run(folder: Path, conditions: str, *fingerprints: str) -> Result:
+    words = [each.partition("=") for each in conditions.split()]
+    result = Result(verdict=Valid.INVALID, message="Lost: all", fingerprints=fingerprints, path=str(folder))
+    files = {
+        run_files.SETTINGS: encode_settings(resolve({"seed": 1})),
+        run_files.RESULTS: result,
+        run_files.SCHEDULE: Schedule(),
+        small_runs.CONDITIONS: Conditions(
+            faults=tuple(name for name, _, value in words if not value),
+            tuning={name: value for name, _, value in words if value},
+            nodes=3,
+        ),
+    }
+    folder.mkdir(parents=True)
+    for name, content in files.items():
+        (folder / name).write_bytes(msgspec.json.encode(content))
+    return result
+
+
+def night(*jobs: Failed) -> summary.Summary:
+    FOLDER.mkdir(parents=True, exist_ok=True)
+    with closing(Outcomes(FOLDER / DATABASE)) as outcomes:
+        begun = outcomes.begin("2026-01-01T00:00:00Z", "aaa", len(jobs))
+        for seed, (had, failures) in enumerate(jobs):
+            result = write_run(folder := FOLDER / f"cart/{begun.id}-{seed}", had, *failures)
+            outcomes.record(begun, FinishedJob(Job(resolve({"seed": seed})), result))
+            grouping.group_alike(outcomes, begun)  # for the page of the running night
+            for name, needs in failures.items():
+                if needs is not None:
+                    write_run(small_runs.folder_of(folder, name), needs, name)
+        grouping.group(outcomes, begun, FOLDER)
+        grouping.group_alike(outcomes, begun)
+        return summary.summarise(FOLDER, outcomes, begun, notes=notes.read(Path("dynamo.bugs.json")))
+
+
+def red(*jobs: Failed) -> dict[str, int]:
+    return {entry.bug.id: entry.jobs for entry in night(*jobs).red}
+
+
+def test_losses_with_different_needs_are_different_bugs() -> None:
+    found = night(
+        lost("kill", "kill"), lost("kill power-loss", "power-loss"), lost("kill segment=4", "segment=4")
+    )
+    assert {entry.bug.id for entry in found.entries} == {KILL, POWER, f"{LOST}+no-fault+segment"}
+    assert "Needs no fault, with segment=4. Shows on 3 nodes." in message.markdown(found)
+
+
+def test_twenty_failures_of_one_bug_have_one_card() -> None:
+    shrunk = [lost("kill segment=4", "kill segment=4"), ("kill segment=9", {"cart/lost": "kill segment=9"})]
+    assert [*red(*shrunk, *[lost("clock power-loss segment=2")] * 18).values()] == [20]
+
+
+def test_a_failure_that_lacks_what_a_bug_needs_gets_a_provisional_card() -> None:
+    found = night(lost("power-loss", "power-loss"), lost("clock kill"), lost("kill pause"))
+    assert {e.bug.id: e.is_provisional for e in found.entries} == {POWER: False, LOST: True}
+    assert re.search(r"Provisional: .* Its runs share kill\.", message.markdown(found))
+
+
+@pytest.mark.parametrize("needs", ["kill", None])
+def test_different_symptoms_in_the_same_jobs_have_their_own_cards(needs: str | None) -> None:
+    assert len(red(*[("kill", {LOST: needs, DIVERGED: needs})] * 2)) == 2
+
+
+@pytest.mark.parametrize("forgets", [False, True])
+@pytest.mark.parametrize("needs", ["kill", None])
+def test_a_muted_bug_stays_muted_and_hides_no_other(needs: str | None, forgets: bool) -> None:
+    [name] = red(lost("clock kill", needs))
+    printed(["bugs", "dynamo", name, "--mute"])
+    for jobs, expected in (
+        ([lost("kill pause")], {}),
+        ([lost("pause")], {LOST: 1}),
+        ([lost("kill", "kill"), *[lost("power-loss", "power-loss")] * 2], {POWER: 2}),
+    ):
+        if forgets:  # as a CI job does that keeps only the notes
+            shutil.rmtree(FOLDER)
+        assert red(*jobs) == expected
+
+
+def test_a_card_that_becomes_final_is_neither_new_nor_fixed() -> None:
+    night(lost("clock kill"))
+    second = night(lost("kill", "kill"))
+    assert ([(entry.bug.id, entry.new) for entry in second.entries], second.gone) == ([(KILL, False)], ())
+
+
+def test_an_old_id_mutes_one_bug_until_it_is_cleared() -> None:
+    Path("dynamo.bugs.json").write_text(json.dumps({LOST: {"muted": True}}))
+    assert red(lost("power-loss", "power-loss")) == {}
+    assert red(lost("power-loss"), lost("kill", "kill"), lost("pause")) == {KILL: 1, LOST: 1}
+    printed(["bugs", "dynamo", POWER, "--clear"])
+    assert red(lost("power-loss")) == {POWER: 1}
+
+
+def test_a_failure_that_no_card_explains_is_shrunk_first() -> None:
+    backlog, order = small_runs.Backlog(), list[str]()
+    for number, had in enumerate([*["kill"] * 9, "clock pause"]):
+        write_run(Path(str(number)), had)
+        backlog.add(Job(resolve({})), Path(str(number)), [LOST])
+    while task := backlog.take():
+        order.append(task.conditions.faults[-1])
+        write_run(small_runs.folder_of(task.folder, LOST), order[-1])
+        backlog.finish(task)
+    assert order == ["kill", "pause", "kill", "kill", "kill"]
+
+
+@pytest.mark.parametrize(("words", "jobs_seconds"), [([], 800), (["--no-shrink"], 1000)])
+def test_shrinking_gets_at_most_a_fifth_of_the_budget(
+    monkeypatch: pytest.MonkeyPatch, words: list[str], jobs_seconds: int
+) -> None:
+    seen: list[object] = []
+
+    def results(running: Campaign, **_: Any) -> None:
+        running.failed_at, running.end = 0, 1000
+        seen.append((running.jobs_end, running.shrinking.total_seconds))
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(Campaign, "results", results)
+    told = printed(["campaign", "--system", "txdb", "--budget", "1000s", *words], 130).err
+    [resume] = re.findall(r"`sunder\s([^`]+)`", told)
+    printed(resume.split(), 130)
+    assert seen == [(jobs_seconds, 200)] * 2
+
+
+# Whole nights
+
+THREE_BUGS = '''
+import sunder, tiny_store
+
+class Buggy(tiny_store.Tiny):
+    """It never syncs, deletes its log at SIGTERM, and cannot read a log of small segments."""
+
+    client = tiny_store.Client
+    segment = sunder.option("records in a segment", 1000, varies=(4,))
+    cache = sunder.option("cached records", 1000, varies=(1,) * 99)
+
+    def problems(self):
+        if (self.segment, self.cache) != (1000, 1000) and self.before == "true":
+            yield "this needs --option before=COMMAND, which no file may set, like a release"
+
+    def files(self, node, nodes):
+        stop = "import os, signal\\nsignal.signal(15, lambda *_: (os.truncate(sys.argv[2] + '/log', 0), os._exit(0)))\\n"
+        return {"server.py": stop + open(tiny_store.__file__).read()}
+
+    def command(self, node, nodes):
+        primary = "-" if node == nodes[0] else nodes[0].name
+        return f"rm -f {self.data}/log; " * (self.segment < 9) + f"exec python3 -S server.py {primary} {self.data} False"
+'''
+
+
+def sunder(command: str, *codes: int) -> str:
+    done = python("-m", *shlex.split(command), at=Path.cwd(), COLUMNS="500")
+    assert done.returncode in codes, command + done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def run_buggy_night(keys: str, *bugs: tuple[str, int]) -> tuple[str, list[dict[str, Any]]]:
+    """Runs a job for each fault and size of segments. Each job also has a pause and a drawn option, which no bug needs."""
+    shutil.copy(ROOT / "tests/harness/plugins/lockstep/tiny_store.py", ".")
+    Path("buggy.py").write_text(THREE_BUGS)
+    pause = {"at": "0.1s", "fault": "pause", "nodes": "n1", "for": "0.1s"}
+    settings = [
+        {"faults": [pause, {**pause, "at": "0.9s", "fault": fault}], "options": {"segment": segment}}
+        for fault, segment in bugs
+    ]
+    Path("night.yaml").write_text(
+        f"systems: buggy\nseeds: 1\n{keys}\nsettings: {json.dumps(settings)}\n"
+        "defaults: {world: lockstep, nodes: 1, time: 1s, rate: 30, concurrency: 2, keys: 4, vary: cache}"
+    )
+    told = sunder("sunder campaign night.yaml --plugin buggy.py --option before=pwd --workers 1", 1)
+    return told, json.loads(Path("runs/night/night.json").read_text())["bugs"]
+
+
+def list_commands(told: str, *files: Path) -> set[str]:
+    text = "\n".join([told, *(html.unescape(file.read_text()) for file in files)])
+    return {
+        each.strip() for each in re.findall(r"sunder [a-z-]+ (?:--|runs/)[^\n`<]+?(?=\"[,}]|[\n`<])", text)
+    }
+
+
+@pytest.mark.nightly
+def test_three_bugs_that_lose_writes_in_lockstep_have_three_cards() -> None:
+    told, bugs = run_buggy_night("", ("power-loss", 1000), ("stop", 1000), ("stop", 4))
+    assert sorted(bug["id"].partition("+")[2] for bug in bugs) == ["kill+segment", "power-loss", "stop"]
+    assert "Needs kill, with segment=4." in told
+    assert "Needs kill, with segment=4." in Path("runs/night/index.html").read_text()
+    for bug in bugs:
+        assert "REPRODUCED  byte for byte" in sunder(bug["command"], 0)
+    assert (
+        "3 failed"
+        in run_tests(
+            "--import-mode=importlib",
+            *map(str, Path("runs/night").glob("buggy*/2*/*/test_bug.py")),
+            at=Path.cwd(),
+        ).stdout
+    )
+
+
+@pytest.mark.nightly
+def test_each_command_of_a_night_works_with_a_drawn_option_that_needs_one_of_the_user() -> None:
+    told, [bug] = run_buggy_night("shrink: false", ("kill", 4))
+    assert bug["provisional"] and bug["conditions"]["tuning"] == {"cache": "1", "segment": "4"}
+    files = (Path("runs/night", name) for name in ("index.html", "summary.md", bug["report"]))
+    commands = list_commands(told, *files)
+    assert {each.split()[1] for each in commands} >= {
+        "run",
+        "replay",
+        "shrink",
+        "explain",
+        "check",
+        "capsule",
+    }
+    for each in sorted(commands):
+        dry = " --dry-run" * ("--world docker" in each)  # the client needs the names that lockstep resolves
+        sunder(each + dry, 1 if each.split()[1] in ("run", "explain", "check") else 0)
