@@ -22,16 +22,14 @@ from sunder.checkers.verdict import LOST
 from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.outcomes.database import Bug, Commit, Finding, Night, Outcomes, run_name
-from sunder.harness.campaign.tracing import EVENTS_MAX, Shape, Tracer
+from sunder.harness.campaign.tracing import Shape, Tracer
 from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, repeats
 from sunder.harness.common.errors import UsageError
-from sunder.harness.judging import failure_names, run_files
+from sunder.harness.judging import failure_names
 from sunder.harness.judging.result import order_checks
 from sunder.harness.reproduce import inputs
 from sunder.harness.reproduce.conditions import Conditions, find_conditions, name_bug
 from sunder.harness.results import run_folder
-from sunder.history.history import Malformed
-from sunder.nemeses.schedule import load_schedule
 
 
 def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Search()) -> None:  # noqa: B008  it is immutable
@@ -202,7 +200,7 @@ def group_alike(
             known[names[0]] = _worst(known[names[0]], untraced.get(fingerprint, described))
             outcomes.assign(night, known[names[0]], members)
         else:
-            own = known.get(fingerprint, described)
+            own = known.get(fingerprint) or replace(described, between=(earlier or described).between)
             cards.add(members, _copy_comparison(own if own.failure == fingerprint else described, described))
     cards.store()
 
@@ -212,10 +210,15 @@ class Cards:
 
     def __init__(self, outcomes: Outcomes, night: Night) -> None:
         self.outcomes, self.night, self.folder = outcomes, night, outcomes.path.parent
-        self.open = outcomes.bugs(night)
+        # The cards of this night are made anew, so that they do not depend on the order of shrinking.
+        self.open = {
+            name: bug for name, bug in outcomes.bugs(night).items() if outcomes.since(bug).id < night.id
+        }
         self.final = {name: bug for name, bug in self.open.items() if bug.is_final and not bug.commit}
         self.members: defaultdict[str, list[Finding]] = defaultdict(list)
         self.unshrunk: list[tuple[Bug, list[Finding]]] = []
+        self.symptoms: defaultdict[str, set[str]] = defaultdict(set)
+        """What the tiny runs of each final bug show."""
         self._list_symptoms = cache(_list_symptoms)
 
     def add(self, findings: Sequence[Finding], searched: Bug) -> None:
@@ -239,19 +242,34 @@ class Cards:
             and self._has_symptom(bug, searched, run)
         )
         old = self.final.get(new.id) or next(alike, new)
+        if old is new and (cause := self._find_cause(searched, needs, run)):
+            self._join(cause.id, finding, searched)
+            self.symptoms[cause.id] |= self._list_symptoms(run)
+            return True
         # Prefer a run of this night, because a seed belongs to one build.
         bug = min(old, new, key=self._rank) if self.members[old.id] else new
         self.final[old.id] = replace(
             bug, id=old.id, is_final=True, fingerprints=old.fingerprints, between=old.between
         )
         self._join(old.id, finding, searched)
+        self.symptoms[old.id] |= self._list_symptoms(run)
         return True
+
+    def _find_cause(self, other: Bug, needs: Conditions, run: Path) -> Bug | None:
+        """Returns a bug that the tiny run of another symptom shows too. With more faults, a bug may do more harm."""
+        symptom = _name_symptom(other.failure)
+        for bug in self.final.values():
+            is_shown = {*map(_name_symptom, bug.fingerprints)} & (self._list_symptoms(run) - {symptom})
+            is_possible = (
+                bug.conditions and needs.satisfy(bug.conditions) and self._has_symptom(bug, other, run)
+            )
+            if is_shown and is_possible and symptom != _name_symptom(bug.failure):
+                return bug
+        return None
 
     def _rank(self, bug: Bug) -> tuple[object, ...]:
         """Puts the worst failure first, and then the smallest run."""
-        return failure_names.severity(bug.failure), (
-            self.folder / str(bug.run) / run_files.SCHEDULE
-        ).stat().st_size
+        return failure_names.severity(bug.failure), small_runs.count_events(self.folder / str(bug.run))
 
     def _has_symptom(self, bug: Bug, other: Bug, run: Path | None = None) -> bool:
         """Whether the failure of `other`, whose small run is `run`, can be a symptom of the bug.
@@ -263,7 +281,7 @@ class Cards:
         if bug.excused != other.excused or any(map(failure_names.is_alarm, (bug.failure, other.failure))):
             return False
         ours = {*map(_name_symptom, bug.fingerprints)}
-        return _name_symptom(other.failure) in ours | self._list_symptoms(self.folder / str(bug.run)) or (
+        return _name_symptom(other.failure) in ours | self.symptoms[bug.id] or (
             run is not None and not ours.isdisjoint(self._list_symptoms(run))
         )
 
@@ -309,7 +327,7 @@ class Cards:
             bug = _copy_comparison(_from_finding(bug.id, findings), bug)  # its run may show a final bug
         had = [*filter(None, map(self._read_conditions, findings))]
         shared = reduce(Conditions.intersect, had) if had else None
-        self.outcomes.assign(self.night, replace(bug, conditions=shared), findings)
+        self.outcomes.assign(self.night, replace(bug, conditions=shared, is_final=False), findings)
 
     def _read_conditions(self, finding: Finding) -> Conditions | None:
         return small_runs.read_conditions(self.folder / run_name(finding.run)) if finding.run else None
@@ -322,12 +340,7 @@ class Cards:
 
 
 def _list_symptoms(run: Path) -> set[str]:
-    """Returns the symptoms of a run that is too small to show several bugs by chance."""
-    with suppress(UsageError, Malformed):
-        result = run_folder.read_run(run).result
-        if result is not None and len(load_schedule(run / run_files.SCHEDULE).events) <= EVENTS_MAX:
-            return {*map(_name_symptom, result.fingerprints)}
-    return set()
+    return {*map(_name_symptom, small_runs.list_related(run))}
 
 
 def _name_symptom(fingerprint: str) -> str:

@@ -5,17 +5,15 @@ The notes are a small file next to the campaign file, so that they can be commit
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection
 from datetime import date
 from pathlib import Path
 
 import msgspec
 
-from sunder.harness.campaign.outcomes.database import Bug
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
-from sunder.harness.judging.failure_names import is_alarm
-from sunder.harness.reproduce.conditions import Conditions, name_bug
+from sunder.harness.reproduce.conditions import Conditions
 from sunder.harness.results import run_folder
 
 
@@ -45,45 +43,6 @@ class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
             "muted" if self.muted else "",
         ]
         return ", ".join(filter(None, parts))
-
-
-def find_id(bug: Bug, notes: Mapping[str, Note], final: Sequence[Bug]) -> str | None:
-    """Returns the id under which a bug has its note. `final` has all final bugs, the oldest first.
-
-    The id of a provisional card is only a fingerprint, as all ids once were. Its note passes to one final bug: the first
-    that fits. From then on, other failures with this fingerprint are other bugs.
-    """
-
-    def find_heir(name: str) -> str:
-        had = notes[name].conditions
-        fitting = (
-            b
-            for b in final
-            if name in b.fingerprints and b.conditions and (not had or had.satisfy(b.conditions))
-        )
-        return next((each.id for each in fitting), name)
-
-    if bug.id in notes and find_heir(bug.id) == bug.id:
-        # Runs that have no fault in common with the earlier ones show another bug. An alarm names its bug.
-        then, now = notes[bug.id].conditions, None if is_alarm(bug.id) else bug.conditions
-        if not (then and now and then.faults and now.faults) or not now.implied.isdisjoint(then.faults):
-            return bug.id
-    if bug.conditions is None or bug.commit:
-        return None
-    for fingerprint in bug.fingerprints:
-        if (name := name_bug(fingerprint, bug.conditions)) in notes:
-            return name
-        if fingerprint in notes and find_heir(fingerprint) == bug.id:
-            return fingerprint
-    # The night may have had no time to shrink a bug that only the notes know, for example in a new checkout.
-    for name, note in () if bug.is_final else notes.items():
-        if (
-            note.conditions
-            and name == name_bug(bug.failure, note.conditions)
-            and bug.conditions.satisfy(note.conditions)
-        ):
-            return name
-    return None
 
 
 def file_for(campaign: Path) -> Path:

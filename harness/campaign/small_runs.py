@@ -12,6 +12,8 @@ import re
 import shutil
 from collections import Counter, defaultdict
 from collections.abc import Container, Iterable
+from contextlib import suppress
+from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,7 +24,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.registry import WORLDS, find_world
 from sunder.harness.config.settings import Settings
-from sunder.harness.judging import failure_names
+from sunder.harness.judging import failure_names, run_files
 from sunder.harness.reproduce import emitting, inputs, smallest
 from sunder.harness.reproduce.conditions import Conditions, find_conditions
 from sunder.harness.reproduce.inputs import Input
@@ -32,10 +34,13 @@ from sunder.harness.results.recording import Recording
 from sunder.history import limits
 from sunder.history.history import Malformed
 from sunder.nemeses.fault import tag_of
-from sunder.nemeses.schedule import Schedule
+from sunder.nemeses.schedule import Schedule, load_schedule
 
 EXAMPLES_MAX = 4
 """A failure is not shrunk if its run has all that this many shrunk failures of its kind have needed."""
+
+TINY_EVENTS = 20
+"""A run with at most this many operations and faults hardly shows two bugs by chance."""
 
 SIMULATOR_SECONDS = 60.0
 NODES_SECONDS = 600.0
@@ -101,6 +106,22 @@ def write_conditions(run: Path, settings: Settings, schedule: Schedule) -> None:
     run_folder.write_file(run / CONDITIONS, run_folder.as_json(find_conditions(settings, schedule)))
 
 
+def count_events(run: Path) -> float:
+    """Returns the number of operations and faults in a small run, or infinity if it is damaged."""
+    try:
+        return len(load_schedule(run / run_files.SCHEDULE).events)
+    except Malformed:
+        return inf
+
+
+def list_related(run: Path) -> list[str]:
+    """Returns the fingerprints of a tiny run, which probably have one cause. Leaves out alarms: each names its own bug."""
+    with suppress(UsageError):
+        if count_events(run) <= TINY_EVENTS and (result := run_folder.read_run(run).result) is not None:
+            return [each for each in result.fingerprints if not failure_names.is_alarm(each)]
+    return []
+
+
 def is_small(run: Path) -> bool:
     """Returns whether this run folder contains a small run instead of a complete one."""
     return (run / TEST).is_file()
@@ -133,7 +154,11 @@ class Backlog:
 
     def take(self, worlds: Container[str] = WORLDS) -> Task | None:
         """Removes the next failure that can be shrunk in one of these worlds, and returns it."""
-        self._waiting = [each for each in self._waiting if self._count_examples(each) < EXAMPLES_MAX]
+        self._waiting = [
+            each
+            for each in self._waiting
+            if each.folder not in self._taken[each.fingerprint] and self._count_examples(each) < EXAMPLES_MAX
+        ]
         possible = (each for each in self._waiting if each.job.settings.world in worlds)
         if task := min(possible, key=self._rank, default=None):
             self._waiting.remove(task)
@@ -142,11 +167,14 @@ class Backlog:
 
     def finish(self, task: Task) -> None:
         """Notes what a failure has turned out to need."""
-        needs, had = read_conditions(folder_of(task.folder, task.fingerprint)), task.conditions
+        run = folder_of(task.folder, task.fingerprint)
+        needs, had = read_conditions(run), task.conditions
         if needs is not None:
             # If a milder fault was enough, the example is one for the fault that the job had.
             faults = needs.faults if {*needs.faults} <= {*had.faults} else had.faults
-            self._taken[task.fingerprint][task.folder] = msgspec.structs.replace(needs, faults=faults)
+            related = () if failure_names.is_alarm(task.fingerprint) else list_related(run)
+            for each in (task.fingerprint, *related):
+                self._taken[each][task.folder] = msgspec.structs.replace(needs, faults=faults)
 
     def count_unexplained(self) -> int:
         """Returns how many different failures wait that no shrunk one explains."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import date
 from pathlib import Path
 from types import MappingProxyType
@@ -17,7 +17,7 @@ from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import PRECEDENCE, Proof, Valid, Verdict, mark_met, mark_unmet
 from sunder.harness.campaign import reach
 from sunder.harness.campaign.jobs import Job
-from sunder.harness.campaign.notes import Note, find_id
+from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.outcomes.database import (
     MISSED,
     Bug,
@@ -35,6 +35,8 @@ from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.guarantees import Checks
+from sunder.harness.judging.failure_names import is_alarm
+from sunder.harness.reproduce.conditions import name_bug
 from sunder.harness.results import run_folder
 from sunder.harness.results.next_steps import loading, next_commands
 
@@ -255,7 +257,7 @@ def summarise(
             bug = msgspec.structs.replace(bug, run=None)
         since, example = outcomes.since(bug), outcomes.example(bug)
         shown, ran = outcomes.frequency(bug, night)
-        note = notes.get(note_id := find_id(bug, notes, final) or "", Note())
+        note = notes.get(note_id := _find_note(bug, notes, final) or "", Note())
         command = repeat_command(example, settings)
         if bug.run:
             command = dict(next_commands(folder / bug.run, settings_of(example, settings)))["replay"]
@@ -298,6 +300,45 @@ def summarise(
         situations=outcomes.list_situations(night),
         settings=settings,
     )
+
+
+def _find_note(bug: Bug, notes: Mapping[str, Note], final: Sequence[Bug]) -> str | None:
+    """Returns the id under which a bug has its note. `final` has all final bugs, the oldest first.
+
+    The id of a provisional card is only a fingerprint, as all ids once were. Its note passes to one final bug: the first
+    that fits. From then on, other failures with this fingerprint are other bugs.
+    """
+
+    def find_heir(name: str) -> str:
+        had = notes[name].conditions
+        fitting = (
+            b
+            for b in final
+            if name in b.fingerprints and b.conditions and (not had or had.satisfy(b.conditions))
+        )
+        return next((each.id for each in fitting), name)
+
+    if bug.id in notes and find_heir(bug.id) == bug.id:
+        # Runs that have no fault in common with the earlier ones show another bug. An alarm names its bug.
+        then, now = notes[bug.id].conditions, None if is_alarm(bug.id) else bug.conditions
+        if not (then and now and then.faults and now.faults) or not now.implied.isdisjoint(then.faults):
+            return bug.id
+    if bug.conditions is None or bug.commit:
+        return None
+    for fingerprint in bug.fingerprints:
+        if (name := name_bug(fingerprint, bug.conditions)) in notes:
+            return name
+        if fingerprint in notes and find_heir(fingerprint) == bug.id:
+            return fingerprint
+    # The night may have had no time to shrink a bug that only the notes know, for example in a new checkout.
+    for name, note in () if bug.is_final else notes.items():
+        if (
+            note.conditions
+            and name == name_bug(bug.failure, note.conditions)
+            and bug.conditions.satisfy(note.conditions)
+        ):
+            return name
+    return None
 
 
 def options_of(configurations: Iterable[str]) -> tuple[str, ...]:

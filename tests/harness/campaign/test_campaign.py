@@ -725,14 +725,17 @@ def test_failures_of_real_databases_are_shrunk_on_real_nodes(
     def shrink(source: Any, settings: Settings, wanted: Any, budget_s: float) -> Shrunk:
         assert 0 < budget_s <= small_runs.NODES_SECONDS
         shrunk.append((settings.system, settings.world))
-        return Shrunk(schedule=source.schedule, attempts=1)
+        return Shrunk(schedule=source.schedule, attempts=1, interrupted=True)
 
     monkeypatch.setattr(on_nodes, "shrink", shrink)
     settings = resolve({"system": "etcd", "workload": "register", "world": "docker", "seed": 7})
     answer = work(Request(settings=settings, runs=str(tmp_path)), fake_runner.run)
     assert (answer.verdict, answer.result.error) == (Valid.INVALID, "")
     assert answer.result.path is not None
-    small_runs.shrink(small_runs.Order(answer.result.path, answer.result.fingerprints[0], 60, 20), settings)
+    with pytest.raises(KeyboardInterrupt):  # the worker must end, and start no more nodes
+        small_runs.shrink(
+            small_runs.Order(answer.result.path, f"{answer.result.fingerprints[0]}/etcd", 60, 20), settings
+        )
     assert shrunk == [("etcd", "docker")]
 
 

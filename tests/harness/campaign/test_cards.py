@@ -7,6 +7,7 @@ import json
 import re
 import shlex
 import shutil
+from collections.abc import Mapping
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -31,7 +32,7 @@ LOST, DIVERGED = "lost_writes/lost", "convergence/diverged"
 FOLDER = Path("runs/dynamo")
 KILL, POWER = f"{LOST}+kill", f"{LOST}+power-loss"
 
-Failed = tuple[str, dict[str, str | None]]
+Failed = tuple[str, Mapping[str, str | None]]
 """The conditions of a job, and what each of its failures needs. None if it was not shrunk."""
 
 
@@ -57,7 +58,7 @@ def write_run(folder: Path, conditions: str, *fingerprints: str) -> Result:
             nodes=3,
         ),
     }
-    folder.mkdir(parents=True)
+    folder.mkdir(parents=True, exist_ok=True)
     for name, content in files.items():
         (folder / name).write_bytes(msgspec.json.encode(content))
     return result
@@ -120,6 +121,11 @@ def test_a_muted_bug_stays_muted_and_hides_no_other(needs: str | None, forgets: 
         if forgets:  # as a CI job does that keeps only the notes
             shutil.rmtree(FOLDER)
         assert red(*jobs) == expected
+
+
+def test_symptoms_share_a_card_if_one_tiny_run_shows_both() -> None:
+    write_run(small_runs.folder_of(FOLDER / "cart/1-0", DIVERGED), "kill pause", DIVERGED, LOST)
+    assert red(("kill pause", {LOST: "kill", DIVERGED: None})) == {KILL: 1}
 
 
 def test_a_card_that_becomes_final_is_neither_new_nor_fixed() -> None:

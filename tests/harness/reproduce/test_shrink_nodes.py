@@ -31,7 +31,9 @@ from sunder.harness.reproduce import (
     inputs,
     on_nodes,
     rounds,
+    smallest,
 )
+from sunder.harness.reproduce.conditions import find_conditions
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.regression import replay_in_test
@@ -39,7 +41,7 @@ from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.history.journal import MemoryJournal
 from sunder.history.op import Header
 from sunder.history.text import parse
-from sunder.nemeses.fault import Kill, Restart
+from sunder.nemeses.fault import Kill, Pause, PowerLoss, Restart, Settle
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 
 SECOND = 1_000_000_000
@@ -220,6 +222,45 @@ def test_an_interrupt_keeps_the_smallest_so_far(monkeypatch: pytest.MonkeyPatch)
     assert found.result is not None
     assert len(found.schedule.events) == 2
     assert found.result is not None
+
+
+@pytest.mark.parametrize(
+    ("crashes", "needs"),
+    [((Kill, PowerLoss), ("kill", "history")), ((PowerLoss,), ("power-loss", "history", "sync_interval"))],
+)
+def test_lockstep_finds_the_round_the_fault_and_the_settings_with_several_seeds(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, crashes: tuple[type, ...], needs: tuple[str, ...]
+) -> None:
+    """No seed fails twice. `sync_interval` stays with a power loss, which its default is known not to survive."""
+    used: set[int] = set()
+
+    def run(settings: Settings, candidate: Schedule, **_: Any) -> Result:
+        fails = "history" in dict(settings.options) and any(
+            isinstance(f.fault, crashes) for f in candidate.faults
+        )
+        fails &= candidate.seed not in used
+        used.update([candidate.seed] * fails)
+        return outcome(candidate, WANTED if fails else None)
+
+    replace_runs(monkeypatch, run)
+    monkeypatch.setattr(Input, "anomaly", lambda *_: Anomaly(kind="lost", message="", witness=(11, 13)))
+    options = {"history": 2, "replicas_min": 3, "sync_interval": "always", "release": str(tmp_path)}
+    settings = resolve({"system": "nats", "world": "lockstep", "options": options})
+    steps = [Pause(("n1",)), PowerLoss(("n1",)), RESTART, Settle()]
+    whole = Schedule(
+        system="nats",
+        world="lockstep",
+        workload="register",
+        nodes=("n1", "n2", "n3", "n4", "n5"),
+        config=configuration.record_settings(settings, {}),
+        ops=tuple(TimedOp(i * SECOND, 0, "put", "k4", i, order=i) for i in range(1, 24, 2)),
+        faults=tuple(TimedFault(2 * i * SECOND, step, 2 * i) for i, step in enumerate(steps * 3, 1)),
+    )
+    source = msgspec.structs.replace(saved(), settings=settings, schedule=whole)
+    small, found = smallest.shrink(source, {}, [WANTED], 1e6, operations_seconds=0)
+    assert found.knows_needs and find_conditions(small, found.schedule).words == needs
+    assert [(o.value, o.time / SECOND) for o in found.schedule.ops] == [(9, 1), (11, 3), (13, 5), (15, 7)]
+    assert small.nodes < 5
 
 
 def stale(client: int) -> Schedule:
