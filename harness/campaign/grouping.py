@@ -125,7 +125,8 @@ def _bug(name: str, shapes: Sequence[Shape], folder: Path, commit: Commit | None
     worst = min(shapes, key=lambda shape: (failure_names.severity(shape.worst), shape.events))
     saved = run_folder.read_run(worst.run)
     found, needs = saved.result, small_runs.read_conditions(worst.run)
-    assert found is not None
+    if found is None:
+        raise UsageError(f"{worst.run} has no result: run the job again")
     sentences = {
         failure_names.fingerprint(saved.settings.system, *failure_names.signature(v.checker, a)): a.message
         for v in reversed(order_checks(found.checks))
@@ -304,7 +305,11 @@ class Cards:
         for name, members in sorted(self.members.items(), key=lambda item: -len(item[1])):
             self.outcomes.assign(self.night, bug := self.final[name], members)
             for old in filter(None, map(self.open.get, bug.fingerprints)):
-                had = None if old.is_final else old.conditions or self._recover_conditions(old)
+                had = (
+                    None
+                    if old.is_final
+                    else old.conditions or _recover_conditions(self.folder / str(old.run))
+                )
                 if not old.is_final and bug.conditions and (had is None or had.satisfy(bug.conditions)):
                     self.outcomes.merge(old, bug, self.night)  # the card has become final
 
@@ -325,18 +330,28 @@ class Cards:
     def _store_provisional(self, bug: Bug, findings: Sequence[Finding]) -> None:
         if bug.run and any(bug.failure in each.fingerprints for each in self.final.values()):
             bug = _copy_comparison(_from_finding(bug.id, findings), bug)  # its run may show a final bug
+            with suppress(UsageError):
+                shape = Shape(self._find_run(findings[0]), 0, [*findings])
+                bug = _copy_comparison(_bug(bug.id, [shape], self.folder), bug)
         had = [*filter(None, map(self._read_conditions, findings))]
         shared = reduce(Conditions.intersect, had) if had else None
         self.outcomes.assign(self.night, replace(bug, conditions=shared, is_final=False), findings)
 
-    def _read_conditions(self, finding: Finding) -> Conditions | None:
-        return small_runs.read_conditions(self.folder / run_name(finding.run)) if finding.run else None
+    def _find_run(self, finding: Finding) -> Path:
+        """Returns the smallest run of a failure. Shrinking may have removed something before its time was over."""
+        job = self.folder / run_name(finding.run or "")
+        return run if small_runs.is_small(run := small_runs.folder_of(job, finding.fingerprint)) else job
 
-    def _recover_conditions(self, bug: Bug) -> Conditions | None:
-        """Returns the conditions of a bug that an earlier release of sunder has stored, if its run still exists."""
-        with suppress(UsageError):
-            source = inputs.read(self.folder / str(bug.run))
-            return find_conditions(source.settings, source.schedule)
+    def _read_conditions(self, finding: Finding) -> Conditions | None:
+        run = self._find_run(finding)
+        return _recover_conditions(run) if small_runs.is_small(run) else small_runs.read_conditions(run)
+
+
+def _recover_conditions(run: Path) -> Conditions | None:
+    """Returns the conditions of a run that has no file with them, or None if the run cannot be read."""
+    with suppress(UsageError):
+        source = inputs.read(run)
+        return find_conditions(source.settings, source.schedule)
 
 
 def _list_symptoms(run: Path) -> set[str]:

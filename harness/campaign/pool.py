@@ -71,7 +71,7 @@ class Worker:
         self._child: Child | None = None
         self.backlog = Backlog()
         """The failures of its jobs, if no pool collects them."""
-        self._shrunk_seconds = 0.0
+        self.shrunk_seconds = 0.0
         self._outside = False
         self._stopped = False
         self._variant = ExitStack()
@@ -118,7 +118,7 @@ class Worker:
 
         If the process dies, the result of the job stays the same. Returns an empty list, because there is no new result.
         """
-        left = (1 - SAVING_SHARE) * min(seconds_left, (limits.total_seconds or inf) - self._shrunk_seconds)
+        left = (1 - SAVING_SHARE) * min(seconds_left, (limits.total_seconds or inf) - self.shrunk_seconds)
         seconds, began = (
             min(left, limits.failure_seconds or limit_seconds(task.job.settings)),
             time.monotonic(),
@@ -127,7 +127,7 @@ class Worker:
             for_operations = OPERATIONS_SHARE * min(seconds, left / (1 + others))
             order = Order(str(task.folder), task.fingerprint, seconds, for_operations)
             shrunk = self.run(Request(settings=task.job.settings, failure=order)).result
-            self._shrunk_seconds += time.monotonic() - began
+            self.shrunk_seconds += time.monotonic() - began
             if shrunk.verdict is Valid.HARNESS_ERROR and not self._stopped:
                 why = (shrunk.error.splitlines() or [shrunk.message])[-1]
                 screen.note(f"the failure in {task.folder} could not be shrunk: {why}")
@@ -220,8 +220,11 @@ class Pool(Scheduler):
     def assign(self) -> None:
         """Gives work to every free slot. Shrinking begins after the last job has started, so it delays none."""
         super().assign()
-        while self.free and not self.queue and (task := self.backlog.take(self.startable())):
-            slot = self.free.pop()
+        for slot in () if self.queue else self.free[::-1]:
+            has_time = self.workers[slot.worker].shrunk_seconds < (self.shrinking.total_seconds or inf)
+            if not (has_time and (task := self.backlog.take(self.startable()))):
+                continue
+            self.free.remove(slot)
             slot.mutant, slot.jobs, self.tasks[slot] = task.job.settings.mutant, ((task.job, 1),), task
             others = self.backlog.count_unexplained() // self.size
             shrinking = self.threads.submit(

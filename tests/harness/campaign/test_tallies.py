@@ -22,7 +22,8 @@ def _in_own_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("more", "folder", "code"), [("", "night", 0), ("--plant lww-wall-clock", "night-with-lww-wall-clock", 1)]
+    ("more", "folder", "code"),
+    [("", "night", 0), ("--plant lww-wall-clock --no-shrink", "night-with-lww-wall-clock", 1)],
 )
 def test_the_page_leads_with_writes_siblings_and_convergence_times(more: str, folder: str, code: int) -> None:
     assert command(["campaign", "night.yaml", *more.split()])[0] == code
