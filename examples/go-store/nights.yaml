@@ -1,11 +1,13 @@
 # sunder campaign nights.yaml --plugin kv.py
 build: make
 budget: 2h
-seeds: 20 new
-defaults: {workload: register, time: 30s}
+defaults: {workload: register}
 parts:
-  - systems: compose
-    nemeses: [partition, kill, pause, network]
   - systems: program
-    nemeses: power
-    defaults: {nodes: 3}
+    nemeses: [partition, kill, pause, network, power]
+    seeds: 40 new
+    defaults: {world: lockstep, nodes: 3, time: 10s, rate: 40}
+  - systems: compose   # in containers, for the real kernel and TCP
+    nemeses: [partition, kill, pause, network]
+    seeds: 5 new
+    defaults: {time: 30s}

@@ -14,20 +14,19 @@ import threading
 import time
 import zipfile
 import zlib
-from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
 
-from sunder.harness.campaign import versions
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.pool import Worker
 from sunder.harness.campaign.worker import Request
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import UsageError
-from sunder.harness.reproduce.confidence import Rate
+from sunder.harness.reproduce import attempts
 from sunder.harness.results import environment
 from sunder.harness.results.environment import Build
 from sunder.harness.results.recording import correct_reports, create_folder
@@ -75,12 +74,11 @@ def unpacked_folders(packed: bytes) -> Generator[dict[str, str]]:
         yield {folder.name: str(folder) for folder in here.iterdir()}
 
 
-def replay(packed: bytes, times: int, own: Collection[tuple[str, str]]) -> Rate | None:
-    """Does the same as `versions.repeats`. `packed` is an archive of the run's folder, and of the folders whose
-    paths `versions.repeats` gets as `variables`.
-    """
+def replay(packed: bytes, own: dict[str, str], numbers: Sequence[int]) -> list[attempts.Attempt]:
+    """Does the same as `attempts.repeat`. `packed` has the run's folder, and those that the build's variables name."""
     with unpacked_folders(packed) as variables:
-        return versions.repeats(Path(variables.pop(RUN)), variables, times, own)
+        run = Path(variables.pop(RUN))
+        return [*attempts.repeat(run, attempts.Build(own=own, variables=variables), numbers)]
 
 
 def run(build: Build, execute: str, packed: bytes, seconds: float, code: bytes = b"") -> bytes | str:

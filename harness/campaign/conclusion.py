@@ -87,6 +87,17 @@ def write_page(running: campaigns.Campaign, progress: str) -> None:
         running.green_runs.save(running.plan.folder)
 
 
+def report_early(running: campaigns.Campaign) -> None:
+    """Writes the summaries for CI as soon as a job has failed, so that they are red even if the night is cut short."""
+    night = summarise_night(running)
+    if night.verdict is Valid.INVALID:
+        more = "\nThe campaign has not ended. It has not yet compared these failures with other commits.\n"
+        with tolerating(running.plan.folder):
+            run_folder.write_files(
+                running.plan.folder, {SUMMARY: message.markdown(night) + more, junit.FILE: junit.xml(night)}
+            )
+
+
 def delete_summaries(folder: Path) -> None:
     """Deletes the summaries of the last night, so that they cannot be mistaken for those of a new night."""
     for name in (SUMMARY, junit.FILE, exports.JSON, lists.INDEX):

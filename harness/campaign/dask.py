@@ -8,7 +8,7 @@ import asyncio
 import logging
 import re
 import time
-from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from concurrent.futures import CancelledError, Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -16,18 +16,17 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import batch, pool, versions
+from sunder.harness.campaign import batch, pool
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.queue import Queue, lane_of
 from sunder.harness.campaign.scheduler import LOOK_SECONDS, RunJobs, Scheduler, Slot
-from sunder.harness.campaign.versions import Repeats
 from sunder.harness.campaign.worker import Request
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import count_cores
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Result
-from sunder.harness.reproduce.confidence import Rate
+from sunder.harness.reproduce import attempts
 from sunder.harness.results import environment
 from sunder.harness.results.environment import Build
 
@@ -58,7 +57,7 @@ class Machines(NamedTuple):
     """Where a campaign runs its jobs and repeats its failures."""
 
     run_jobs: RunJobs
-    replay: Repeats
+    replay: attempts.Repeat
     threads: Callable[[], int]
 
 
@@ -69,7 +68,7 @@ def connect_machines(address: str | None, tell: Callable[[str], None]) -> Genera
     `tell` receives messages for the user. Raises UsageError if the cluster cannot be used.
     """
     if address is None:
-        yield Machines(pool.run_jobs, versions.repeats, count_cores)
+        yield Machines(pool.run_jobs, attempts.repeat, count_cores)
         return
     if not re.fullmatch(r"\w+://\S+:\d+", address):
         raise UsageError(
@@ -129,24 +128,27 @@ class Replays:
     def replay(
         self,
         run: Path,
-        variables: Mapping[str, str],
-        times: int,
-        own: Collection[tuple[str, str]],
+        build: attempts.Build,
+        numbers: Sequence[int],
         go_on: Callable[[], bool],
-    ) -> Rate | None:
-        """Does the same as `versions.repeats`, but on a worker of the cluster. If no worker can do it, repeats the run
+        processes: int,
+    ) -> Generator[attempts.Attempt]:
+        """Does the same as `attempts.repeat`, but on a worker of the cluster. If no worker can do it, repeats the run
         on this machine."""
         if workers := self.workers():
-            packed = batch.pack_folders({batch.RUN: str(run), **variables})
+            packed = batch.pack_folders({batch.RUN: str(run), **build.variables})
             with suppress(Exception, CancelledError):
-                future = self.client.submit(batch.replay, packed, times, own, workers=[*workers], pure=False)
+                future = self.client.submit(
+                    batch.replay, packed, build.own, numbers, workers=[*workers], pure=False
+                )
                 # Stop waiting if all these workers are lost, because Dask never gives the replay to workers that joined
                 # later.
                 while go_on() and workers.keys() & self.workers().keys():
                     with suppress(TimeoutError):
-                        return future.result(timeout=LOOK_SECONDS)
+                        yield from future.result(timeout=LOOK_SECONDS)
+                        return
                 future.cancel()
-        return versions.repeats(run, variables, times, own, go_on)
+        yield from attempts.repeat(run, build, numbers, go_on, processes)
 
 
 @dataclass(eq=False, kw_only=True)

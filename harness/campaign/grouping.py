@@ -23,7 +23,7 @@ from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.outcomes.database import Bug, Commit, Finding, Night, Outcomes, run_name
 from sunder.harness.campaign.tracing import Shape, Tracer
-from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, repeats
+from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, is_gone
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import failure_names
 from sunder.harness.judging.result import order_checks
@@ -385,5 +385,4 @@ def _is_gone(outcomes: Outcomes, night: Night, bug: Bug, folder: Path, search: S
     run = folder / bug.run if bug.run is not None else None
     if run is None or not small_runs.is_small(run):
         return True if ran else None
-    rate = repeats(run, own=search.own, go_on=search.go_on)
-    return None if rate is None else not rate.matched
+    return is_gone(run, search)

@@ -17,12 +17,14 @@ from tempfile import TemporaryFile
 import msgspec
 
 from sunder.harness.campaign.outcomes.database import Commit
+from sunder.harness.common import scratch, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import child_environment
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.apply import top
+from sunder.harness.reproduce.attempts import can_vary
 from sunder.harness.worlds.simulator.world import needs_real_nodes
 
 OF_CHECKOUT = frozenset(
@@ -61,8 +63,8 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
     def covers(self, settings: Settings) -> bool:
         """Whether this repository has the code that a run tests, and repeating the run can compare its commits."""
         world = find_world(settings.world)
-        if world.deterministic and not world.simulated:
-            return False  # every attempt in the emulated machine is the same, so they give no rate
+        if not can_vary(settings):
+            return False
         return not world.simulated if self.build else not needs_real_nodes(DATABASES[settings.system])
 
     def with_checks(self, files: Iterable[Path]) -> Repository:
@@ -89,13 +91,24 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
         """Returns the current commit, with `-dirty` if files have changed."""
         return git(self.root, "describe", "--always", "--dirty", "--abbrev=12", "--exclude", "*", check=False)
 
+    def find_commit(self, revision: str) -> str:
+        """Returns the hash of a branch, tag or commit, or "" if there is none."""
+        return git(
+            self.root,
+            "rev-parse",
+            "--quiet",
+            "--verify",
+            "--end-of-options",
+            f"{revision}^{{commit}}",
+            check=False,
+        )
+
     def find_branch_point(self, revision: str) -> str:
         """Returns the last common commit of the checkout and another branch or commit.
 
         Raises UsageError if the checkout does not have it, for example because the clone is shallow.
         """
-        words = ("rev-parse", "--quiet", "--verify", "--end-of-options", f"{revision}^{{commit}}")
-        commit = git(self.root, *words, check=False)
+        commit = self.find_commit(revision)
         found = commit and git(self.root, "merge-base", commit, "HEAD", check=False)
         if not found:
             missing = "no common commit with it" if commit else "no such commit"
@@ -229,9 +242,7 @@ class Checkout:
         """
         lent: list[Path] = []
         try:
-            self.git("checkout", "--quiet", "--force", "--detach", f"{commit}^0")
-            for other in without:
-                self._take_out(other)
+            self._check_out(commit, without)
             # A commit may be older than the test. It then gets the files of the test as they are today.
             for name in self.repository.checks:
                 if (today := self.repository.root / name).is_file() and not (self.copy / name).exists():
@@ -245,6 +256,21 @@ class Checkout:
             for path in lent:
                 path.unlink(missing_ok=True)
             self.git("reset", "--quiet", "--hard")
+
+    def hash_code(self, commit: str, without: Sequence[str]) -> str:
+        """Returns a hash of the files that `at` would check out, or "" if it cannot do that."""
+        try:
+            self._check_out(commit, without)
+            return self.git("write-tree")
+        except subprocess.CalledProcessError:
+            return ""
+        finally:
+            self.git("reset", "--quiet", "--hard")
+
+    def _check_out(self, commit: str, without: Sequence[str]) -> None:
+        self.git("checkout", "--quiet", "--force", "--detach", f"{commit}^0")
+        for other in without:
+            self._take_out(other)
 
     def _take_out(self, commit: str) -> None:
         """Reverts the changes of a commit in the copy. Raises CalledProcessError if they conflict with later changes."""
@@ -281,6 +307,28 @@ class Checkout:
         about = self.git("log", "-1", "--no-show-signature", "--format=%h%n%an%n%s%n%as", commit)
         number, author, subject, date = about.encode(errors="replace").decode().split("\n")
         return Commit(id=number, author=author, date=date, subject=subject)
+
+
+@contextmanager
+def copy_repository(repository: Repository) -> Generator[Checkout]:
+    """Yields a temporary copy. Builds the user's checkout afterwards, because a commit may have replaced its image."""
+    with scratch.folder("code") as folder:
+        checkout = Checkout(repository, folder)
+        try:
+            yield checkout
+        finally:
+            try:
+                if checkout.has_built:
+                    repository.run_build()
+            except BuildFailed as problem:
+                screen.note(f"after other commits were built, {problem}")
+
+
+def explain(problem: Exception) -> str:
+    """Returns the reason for one of the errors in UNUSABLE, on one line."""
+    is_git = isinstance(problem, subprocess.CalledProcessError)
+    text = f"git failed: {problem.stderr.decode(errors='replace')}" if is_git else str(problem)
+    return " ".join(text.replace("\n", ": ", not is_git).split())
 
 
 def git(folder: Path, *words: str, check: bool = True, text: str = "") -> str:

@@ -18,7 +18,7 @@ import sys
 from collections import Counter, defaultdict
 from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from functools import cache
 from itertools import chain, count, islice
 from pathlib import Path
@@ -34,14 +34,13 @@ from sunder.harness.campaign.dask import ClusterLost
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.outcomes.database import Commit, Finding, run_name
 from sunder.harness.campaign.queue import Queue
-from sunder.harness.campaign.repository import UNUSABLE, BuildFailed, Checkout
+from sunder.harness.campaign.repository import UNUSABLE, Checkout, copy_repository, explain
 from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, Versions
-from sunder.harness.campaign.versions_on_nodes import Attempts, VersionsOnNodes
 from sunder.harness.common import scratch, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging import failure_names, run_files
-from sunder.harness.reproduce.confidence import Rate
+from sunder.harness.reproduce.confidence import LOOKS, Rate
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import correct_reports
 from sunder.history.history import Malformed
@@ -108,7 +107,7 @@ class Tracer:
         self.search = search._replace(go_on=lambda: search.go_on() and not self.stopped)
         self.stopped = False
         self.suspects = dict.fromkeys(suspects, 0)
-        """Maps each suspect to the series of versions in which to test it (an index into the result of `_versions`)."""
+        """Maps each suspect to the repository in which to test it (an index into the result of `_copy_repositories`)."""
         self.explained: dict[str, Cause] = {}
         """Maps the fingerprints of failures to their cause. Contains only failures whose guilty commits are known."""
         self.proved = set[Commit]()
@@ -119,11 +118,10 @@ class Tracer:
         """The jobs that passed without the commits in `left_out`."""
         self.remained: set[str] = set()
         """The fingerprints of the failures that jobs still showed without these commits."""
-        self.copies = SimpleQueue[Sequence[Versions]]()
+        self.copies = SimpleQueue[Sequence[Checkout]]()
         self.nodes = Lock()
         """Locked while a run on real nodes is repeated. Only one is repeated at a time, because such runs share hosts
         and memory."""
-        self.attempts: Attempts = {}
 
     def causes(self, folder: Path) -> Generator[tuple[Shape, Cause]]:
         """Yields the causes of the failures, each as soon as it is known. `folder` is the campaign's folder."""
@@ -133,7 +131,7 @@ class Tracer:
         workers = min(1 if builds else self.search.workers, len(shapes))
         with ExitStack() as stack:
             for _ in range(workers):
-                self.copies.put(stack.enter_context(_versions(self.search)))
+                self.copies.put(stack.enter_context(_copy_repositories(self.search)))
             runs = stack.enter_context(scratch.folder("jobs"))
             with ThreadPoolExecutor(max(1, workers)) as pool:
                 try:
@@ -161,7 +159,11 @@ class Tracer:
             found.append(each)
             yield each
         shapes = [shape for shape in shapes if _is_simulated(shape.run)]
-        if not all(cause.inherited for _, cause in found) or not shapes or self.search.run_jobs is None:
+        if (
+            not all(c.inherited or c.undecided for _, c in found)
+            or not shapes
+            or self.search.run_jobs is None
+        ):
             return
         self._compare(folder)
         if not any(before.is_lower_than(now) for before, now in self.rates.values()):
@@ -185,18 +187,18 @@ class Tracer:
         }
         self.search.tell(f"running {len(jobs)} jobs on the main branch")
         with self._copy() as copies:
-            for versions in reversed(copies):  # as in `_is_inherited`
+            for checkout in reversed(copies):  # as in `_is_inherited`
                 running = self.search.run_jobs(
                     Queue([*jobs]),
                     self.search.workers,
                     attempts_max=1,
                     branches=self.search.branches,
-                    variables=versions.checkout.variables,
+                    variables=checkout.variables,
                     go_on=self.search.go_on,
                     is_late=lambda: not self.search.go_on(),
                 )
                 shown: dict[tuple[int, int], tuple[str, ...]] = {}
-                old = versions.checkout.at(self.search.since, ())
+                old = checkout.at(self.search.since, ())
                 with suppress(*UNUSABLE, ClusterLost), old, closing(running):
                     for done in running:
                         if done.verdict is not Valid.HARNESS_ERROR:
@@ -249,17 +251,20 @@ class Tracer:
             return False
         if len(shape.jobs) >= PASSED_MIN:
             return True
-        with self._copy() as versions:
-            return any(versions[i].also_causes(commit, shape.run) for commit, i in self.left_out.items())
+        with self._copy() as copies:
+            return any(
+                Versions(copies[i], self.search, shape.run).is_cause(commit.id)
+                for commit, i in self.left_out.items()
+            )
 
     @contextmanager
-    def _copy(self) -> Generator[Sequence[Versions]]:
+    def _copy(self) -> Generator[Sequence[Checkout]]:
         """Yields copies of the code that no other search uses at the same time."""
-        versions = self.copies.get()
+        copies = self.copies.get()
         try:
-            yield versions
+            yield copies
         finally:
-            self.copies.put(versions)
+            self.copies.put(copies)
 
     def _find_hidden_bugs(
         self, folder: Path, runs: Path, pool: ThreadPoolExecutor
@@ -323,46 +328,42 @@ class Tracer:
         elif not any(each.covers(settings) for each in self.search.repositories):
             found = UNKNOWN
         else:
-            with self._copy() as versions:
-                found = self._guilty(shape.run, versions) if is_simulated else self._on_nodes(shape, versions)
+            with self._copy() as copies, nullcontext() if is_simulated else self.nodes:
+                found = self._guilty(self._prepare(shape, copies))
         if found.commits:
             self.explained.update(dict.fromkeys(fingerprints, found))
             self.proved.update(found.commits)
         return found
 
-    def _guilty(self, run: Path, versions: Sequence[Versions]) -> Cause:
-        """Searches for the cause of the failure of a run in the simulator."""
+    def _prepare(self, shape: Shape, copies: Sequence[Checkout]) -> list[Versions]:
+        """Returns a search in each repository."""
+        if _is_simulated(shape.run):
+            return [Versions(each, self.search, shape.run) for each in copies]
+        versions = [Versions(each, self.search, shape.run, shape.worst) for each in copies]
+        if small_runs.is_small(shape.run) and any(
+            v.on(v.latest).shows(LOOKS[0]) is False for v in versions[:1]
+        ):
+            # The complete run has more chances to fail.
+            return [Versions(each, self.search, shape.run.parent, shape.worst) for each in copies]
+        return versions
+
+    def _guilty(self, versions: Sequence[Versions]) -> Cause:
+        """Searches for the cause of a failure. For a pull request, first compares with the main branch."""
         without = [commit.id for commit in self.left_out]
-        inherited = _is_inherited(versions, run, self.search.since, without) if self.search.since else False
-        if inherited is None and not self.search.go_on():
+        inherited = _is_inherited(versions, self.search.since, without) if self.search.since else False
+        if inherited is None:
             return Cause(undecided=True)
-        found = UNKNOWN if inherited and not self.behind else self._commits(run, versions)
-        return msgspec.structs.replace(found, inherited=bool(inherited))
+        found = UNKNOWN if inherited and not self.behind else self._commits(versions)
+        return msgspec.structs.replace(found, inherited=inherited)
 
-    def _on_nodes(self, shape: Shape, copies: Sequence[Versions]) -> Cause:
-        """Searches for the cause of one kind of failure on real nodes."""
-        versions = [
-            VersionsOnNodes(each.checkout, self.search, shape.worst, self.attempts) for each in copies
-        ]
-        with self.nodes:
-            run = shape.run
-            if versions and small_runs.is_small(run) and not versions[0].is_reproducible(run):
-                run = run.parent  # the complete run has more chances to fail
-            if (
-                self.search.since
-                and (inherited := _is_inherited(versions, run, self.search.since, ())) is not False
-            ):
-                return Cause(inherited=True) if inherited else Cause(undecided=True)
-            return self._commits(run, versions)
-
-    def _commits(self, run: Path, versions: Sequence[Versions]) -> Cause:
+    def _commits(self, versions: Sequence[Versions]) -> Cause:
         """Searches for the commits that cause the failure of a run."""
         for suspect, series in [*self.suspects.items()] if versions else ():
-            if versions[series].also_causes(suspect, run):
+            if versions[series].is_cause(suspect.id):
                 return Cause((suspect,))
         found = UNKNOWN
         for series, each in enumerate(versions):
-            found = each.cause(run)
+            found = each.cause()
             if found.commits:
                 self.suspects.update(dict.fromkeys(found.commits, series))
                 break
@@ -386,17 +387,17 @@ class Tracer:
         self.search.tell(f"running {len(jobs)} jobs again without {', '.join(c.id for c in self.left_out)}")
         remaining: list[Finding] = []
         with self._copy() as copies:
-            versions = copies[max(self.left_out.values())]
+            checkout = copies[max(self.left_out.values())]
             running = self.search.run_jobs(
                 Queue([*jobs]),
                 self.search.workers,
                 runs=str(runs),
                 attempts_max=1,
-                variables=versions.checkout.variables,
+                variables=checkout.variables,
                 go_on=self.search.go_on,
                 is_late=lambda: not self.search.go_on(),
             )
-            without = versions.checkout.at(versions.latest, [commit.id for commit in self.left_out])
+            without = checkout.at(self.search.find_latest(checkout), [commit.id for commit in self.left_out])
             # The changes of one commit may conflict with those of another.
             with suppress(*UNUSABLE, ClusterLost), without, closing(running):
                 for done in running:
@@ -431,37 +432,26 @@ def _select_simulated_failures(failed: Iterable[Finding]) -> Iterator[tuple[Job,
                 yield Job(msgspec.structs.replace(settings, seed=finding.seed)), finding
 
 
-def _is_inherited(versions: Sequence[Versions], run: Path, since: str, without: Sequence[str]) -> bool | None:
+def _is_inherited(versions: Sequence[Versions], since: str, without: Sequence[str]) -> bool | None:
     """Returns whether the commit `since` already shows the failure of a run, or None if this could not be tested.
 
     Repeats the run with the entire code of this commit, because the failure may come from a change outside the store.
     If that is impossible, for example because a checker is new, takes only the store from this commit.
     """
-    answers = (each.is_inherited(run, since, without) for each in reversed(versions))
+    answers = (each.is_inherited(since, without) for each in reversed(versions))
     return next((answer for answer in answers if answer is not None), None)
 
 
 @contextmanager
-def _versions(search: Search) -> Generator[Sequence[Versions]]:
-    """Yields the earlier versions of each repository. The list is empty if git cannot copy them."""
+def _copy_repositories(search: Search) -> Generator[Sequence[Checkout]]:
+    """Yields a copy of each repository. The list is empty if git cannot copy them, or lacks the night's commit."""
     with ExitStack() as stack:
         try:
-            copies = [
-                Checkout(each, stack.enter_context(scratch.folder("code"))) for each in search.repositories
-            ]
-            versions = [Versions(copy, search) for copy in copies]
-        except (OSError, subprocess.CalledProcessError):
-            versions = []
-        try:
-            yield versions
-        finally:
-            # Build the user's checkout again, because an earlier commit may have replaced an image of the same name.
-            for each in versions:
-                try:
-                    if each.checkout.has_built:
-                        each.checkout.repository.run_build()
-                except BuildFailed as problem:
-                    screen.note(f"after the search for commits, {problem}")
+            copies = [stack.enter_context(copy_repository(each)) for each in search.repositories]
+        except (OSError, subprocess.CalledProcessError) as problem:
+            screen.note(f"no earlier commit can be tested: {explain(problem)}")
+            copies = []
+        yield copies if all(map(search.find_latest, copies)) else []
 
 
 def _shapes(findings: Sequence[Finding], folder: Path) -> list[Shape]:

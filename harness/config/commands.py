@@ -10,6 +10,7 @@ _PLACES = {
     "explain": "explain:explain",
     "replay": "replay:replay",
     "shrink": "shrink:shrink",
+    "fixed": "fixed:fixed",
     "report": "report:report",
     "capsule": "capsule:capsule",
     "campaign": "campaign:campaign",

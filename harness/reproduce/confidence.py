@@ -1,10 +1,16 @@
-"""Estimates how often an intermittent failure appears, and how many attempts are needed to see it."""
+"""Estimates how often a failure appears, and how certain it is that one build shows it less often than another."""
 
 from __future__ import annotations
 
-from math import ceil, log
+from math import ceil, comb, log
 
 import msgspec
+
+LOOKS = (5, 10, 20, 40, 80, 160)
+"""The numbers of attempts after which two rates are compared. Each look is another chance to be misled, so they share
+the risk equally (Bonferroni's correction). A comparison may then stop at any of them."""
+
+CERTAINTY_MIN = 0.95
 
 OVERLOOKED = 0.05
 ATTEMPTS_OF_A_TEST_MAX = 10
@@ -15,32 +21,49 @@ class Rate(msgspec.Struct, frozen=True):
 
     matched: int = 0
     times: int = 0
+    void: int = 0
+    """How many of the attempts had no verdict."""
 
     def after(self, matched: bool) -> Rate:
-        return Rate(self.matched + matched, self.times + 1)
+        return Rate(self.matched + matched, self.times + 1, self.void)
 
     @property
     def interval(self) -> tuple[float, float]:
-        """Wilson's 95 % confidence interval (1927) for the failure rate.
+        """Wilson's 95 % confidence interval (1927) for the failure rate of attempts with a verdict.
 
         >>> [round(p, 3) for p in Rate(3, 10).interval], [round(p, 3) for p in Rate(0, 10).interval], Rate().interval
         ([0.108, 0.603], [0.0, 0.278], (0.0, 1.0))
         """
-        if self.times == 0:
+        if not (times := self.times - self.void):
             return 0.0, 1.0
-        z2, times, rate = 1.959964**2, self.times, self.matched / self.times
+        z2, rate = 1.959964**2, self.matched / times
         middle = rate + z2 / (2 * times)
         spread = (z2 * (rate * (1 - rate) / times + z2 / (4 * times**2))) ** 0.5
         scale = 1 + z2 / times
         return max(0.0, (middle - spread) / scale), min(1.0, (middle + spread) / scale)
 
+    def certainty_below(self, other: Rate) -> float:
+        """Returns how certain it is that this rate is below the other one: 1 minus the p-value, corrected for all LOOKS.
+
+        Failures must be rarer, and also verdicts without the failure more frequent. So it does not help a build to
+        turn failures into attempts without a verdict.
+
+        >>> round(Rate(0, 5).certainty_below(Rate(5, 5)), 3), Rate(0, 40, void=20).certainty_below(Rate(20, 40))
+        (0.976, 0.0)
+        """
+        chance = max(
+            _chance_of_so_few(self.matched, self.times, other.matched, other.times),
+            _chance_of_so_few(self.matched + self.void, self.times, other.matched + other.void, other.times),
+        )
+        return max(0.0, 1 - len(LOOKS) * chance)
+
     def is_lower_than(self, other: Rate) -> bool:
-        """Whether the confidence intervals show that this failure rate is lower than the other one.
+        """Whether this failure rate is clearly lower than the other one.
 
         >>> Rate(0, 20).is_lower_than(Rate(8, 20)), Rate(0, 20).is_lower_than(Rate(5, 20))
         (True, False)
         """
-        return self.interval[1] < other.interval[0]
+        return self.certainty_below(other) >= CERTAINTY_MIN
 
     @property
     def likely(self) -> float:
@@ -53,7 +76,16 @@ class Rate(msgspec.Struct, frozen=True):
         '3 of 10 attempts (rate 11% to 60%)'
         """
         low, high = self.interval
-        return f"{self.matched} of {self.times} attempts (rate {low:.0%} to {high:.0%})"
+        void = f", {self.void} without a verdict" if self.void else ""
+        return f"{self.matched} of {self.times} attempts{void} (rate {low:.0%} to {high:.0%})"
+
+
+def _chance_of_so_few(hits: int, times: int, other_hits: int, other_times: int) -> float:
+    """Fisher's exact test, one-sided: the chance that so few of all hits fall on the first side, if both are alike."""
+    total = hits + other_hits
+    return sum(comb(times, n) * comb(other_times, total - n) for n in range(hits + 1)) / comb(
+        times + other_times, total
+    )
 
 
 def attempts_needed(rate: float) -> int:

@@ -1,5 +1,7 @@
 """Writes a pytest file that reproduces a minimised failure."""
 
+import time
+from itertools import takewhile
 from pathlib import Path
 from pprint import pformat
 from typing import Any
@@ -11,9 +13,10 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
-from sunder.harness.reproduce import confidence
+from sunder.harness.reproduce import replaying, series
+from sunder.harness.reproduce.attempts import Original, can_vary
+from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.reproduce.replaying import find_ineffective_faults
 from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import next_steps, run_folder
 from sunder.nemeses.schedule import Schedule
@@ -28,7 +31,7 @@ Minimised by `sunder shrink` to {left} of {total} operations and faults in {atte
 from sunder.harness.reproduce.regression import replay_in_test
 
 SCHEDULE = {schedule}
-{inputs}
+
 
 def test_{slug}() -> None:
     result = replay_in_test(SCHEDULE{arguments})
@@ -36,13 +39,8 @@ def test_{slug}() -> None:
 '''
 
 RATE = """\
-This failure appears only on real nodes: in {rate}.
-With times={times}, this test misses the bug in about {overlooked:.0%} of its runs.
-"""
-
-INPUTS = """
-# The schedule's seed gives the failing run only with these files. If one has changed, the test tries several seeds.
-INPUTS = {inputs}
+With the bug, it failed in {rate}.
+This test makes {times} attempts, so it misses the bug in about {overlooked:.0%} of its runs.
 """
 
 PATCH = """
@@ -52,18 +50,36 @@ Keep the bug next to this test, so that CI can show that the test fails with it.
 """
 
 
-class _Name(str):
-    """An argument that is written as a name, without quotes."""
+def measure(settings: Settings, shrunk: Shrunk, folder: Path, seconds: float) -> Rate:
+    """Returns how often a shrunk run fails with new seeds. Saves the attempts in its folder, for `sunder fixed`."""
+    assert shrunk.result is not None, shrunk
+    if not find_world(settings.world).deterministic:
+        return shrunk.rate  # shrinking ends with new attempts there
+    original, end = Original.of(shrunk.result, is_shrunk=True), time.monotonic() + seconds
+    run = replaying.prepare(Input(name=str(folder), settings=settings, schedule=shrunk.schedule), settings)
 
-    __repr__ = str.__str__
+    def go_on(_: int) -> bool:
+        return can_vary(settings) and time.monotonic() < end
+
+    attempts = series.Series(
+        "the build that was shrunk",
+        lambda numbers: (original.judge(n, run(n)) for n in takewhile(go_on, numbers)),
+        folder,
+    )
+    attempts.measure(series.TEST_ATTEMPTS_MAX)
+    return attempts.rate()
 
 
-def write_test(source: Input, settings: Settings, shrunk: Shrunk, file: Path) -> Path | None:
-    """Writes a test that repeats the shrunk schedule. `source` is the original run, and `settings` are those of `shrunk`.
+def write_test(
+    source: Input, settings: Settings, shrunk: Shrunk, file: Path, rate: Rate | None = None
+) -> Path | None:
+    """Writes a test that repeats the shrunk schedule. `source` is the original run, `settings` are those of `shrunk`, and
+    `rate` is the result of `measure`.
 
     Returns the file, or None if it could not be written.
     """
-    result, wanted, rate = shrunk.result, shrunk.failure, shrunk.rate
+    result, wanted = shrunk.result, shrunk.failure
+    rate = rate or (Rate() if find_world(settings.world).deterministic else shrunk.rate)
     assert result is not None, shrunk
     content: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(_bare(shrunk.schedule)))
     shown = [(v.checker, a) for v in result.checks for a in v.anomalies if v.judged]
@@ -72,19 +88,23 @@ def write_test(source: Input, settings: Settings, shrunk: Shrunk, file: Path) ->
     alike.sort(key=lambda a: a.key != wanted[2])
     message = alike[0].message if alike else result.message
     planted = f", with the planted bug {source.settings.mutant}" if source.settings.mutant else ""
-    idle = tuple(find_ineffective_faults(result))
-    arguments: dict[str, Any] = {"ineffective": idle} if idle else {}
+    original = Original.of(result, is_shrunk=True)
+    facts = {
+        "failed": rate.matched,
+        "times": rate.times,
+        "void": rate.void,
+        "ineffective": original.ineffective,
+    }
+    arguments: dict[str, Any] = {name: each for name, each in facts.items() if each} | {
+        "unproved": original.unproved
+    }
     reliability = ""
     if settings.world != Settings().world:
         arguments["world"] = settings.world
         arguments |= configuration.own_settings(settings)
-    if not find_world(settings.world).deterministic:
-        times = confidence.attempts_needed(rate.likely)
-        arguments["times"] = times
-        if rate.times:
-            reliability = RATE.format(rate=rate, times=times, overlooked=(1 - rate.likely) ** times)
-    if inputs := result.recorded.environment.get("inputs"):
-        arguments["inputs"] = _Name("INPUTS")
+    if rate.times:
+        times = series.count_test_attempts(rate)
+        reliability = RATE.format(rate=rate, times=times, overlooked=(1 - rate.likely) ** times)
     if used := tuple(plugins.words()[1::2]):
         arguments["plugins"] = used
     text = TEST.format(
@@ -97,7 +117,6 @@ def write_test(source: Input, settings: Settings, shrunk: Shrunk, file: Path) ->
         total=len(source.schedule.events),
         attempts=shrunk.attempts,
         schedule=pformat(content, width=110, sort_dicts=False),
-        inputs=INPUTS.format(inputs=pformat(inputs, width=110)) if inputs else "",
         slug=next_steps.test_name(source.settings),
         arguments="".join(f", {name}={value!r}" for name, value in arguments.items()),
         rate=reliability,

@@ -108,7 +108,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         events by their `order` in the schedule.
         """
         found = next((a for v, a in self._anomalies() if (v.checker, a.kind, a.key) == failure), None)
-        if found is None or (history := self._read_history()) is None:
+        if found is None or (history := self.read_history()) is None:
             return None
         whole = {o.index: o.parent for o in history.at(found.witness) if o.parent is not None}
         orders: dict[int, int] = {}
@@ -133,10 +133,10 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         is_exact = kind.simulated or (kind.deterministic and world == self.settings.world)
         # In simulated time, choosing the events was a part of the run. So its schedule alone has another timing.
         is_exact &= not kind.simulates_time or bool(self.environment.get("scheduled"))
-        history = None if is_exact else self._read_history()
+        history = None if is_exact else self.read_history()
         return self.schedule if history is None else pacing.order_schedule(self.schedule, history)
 
-    def _read_history(self) -> History | None:
+    def read_history(self) -> History | None:
         return journals.read_journal(self.journal) if self.journal else self.stretch
 
     def _anomalies(self) -> list[tuple[Verdict, Anomaly]]:

@@ -1,6 +1,6 @@
 """Prepares the replay in the regression tests that `sunder shrink --emit` writes."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Generator, Mapping, Sequence
 from typing import Any
 from unittest import SkipTest
 
@@ -10,7 +10,10 @@ from sunder.harness.config.plugins import load, load_all
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import replaying, rounds
+from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original, can_vary
+from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import of_schedule, settings_in
+from sunder.harness.reproduce.series import Series
 from sunder.harness.worlds.simulator.world import Simulator
 
 
@@ -18,19 +21,25 @@ def replay_in_test(
     schedule: Mapping[str, Any],
     *,
     world: str = Simulator.name,
-    times: int = 1,
+    failed: int = 0,
+    times: int = 0,
+    void: int = 0,
+    unproved: Collection[str] | None = None,
     ineffective: Collection[int] = (),
     plugins: Collection[str] = (),
-    inputs: Mapping[str, str] = {},
+    inputs: object = None,
     **own: Any,
 ) -> Result:
-    """Replays a shrunk schedule until it fails, but at most `times` times. Raises UsageError if it cannot be run.
+    """Replays a shrunk schedule with its own seed, and then with new ones. Returns the first failure, or the last result.
 
-    Raises SkipTest if the world is not available here. Raises AssertionError if a fault had no effect, because the replay
-    then proves nothing. `ineffective` has the numbers (from 1) of the faults that had none in the original run either.
+    With the bug, `failed` of `times` attempts have failed, and `void` had no verdict. This decides the number of seeds.
+    `unproved` and `ineffective` say what the failing run has not tested either (see `Original`).
+
+    Raises AssertionError if the attempts prove nothing, for example because a fault has no effect any more. Raises
+    SkipTest if the world is not available here, and UsageError if the schedule cannot be run.
 
     `plugins` are files or modules to load first. `own` holds options that cannot be set in a schedule, such as `compose`.
-    Paths are relative to the working directory. `inputs` has the hashes of the files that the failing run has read.
+    Paths are relative to the working directory. Only older tests pass `inputs`, which is ignored.
     """
     load_all()
     kind = find_world(world)
@@ -44,14 +53,19 @@ def replay_in_test(
         load(name)
     source = of_schedule(schedule, world)
     settings = settings_in(source, world, own)
-    in_rounds = replace(
-        source, schedule=rounds.repeat_schedule(source.schedule, world), environment={"inputs": inputs}
+    run = replaying.prepare(
+        replace(source, schedule=rounds.repeat_schedule(source.schedule, world)), settings
     )
-    result = replaying.replay(in_rounds, settings, times=times)
-    assert result.attempts is not None
-    idle = [f"fault {n}, a {name}" for n, name in result.attempts.ineffective.items() if n not in ineffective]
-    if idle:
-        raise AssertionError(
-            f"{', and '.join(idle)}, had no effect, so this test proves nothing: shrink the failure again"
-        )
-    return result
+    last: list[Result] = []
+
+    def make(numbers: Sequence[int]) -> Generator[Attempt]:
+        for number in numbers:
+            last[:] = [run(number)]
+            yield Original((), unproved, ineffective).judge(number, last[0])
+
+    series = Series("this build", make)
+    series.extend([ORIGINAL])
+    is_decided = can_vary(settings) and series.passes(Rate(failed, times, void)) is not None
+    if not is_decided and (problem := series.find("error", "unknown")):
+        raise AssertionError(f"{problem.message}, so this test proves nothing: shrink the failure again")
+    return last[0]

@@ -1,7 +1,7 @@
-"""Replays a saved run. `sunder replay`, `sunder.replay` and the emitted regression tests all call `replay`."""
+"""Replays a saved run. `sunder replay` and `sunder.replay` call `replay`, and comparisons of builds call `prepare`."""
 
 import shutil
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from math import inf
 from pathlib import Path
@@ -33,9 +33,6 @@ from sunder.history.op import NEMESIS
 from sunder.nemeses.fault import FAMILY_OF
 from sunder.nemeses.schedule import Schedule, aimed_at_leader
 
-SEEDS_AFTER_PASS = 5
-"""How many seeds a schedule gets if its own one no longer fails. After any change, a seed of real programs gives another run."""
-
 CHANGES_MAX = 5
 
 
@@ -61,6 +58,37 @@ def replay(
         raise UsageError(f"a replay cannot make {times} attempts: set `times` to 1 or more")
     check_finished(source)
     note_changes(source.environment)
+    attempt = prepare(source, settings, saves=saves, seconds_max=seconds_max, allowed=allowed, watch=watch)
+    changed: list[str] = []
+
+    def attempts() -> Iterator[Result]:
+        yield (first := attempt(0))
+        changed.extend(note_changed_inputs(source.environment, first))
+        yield from map(attempt, range(1, times))
+
+    result = _compare(source, attempts())
+    assert result.attempts is not None
+    if (
+        result.reproduced
+        and _is_exact(source, settings)
+        and not (result.attempts.is_identical or source.stretch or changed)
+    ):
+        screen.note(
+            "the verdict is the same, but the history differs: the code has changed since the run, or is not deterministic"
+        )
+    return result
+
+
+def prepare(
+    source: Input,
+    settings: Settings,
+    *,
+    saves: bool = False,
+    seconds_max: float | None = None,
+    allowed: resource_limits.ResourceLimits | None = None,
+    watch: Watch = nullcontext,
+) -> Callable[[int], Result]:
+    """Returns a function that makes the attempt with a number. Attempt 0 has the original seed. See `replay` for the rest."""
     limited = (allowed or resource_limits.ResourceLimits()).memory
     with limited():
         world, schedule = find_world(settings.world), aim(source.pace(settings.world), settings.world)
@@ -72,7 +100,10 @@ def replay(
         is_original = from_seed and not (number and world.simulates_time)
         planned = None if is_original else variant(schedule, settings.world, number)
         try:
-            with resource_limits.at_most(seconds_max if world.simulated else None):
+            with (
+                limited() if world.simulated else nullcontext(),
+                resource_limits.at_most(seconds_max if world.simulated else None),
+            ):
                 result = _run(settings, planned, source.folder if is_original else None, saves, watch)
         except resource_limits.TimeIsUp:
             raise UsageError(
@@ -82,32 +113,7 @@ def replay(
             raise MemoryError
         return result
 
-    changed: list[str] = []
-
-    def attempts() -> Iterator[Result]:
-        yield (first := attempt(0))
-        changed.extend(note_changed_inputs(source.environment, first))
-        # The cause may be something that no hash covers, such as a variable.
-        may_have_failed = source.result is None or source.result.verdict is Valid.INVALID
-        is_doubtful = world.simulates_time and may_have_failed and first.verdict is not Valid.INVALID
-        if is_doubtful and times < SEEDS_AFTER_PASS:
-            screen.note(
-                f"one seed that passes proves nothing: trying the schedule with {SEEDS_AFTER_PASS} seeds"
-            )
-        yield from map(attempt, range(1, max(times, SEEDS_AFTER_PASS * is_doubtful)))
-
-    with limited() if world.simulated else nullcontext():
-        result = _compare(source, attempts())
-    assert result.attempts is not None
-    if (
-        result.reproduced
-        and _is_exact(source, settings)
-        and not (result.attempts.is_identical or source.stretch or changed)
-    ):
-        screen.note(
-            "the verdict is the same, but the history differs: the code has changed since the run, or is not deterministic"
-        )
-    return result
+    return attempt
 
 
 def aim(schedule: Schedule, world: str) -> Schedule:
@@ -174,6 +180,12 @@ def find_ineffective_faults(result: Result) -> dict[int, str]:
     made = (o for o in own if o.f in FAMILY_OF and o.parent is None)
     idle = faults_without_effect(result.history)
     return {number: o.f for number, o in enumerate(made, 1) if o.index in idle and not _found_all_synced(o)}
+
+
+def had_nothing_to_lose(result: Result) -> bool:
+    """Whether power losses had no effect, and only because all data was synced."""
+    idle = [o for o in result.history.at(faults_without_effect(result.history)) if o.f == "power-loss"]
+    return bool(idle) and all(map(_found_all_synced, idle))
 
 
 def _found_all_synced(fault: Operation) -> bool:

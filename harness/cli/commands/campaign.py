@@ -21,7 +21,14 @@ from sunder.harness.campaign import campaign as campaigns
 from sunder.harness.campaign import conclusion, config, notes, unaimed
 from sunder.harness.campaign import dask as clusters
 from sunder.harness.campaign.outcomes import exports, message, summary, webhook
-from sunder.harness.campaign.repository import BuildFailed, Repository, find_repository
+from sunder.harness.campaign.repository import (
+    UNUSABLE,
+    BuildFailed,
+    Repository,
+    copy_repository,
+    explain,
+    find_repository,
+)
 from sunder.harness.campaign.versions import Releases, parse_releases
 from sunder.harness.cli.options import FILE, option, plugin_option, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
@@ -126,7 +133,7 @@ def campaign(
                 f"leave out {'--cluster' if cluster else '--versions'}"
             )
         if not dry_run:
-            build(file, repository, budget, own.get("runs"))
+            build(file, repository, budget, own.get("runs"), tries_clone=not (since or resume))
     build_seconds = time.monotonic() - began
     for name in plugin_names:  # only now, because a client may be a program that the build makes
         plugins.load(name)
@@ -228,8 +235,13 @@ def find_own_repository(file: Path, plugin_names: Sequence[str], own: Mapping[st
     return find_repository(file, command, filter(None, code))
 
 
-def build(file: Path, repository: Repository, budget: str | None, runs: str | None) -> None:
-    """Builds the user's checkout within the budget. Raises UsageError if this fails."""
+def build(
+    file: Path, repository: Repository, budget: str | None, runs: str | None, *, tries_clone: bool
+) -> None:
+    """Builds the user's checkout within the budget. Raises UsageError if this fails.
+
+    With `tries_clone`, also builds a clean clone, because the search for commits will need that hours later.
+    """
     header = config.read_header(file)
     limit = budget or header.budget
     end = inf if limit is None else time.monotonic() + config.budget_of(limit)
@@ -242,6 +254,15 @@ def build(file: Path, repository: Repository, budget: str | None, runs: str | No
         except BuildFailed:
             conclusion.delete_summaries(folder)
             raise
+        try:
+            if tries_clone:
+                with copy_repository(repository) as copy, copy.at("HEAD", (), lambda: time.monotonic() < end):
+                    screen.note("a clean clone builds too")
+        except UNUSABLE as problem:
+            screen.note(f"in a clean clone, {explain(problem)}")
+            screen.note(
+                "the night goes on, but it can name no guilty commit: commit all files that the build needs"
+            )
 
 
 def find_branch_point(plan: config.Plan, since: str) -> str:
@@ -275,7 +296,7 @@ def announce(running: campaigns.Campaign, *, resume: bool, goes_on: bool) -> Non
 
 def follow(running: campaigns.Campaign) -> bool:
     """Runs the jobs and prints failures as they occur. Returns True if the user interrupted the command."""
-    next_page = 0.0
+    next_page, reported = 0.0, set[tuple[str, tuple[str, ...]]]()
 
     def look(progress: str) -> None:
         nonlocal next_page
@@ -293,6 +314,12 @@ def follow(running: campaigns.Campaign) -> bool:
                     screen.note(f"{done.verdict}: {done.job.label} seed {done.job.settings.seed}: {message}")
                     if done.verdict is Valid.INVALID and done.result.error:
                         screen.note(done.result.error)
+                    if (
+                        done.verdict is Valid.INVALID
+                        and (kind := (done.job.label, done.result.fingerprints)) not in reported
+                    ):
+                        reported.add(kind)
+                        conclusion.report_early(running)
     except KeyboardInterrupt:
         return True
     return False

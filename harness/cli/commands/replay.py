@@ -126,6 +126,8 @@ def print_comparison(original: Result, result: Result) -> None:
         screen.prose(f"{screen.paint('NOT REPRODUCED', 'red')}{rates}")
         screen.prose(f"    then  {original.message}")
         screen.prose(f"    now   {result.message}")
+        if original.verdict is Valid.INVALID:
+            screen.note("a replay may pass by chance: `sunder fixed` says whether the bug is gone")
         return
     how = "  byte for byte" if attempts.is_identical and attempts.times == 1 else ""
     screen.prose(f"{screen.paint('REPRODUCED', 'green')}{rates}{how}  {result.message}")

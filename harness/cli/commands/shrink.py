@@ -71,10 +71,12 @@ def shrink(
     replaying.note_changes(source.environment)
     with allowed.memory() if find_world(world or source.settings.world).simulated else nullcontext():
         settings, shrunk = smallest.shrink(source, own, wanted, budget_seconds, world)
-    return conclude(source, settings, shrunk, emit)
+    return conclude(source, settings, shrunk, emit, budget_seconds)
 
 
-def conclude(source: inputs.Input, settings: Settings, shrunk: Shrunk, emit: Path | None) -> int:
+def conclude(
+    source: inputs.Input, settings: Settings, shrunk: Shrunk, emit: Path | None, budget_seconds: float
+) -> int:
     """Prints the smaller schedule and saves a run of it. Also writes a regression test if the user asked for one."""
     last, world = shrunk.result, find_world(settings.world)
     if last is None:
@@ -111,9 +113,13 @@ def conclude(source: inputs.Input, settings: Settings, shrunk: Shrunk, emit: Pat
             "" if shrunk.schedule.faults else "; each attempt repeats the operations many times, on new keys"
         )
         screen.out(f"rate     the smaller schedule failed in {shrunk.rate}{repeated}")
-    test = emitting.write_test(source, settings, shrunk, emit) if emit is not None else None
-    saved = smallest.save(source, settings, last)
+    saved, test = smallest.save(source, settings, last), None
     saved.note_problems()
+    if emit is not None:
+        rate = emitting.measure(
+            settings, shrunk, saved.folder, 0 if shrunk.interrupted else budget_seconds / 4
+        )
+        test = emitting.write_test(source, settings, shrunk, emit, rate)
     screen.out(f"report   {saved.folder / run_files.REPORT}")
     screen.out(f"replay   {saved.command}")
     if source.settings.world != settings.world and world.simulated:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 from types import MappingProxyType
@@ -30,6 +30,8 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
+from sunder.harness.reproduce import attempts
+from sunder.harness.reproduce.attempts import Attempt, Build
 from sunder.harness.reproduce.confidence import Rate
 from sunder.nemeses import schedule as schedules
 from sunder.nemeses.schedule import Schedule, TimedOp
@@ -72,6 +74,19 @@ class Repository:
         return self.git("rev-parse", "--short", "HEAD")
 
 
+def fail_at_rate(monkeypatch: pytest.MonkeyPatch, repeats: Callable[..., Rate | None]) -> None:
+    """Replaces all attempts. `repeats` gets the run and the variables of a build, and returns None if it cannot run."""
+
+    def repeat(run: Path, build: Build, numbers: Sequence[int], *_: object) -> Iterator[Attempt]:
+        rate = repeats(run, build.variables)
+        for n in numbers:
+            yield Attempt(
+                n, "error" if rate is None else "failed" if n % rate.times < rate.matched else "passed"
+            )
+
+    monkeypatch.setattr(attempts, "repeat", repeat)
+
+
 @pytest.fixture
 def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Repository:
     made = Repository(tmp_path / "repository")
@@ -84,15 +99,15 @@ def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Repository:
         return None if (tree / "broken").exists() else Rate(shown, 20)
 
     monkeypatch.setattr(repositories, "top", lambda: made.folder)
-    monkeypatch.setattr(versions, "repeats", repeats)
-    monkeypatch.setattr(grouping, "repeats", repeats)
+    fail_at_rate(monkeypatch, repeats)
     return made
 
 
-def cause(tmp_path: Path, name: str) -> Cause:
+def cause(tmp_path: Path, name: str, **search: Any) -> Cause:
     copy = tmp_path / f"copy-{name}-{len(list(tmp_path.iterdir()))}"
     copy.mkdir()
-    return Versions(Checkout(own_repositories()[-1], copy), Search()).cause(Path(name))
+    small_run(run := tmp_path / f"run-of-{copy.name}" / name)
+    return Versions(Checkout(own_repositories()[-1], copy), Search(**search), run).cause()
 
 
 def culprit(tmp_path: Path, name: str) -> str | None:
@@ -177,11 +192,11 @@ def test_a_rare_failure_is_not_blamed_on_the_latest_commits(
     repository.commit("Something else", add="other")
     repository.commit("Explain hints", add="lost")
 
-    def repeats(run: Path, variables: Mapping[str, str], times: int, *_: object) -> Rate:
+    def repeats(run: Path, variables: Mapping[str, str], *_: object) -> Rate:
         (tree,) = map(Path, variables.values())
-        return Rate(matched * (tree / "lost").exists() * times // 100, times)
+        return Rate(matched * (tree / "lost").exists(), 200)
 
-    monkeypatch.setattr(versions, "repeats", repeats)
+    fail_at_rate(monkeypatch, repeats)
     assert cause(tmp_path, "lost") == versions.UNKNOWN
 
 
@@ -198,10 +213,8 @@ def test_the_search_ends_with_the_budget(
         tried.append(tree)
         return Rate(20 * (tree / "lost").exists(), 20)
 
-    monkeypatch.setattr(versions, "repeats", repeats)
-    (copy := tmp_path / "copy").mkdir()
-    search = Versions(Checkout(own_repositories()[-1], copy), Search(go_on=lambda: len(tried) < 2))
-    assert search.cause(Path("lost")) == versions.UNKNOWN
+    fail_at_rate(monkeypatch, repeats)
+    assert cause(tmp_path, "lost", go_on=lambda: len(tried) < 2) == versions.UNKNOWN
     assert len(tried) == 2
 
 
@@ -234,7 +247,7 @@ def test_the_author_of_a_new_check_is_not_blamed_for_what_it_finds(
         (tree,) = map(Path, variables.values())
         return Rate(20 * (tree / "checkers/hints").exists(), 20)
 
-    monkeypatch.setattr(versions, "repeats", repeats)
+    fail_at_rate(monkeypatch, repeats)
     found = cause(tmp_path, "lost")
     assert (found.commits, found.between) == ((), f"{good}..{check}")
 
@@ -278,47 +291,36 @@ def test_a_commit_that_cannot_be_imported_is_neither_good_nor_bad(tmp_path: Path
     small_run(run := tmp_path / "run")
     (package := tmp_path / "broken" / "sunder").mkdir(parents=True)
     (package / "__init__.py").write_text("raise ImportError")
-    assert versions.repeats(run, {"PYTHONPATH": str(package.parent)}) is None
+    [attempt] = attempts.repeat(run, Build(variables={"PYTHONPATH": str(package.parent)}), [1])
+    assert attempt.outcome == "error" and "ImportError" in attempt.message
 
 
-def test_a_run_is_repeated_only_on_hosts_that_the_user_chose(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_run_is_repeated_only_on_hosts_that_the_user_chose(tmp_path: Path) -> None:
     small_run(run := tmp_path / "run")
     settings = encode_settings(resolve({"seed": 1})) | {"world": "ssh", "hosts": "theirs.yaml"}
     (run / run_files.SETTINGS).write_bytes(msgspec.json.encode(settings))
-    commands: list[list[str]] = []
-
-    def start(command: list[str], **_: object) -> None:
-        commands.append(command)
-        raise ProcessLookupError
-
-    monkeypatch.setattr(versions.subprocess, "Popen", start)
-    for own in ({("hosts", "mine.yaml")}, {("hosts", "theirs.yaml")}):
-        with pytest.raises(ProcessLookupError):
-            versions.repeats(run, own=own)
-    assert ["theirs.yaml" in command for command in commands] == [False, True]
+    builds = [versions.find_build(run, Search(own={("hosts", own)})) for own in ("mine.yaml", "theirs.yaml")]
+    assert [each.own for each in builds] == [{}, {"hosts": "theirs.yaml"}]
 
 
 @pytest.mark.parametrize(("first_bad", "found"), [(0, None), (1, "1.1"), (2, "1.2"), (4, "1.4"), (5, None)])
 def test_the_version_of_a_database_that_brought_a_failure_is_found(
-    monkeypatch: pytest.MonkeyPatch, first_bad: int, found: str | None
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first_bad: int, found: str | None
 ) -> None:
     names = ("1.0", "1.1", "1.2", "1.3", "1.4")
 
     def repeats(run: Path, variables: Mapping[str, str], **_: object) -> Rate:
         return Rate(5 * (names.index(variables["DB"]) >= first_bad), 5)
 
-    monkeypatch.setattr(versions, "repeats", repeats)
-    cause = Releases("DB", names).cause(Path("run"), Search())
+    fail_at_rate(monkeypatch, repeats)
+    small_run(run := tmp_path / "run")
+    cause = Releases("DB", names).cause(run, Search())
     assert cause.commits == ((Commit(id=f"DB={found}"),) if found else ())
 
 
 def test_the_search_for_a_version_ends_with_the_budget(tmp_path: Path) -> None:
-    assert (
-        Releases("DB", ("1.0", "1.1")).cause(tmp_path / "no-run", Search(go_on=lambda: False))
-        == versions.UNKNOWN
-    )
+    small_run(run := tmp_path / "run")
+    assert Releases("DB", ("1.0", "1.1")).cause(run, Search(go_on=lambda: False)) == versions.UNKNOWN
 
 
 # Nights
@@ -504,7 +506,7 @@ def test_a_bug_is_found_behind_another_one(
                 answer = Result(verdict=Valid.VALID, message="valid")
             yield FinishedJob(job[0], answer)
 
-    monkeypatch.setattr(versions, "repeats", repeats)
+    fail_at_rate(monkeypatch, repeats)
     found = nights.run((LOST,), job, run_jobs=run_jobs)
     assert named(found) == {first: (shown, True), second: (2, True)}
     assert all((nights.folder / (entry.bug.run or "")).is_dir() for entry in found.entries)
@@ -581,7 +583,7 @@ def test_a_bug_without_time_to_confirm_its_fix_is_not_shown_as_seen(
         return None
 
     with monkeypatch.context() as late:
-        late.setattr(grouping, "repeats", too_late)
+        fail_at_rate(late, too_late)
         second = nights.run((), ())
     assert message.text(second) == (
         "nightly shows no new bug. Not seen in this night, but not yet confirmed as fixed: Lost_writes-lost;"
@@ -623,7 +625,7 @@ def test_a_branch_answers_for_the_failures_of_its_checkers(
         old = variables.get("PYTHONPATH")
         return Rate(20 * (old is None or (Path(old) / run.name).exists()), 20)
 
-    monkeypatch.setattr(versions, "repeats", repeats)
+    fail_at_rate(monkeypatch, repeats)
     assert nights.run((LOST,), since=main).exit_code == 1
 
 
@@ -735,7 +737,7 @@ def test_a_new_bug_is_found_behind_an_old_one_with_the_same_failure(
         (tree,) = map(Path, variables.values())
         return Rate(20 * (tree / ("read" if "again" in run.parent.name else "hint")).exists(), 20)
 
-    monkeypatch.setattr(versions, "repeats", repeats)
+    fail_at_rate(monkeypatch, repeats)
     run_jobs = jobs_that_fail(
         lambda tree, _: (LOST,) * ((tree / "hint").exists() or (tree / "read").exists())
     )

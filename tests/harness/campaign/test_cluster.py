@@ -21,7 +21,7 @@ from test_campaign import stored
 from waiting import wait_for
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import batch, config, scheduler, versions
+from sunder.harness.campaign import batch, config, scheduler
 from sunder.harness.campaign import dask as cluster
 from sunder.harness.campaign.campaign import Campaign
 from sunder.harness.campaign.jobs import FinishedJob, Job
@@ -29,7 +29,7 @@ from sunder.harness.campaign.worker import Request
 from sunder.harness.config.configuration import resolve
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.reproduce.confidence import Rate
+from sunder.harness.reproduce import attempts
 from sunder.harness.results import environment
 
 FAKE, RUNNER = "fake_runner:run", scheduler.EXECUTE
@@ -153,13 +153,11 @@ class ReplacedWorker:
 def test_a_replay_does_not_wait_for_a_worker_that_was_lost(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def repeats(*given: Any) -> Rate | None:
-        return Rate(1, 1) if given[-1]() else None
-
-    monkeypatch.setattr(versions, "repeats", repeats)
+    failed = attempts.Attempt(1, "failed")
+    monkeypatch.setattr(attempts, "repeat", lambda run, build, numbers, go_on, workers: [failed] * go_on())
     budget = iter([True] * 10)
     replays = cluster.Replays(ReplacedWorker())
-    assert replays.replay(tmp_path, {}, 1, (), lambda: next(budget, False)) == Rate(1, 1)
+    assert [*replays.replay(tmp_path, attempts.Build(), [1], lambda: next(budget, False), 1)] == [failed]
 
 
 def test_a_client_that_has_closed_itself_has_no_workers() -> None:

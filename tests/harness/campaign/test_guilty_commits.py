@@ -89,7 +89,7 @@ def test_the_workers_of_a_cluster_search_for_the_guilty_commit(tmp_path: Path) -
         dask.worker()
         # The machine that runs the campaign cannot repeat runs.
         script = (
-            "import sunder.harness.campaign.versions as v; v.repeats = None; from sunder.harness.cli.main import call;"
+            "import sunder.harness.reproduce.attempts as a; a.repeat = None; from sunder.harness.cli.main import call;"
             f"raise SystemExit(call(['campaign', 'night.yaml', '--cluster', '{dask.address}']))"
         )
         done = python("-P", "-c", script, at=checkout.folder, PYTHONPATH=str(checkout.folder))

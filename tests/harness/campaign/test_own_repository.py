@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import msgspec
@@ -13,15 +13,15 @@ from commands import printed, python, refused
 from containers import node_image
 from test_bugs import Repository as Git
 
-from sunder.harness.campaign import versions
 from sunder.harness.campaign.outcomes.database import Finding
 from sunder.harness.campaign.repository import Checkout, Repository
 from sunder.harness.campaign.tracing import Shape, Tracer
-from sunder.harness.campaign.versions import Cause, Search
-from sunder.harness.campaign.versions_on_nodes import VersionsOnNodes
+from sunder.harness.campaign.versions import Cause, Search, Versions
 from sunder.harness.common import processes
 from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.judging import run_files
+from sunder.harness.reproduce.attempts import Attempt, Build
+from sunder.harness.reproduce.series import read_series
 
 LOST, CRASH = "linearizability/stale-read/db", "crashes/crash/db"
 
@@ -40,32 +40,37 @@ Chances = Callable[[list[str]], float | None]
 
 def search(
     git: Git, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, chance: Chances, seed: int = 1
-) -> tuple[VersionsOnNodes, Path, list[object]]:
+) -> tuple[Versions, Path, list[object]]:
     """Returns a search for LOST, its run, and the list of its attempts. `chance` gets the files of a build, and returns
     how often it fails, or None if it gives no verdict. Every attempt also shows CRASH."""
     draws, attempts = random.Random(seed), list[object]()
 
-    def attempt(run: Path, checkout: Checkout, search: Search) -> tuple[str, ...] | None:
-        attempts.append(share := chance((checkout.copy / "built").read_text().split()))
-        return None if share is None else (CRASH, *[LOST] * (draws.random() < share))
+    def repeat(run: Path, build: Build, numbers: Sequence[int], *_: object) -> Iterator[Attempt]:
+        for number in numbers:
+            attempts.append(share := chance(Path(build.folder, "built").read_text().split()))
+            shown = (CRASH, *[LOST] * (draws.random() < (share or 0)))
+            yield Attempt(number, "unknown" if share is None else "failed", "", shown)
 
-    monkeypatch.setattr(versions, "attempt", attempt)
+    monkeypatch.setattr("sunder.harness.reproduce.attempts.repeat", repeat)
     for name in ("run", "copy"):
         (tmp_path / f"{name}-{seed}").mkdir()
     run = tmp_path / f"run-{seed}"
     (run / run_files.SETTINGS).write_bytes(msgspec.json.encode(encode_settings(resolve({"world": "docker"}))))
     repository = Repository(root=git.folder, build="test ! -e broken && ls >built")
-    return VersionsOnNodes(Checkout(repository, tmp_path / f"copy-{seed}"), Search(), LOST, {}), run, attempts
+    return Versions(Checkout(repository, tmp_path / f"copy-{seed}"), Search(), run, LOST), run, attempts
 
 
-@pytest.mark.parametrize(("share", "attempts_max"), [(1.0, 20), (0.4, 130)])
+@pytest.mark.parametrize(("share", "attempts_max"), [(1.0, 25), (0.4, 130)])
 def test_a_failure_by_chance_is_traced_to_its_commit(
     git: Git, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, share: float, attempts_max: int
 ) -> None:
     commits = [git.commit(f"Add {name}", add=name) for name in ("a", "b", "c", "lost", "d", "e", "f")]
     found, run, attempts = search(git, tmp_path, monkeypatch, lambda files: share * ("lost" in files))
-    assert [commit.id for commit in found.cause(run).commits] == [commits[3]]
+    assert [commit.id for commit in found.cause().commits] == [commits[3]]
     assert len(attempts) <= attempts_max
+    attempts.clear()
+    resumed = Versions(found.checkout, Search(), run, LOST)
+    assert ([commit.id for commit in resumed.cause().commits], attempts) == ([commits[3]], [])
 
 
 @pytest.mark.parametrize("seed", [1, 2])
@@ -74,8 +79,8 @@ def test_no_commit_is_blamed_for_a_failure_that_all_of_them_have(
 ) -> None:
     for name in "abc":
         git.commit(f"Add {name}", add=name)
-    found, run, _ = search(git, tmp_path, monkeypatch, lambda files: 0.4, seed)
-    assert found.cause(run).commits == ()
+    found, _, _ = search(git, tmp_path, monkeypatch, lambda files: 0.4, seed)
+    assert found.cause().commits == ()
 
 
 @pytest.mark.parametrize(
@@ -92,8 +97,8 @@ def test_a_branch_is_compared_with_main_by_the_rate_of_one_failure(
 ) -> None:
     base = git.git("rev-parse", "HEAD")
     git.commit("Change", add="change")
-    found, run, _ = search(git, tmp_path, monkeypatch, lambda files: branch if "change" in files else main)
-    assert found.is_inherited(run, base) is is_inherited
+    found, _, _ = search(git, tmp_path, monkeypatch, lambda files: branch if "change" in files else main)
+    assert found.is_inherited(base) is is_inherited
 
 
 def test_an_old_bug_excuses_no_configuration_that_was_not_compared(tmp_path: Path) -> None:
@@ -112,9 +117,10 @@ def test_a_commit_that_cannot_be_built_is_neither_good_nor_bad(
     broken = git.commit("Break the build", add="broken")
     git.commit("Mend it", remove="broken")
     found, run, attempts = search(git, tmp_path, monkeypatch, lambda files: 0.0)
-    assert found.rate(run, "main") is not None
+    assert found.on("main").shows(5) is False
     attempts.clear()
-    assert (found.rate(run, broken), attempts) == (None, [])
+    assert (found.on(broken).shows(5), attempts) == (None, [])
+    assert "ls >built` ended with the status 1" in str([*read_series(run).values()][-1])
 
 
 # The command
@@ -199,6 +205,13 @@ def test_a_failed_build_says_why_and_leaves_no_summary_of_an_earlier_night(git: 
     assert not summary.exists()
 
 
+def test_a_clean_clone_is_built_before_the_night(git: Git) -> None:
+    commit_campaign(git, "cat forgotten.go", "seeds: wrong")  # this ends the command before its first job
+    Path("forgotten.go").touch()
+    said = python("-m", "sunder", "campaign", "night.yaml", "--plugin", "db.py", at=git.folder).stderr
+    assert "in a clean clone" in said and "forgotten.go: No such file" in said
+
+
 def test_a_build_ends_with_the_budget(git: Git) -> None:
     commit_campaign(git, "sleep 600")
     said = printed(["campaign", "night.yaml", "--plugin", "db.py", "--budget", "100ms"], 254).err
@@ -229,3 +242,9 @@ def test_a_pull_request_fails_for_its_commit_although_main_is_older_than_the_tes
     assert [bug["commit"]["url"] for bug in night["bugs"]] == [f"https://example.org/bea/db/commit/{guilty}"]
     assert git.git("rev-parse", "HEAD").startswith(night["revision"])
     assert git.git("status", "--porcelain") == ""
+    [saved] = Path("runs/night").glob("*/2*/attempts.jsonl")
+    Path("server.py").write_text(SERVER)
+    words = ("fixed", str(saved.parent), "--plugin", "db.py", "--build", "cp server.py built.py")
+    done = python("-m", "sunder", *words, "--before", "HEAD", "--times", "5", at=git.folder)
+    assert done.stdout.startswith("FIXED") and guilty in done.stdout, done.stdout + done.stderr
+    assert guilty not in done.stderr  # the night has made these attempts already

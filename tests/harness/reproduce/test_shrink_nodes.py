@@ -354,7 +354,7 @@ def test_the_simulator_may_show_a_less_serious_failure(monkeypatch: pytest.Monke
     assert in_simulator.shrink(source, source.settings, [WANTED], 1e6).result is None
 
 
-@pytest.mark.parametrize(("rate", "times"), [(Rate(5, 5), 2), (Rate(1, 5), 9)])
+@pytest.mark.parametrize(("rate", "times"), [(Rate(5, 5), 5), (Rate(1, 5), 20)])
 def test_a_test_for_real_nodes_states_its_failure_rate(tmp_path: Path, rate: Rate, times: int) -> None:
     found = outcome(schedule(), WANTED)
     shrunk = Shrunk(schedule=schedule(), attempts=9, result=found, failure=WANTED, rate=rate)
@@ -363,7 +363,8 @@ def test_a_test_for_real_nodes_states_its_failure_rate(tmp_path: Path, rate: Rat
     text = file.read_text()
     kinds = [type(node).__name__ for node in ast.parse(text).body]
     assert kinds == ["Expr", "ImportFrom", "Assign", "FunctionDef"]
-    assert f"times={times})" in text and "assert not result.failures" in text
+    assert f"makes {times} attempts" in text and f"failed={rate.matched}, times=5" in text
+    assert "assert not result.failures" in text
     assert str(rate) in text
     assert "Found in containers by" in text
     file.unlink()

@@ -16,6 +16,7 @@ jobs:
         with: {python-version: "3.11"}
       - run: pip install "git+$SUNDER" && sunder image
         env: {SUNDER: "${{ vars.SUNDER_REPOSITORY }}"}   # the address from which you cloned sunder
+      - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0   # for lockstep
 
       # The exit code 2 fails too. It means that too little was proved, for example because no write succeeds any more.
       - if: github.event_name == 'pull_request'

@@ -235,12 +235,18 @@ def test_a_replay_is_exact(failed: Path) -> None:
 
 
 @pytest.mark.slow
-def test_after_a_fix_a_replay_names_the_changed_file_and_tries_several_seeds(failed: Path) -> None:
+def test_after_a_fix_a_replay_names_the_changed_file_and_proves_nothing(failed: Path) -> None:
     file = failed / "tiny_store.py"
     file.write_text(file.read_text().replace("(syncs and os.fsync(log))", "os.fsync(log)"))
     printed = sunder("replay runs/latest --plugin tiny_store.py", failed, 1)
     assert "its seed may give another run: /run/sunder/server.py, tiny_store.py" in printed
-    assert "NOT REPRODUCED  0 of 5" in printed
+    assert "NOT REPRODUCED" in printed and "`sunder fixed`" in printed
+
+
+@pytest.mark.nightly
+def test_an_option_has_fixed_the_failure(failed: Path) -> None:
+    printed = sunder("fixed runs/latest --plugin tiny_store.py --after syncs=true --times 5", failed)
+    assert printed.startswith("FIXED") and "syncs=true: failed in 0 of" in printed
 
 
 @pytest.mark.nightly
@@ -252,7 +258,7 @@ def test_a_failure_shrinks_to_a_test_that_fails_until_the_fix(failed: Path) -> N
     assert "so this test proves nothing" in run_tests("test_loss.py", at=failed).stdout
     file.write_text(code.replace("(syncs and os.fsync(log))", "os.fsync(log)"))
     fixed = run_tests("-s", "test_loss.py", at=failed)
-    assert "with 5 seeds" in " ".join(fixed.stderr.split()) and "1 passed" in fixed.stdout, fixed.stdout
+    assert "1 passed" in fixed.stdout, fixed.stdout
 
 
 @pytest.mark.nightly
@@ -466,7 +472,7 @@ def test_a_tmpfs_is_empty_after_a_restart_and_a_replay_names_the_mended_service(
     )
     write_project(place, "mkdir -p /1; SERVE")
     printed = sunder("replay runs/latest --plugin own.py --compose compose.yaml", place, 1)
-    assert "the service controller" in printed and "NOT REPRODUCED  0 of 5" in printed
+    assert "the service controller" in printed and "NOT REPRODUCED" in printed and "`sunder fixed`" in printed
 
 
 @pytest.mark.nightly

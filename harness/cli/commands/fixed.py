@@ -1,0 +1,234 @@
+"""`sunder fixed`: compares how often two builds show a saved failure."""
+
+import re
+import time
+from collections.abc import Callable, Generator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from math import floor
+from pathlib import Path
+from typing import Any
+
+import click
+from msgspec.structs import replace
+
+from sunder.harness.campaign import pool
+from sunder.harness.campaign.config import budget_of
+from sunder.harness.campaign.repository import Repository, copy_repository, git, own_repositories
+from sunder.harness.campaign.versions import Search, on_commit
+from sunder.harness.cli.options import FILE, option, plugin_option, with_json, with_workers
+from sunder.harness.cli.settings_options import WithSettings, is_users_choice
+from sunder.harness.common import exits, screen
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common.processes import count_cores
+from sunder.harness.config import plugins
+from sunder.harness.config.registry import find_world
+from sunder.harness.planted_bugs import apply
+from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.reproduce import attempts, inputs, series
+from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Build
+from sunder.harness.reproduce.confidence import LOOKS
+from sunder.harness.reproduce.series import Series
+
+ANSWERS = {
+    "fixed": ("green", exits.VALID),
+    "not fixed": ("red", exits.INVALID),
+    "fails differently": ("red", exits.INVALID),
+    "undecided": ("yellow", exits.UNKNOWN),
+}
+
+
+@click.command(cls=WithSettings, takes=is_users_choice)
+@click.argument("path", type=FILE, metavar="RUN")
+@plugin_option()
+@option("--before", "the build with the bug  [default: see `sunder docs fixed`]", "BUILD")
+@option("--after", "the build with the fix  [default: the files as they are now]", "BUILD")
+@option(
+    "--build command",
+    "shell command that builds your database here, and in a clone for each commit",
+    "COMMAND",
+)
+@option("--world", "compare in another world, such as docker", "NAME")
+@option(
+    "--times",
+    "minimum number of attempts on each build",
+    "COUNT",
+    type=click.IntRange(1, LOOKS[-1]),
+    default=10,
+)
+@option("--budget", "time limit", "DURATION", default="30m")
+@option("--resume", "continue the attempts of the last command; the builds must be unchanged")
+@with_workers
+@with_json
+def fixed(
+    path: Path,
+    plugin_names: tuple[str, ...],
+    before: str | None,
+    after: str | None,
+    command: str | None,
+    times: int,
+    budget: str,
+    resume: bool,
+    workers: int | None,
+    as_json: bool,
+    **own: Any,
+) -> int:
+    """Say whether another build has fixed a failure.
+
+    Repeats the schedule of RUN with new seeds on two builds, and compares how often they fail. A BUILD is a commit, an
+    option of the database (name=VALUE), or an environment variable (NAME=VALUE). The answer is FIXED (exit code 0), NOT
+    FIXED or FAILS DIFFERENTLY (1), or UNDECIDED (2).
+
+    \b
+        sunder fixed runs/latest --before release=old/bin --after release=new/bin
+        sunder fixed runs/latest --compose compose.yaml --before TAG=7.0 --after TAG=7.2
+        sunder fixed runs/latest --plugin kv.py --build make --before main
+    """
+    end = time.monotonic() + budget_of(budget)
+    own = {key: value for key, value in own.items() if value is not None}
+    search = Search(
+        clusters=workers or min(count_cores(), pool.clusters_max()), go_on=lambda: time.monotonic() < end
+    )
+    if repository := (_find_repository(command) if command else None):
+        repository.run_build(go_on=search.go_on)
+    for name in plugin_names:  # only now, because a client may be a program that the build makes
+        plugins.load(name)
+    source = inputs.read(path)
+    if source.folder is None or source.result is None or not source.result.fingerprints:
+        raise UsageError(
+            f"{source.name} is no saved failure: give the folder or the capsule of an invalid run"
+        )
+    with ExitStack() as stack:
+        builds = Builds(source, source.folder, own, repository, search, stack, resume)
+        new = builds.open(after)
+        old = builds.open(before) if before else builds.find_original(is_replaced=after is None)
+        new.tell = old.tell = lambda each, attempt: screen.note(f"{each.name}, {attempt}")
+        if find_world(own.get("world", source.settings.world)).deterministic:
+            new.extend([ORIGINAL])
+        answer, message = _decide(old, new, times, screen.note if as_json else screen.prose, search.go_on)
+    certainty = max(new.rate(n).certainty_below(old.rate(n)) for n in LOOKS)
+    if as_json:
+        sides = {"before": _describe(old), "after": _describe(new)}
+        screen.json({"answer": answer, "message": message, "certainty": certainty, **sides})
+    else:
+        screen.prose(f"before   {old}")
+        screen.prose(f"after    {new}")
+        if certainty:
+            screen.prose(f"rarer    with a certainty of {min(floor(certainty * 1e4), 9999) / 1e4:.2%}")
+    return ANSWERS[answer][1]
+
+
+def _decide(
+    old: Series, new: Series, times: int, show: Callable[[str], None], go_on: Callable[[], bool]
+) -> tuple[str, str]:
+    """Returns the answer and its reason. Shows a red answer at once, and measures the rates afterwards."""
+    said: list[tuple[str, str]] = []
+
+    def say(answer: str, reason: str) -> None:
+        if answer not in dict(said):
+            said.append((answer, reason))
+            show(f"{screen.paint(answer.upper(), ANSWERS[answer][0])}  {reason}")
+
+    def say_if_red() -> None:
+        if red := new.find("failed") or new.find("failed differently"):
+            say("not fixed" if red.outcome == "failed" else "fails differently", red.message)
+
+    def tell(each: Series, attempt: Attempt) -> None:
+        old.tell(each, attempt)
+        say_if_red()
+
+    new.tell = tell
+    say_if_red()
+    is_rarer = series.is_rarer(new, old, times)
+    say_if_red()  # the failure may be among the saved attempts
+    if said:
+        if not old.attempts:
+            new.measure()  # the next command compares its build with this one
+    elif is_rarer:
+        say("fixed", "no attempt fails any more, and chance does not explain that")
+    elif not go_on():
+        say("undecided", "the budget is spent: continue with --resume")
+    elif new.rate().void or old.find("error"):
+        say("undecided", "too many attempts gave no verdict: see their reasons below")
+    elif old.make is None:
+        say(
+            "undecided",
+            "no attempt has failed, but that may be chance: name a build with the bug in --before",
+        )
+    else:
+        say("undecided", "the failure is too rare even before the fix: check --before, or raise --times")
+    return said[-1]
+
+
+def _describe(each: Series) -> dict[str, Any]:
+    rate = each.rate()
+    counts = {"times": rate.times, "failed": rate.matched, "void": rate.void, "interval": rate.interval}
+    return {"build": each.name, **counts, "attempts": [each.attempts[n] for n in sorted(each.attempts)]}
+
+
+def _find_repository(command: str) -> Repository:
+    root = Path(git(Path.cwd(), "rev-parse", "--show-toplevel", check=False)).resolve()
+    return Repository(root=root, build=command, folder=str(Path.cwd().relative_to(root)))
+
+
+@dataclass
+class Builds:
+    """Turns the user's names of builds into series of attempts."""
+
+    source: inputs.Input
+    run: Path
+    own: dict[str, str]
+    repository: Repository | None
+    search: Search
+    stack: ExitStack
+    resumes: bool
+
+    def open(self, name: str | None) -> Series:
+        """Returns the series of a BUILD, or of the files as they are now. Raises UsageError if there is no such build."""
+        build = Build(own=self.own)
+        if name is None:
+            return self._open_here("the current build", build)
+        if variable := re.fullmatch(r"([A-Z_][A-Z0-9_]*)=(.*)", name):
+            return self._open_here(name, replace(build, variables={variable[1]: variable[2]}))
+        if "=" in name:
+            options = ",".join(filter(None, (self.own.get("options"), name)))
+            return self._open_here(name, replace(build, own=self.own | {"options": options}))
+        if self.repository is not None:
+            repository = self.repository.with_checks([*plugins.files(), *map(Path, self.own.values())])
+        elif not (
+            repository := next((r for r in own_repositories() if r.covers(self.source.settings)), None)
+        ):
+            raise UsageError(
+                f"the commit {name} must be built: add --build COMMAND, or name a build as NAME=VALUE"
+            )
+        if not (commit := repository.find_commit(name)):
+            raise UsageError(
+                f"{repository.root} has no commit {name}: fetch it, or name a build as NAME=VALUE"
+            )
+        return on_commit(
+            self.run, build, self.stack.enter_context(copy_repository(repository)), commit, (), self.search
+        )
+
+    def find_original(self, *, is_replaced: bool) -> Series:
+        """Returns the series of the build that had the failure. `is_replaced` says that the current files have the fix."""
+        if mutant := self.source.settings.mutant:
+            planted = self.stack.enter_context(apply.copy_with_bug(MUTANTS[mutant]))
+            return self._open_here(f"with {mutant}", Build(own=self.own, variables=planted.environment({})))
+        if not is_replaced:
+            return self.open(None)
+        if saved := series.find_baseline(self.run):
+            saved.name = f"saved earlier as {saved.name}"
+        return saved or Series("no build")
+
+    def _open_here(self, name: str, build: Build) -> Series:
+        def make(numbers: Sequence[int]) -> Generator[Attempt]:
+            if self.repository is not None:  # a commit may have replaced an image of the same name
+                self.repository.run_build()
+            return attempts.repeat(self.run, build, numbers, self.search.go_on, self.search.clusters)
+
+        if not build.variables:  # a compose file may need them
+            inputs.settings_in(self.source, build.own.get("world", self.source.settings.world), build.own)
+        # Files and images can change and keep their names. So only the user knows that old attempts still count.
+        key = series.make_key(name, sorted(build.own.items()), plugins.hash_plugins())
+        earlier = [each for each in series.read_series(self.run) if self.resumes and each.startswith(key)]
+        return Series(name, make, self.run, earlier[-1] if earlier else f"{key}-{time.time_ns()}")

@@ -1,0 +1,216 @@
+"""Repeats a failure on one build of a database, and says how each attempt has ended.
+
+Another build may have other plugins, or even another sunder. So `repeat` runs this file in a new process.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Collection, Generator, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Literal
+
+import msgspec
+
+from sunder.checkers.obligations import Status
+from sunder.checkers.verdict import Valid
+from sunder.harness.common import processes, scratch
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config import plugins
+from sunder.harness.config.registry import find_world
+from sunder.harness.config.settings import Settings
+from sunder.harness.judging import resource_limits
+from sunder.harness.judging.result import Result
+from sunder.harness.planted_bugs import apply
+from sunder.harness.reproduce import inputs, replaying
+from sunder.harness.results import run_folder
+from sunder.history.limits import short
+
+ORIGINAL = 0
+"""The number of the attempt with the failure's own seed. Attempt N adds N to this seed."""
+
+START_SECONDS, NODES_START_SECONDS = 120.0, 1200.0
+"""How much longer than its run an attempt may take. The images of real nodes may have to be built first."""
+
+POLL_SECONDS = 0.05
+
+Outcome = Literal["failed", "failed differently", "passed", "unknown", "error"]
+
+
+class Attempt(msgspec.Struct, frozen=True):
+    """How one repetition of a failure has ended."""
+
+    number: int
+    outcome: Outcome
+    message: str = ""
+    fingerprints: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        name = "the original seed" if self.number == ORIGINAL else f"attempt {self.number}"
+        return ": ".join(filter(None, (name, self.outcome, short(" ".join(self.message.split())))))
+
+
+class Original(msgspec.Struct, frozen=True):
+    """What the failing run has shown. An attempt passes only if it tests at least as much."""
+
+    fingerprints: Collection[str]
+    unproved: Collection[str] | None
+    """Its open obligations, if they are known. A shrunk run has several, because it does so little."""
+    ineffective: Collection[int] | None
+    """The numbers of its faults without an effect. None if it is not shrunk, so that no single fault is known to matter."""
+
+    @classmethod
+    def of(cls, result: Result, *, is_shrunk: bool) -> Original:
+        unproved = tuple(each.name for each in result.obligations if each.status is Status.OPEN)
+        return cls(
+            result.fingerprints,
+            unproved,
+            tuple(replaying.find_ineffective_faults(result)) if is_shrunk else None,
+        )
+
+    def judge(self, number: int, result: Result) -> Attempt:
+        """Returns what the result of an attempt says about this failure."""
+        message = result.message.removeprefix(f"{result.verdict}: ")
+        if result.verdict is Valid.INVALID:
+            is_same = not self.fingerprints or any(each in self.fingerprints for each in result.fingerprints)
+            return Attempt(
+                number, "failed" if is_same else "failed differently", message, result.fingerprints
+            )
+        if result.verdict is Valid.HARNESS_ERROR:
+            return Attempt(number, "error", message)
+        for fault, name in replaying.find_ineffective_faults(result).items():
+            if self.ineffective is not None and fault not in self.ineffective:
+                return Attempt(number, "unknown", f"fault {fault}, a {name}, had no effect")
+        for each in result.obligations:
+            if each.name == "fault:power" and replaying.had_nothing_to_lose(result):
+                continue
+            if each.status is Status.OPEN and self.unproved is not None and each.name not in self.unproved:
+                return Attempt(number, "unknown", f"{each.name}: {each.text}")
+        return Attempt(number, "passed")
+
+
+class Build(msgspec.Struct, frozen=True, kw_only=True):
+    """What makes a process test one build of a database. All of it comes from the user, and none from a saved run."""
+
+    own: dict[str, str] = {}
+    """Settings as text, such as hosts, or the options of the database."""
+    variables: dict[str, str] = {}
+    plugins: tuple[str, ...] = msgspec.field(default_factory=lambda: tuple(plugins.words()[1::2]))
+    folder: str = "."
+    """The working directory."""
+
+
+Repeat = Callable[[Path, Build, Sequence[int], Callable[[], bool], int], Generator[Attempt]]
+"""A function like `repeat`."""
+
+
+def repeat(
+    run: Path,
+    build: Build,
+    numbers: Sequence[int],
+    go_on: Callable[[], bool] = lambda: True,
+    workers: int = 1,
+) -> Generator[Attempt]:
+    """Makes the attempts with these numbers, and yields each when it ends. Stops if `go_on` returns False.
+
+    Up to `workers` of them run at once, unless they would share their nodes. If a process dies or hangs, its attempts
+    are errors.
+    """
+    settings = run_folder.read_run(run).settings
+    world = find_world(build.own.get("world", settings.world))
+    has_own_nodes = world.is_disposable and not world.simulated and "containers" not in build.own
+    workers = min(workers if has_own_nodes else 1, len(numbers))
+    seconds_max = settings.time_seconds + settings.recovery_time_seconds
+    seconds_max += START_SECONDS if world.simulated else NODES_START_SECONDS
+    with scratch.folder("attempts") as folder, ExitStack() as stack:
+        answers = stack.enter_context((folder / "answers").open("w+b"))
+        children = [
+            _start(_Request(str(run.absolute()), build, [*numbers][n::workers]), folder)
+            for n in range(workers)
+        ]
+        stack.callback(_stop, children)
+        left, end, line = [*numbers], time.monotonic() + seconds_max, b""
+        while left and go_on():
+            is_running = any(child.poll() is None for child in children)
+            line += answers.readline()
+            if line.endswith(b"\n"):
+                yield (attempt := msgspec.json.decode(line, type=Attempt))
+                left.remove(attempt.number)
+                end, line = time.monotonic() + seconds_max, b""
+            elif is_running and time.monotonic() < end:
+                time.sleep(POLL_SECONDS)
+            else:
+                said = (folder / "output").read_text(errors="replace").strip().rpartition("\n")[2]
+                why = (
+                    f"there was no result after {seconds_max:.0f} s"
+                    if is_running
+                    else said or "its process died"
+                )
+                yield from (Attempt(number, "error", why) for number in left)
+                return
+
+
+def can_vary(settings: Settings) -> bool:
+    """Whether attempts differ from each other, so that they give a rate. In the emulated machine, they are all the same."""
+    world = find_world(settings.world)
+    return not world.deterministic or world.simulated or world.simulates_time
+
+
+class _Request(msgspec.Struct):
+    run: str
+    build: Build
+    numbers: list[int]
+
+
+def _start(request: _Request, folder: Path) -> subprocess.Popen[bytes]:
+    # The request names the plugins, perhaps at another path.
+    variables = {**os.environ, plugins.VARIABLE: "", **request.build.variables}
+    with (folder / "output").open("ab") as output:
+        return subprocess.Popen(
+            [sys.executable, "-P", "-m", __name__, msgspec.json.encode(request), folder / "answers"],
+            env=processes.child_environment({"PYTHONPATH": str(apply.top()), **variables}),
+            stdout=output,
+            stderr=output,
+        )
+
+
+def _stop(children: Sequence[subprocess.Popen[bytes]]) -> None:
+    for child in children:
+        child.terminate()  # SIGTERM lets an attempt on real nodes repair what it broke
+    for child in children:
+        child.wait()
+
+
+def _answer(request: _Request, answers: Path) -> None:
+    """Makes the attempts in this process, and appends a line to `answers` for each."""
+    os.chdir(request.build.folder)
+    plugins.load_all()
+    for name in request.build.plugins:
+        plugins.load(name)
+    source, own, planted = inputs.read(Path(request.run)), request.build.own, apply.current()
+    settings = inputs.settings_in(source, own.get("world", source.settings.world), own)
+    settings = msgspec.structs.replace(settings, mutant=(planted and planted.mutant) or None)
+    if not can_vary(settings):
+        raise UsageError(
+            f"all attempts {find_world(settings.world).where} are the same: choose another --world"
+        )
+    assert source.result is not None, source.name
+    result = msgspec.structs.replace(source.result, history=source.read_history() or source.result.history)
+    original = Original.of(result, is_shrunk="shrunk_from" in source.environment)
+    run = replaying.prepare(source, settings, seconds_max=resource_limits.SECONDS)
+    for number in request.numbers:
+        with answers.open("ab") as file:
+            file.write(msgspec.json.encode(original.judge(number, run(number))) + b"\n")
+
+
+if __name__ == "__main__":
+    processes.exit_with_parent()
+    try:
+        with processes.interruptible():
+            _answer(msgspec.json.decode(sys.argv[1], type=_Request), Path(sys.argv[2]))
+    except UsageError as problem:
+        sys.exit(" ".join(str(problem).split()))

@@ -1,0 +1,200 @@
+"""Compares builds by how often they show a failure, and keeps their attempts in the failure's run folder.
+
+A seed belongs to one build: after any change, it gives another run. So builds are compared with new seeds. The original
+seed was chosen because it fails, and counts for no rate. But if it fails again, the build still has the bug.
+
+`sunder fixed`, the search for a commit, the check of a pull request and emitted tests all use a `Series`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Callable, Generator, Iterable, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from hashlib import sha256
+from pathlib import Path
+
+import msgspec
+
+from sunder.harness.common import screen
+from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Outcome
+from sunder.harness.reproduce.confidence import LOOKS, Rate
+from sunder.harness.results import environment
+from sunder.history import limits
+
+FILE = "attempts.jsonl"
+
+UNSEEN_MAX = 20
+"""A comparison gives up if the build with the bug has not shown it in this many attempts."""
+
+TEST_ATTEMPTS, TEST_ATTEMPTS_MAX = 10, 20
+"""How many attempts a regression test makes if the rate of its failure is unknown, and if the failure is rare."""
+
+Make = Callable[[Sequence[int]], Generator[Attempt]]
+"""Makes the attempts with these numbers. It ends early if the time is up."""
+
+
+class _Line(msgspec.Struct):
+    build: str
+    key: str
+    attempt: Attempt
+
+
+@dataclass
+class Series:
+    """The attempts of one failure on one build."""
+
+    name: str
+    make: Make | None = None
+    """None if the build is gone, and only its attempts are left."""
+    run: Path | None = None
+    """The run folder that keeps the attempts."""
+    key: str = ""
+    """Identifies the build. The series continues the saved attempts with this key, but repeats those with an error."""
+    fingerprint: str = ""
+    """The failure that counts. By default, all failures of the original run do."""
+    tell: Callable[[Series, Attempt], None] = lambda series, attempt: None
+    attempts: dict[int, Attempt] = field(default_factory=dict[int, Attempt])
+
+    def find(self, *outcomes: Outcome) -> Attempt | None:
+        """Returns the first attempt with one of these outcomes."""
+        return next((each for each in self.attempts.values() if each.outcome in outcomes), None)
+
+    def extend(self, numbers: Iterable[int], *until: Outcome) -> None:
+        """Makes those of the attempts that are missing. Stops if one has an outcome in `until`."""
+        saved = read_series(self.run).get(self.key) if self.run else None
+        for attempt in saved.attempts.values() if saved else ():
+            if attempt.outcome != "error":
+                self._add(attempt)
+        missing = [number for number in numbers if number not in self.attempts]
+        if not missing or self.make is None or self.find(*until) or self._is_broken():
+            return
+        with closing(self.make(missing)) as made:
+            for attempt in made:
+                self._save(attempt)
+                self.tell(self, self._add(attempt))
+                if self.find(*until):
+                    break
+
+    def rate(self, times: int = LOOKS[-1]) -> Rate:
+        """Sums up the attempts so far, up to the number `times`."""
+        counts = Counter(each.outcome for each in self.attempts.values() if ORIGINAL < each.number <= times)
+        return Rate(counts["failed"], counts.total(), counts["unknown"] + counts["error"])
+
+    def look(self, times: int) -> Rate | None:
+        """Returns the rate in the first `times` attempts, or None if they cannot be made."""
+        self.extend(range(1, times + 1))
+        rate = self.rate(times)
+        return rate if rate.times == times or self.make is None else None
+
+    def shows(self, times: int, *also: Outcome) -> bool | None:
+        """Whether one of `times` attempts fails. None if most of them say nothing, or cannot be made."""
+        self.extend(range(1, times + 1), "failed", *also)
+        if self.find("failed", *also):
+            return True
+        rate = self.rate(times)
+        return False if rate.times == times and 2 * rate.void < times else None
+
+    def measure(self, times_max: int = LOOKS[-1]) -> Rate | None:
+        """Makes attempts until as many passes would prove a fix. Returns the rate, or None if the failure is too rare."""
+        for times in (each for each in LOOKS if each <= times_max):
+            if (rate := self.look(times)) is None or (times >= UNSEEN_MAX and not rate.matched):
+                break
+            if Rate(0, times).is_lower_than(rate):
+                return rate
+        return None
+
+    def passes(self, before: Rate) -> bool | None:
+        """The regression test: whether no attempt fails in any way. None if too many attempts say nothing.
+
+        `before` is the rate on a build with the bug, which decides how many attempts are needed.
+        """
+        self.extend(range(count_test_attempts(before) + 1), "failed", "failed differently")
+        shows = None
+        for times in (each for each in LOOKS if count_test_attempts(before) <= each <= TEST_ATTEMPTS_MAX):
+            if shows := self.shows(times, "failed differently"):
+                return False
+            if (rate := self.rate(times)) == Rate(0, times) or rate.is_lower_than(before):
+                return True
+        is_provable = Rate(0, TEST_ATTEMPTS_MAX).is_lower_than(before)
+        return None if shows is None or is_provable else True
+
+    def __str__(self) -> str:
+        rate, problem = self.rate(), self.find("failed differently") or self.find("error", "unknown")
+        counts = f"failed in {rate}" if rate.void < rate.times else "no attempt gave a verdict"
+        return limits.printable(
+            f"{limits.short(self.name, 200)}: {counts}{f'; {problem}' if problem else ''}"
+        )
+
+    def _is_broken(self) -> bool:
+        counts = Counter(each.outcome for each in self.attempts.values())
+        says_nothing = counts.keys() <= {"error", "unknown"}
+        return says_nothing and (counts["error"] >= LOOKS[0] or counts.total() >= LOOKS[1])
+
+    def _add(self, attempt: Attempt) -> Attempt:
+        if attempt.outcome == "failed" and self.fingerprint not in ("", *attempt.fingerprints):
+            attempt = msgspec.structs.replace(attempt, outcome="failed differently")
+        self.attempts[attempt.number] = attempt
+        return attempt
+
+    def _save(self, attempt: Attempt) -> None:
+        if self.run is None:
+            return
+        # In a folder from a stranger, the file may be a link or a pipe.
+        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
+        try:
+            with open(os.open(self.run / FILE, flags, 0o644), "ab") as file:
+                file.write(msgspec.json.encode(_Line(self.name, self.key, attempt)) + b"\n")
+        except OSError as problem:
+            screen.note(f"the attempts are not saved in {self.run / FILE}: {problem.strerror}")
+            self.run = None
+
+
+def is_rarer(one: Series, other: Series, times_min: int = 0) -> bool | None:
+    """Whether the first build fails clearly less often than the other. Makes attempts on both until this is known.
+
+    Returns False if it fails at least half as often, and None if the attempts show neither.
+    """
+    for times in (each for each in LOOKS if each >= times_min):
+        if (low := one.look(times)) is None or (high := other.look(times)) is None:
+            break
+        if low.is_lower_than(high):
+            return True
+        if low.matched and 2 * low.matched * high.times >= high.matched * low.times:
+            return False
+        if times >= UNSEEN_MAX and not high.matched:
+            break
+    return None
+
+
+def count_test_attempts(before: Rate) -> int:
+    """Returns how many attempts a regression test must pass, if the failure had this rate.
+
+    >>> [count_test_attempts(each) for each in (Rate(5, 5), Rate(7, 10), Rate(1, 20), Rate())]
+    [5, 10, 20, 10]
+    """
+    enough = [times for times in LOOKS if Rate(0, times).is_lower_than(before)]
+    return min([*enough, TEST_ATTEMPTS_MAX]) if before.times else TEST_ATTEMPTS
+
+
+def make_key(*build: object) -> str:
+    """Returns the `key` of a series from all that describes its build. Another sunder gives another key."""
+    return sha256(repr((environment.build().source, build)).encode()).hexdigest()[:16]
+
+
+def read_series(run: Path) -> dict[str, Series]:
+    """Returns the saved series of a run by their keys, the oldest first. Skips damaged lines."""
+    found: dict[str, Series] = {}
+    with suppress(OSError):
+        for text in limits.read_stored_file(run / FILE).splitlines():
+            with suppress(ValueError, msgspec.MsgspecError, RecursionError):
+                line = msgspec.json.decode(text, type=_Line)
+                found.setdefault(line.key, Series(line.build)).attempts[line.attempt.number] = line.attempt
+    return found
+
+
+def find_baseline(run: Path) -> Series | None:
+    """Returns the oldest saved series that shows the failure of a run. The best one would exaggerate its rate."""
+    return next((each for each in read_series(run).values() if each.rate().matched), None)

@@ -1,0 +1,168 @@
+"""`sunder fixed` compares two builds by how often they fail, and calls nothing fixed without proof."""
+
+import json
+import shutil
+from collections import Counter
+from collections.abc import Callable, Generator, Sequence
+from itertools import pairwise
+from math import comb
+from pathlib import Path
+from typing import Any
+
+import pytest
+from commands import printed, refused
+from msgspec.structs import replace
+
+import sunder
+from sunder.harness.reproduce import attempts, series
+from sunder.harness.reproduce.attempts import Attempt, Build, Original, Outcome
+from sunder.harness.reproduce.confidence import CERTAINTY_MIN, LOOKS, Rate
+
+LETTERS: dict[str, Outcome] = {
+    "F": "failed",
+    "D": "failed differently",
+    ".": "passed",
+    "?": "unknown",
+    "E": "error",
+}
+BUILDS = ("--before", "V=old", "--after", "V=new")
+
+Script = Callable[..., list[int]]
+
+
+@pytest.fixture(scope="module")
+def failure(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    runs = tmp_path_factory.mktemp("runs")
+    words = "run --mutant lww-wall-clock --workload cart --nemesis none --time 1s --keys 1 --nodes 3 --seed 1 --runs"
+    printed([*words.split(), str(runs)], 1)
+    return (runs / "latest").resolve()
+
+
+@pytest.fixture
+def run(failure: Path, tmp_path: Path) -> str:
+    return str(shutil.copytree(failure, tmp_path / "run"))
+
+
+def play(letters: str, numbers: Sequence[int]) -> Generator[Attempt]:
+    """The first letter is the outcome of the original seed. The others repeat."""
+    for n in numbers:
+        yield Attempt(n, LETTERS[letters[n and 1 + (n - 1) % len(letters[1:])]], f"reason {n}")
+
+
+@pytest.fixture
+def script(monkeypatch: pytest.MonkeyPatch) -> Script:
+    def set_outcomes(**builds: str) -> list[int]:
+        made: list[int] = []
+
+        def repeat(run: Path, build: Build, numbers: Sequence[int], *_: object) -> Generator[Attempt]:
+            made.extend(numbers)
+            return play(builds[build.variables.get("V", "new")], numbers)
+
+        monkeypatch.setattr(attempts, "repeat", repeat)
+        return made
+
+    return set_outcomes
+
+
+def ask(run: str, code: int, *words: str) -> Any:
+    return json.loads(printed(["fixed", run, "--json", *words], code).out)
+
+
+@pytest.mark.slow
+def test_a_planted_bug_is_fixed_in_the_real_store(run: str) -> None:
+    said = printed(["fixed", run, "--times", "5"]).out
+    assert said.startswith("FIXED") and "certainty of 97.61%" in said
+    assert "with lww-wall-clock: failed in 5 of 5" in said and "failed in 0 of 5" in said
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "answer", "code", "times"),
+    [
+        ("FF", "..", "fixed", 0, 10),
+        ("FF....", "..", "fixed", 0, 40),
+        ("FF?", "..?", "fixed", 0, 20),
+        ("FF", "..........F", "not fixed", 1, 10),
+        ("FF", "F.", "not fixed", 1, 10),
+        ("FF", "..D", "fails differently", 1, 10),
+        ("F.", "..", "undecided", 2, 20),
+        ("FF", "??", "undecided", 2, 10),
+        ("FF", "EE", "undecided", 2, 10),
+        ("FF.", ".?.", "undecided", 2, 160),
+    ],
+)
+def test_the_answer_follows_from_new_seeds_with_a_verdict(
+    run: str, script: Script, old: str, new: str, answer: str, code: int, times: int
+) -> None:
+    script(old=old, new=new)
+    found = ask(run, code, *BUILDS)
+    assert (found["answer"], found["after"]["times"]) == (answer, times)
+
+
+def test_red_comes_before_the_rates(run: str, script: Script) -> None:
+    script(old="FF", new="..F")
+    said = printed(["fixed", run, "--json", *BUILDS], 1).err
+    assert said.index("attempt 2: failed") < said.index("NOT FIXED") < said.index("attempt 3")
+
+
+def test_only_resume_continues_the_attempts_and_it_repeats_errors(run: str, script: Script) -> None:
+    script(old="FF", new="...E.......")
+    assert "attempt 3: error: reason 3" in " ".join(printed(["fixed", run, *BUILDS]).out.split())
+    made = script(old="FF", new="..")
+    assert (ask(run, 0, *BUILDS, "--resume")["after"]["void"], made) == (0, [3])
+    script(old="FF", new="FF")
+    assert ask(run, 1, *BUILDS)["answer"] == "not fixed"
+
+
+def test_a_build_that_is_gone_is_known_by_its_saved_attempts(run: str, script: Script) -> None:
+    for file in Path(run).glob("*.json"):
+        file.write_text(file.read_text().replace('"lww-wall-clock"', "null"))
+    script(new="..")
+    assert "--before" in ask(run, 2)["message"]
+    script(new="FF...")
+    ask(run, 1)
+    script(new="..")
+    assert ask(run, 0)["before"]["failed"] == 10
+
+
+def test_attempts_are_not_written_through_the_link_of_a_stranger(tmp_path: Path) -> None:
+    (tmp_path / series.FILE).symlink_to(tmp_path / "private")
+    assert series.Series("", lambda numbers: play("FF", numbers), tmp_path).look(5) == Rate(5, 5)
+    assert not (tmp_path / "private").exists()
+
+
+@pytest.mark.parametrize(("build", "told"), [("no-such-branch", "commit no-such-branch"), ("nope=1", "nope")])
+def test_an_unknown_build_is_refused(run: str, build: str, told: str) -> None:
+    assert told in refused(["fixed", run, "--after", build])
+
+
+@pytest.mark.parametrize(
+    ("letters", "passes"),
+    [("..", True), ("F.", False), (".....F", False), ("..D", False), (".?", None), ("..?", None)],
+)
+def test_a_regression_test_needs_the_same_proof(letters: str, passes: bool | None) -> None:
+    assert series.Series("", lambda numbers: play(letters, numbers)).passes(Rate(10, 20)) is passes
+
+
+def test_an_attempt_must_prove_what_the_failing_run_has_proved(failure: Path) -> None:
+    full = sunder.run(workload="cart", nemesis="kill", time="2s", nodes=3, seed=1)
+    empty = sunder.replay(replace(full.schedule, faults=()))
+    original = Original.of(full, is_shrunk=True)
+    assert [original.judge(1, each).outcome for each in (full, empty)] == ["passed", "unknown"]
+    assert Original(["other/kind"], (), ()).judge(1, sunder.check(failure)).outcome == "failed differently"
+
+
+@pytest.mark.parametrize("share", [0.2, 0.5])
+def test_equal_builds_rarely_seem_to_differ_at_any_of_the_looks(share: float) -> None:
+    """Follows the probability of each pair of counts through the first looks, which may use their part of the risk."""
+    undecided, looks = {(0, 0): 1.0}, LOOKS[:4]
+    for done, times in pairwise((0, *looks)):
+        for _ in range(2):  # each side in turn
+            grown: Any = Counter()
+            for (one, other), chance in undecided.items():
+                for n in range((more := times - done) + 1):
+                    grown[other, one + n] += chance * comb(more, n) * share**n * (1 - share) ** (more - n)
+            undecided = grown
+        undecided = {
+            (a, b): p for (a, b), p in undecided.items() if not Rate(a, times).is_lower_than(Rate(b, times))
+        }
+    assert 0.001 < 1 - sum(undecided.values()) < (1 - CERTAINTY_MIN) * len(looks) / len(LOOKS)
