@@ -33,7 +33,7 @@ from sunder.harness.results import run_folder
 PASSES_MIN = 3
 """The smallest number of attempts after which the search takes a commit for good."""
 
-STEPS = tuple(2**n for n in range(20))
+STEPS = tuple(1 << n for n in range(20))
 """How many commits to go back, to find a version without the bug."""
 
 CAUSES_MAX = 3

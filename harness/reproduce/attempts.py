@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Collection, Generator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Literal
 
@@ -36,6 +36,7 @@ ORIGINAL = 0
 START_SECONDS, NODES_START_SECONDS = 120.0, 1200.0
 """How much longer than its run an attempt may take. The images of real nodes may have to be built first."""
 
+HEAL_SECONDS = 60.0
 POLL_SECONDS = 0.05
 
 Outcome = Literal["failed", "failed differently", "passed", "unknown", "error"]
@@ -182,6 +183,9 @@ def _stop(children: Sequence[subprocess.Popen[bytes]]) -> None:
     for child in children:
         child.terminate()  # SIGTERM lets an attempt on real nodes repair what it broke
     for child in children:
+        with suppress(subprocess.TimeoutExpired):
+            child.wait(HEAL_SECONDS)
+        child.kill()
         child.wait()
 
 

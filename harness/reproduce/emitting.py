@@ -1,6 +1,7 @@
 """Writes a pytest file that reproduces a minimised failure."""
 
 import time
+from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 from pprint import pformat
@@ -66,7 +67,8 @@ def measure(settings: Settings, shrunk: Shrunk, folder: Path, seconds: float) ->
         lambda numbers: (original.judge(n, run(n)) for n in takewhile(go_on, numbers)),
         folder,
     )
-    attempts.measure(series.TEST_ATTEMPTS_MAX)
+    with suppress(KeyboardInterrupt):  # the test is still worth writing
+        attempts.measure(series.TEST_ATTEMPTS_MAX)
     return attempts.rate()
 
 

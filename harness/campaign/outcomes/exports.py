@@ -68,6 +68,7 @@ def _bug(entry: Entry, address: str, known: Collection[str]) -> dict[str, Any]:
         "since": entry.since.started,
         "commit": {**msgspec.structs.asdict(bug.commit), "url": entry.commit_page} if bug.commit else None,
         "between": bug.between or None,
+        "builds": [*entry.builds],
         "jobs": entry.jobs,
         "configurations": entry.shown,
         "ran": entry.ran,

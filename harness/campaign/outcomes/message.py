@@ -135,6 +135,7 @@ def markdown(s: Summary) -> str:
         lines += [f"  {literal(said)}"] if (said := conditions(entry)) else []
         if entry.may_be_several:
             lines.append(f"  It appears in {len(entry.shown)} configurations, so it may be several bugs.")
+        lines += [f"  * {literal(each)}" for each in entry.builds]
     for label, reason in [*s.undecided.items()][:LISTED_MAX]:
         lines.append(f"* **Unknown** {literal(f'({label}): {cut(reason, TEXT_MAX)}')}")
     lines += [f"* **Did not run** {literal(f'({label})')}" for label in s.not_run[:LISTED_MAX]]

@@ -111,8 +111,14 @@ def _bug(entry: Entry, folder: Path) -> Markup:
         else None,
         command_box(entry.command, "repeat the bug"),
         el("p", *links) if links else None,
+        _builds(entry) if entry.builds else None,
         class_=f"bug tone-{'valid' if entry.accepted else entry.verdict}",
     )
+
+
+def _builds(entry: Entry) -> Markup:
+    lines = (el("li", each) for each in entry.builds)
+    return el("details", el("summary", f"Attempts on {count(len(entry.builds), 'build')}"), el("ul", *lines))
 
 
 def _configurations(entry: Entry) -> Markup:

@@ -37,10 +37,13 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.core.guarantees import Checks
 from sunder.harness.judging.failure_names import is_alarm
 from sunder.harness.reproduce.conditions import name_bug
+from sunder.harness.reproduce.series import read_series
 from sunder.harness.results import run_folder
 from sunder.harness.results.next_steps import loading, next_commands
 
 Counts = dict[Valid, int]
+
+BUILDS_MAX = 20
 
 NIGHT = "night"
 """The kind of the obligations that say what a night must test."""
@@ -73,6 +76,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     """The command that repeats the bug."""
     commit_page: str | None = None
     """The address of the guilty commit on the web, if it has one."""
+    builds: tuple[str, ...] = ()
+    """A line for each of the last builds on which the bug was repeated, with its rate and its errors."""
 
     @property
     def jobs(self) -> int:
@@ -269,6 +274,7 @@ def summarise(
             verdict=Valid.HARNESS_ERROR if example.verdict is Valid.HARNESS_ERROR else verdict,
             shown=shown,
             ran=ran,
+            builds=_describe_builds(folder / run) if run else (),
             since=since,
             new=since.id == night.id,
             accepted=note.accepts(day, options_of(shown)) or bug.inherited,
@@ -339,6 +345,13 @@ def _find_note(bug: Bug, notes: Mapping[str, Note], final: Sequence[Bug]) -> str
         ):
             return name
     return None
+
+
+def _describe_builds(run: Path) -> tuple[str, ...]:
+    # If a small run fails too rarely, the search continues with its job.
+    return tuple(str(each) for place in (run, run.parent) for each in read_series(place).values())[
+        -BUILDS_MAX:
+    ]
 
 
 def options_of(configurations: Iterable[str]) -> tuple[str, ...]:

@@ -309,7 +309,10 @@ def follow(running: campaigns.Campaign) -> bool:
     try:
         with screen.line() as show:
             for done in running.results(look=look):
-                if done.job.settings.mutant is None and done.verdict is not Valid.VALID:
+                if (
+                    done.job.settings.mutant in (None, running.plan.planted)
+                    and done.verdict is not Valid.VALID
+                ):
                     message = done.result.message.removeprefix(f"{done.verdict}: ")
                     screen.note(f"{done.verdict}: {done.job.label} seed {done.job.settings.seed}: {message}")
                     if done.verdict is Valid.INVALID and done.result.error:
@@ -363,6 +366,8 @@ def conclude(
         if about := message.conditions(entry):
             screen.out(f"      {about}")
         screen.out(f"      {entry.command}")
+        for each in entry.builds if since else ():
+            screen.prose(f"      {each}")
     screen.out(f"page     {plan.folder / lists.INDEX}")
     conclusion.notify(plan, night, earlier)
     return night.exit_code

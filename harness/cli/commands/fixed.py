@@ -106,7 +106,10 @@ def fixed(
         if find_world(own.get("world", source.settings.world)).deterministic:
             new.extend([ORIGINAL])
         answer, message = _decide(old, new, times, screen.note if as_json else screen.prose, search.go_on)
-    certainty = max(new.rate(n).certainty_below(old.rate(n)) for n in LOOKS)
+    look = max(
+        (n for n in LOOKS if new.rate(n).times == n and (old.rate(n).times == n or not old.make)), default=0
+    )
+    certainty = new.rate(look).certainty_below(old.rate(look))
     if as_json:
         sides = {"before": _describe(old), "after": _describe(new)}
         screen.json({"answer": answer, "message": message, "certainty": certainty, **sides})

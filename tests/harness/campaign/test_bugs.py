@@ -603,6 +603,16 @@ def test_a_branch_fails_only_for_the_bugs_that_it_brought(repository: Repository
     assert found.exit_code == 1
 
 
+def test_the_summary_shows_why_the_main_branch_could_not_be_compared(
+    repository: Repository, nights: Nights
+) -> None:
+    main = repository.commit("Break the build", add="broken")
+    repository.commit("Simplify hints", add="lost_writes-lost", remove="broken")
+    found = nights.run((LOST,), (), since=main)
+    assert found.exit_code == 2
+    assert f"commit {main}: no attempt gave a verdict; attempt 1: error" in message.markdown(found)
+
+
 def test_a_branch_is_compared_with_the_commit_where_it_began(repository: Repository) -> None:
     begun = repository.git("rev-parse", "HEAD")
     repository.git("branch", "feature")

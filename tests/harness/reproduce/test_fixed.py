@@ -104,6 +104,25 @@ def test_red_comes_before_the_rates(run: str, script: Script) -> None:
     assert said.index("attempt 2: failed") < said.index("NOT FIXED") < said.index("attempt 3")
 
 
+@pytest.mark.slow
+def test_the_files_for_ci_are_red_before_the_search_begins(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seen: list[str] = []
+
+    def look(*_: object) -> None:
+        seen.extend(
+            file.read_text() for name in ("junit.xml", "summary.md") for file in tmp_path.glob(f"*/{name}")
+        )
+
+    monkeypatch.setattr("sunder.harness.campaign.conclusion.trace_bugs", look)
+    (file := tmp_path / "night.yaml").write_text(
+        "seeds: 1\nshrink: false\ndefaults: {workload: cart, nemesis: none, time: 1s, keys: 1, nodes: 3}"
+    )
+    printed(["campaign", str(file), "--plant", "lww-wall-clock", "--runs", str(tmp_path)], 1)
+    assert "<failure" in seen[0] and "has not ended" in seen[1]
+
+
 def test_only_resume_continues_the_attempts_and_it_repeats_errors(run: str, script: Script) -> None:
     script(old="FF", new="...E.......")
     assert "attempt 3: error: reason 3" in " ".join(printed(["fixed", run, *BUILDS]).out.split())
