@@ -166,11 +166,12 @@ def exit_with_parent() -> None:
 def orphans() -> list[int]:
     """Returns the PIDs of child processes whose parent is dead. Finds none without /proc."""
     found: list[int] = []
+    # No process outlives a boot. So one that names another boot runs in a simulation, and its parent is unknown.
+    mark = f"{PARENT_VARIABLE}={unique_id().partition('/')[0]}/".encode()
     for entry in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # the process has exited, or belongs to another user
             for each in (entry / "environ").read_bytes().split(b"\0"):
-                name, _, parent = each.partition(b"=")
-                if name == PARENT_VARIABLE.encode() and not is_alive(parent.decode(errors="replace")):
+                if each.startswith(mark) and not is_alive(each.partition(b"=")[2].decode(errors="replace")):
                     found.append(int(entry.name))
     return sorted(found)
 

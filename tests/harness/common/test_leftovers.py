@@ -132,3 +132,12 @@ def test_a_process_ends_at_once_if_its_parent_is_already_dead(room: Path) -> Non
     done = subprocess.run([*HARNESS, "doctor", "--world", "sim"], env=told, capture_output=True, check=False)
     # Either the process ends itself, or another test that removes orphans ends it.
     assert done.returncode in (128 + signal.SIGTERM, -signal.SIGTERM)
+
+
+def test_a_client_in_lockstep_is_no_orphan_although_it_sees_another_boot() -> None:
+    parent = {processes.PARENT_VARIABLE: "00000000-0000-4000-8000-000000000000/1/2/3"}
+    with subprocess.Popen(
+        ["/bin/sh", "-c", "echo; read x"], env=parent, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as client:
+        assert client.stdout and client.stdout.readline()
+        assert client.pid not in processes.orphans()
