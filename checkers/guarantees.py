@@ -67,10 +67,12 @@ class UniqueIdsGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True
 
 
 class LoadGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The options of `guarantees["availability"]`. They are set if the client has its own `load`."""
+    """The options of `guarantees["availability"]`."""
 
     operations: tuple[str, ...] = ()
-    """The operations that clients must send before the heal."""
+    """The operations that clients must send before the heal. They are set if the client has its own `load`."""
+    failover_seconds_max: Annotated[float, msgspec.Meta(gt=0, le=1e9)] | None = None
+    """The maximum time until the others accept writes while one node is away."""
 
 
 class LockGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

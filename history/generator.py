@@ -248,16 +248,17 @@ def as_long_as(lead: Generator, gen: Generator) -> Generator:
 class _Until(msgspec.Struct, frozen=True):
     is_over: Callable[[Context], bool]
     end_ns: int
+    poll_ns: int
 
     def op(self, ctx: Context) -> Step | None:
         if ctx.time >= self.end_ns or self.is_over(ctx):
             return None
-        return Pending(min(ctx.time + POLL_NS, self.end_ns)), self
+        return Pending(min(ctx.time + self.poll_ns, self.end_ns)), self
 
 
-def wait_until(is_over: Callable[[Context], bool], end_ns: int = NEVER) -> Generator:
+def wait_until(is_over: Callable[[Context], bool], end_ns: int = NEVER, poll_ns: int = POLL_NS) -> Generator:
     """Does nothing until `is_over` returns True, or until the time `end_ns`. Asks after each event, and regularly."""
-    return _Until(is_over, end_ns)
+    return _Until(is_over, end_ns, poll_ns)
 
 
 Choose = Callable[[Context, int], str | Ask | Pending]

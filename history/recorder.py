@@ -39,6 +39,8 @@ class Recorder:
         """The same for all outcomes."""
         self.served_ns: dict[str, int] = {}
         """When an operation of each name last succeeded."""
+        self.latest_served: dict[str, Op] = {}
+        """The invocation of that operation."""
         self.asked_ns: dict[str, int] = {}
         """When the latest completed operation of each name had begun."""
         self._silence_ns = self._heard_ns = 0
@@ -102,6 +104,7 @@ class Recorder:
             if op.type == "ok":
                 self._silence_ns = max(self._silence_ns, op.time - self._heard_ns)
                 self.served_ns[op.f] = self._heard_ns = op.time
+                self.latest_served[op.f] = asked
                 self.answered = op.node or self.answered
 
     @contextmanager

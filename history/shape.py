@@ -109,6 +109,7 @@ _OBSERVED = {
     "hints": _event(list[tuple[str, Scalar, Ids]], _Looked),
     "digest": _event(dict[str, str], _Looked),
     "member-digest": _event(dict[str, Scalar], _Looked),
+    "repeated-work": _event(dict[str, Scalar], _Looked),
     "exchanged": _event(int, _Looked),
     "homes": _event(dict[str, list[str]], _Looked),
     "quorums": _event(dict[str, int], _Looked),

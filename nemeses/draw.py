@@ -1,6 +1,9 @@
 """Random choices. Each one depends only on the seed and on its purpose, not on earlier choices."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+T = TypeVar("T")
 
 Draw = Callable[..., int]
 """`draw(what, *identity)` returns 64 random bits that depend only on the seed and the arguments."""
@@ -23,3 +26,8 @@ def log_uniform(low: int, high: int, draw: Draw, *identity: object) -> int:
     """
     start = max(1, low) << draw("power-of-two", *identity) % max(1, (high // max(1, low)).bit_length())
     return between(min(start, high), min(2 * start, high), draw, *identity)
+
+
+def choose(items: Sequence[T], draw: Draw, *identity: object) -> T:
+    """Returns a random item."""
+    return items[draw(*identity) % len(items)]

@@ -3,6 +3,9 @@
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 
+from msgspec.structs import replace
+
+from sunder.history.generator import SECOND
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
@@ -12,9 +15,6 @@ from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.target import nodes_in
 
 STOPPING = (Kill, PowerLoss, Stop, Pause)
-
-GAP_NS_MIN, GAP_NS_MAX = 250_000_000, 2_000_000_000
-"""The limits for the time between two operations in the background."""
 
 LEAD_NS_MIN, LEAD_NS_MAX = 1_000_000, 200_000_000
 """The limits for the time from an operation to the fault that is aimed at it."""
@@ -32,10 +32,15 @@ def make_operation(name: str, node: str, *, awaited: bool = False, repeated: boo
     return Custom((node,), MAINTENANCE, values, instant=True)
 
 
-def choose_operations(operations: Mapping[str, str], draw: Draw) -> dict[str, str]:
-    """Leaves out about a quarter of the operations, because one of them may hide the bugs of another. Keeps at least two."""
+def choose_operations(operations: Mapping[str, str], draw: Draw, *, few: bool = False) -> dict[str, str]:
+    """Leaves out about a quarter of the operations, because one of them may hide the bugs of another. Keeps at least two.
+
+    With `few`, keeps one to four, so that many faults meet each of them.
+    """
     order = shuffle_items(tuple(operations), draw, "maintenance-kept")
     kept = {*order[:2], *(name for name in order if draw("maintenance-left-out", name) % 3)}
+    if few:
+        kept = {*order[: between(1, 4, draw, "maintenance-count")]}
     return {name: target for name, target in operations.items() if name in kept}
 
 
@@ -45,17 +50,20 @@ def add_maintenance(
     nodes: tuple[str, ...],
     window_ns: tuple[int, int],
     draw: Draw,
+    unit_ns: int = SECOND,
 ) -> list[TimedFault]:
     """Returns a plan with maintenance in the background, and just before half of the faults that stop a process or a thread.
 
-    `operations` maps each name to its target, such as `leader`, or to "" if the operation can run on any node.
+    `operations` maps each name to its target, such as `leader`, or to "" if the operation can run on any node. The time
+    between two operations in the background is a quarter to twice `unit_ns`.
     """
-    events = [*_in_background(planned, operations, nodes, window_ns, draw)]
+    events = [*_in_background(planned, operations, nodes, window_ns, draw, unit_ns)]
     earlier_ns = window_ns[0]
     for event in planned:
         if isinstance(event.fault, (*STOPPING, AtPoint)) and draw("aimed", event.order) % 2:
-            events.append(_aim(event, operations, earlier_ns, draw))
-        events.append(event)
+            events += _aim(event, operations, earlier_ns, draw)
+        else:
+            events.append(event)
         earlier_ns = event.time + 1
     return sorted(events, key=lambda each: (each.time, each.order))
 
@@ -66,10 +74,13 @@ def _in_background(
     nodes: tuple[str, ...],
     window_ns: tuple[int, int],
     draw: Draw,
+    unit_ns: int,
 ) -> Iterator[TimedFault]:
     """Yields operations at random times, on nodes that run. Each of them runs once before any runs again."""
     at_ns, number, later, down = window_ns[0], 0, deque(planned), set[str]()
-    while (at_ns := at_ns + between(GAP_NS_MIN, GAP_NS_MAX, draw, "maintenance-gap", at_ns)) < window_ns[1]:
+    while (at_ns := at_ns + between(unit_ns // 4, 2 * unit_ns, draw, "maintenance-gap", at_ns)) < window_ns[
+        1
+    ]:
         while later and later[0].time <= at_ns:
             fault = later.popleft().fault
             if isinstance(fault, STOPPING):
@@ -86,8 +97,8 @@ def _in_background(
         number += 1
 
 
-def _aim(event: TimedFault, operations: Mapping[str, str], earliest_ns: int, draw: Draw) -> TimedFault:
-    """Returns an operation on a node that the fault will hit. The fault strikes during it, or right after it.
+def _aim(event: TimedFault, operations: Mapping[str, str], earliest_ns: int, draw: Draw) -> list[TimedFault]:
+    """Returns an operation on a node that the fault will hit, and the fault. It strikes during the operation, or right after it.
 
     A fault at a point must first learn the points of the operation, and then meet one of them. So the operation repeats.
     """
@@ -96,8 +107,10 @@ def _aim(event: TimedFault, operations: Mapping[str, str], earliest_ns: int, dra
     lead_ns = log_uniform(LEAD_NS_MIN, LEAD_NS_MAX, draw, "aimed-lead", event.order)
     repeated = isinstance(event.fault, AtPoint)
     awaited = not repeated and bool(draw("aimed-after", event.order) % 2)
-    return TimedFault(
+    operation = TimedFault(
         min(max(earliest_ns, event.time - lead_ns), event.time - 1),
         make_operation(name, node, awaited=awaited, repeated=repeated),
         event.order + SERIES_MAX // 2,  # it belongs to the same strike
     )
+    fault = replace(event.fault, during=name) if isinstance(event.fault, AtPoint) else event.fault
+    return [operation, replace(event, fault=fault, awaits_write_ns=0)]

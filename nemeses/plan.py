@@ -34,7 +34,7 @@ from sunder.nemeses.fault import (
 )
 from sunder.nemeses.point import KillAtPoint, add_power_loss
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
-from sunder.nemeses.target import LEADER, nodes_in, primaries_of, resolve_targets
+from sunder.nemeses.target import LAST, LEADER, VICTIM, nodes_in, primaries_of, resolve_targets
 
 
 def budget(nodes: tuple[str, ...], w_min: int, draw: Draw, part: int = 0) -> tuple[str, ...]:
@@ -139,7 +139,12 @@ def scheme(
     Crashes are then often short, and often come in stages. It lasts longer than its parts if a family would
     otherwise never strike.
     """
-    strikes = _Strikes(weights, scope, draw, varied=varied, in_rounds=in_rounds)
+    return plan_parts(Strikes(weights, scope, draw, varied=varied, in_rounds=in_rounds), windows, interval_ns)
+
+
+def plan_parts(strikes: "Strikes", windows: list[tuple[int, int]], interval_ns: int) -> list[TimedFault]:
+    """Does what `scheme` does, with the rules of these strikes."""
+    in_rounds = strikes.in_rounds
     planned: list[TimedFault] = []
     late_ns = 0
     for part, (begin_ns, end_ns) in enumerate(windows):
@@ -193,7 +198,7 @@ SMALL = 5
 """A cluster with fewer nodes than this can lose only one of them."""
 
 
-class _Strikes:
+class Strikes:
     """Chooses the strikes of a plan in order. A strike is one use of a fault family.
 
     Strikes are numbered through the whole run, not separately for each part.
@@ -206,10 +211,11 @@ class _Strikes:
         self._scope = scope
         self._draw = draw
         self._varied = varied or in_rounds
-        self._in_rounds = in_rounds
+        self.in_rounds = in_rounds
+        self._delays_ns = series.DELAYS_NS
         self._struck = dict.fromkeys(weights, 0)
-        self._burst = 0
-        self.number = 0
+        self._burst: int = 0
+        self.number: int = 0
 
     def plan_bursts(self, part: int, begin_ns: int, end_ns: int, interval_ns: int) -> list[TimedFault]:
         """Plans bursts at regular times in one part of the run. They may overlap, and the part's end cuts them off."""
@@ -284,18 +290,22 @@ class _Strikes:
         number = self.number
         self._struck[name] += 1
         hold_ns = between(interval_ns // 5, interval_ns, draw, "hold", number)
-        if self._in_rounds and name in (*CRASHES, "point"):
+        if self.in_rounds and name in (*CRASHES, "point"):
             hold_ns = log_uniform(interval_ns // 32, interval_ns, draw, "hold", number)
-        faults = self._faults(name, hold_ns, interval_ns)
+        faults = self._stages(name, hold_ns, interval_ns) or self._faults(name, hold_ns, interval_ns)
         if not faults:
             return
-        assert len(faults) < SERIES_MAX, f"{len(faults)} faults in one strike"
-        for turn, each in enumerate(faults):
-            at_ns = max(self._begin_ns, start + each.time)
-            self._events.append(TimedFault(at_ns, each.fault, SERIES_MAX * number + turn))
+        self._add(faults, start)
         rest_ns = 0 if name == "membership" else interval_ns // 20
         end = start + (hold_ns if name == "membership" else faults[-1].time)
         self._free_ns |= dict.fromkeys(self._locks(name), end + rest_ns)
+
+    def _add(self, faults: list[TimedFault], start: int) -> None:
+        """Adds the steps of the present strike to the plan."""
+        assert len(faults) < SERIES_MAX, f"{len(faults)} faults in one strike"
+        for turn, each in enumerate(faults):
+            at_ns, order = max(self._begin_ns, start + each.time), SERIES_MAX * self.number + turn
+            self._events.append(msgspec.structs.replace(each, time=at_ns, order=order))
 
     def _locks(self, name: str) -> set[str]:
         """Returns the locks that a strike of this name holds until its faults are healed. Strikes with a common lock never
@@ -308,6 +318,18 @@ class _Strikes:
         is_small = name == "membership" and self._scope.rejoins and len(self._scope.nodes) < SMALL
         locks = {_lock(name)} | ({"partition", "processes"} if is_small else set[str]())
         return locks | {"membership"} if name == BACKUP else locks
+
+    def _can_stagger(self, name: str) -> bool:
+        return self.in_rounds and self._scope.staggers and name in CRASHES
+
+    def _stages(self, name: str, hold_ns: int, interval_ns: int) -> list[TimedFault]:
+        """Lets one crash in four come in stages. Returns nothing for all other strikes."""
+        draw, number, nodes = self._draw, self.number, self._scope.of(name, self._part)
+        if not self._can_stagger(name) or len(nodes) < series.STAGES_NODES_MIN or draw("stages", number) % 4:
+            return []
+        lag_ns = between(interval_ns // 5, interval_ns, draw, "stages-lag", number)
+        first = Pause if "pause" in self._weights and draw("stages-pause", number) % 2 else CRASHES[name]
+        return series.strike_in_stages(first, CRASHES[name], nodes, (lag_ns, hold_ns), draw, number)
 
     def _faults(self, name: str, hold_ns: int, interval_ns: int) -> list[TimedFault]:
         """Returns random faults for one strike, in the order of their times."""
@@ -325,11 +347,6 @@ class _Strikes:
             )
             return [TimedFault(0, change)] if change is not None else []
         nodes = scope.of(name, self._part)
-        in_stages = self._in_rounds and scope.staggers and name in CRASHES
-        if in_stages and len(nodes) >= series.STAGES_NODES_MIN and draw("stages", number) % 4 == 0:
-            lag_ns = between(interval_ns // 5, interval_ns, draw, "stages-lag", number)
-            first = Pause if "pause" in self._weights and draw("stages-pause", number) % 2 else CRASHES[name]
-            return series.strike_in_stages(first, CRASHES[name], nodes, (lag_ns, hold_ns), draw, number)
         if (self._varied or name != "kill") and (
             several := series.random_series(name, nodes, hold_ns, draw, number)
         ):
@@ -345,36 +362,29 @@ class _Strikes:
         if self._varied and name == "partition" and scope.keys and draw("primaries", number) % 8 == 0:
             key = scope.keys[draw("primaries-key", number) % len(scope.keys)]
             disruption = Partition("primaries", partition.block_links("isolate", nodes, (primaries_of(key),)))
-        if (
-            scope.leader
-            and name not in DESTRUCTIVE
-            and nodes in (scope.nodes, scope.nodes + scope.supporting)
-        ):
-            disruption = self._at_leader(disruption)
+        if name not in DESTRUCTIVE and nodes in (scope.nodes, scope.nodes + scope.supporting):
+            disruption = self._aim(disruption)
+        is_aimed = not {LEADER, LAST, VICTIM}.isdisjoint(nodes_in(disruption))
         faults = [TimedFault(0, disruption)]
         if isinstance(disruption, Rollback):
             copy, age_ns = disk.snapshot(disruption, interval_ns, draw, number)
             faults.insert(0, TimedFault(-age_ns, copy))
         end_ns = hold_ns
-        if (
-            isinstance(disruption, Partition)
-            and LEADER not in nodes_in(disruption)
-            and draw("half-heal", number) % 2
-        ):
+        if isinstance(disruption, Partition) and not is_aimed and draw("half-heal", number) % 2:
             faults.append(TimedFault(hold_ns, partition.half_healed(disruption, draw, number)))
             end_ns += between(interval_ns, 2 * interval_ns, draw, "half-hold", number)
         if isinstance(disruption, Custom) and disruption.instant:
             return faults
-        if in_stages and len(hit := nodes_in(disruption)) > 1 and LEADER not in hit:
-            return [*faults, *series.restart_in_turn(hit, end_ns, draw, number)]
+        if self._can_stagger(name) and len(hit := nodes_in(disruption)) > 1 and not is_aimed:
+            return [*faults, *series.restart_in_turn(hit, end_ns, draw, number, self._delays_ns)]
         return [*faults, TimedFault(end_ns, undo(disruption))]
 
-    def _at_leader(self, disruption: Disruption) -> Disruption:
+    def _aim(self, disruption: Disruption) -> Disruption:
         """In half of the cases, replaces one of the fault's nodes with the leader."""
         # `places` contains both ends of each link. If the fault isolates a node, half of the entries name this node. So
         # this node is replaced in half of the cases.
         places = nodes_in(disruption)
-        if not places or self._draw("leader", self.number) % 2:
+        if not (places and self._scope.leader) or self._draw("leader", self.number) % 2:
             return disruption
         return resolve_targets(
             disruption, {places[self._draw("leader-place", self.number) % len(places)]: (LEADER,)}

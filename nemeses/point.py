@@ -5,8 +5,11 @@ points are known only when the program runs, so the plan leaves them open, and `
 """
 
 import math
+import re
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+
+from msgspec.structs import asdict
 
 from sunder.nemeses.base import OfNodes, family
 from sunder.nemeses.draw import Draw, log_uniform, shuffle_items
@@ -29,6 +32,8 @@ class AtPoint(OfNodes, frozen=True):
     hold_ns: int = 30_000_000
     wait_ns: int = 3_000_000_000
     """The maximum time to wait until a thread reaches the point."""
+    during: str = ""
+    """What else goes on, such as a maintenance operation. Each such activity has its own points to choose from."""
 
     def problem(self) -> str:
         if len(self.nodes) != 1:
@@ -42,6 +47,9 @@ class HoldAtPoint(AtPoint, frozen=True, tag="hold-at-point"):
     """Holds one thread at a point, and then lets it go on. This widens races between threads."""
 
     effect = "held"
+
+    lasting: bool = False
+    """Whether later faults strike while the thread is held."""
 
 
 class CrashAtPoint(AtPoint, frozen=True):
@@ -81,7 +89,7 @@ def add_power_loss(fault: KillAtPoint, draw: Draw, number: int) -> KillAtPoint |
     """In half of the cases, cuts the power instead of killing. Use this if the database must survive power losses."""
     if draw("point-power", number) % 2:
         return fault
-    return PowerLossAtPoint(fault.nodes, fault.point, fault.hold_ns, fault.wait_ns, fault.starting)
+    return PowerLossAtPoint(**asdict(fault))
 
 
 def _draw_share(draw: Draw, *identity: object) -> float:
@@ -95,9 +103,14 @@ KINDS = {"function": 3, "file": 3, "log": 1}
 LIBRARY_WEIGHT = 0.05
 """The weight of a function in a library, if a function of the database itself has the weight 1."""
 
+CODEC_WEIGHT = 0.02
+CODEC = re.compile(
+    r"marshal|serializ|(en|de)cod|pb\b|proto|json|(\.|::)(size|string|len|hash|fmt)$", re.IGNORECASE
+)
+"""Matches the functions that only convert data. They change nothing that another thread or a recovery could see."""
 
-RECENT_WEIGHT = 4
-"""The weight of a point that the program has just passed, if other points have the weight 1."""
+UNUSUAL_WEIGHT, PREFERRED_WEIGHT = 20, 50
+"""The weights of a point that no other activity passes, and of one that the test asks for."""
 
 
 def kind_of(name: str) -> str:
@@ -133,6 +146,14 @@ def describe_strike(fault: PointFault) -> str:
     return f"{fault.effect} {place}{' while starting' * fault.starting}, after {hold}"
 
 
+def _name_package(point: str) -> str:
+    """
+    >>> _name_package("wal.Log.sync"), _name_package("db::log::sync"), _name_package("before sync wal")
+    ('wal', 'db', 'before')
+    """
+    return re.split(r"[.:_ ]", point, maxsplit=1)[0]
+
+
 class Catalog:
     """The points that a program has passed, and how often."""
 
@@ -142,22 +163,26 @@ class Catalog:
         """For each point, the number of rounds in which a thread has passed it."""
         self.struck: Counter[str] = Counter()
         self._owners: dict[str, str] = {}
-        self._recent: set[str] = set()
 
     def add_round(self, seen: Mapping[str, str]) -> None:
         """Adds the points of a short time. `seen` maps each point to the publisher of its code, or to ""."""
         self.rounds += 1
+        self.add(seen)
+
+    def add(self, seen: Mapping[str, str]) -> None:
         self.seen.update(seen.keys())
         self._owners |= seen
-        self._recent = set(seen)
 
-    def choose(self, draw: Draw, number: int) -> list[str]:
+    def choose(
+        self, draw: Draw, number: int, usual: Collection[str] = (), preferred: Collection[str] = ()
+    ) -> list[str]:
         """Returns all points in the order in which to arm them. The points of one random kind come first.
 
-        In half of the cases, all points are equally likely to come early. Otherwise, rare points are more likely. Points
-        that have been struck are less likely, and so are libraries: code of others than the most frequent publisher.
-        Points of the latest round are more likely, because the program may have ended the work that passed the others.
+        Points that are `preferred` are more likely to come early, and so are those that are not `usual`. In half of the
+        cases, rare points are too. Less likely are points that have been struck, codecs, the functions of large packages,
+        and libraries: code of others than the most frequent publisher.
         """
+        sizes = Counter(map(_name_package, self.seen))
         kinds = sorted({*map(kind_of, self.seen)})
         kinds.sort(key=lambda kind: -math.log(_draw_share(draw, "point-kind", number, kind)) / KINDS[kind])
         prefers_rare = draw("point-rare", number) % 2
@@ -165,7 +190,10 @@ class Catalog:
 
         def rank(name: str) -> tuple[int, float]:
             weight = (1 if self._owners[name] in own else LIBRARY_WEIGHT) / (1 + self.struck[name])
-            weight *= RECENT_WEIGHT if name in self._recent else 1
+            weight *= (1 if name in usual else UNUSUAL_WEIGHT) * (
+                PREFERRED_WEIGHT if name in preferred else 1
+            )
+            weight *= (CODEC_WEIGHT if CODEC.search(name) else 1) / math.sqrt(sizes[_name_package(name)])
             weight /= self.seen[name] ** 2 if prefers_rare else 1
             return kinds.index(kind_of(name)), -math.log(_draw_share(draw, "point", number, name)) / weight
 

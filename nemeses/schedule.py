@@ -77,6 +77,8 @@ class TimedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     """Whether restarted nodes were still starting after this fault. A replay does not wait for them either."""
     overlaps: bool = False
     """Whether this step began before an earlier one was proved. A replay does not wait for that proof either."""
+    awaits_write_ns: int = 0
+    """In a dense plan, how long this step waits for an acknowledged write. It strikes right after that write."""
 
 
 class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

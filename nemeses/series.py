@@ -11,7 +11,7 @@ CRASHES_MIN, CRASHES_MAX = 2, 4
 
 STAGES_NODES_MIN = 3
 
-DELAY_NS_MIN, DELAY_NS_MAX = 50_000_000, 3_000_000_000
+DELAYS_NS = 50_000_000, 3_000_000_000
 """The limits for the time between the restarts of two nodes."""
 
 Crash = type[Kill] | type[PowerLoss] | type[Stop]
@@ -65,7 +65,7 @@ def strike_in_stages(
     behind, *rest = shuffle_items(nodes, draw, "stages-order", number)
     others, (lag_ns, down_ns) = tuple(sorted(rest)), times_ns
     back_ns = lag_ns + down_ns
-    delay_ns = log_uniform(DELAY_NS_MIN, DELAY_NS_MAX, draw, "stages-delay", number)
+    delay_ns = log_uniform(*DELAYS_NS, draw, "stages-delay", number)
     return [
         TimedFault(0, first((behind,))),
         TimedFault(lag_ns, crash(others)),
@@ -74,13 +74,15 @@ def strike_in_stages(
     ]
 
 
-def restart_in_turn(nodes: tuple[str, ...], at_ns: int, draw: Draw, number: int) -> list[TimedFault]:
+def restart_in_turn(
+    nodes: tuple[str, ...], at_ns: int, draw: Draw, number: int, delays_ns: tuple[int, int] = DELAYS_NS
+) -> list[TimedFault]:
     """Starts nodes in a random order, with random delays. The last restart names all of them, so it waits for all."""
     *early, _ = shuffle_items(nodes, draw, "restart-order", number)
     series: list[TimedFault] = []
     for node in early:
         series.append(TimedFault(at_ns, Restart((node,))))
-        at_ns += log_uniform(DELAY_NS_MIN, DELAY_NS_MAX, draw, "restart-delay", number, node)
+        at_ns += log_uniform(*delays_ns, draw, "restart-delay", number, node)
     return [*series, TimedFault(at_ns, Restart(nodes))]
 
 

@@ -22,6 +22,9 @@ LEADER = "leader"
 LAST = "last to answer"
 """The target that stands for the node that most recently answered a client."""
 
+VICTIM = "last victim"
+"""The target that stands for the node that the latest fault has hit."""
+
 FOLLOWER = "follower"
 """The target that stands for a random node other than the leader."""
 
@@ -45,7 +48,7 @@ def primaries_of(key: str) -> str:
 def is_late(name: str) -> bool:
     """Whether this is a target and not a node. The nodes that a target stands for are known only when the fault is
     due."""
-    return name in (LEADER, LAST) or bool(group_of(name)) or bool(key_of(name))
+    return name in (LEADER, LAST, VICTIM) or bool(group_of(name)) or bool(key_of(name))
 
 
 def group_of(target: str) -> tuple[str, ...]:
@@ -73,6 +76,12 @@ def nodes_in(fault: msgspec.Struct) -> tuple[str, ...]:
         elif field in ("node", "dead"):
             found.append(value)
     return tuple(found)
+
+
+def find_victim(fault: msgspec.Struct) -> str:
+    """Returns the node or target that a fault names most often, such as the one that a partition isolates, or ""."""
+    named = nodes_in(fault)
+    return max(named, key=named.count, default="")
 
 
 def resolve_targets(fault: AnyFault, found: Mapping[str, tuple[str, ...]]) -> AnyFault:

@@ -126,8 +126,7 @@ class Declared(Workload, msgspec.Struct, frozen=True, kw_only=True):
     def keys(self, options: Options) -> list[str]:
         return self.named(options)
 
-    def reads_only(self, op: Op) -> bool:
-        """Whether an invocation changes nothing."""
+    def reads_only(self, op: Ask | Op) -> bool:
         return op.f in self.reads or (op.f == "txn" and all(step[0] == "r" for step in op.value))
 
     def generator(self, options: Options) -> Generator:

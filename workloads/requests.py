@@ -5,6 +5,7 @@ from typing import Any
 
 import msgspec
 
+from sunder.history.generator import Ask
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads import body
@@ -180,3 +181,6 @@ class StoreWorkload(Declared, frozen=True, kw_only=True):
 
     needs: tuple[str, ...] | None = ()
     invoker_type: Callable[[Any, Any, Options], Invoker] = ContextInvoker
+
+    def reads_only(self, op: Ask | Op) -> bool:
+        return op.f == self.final_f

@@ -83,6 +83,8 @@ class Workload:
     """About how many requests one operation makes."""
     priority: int = 0
     """If a client can run several workloads, the one with the highest priority is its default."""
+    night_weight: int = 1
+    """How many jobs it gets in a night, in relation to the others. It should be higher if its checkers see more."""
     content: Content = Content()
     """What a read of a key returns. sunder checks the client's answers against it."""
     writes_by_cas: bool = False
@@ -107,6 +109,10 @@ class Workload:
     def keys(self, options: Options) -> list[str]:
         """Returns all keys that the clients use."""
         raise NotImplementedError
+
+    def reads_only(self, op: Ask | Op) -> bool:
+        """Whether an operation changes nothing, so that it may be sent again."""
+        return op.f == self.final_f
 
     def generator(self, options: Options) -> Generator:
         """Returns the generator of the clients' operations. It need not end, because the run has a time limit.

@@ -13,7 +13,7 @@ from operator import attrgetter
 from typing import Any, cast
 
 from sunder.checkers.guarantees import LoadGuarantee, guarantee_of
-from sunder.checkers.health import errors, recovery
+from sunder.checkers.health import errors, failover, recovery
 from sunder.checkers.health.faults import explain_lateness, family_of, find_strike
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.scope import Scope
@@ -171,7 +171,11 @@ class Availability(Checker):
             ledger = errors.Ledger(history)
             proofs.append(ledger.prove(scope))
             evidence |= {"failed": ledger.sum_accounts(), "errors": ledger.list_frequent()}
-            anomalies = anomalies or recovery.find_lasting_failures(history)
+            anomalies = (
+                anomalies
+                or recovery.find_lasting_failures(history)
+                or [*failover.find_missed_failovers(history)]
+            )
         return conclude(history, self, anomalies, evidence=evidence, not_judged=not_judged, proofs=proofs)
 
 

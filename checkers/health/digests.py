@@ -27,7 +27,7 @@ from sunder.checkers.verdict import (
 )
 from sunder.history.history import History, Operation
 
-OBSERVATION = "member-digest"
+OBSERVATION, LOOP = "member-digest", "repeated-work"
 
 WAIVE = "change the client's method `digest`, or remove it with `digest = None`"
 
@@ -46,6 +46,17 @@ class Digest(msgspec.Struct, frozen=True, omit_defaults=True):
     def __str__(self) -> str:
         at = "" if self.position is None else f" at position {self.position}"
         return self.error or self.away or f"{self.digest or 'no digest'}{at}"
+
+
+class Loop(msgspec.Struct, frozen=True):
+    """Work that a member has repeated without progress. It is the value of the observation `repeated-work`."""
+
+    line: str
+    count: int
+    position: int
+    ahead: int
+    """The position of the others."""
+    seconds: float
 
 
 class Catchup(msgspec.Struct, frozen=True, array_like=True):
@@ -107,7 +118,7 @@ class Digests(Checker):
     subject = "run"
     guarantee = bool | DigestsGuarantee
     needs_recovery = True
-    rank = ("diverged", "other-position")
+    rank = ("diverged", "other-position", LOOP)
 
     def check(self, history: History) -> Verdict:
         limit_ns = guarantee_of(history, self.name, DigestsGuarantee).seconds_max * 1e9
@@ -157,11 +168,24 @@ class Digests(Checker):
         return conclude(
             history,
             self,
-            [*found.values()],
+            [*found.values(), *_list_loops(history)],
             evidence=evidence,
             not_judged=unjudged,
             proofs=[_prove_agreement(members, find_common_digest(_list_digests(members)), before)],
         )
+
+
+def _list_loops(history: History) -> Iterator[Anomaly]:
+    for op in history.select_observations(LOOP):
+        try:
+            loop = msgspec.convert(op.value, Loop)
+        except msgspec.ValidationError as problem:
+            raise Undecidable(f"the repeated work in event {op.index} is malformed: {problem}") from None
+        message = (
+            f"Work without progress: {op.node} logged `{loop.line}` {loop.count} times within {loop.seconds:.0f} s without "
+            f"faults, but stayed at position {loop.position} while another member was at {loop.ahead}"
+        )
+        yield anomaly(LOOP, op.node, message, [(op, "it was still behind after this work")])
 
 
 def _leave_out_absent(answers: Mapping[str, Sequence[_Answer]]) -> dict[str, Sequence[_Answer]]:

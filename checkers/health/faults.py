@@ -47,6 +47,9 @@ KILLED_LATE = "killed after its grace period"
 PRINTED = "printed"
 """The entry in the evidence of a user's fault that says that this evidence is only the output of a command."""
 
+CANDIDATES = "candidates"
+"""The field of the evidence with further points that a fault could have struck."""
+
 STRIKE = "strike"
 """The entry in the evidence of a fault at a point that says in words where the thread was held, and how long."""
 

@@ -124,7 +124,7 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
             return f"{answer['differing']} of {answer['keys']} keys differ"
         case "convergence":
             return f"the replicas differed for {answer['lower_ns'] / 1e9:.1f} s after round {answer['round']}"
-        case "member-digest":
+        case "member-digest" | "repeated-work":
             return ", ".join(f"{name} {value}" for name, value in answer.items()) or "no digest"
         case "invariant":
             return "; ".join(f"{node}: {held}" for node, held in answer["stored"].items()) or answer["why"]

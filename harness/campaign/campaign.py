@@ -27,7 +27,7 @@ from sunder.harness.campaign import grouping, pool, small_runs
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.dask import ClusterLost
 from sunder.harness.campaign.green_runs import GreenRuns
-from sunder.harness.campaign.jobs import FinishedJob, Job
+from sunder.harness.campaign.jobs import DATABASE, FinishedJob, Job
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.outcomes.database import NotWritten, Outcomes, not_written, run_name
 from sunder.harness.campaign.progress import Tally
@@ -41,7 +41,6 @@ from sunder.harness.reproduce.conditions import Conditions
 from sunder.harness.results.environment import revision
 from sunder.harness.results.recording import point_latest
 
-DATABASE = "campaign.sqlite"
 LOCK = ".lock"
 
 FOLDERS_MAX = 20

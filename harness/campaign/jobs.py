@@ -13,6 +13,9 @@ from sunder.harness.config import configuration
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Result
 
+DATABASE = "campaign.sqlite"
+"""The file with the results of all jobs, in the folder of their campaign."""
+
 NOT_IDENTITY = ("seed", "runs", "leave_running")
 """Settings that do not change what is tested."""
 
@@ -88,8 +91,8 @@ class FinishedJob(msgspec.Struct, frozen=True, omit_defaults=True):
     they were watched."""
     tally: dict[str, int] = {}
     """Acknowledged and lost writes, siblings, and convergence times (harness/results/tally.py)."""
-    situations: dict[str, bool] = {}
-    """The situations that should occur at least once in a night, and whether each occurred in this job."""
+    situations: dict[str, int] = {}
+    """The situations that should occur at least once in a night, and how often each occurred in this job."""
     proved: tuple[str, ...] = ()
     """The obligations that a valid or invalid job has met."""
     gaps: tuple[str, ...] = ()

@@ -1,6 +1,17 @@
-"""Says what a job could have reached, and what it did reach. A night lists what none of its jobs has reached."""
+"""Says what a job could have reached, and how often it did. A night adds these counts, and remembers its points."""
 
+import sqlite3
+from collections import Counter
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from sunder.checkers.health.faults import CANDIDATES, description, seen_after
 from sunder.checkers.health.maintenance import group_attempts
+from sunder.harness.common.draws import Draws
+from sunder.harness.common.options import Phrase
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import options_of_system
 from sunder.harness.config.settings import ALL, SIZES, Settings
@@ -8,46 +19,82 @@ from sunder.harness.config.variation import list_choices, list_families
 from sunder.harness.core.plan import list_targets
 from sunder.harness.judging.result import Result
 from sunder.history.op import MAINTENANCE
+from sunder.nemeses.target import LEADER
 
 FAULT, OPERATION, POINT, SETTING = "fault", "maintenance", "point", "setting"
 
-KINDS = {FAULT: "Faults", OPERATION: "Maintenance", POINT: "Points", SETTING: "Settings", "": "Situations"}
+KINDS = {
+    FAULT: "Faults",
+    OPERATION: "Maintenance",
+    POINT: "Points",
+    LEADER: "Leaders that were hit",
+    SETTING: "Settings",
+    "": "Situations",
+}
 """The word before the colon in the name of a situation, with the title of its group."""
 
 REQUIRED = (FAULT, OPERATION)
 """A single run leaves most of these out, so the night as a whole must prove each of them."""
 
+PREFERRED_MAX = 12
+"""A job prefers this many of the points that all nights have struck least."""
 
-def list_situations(asked: Settings, drawn: Settings, result: Result) -> dict[str, bool]:
-    """Returns the situations that a job with the settings `asked` can be in, and whether this run was in each.
+
+def prefer_new_points(settings: Settings, database: Path) -> Settings:
+    """Returns the settings with points that earlier jobs of the campaign have seen, and have struck least."""
+    if POINT not in settings.nemesis or settings.points or not database.is_file():
+        return settings
+    question = (
+        "SELECT name, total(reached) FROM situation WHERE name LIKE ? AND length(name) < 200 GROUP BY name"
+    )
+    with closing(
+        sqlite3.connect(f"{database.absolute().as_uri()}?mode=ro", uri=True, timeout=60)
+    ) as connection:
+        strikes = {
+            split_name(str(name))[1]: count for name, count in connection.execute(question, [f"{POINT}: _%"])
+        }
+    draw = Draws(settings.seed or 0, "points")
+    order = sorted(strikes, key=lambda name: draw(name) * (1 + strikes[name]) ** 2)
+    return replace(settings, points=tuple(map(Phrase, order[:PREFERRED_MAX])) or None)
+
+
+def list_situations(asked: Settings, drawn: Settings, result: Result) -> dict[str, int]:
+    """Returns the situations that a job with the settings `asked` can be in, and how often this run was in each.
 
     These are the rare situations of the simulator, the `sometimes` of the client and of the database, the maintenance
     operations, the points at which faults struck, and everything among which the seed has chosen the settings `drawn`.
     """
     evidence = [verdict.evidence for verdict in result.checks if verdict.checker in ("properties", "logs")]
-    found = {
+    found: dict[str, int] = {
         **result.recorded.situations,
         **{name: False for each in evidence for name in each.get("never", ())},
         **{name: True for each in evidence for name in each.get("happened", ())},
     }
-    if ALL in asked.nemesis:
-        met = {each.name.removeprefix("fault:") for each in result.obligations if each.status == "met"}
-        met |= {"backup"} if "restore" in met else set()
-        found |= {f"{FAULT}: {name}": name in met for name in list_families(asked) if name != MAINTENANCE}
+    families = next(
+        (each.evidence.get("families", {}) for each in result.checks if each.checker == "faults"),
+        dict[str, Any](),
+    )
+    met = {each.name.removeprefix("fault:") for each in result.obligations if each.status == "met"}
+    met |= {"backup"} if "restore" in met else set()
+    for name in list_families(asked) if ALL in asked.nemesis else (each for each in families if each in met):
+        if name != MAINTENANCE:
+            found[f"{FAULT}: {name}"] = families[name]["verified"] if name in met else 0
     if MAINTENANCE in drawn.nemesis:
         attempts = group_attempts(result.history)
         for name in list_targets(make_test(drawn)):
-            found[f"{OPERATION}: {name}"] = any(each.has_worked for each in attempts.get(name, ()))
-    for faults in (verdict.evidence for verdict in result.checks if verdict.checker == "faults"):
-        points = faults.get("families", {}).get(POINT, {}).get("points", ())
-        found |= {f"{POINT}: {name}": True for name in points}
+            found[f"{OPERATION}: {name}"] = sum(each.has_worked for each in attempts.get(name, ()))
+    steps = result.history.nemesis
+    found |= {f"{POINT}: {name}": 0 for op in steps for name in seen_after(op).get(CANDIDATES, ())}
+    found |= Counter(f"{POINT}: {name}" for name in families.get(POINT, {}).get("points", ()))
+    aimed = (description(op).get("nodes", ()) for op in steps if op.invoke.meta.get("aim") == LEADER)
+    found |= Counter(f"{LEADER}: {nodes[0]}" for nodes in aimed if len(nodes) == 1)
     options = options_of_system(drawn.system) or {}
     for name, values in list_choices(asked).items():
         used = getattr(drawn, name) if name in SIZES else dict(drawn.options).get(name, options[name].default)
         found |= {
             f"{SETTING}: {name}={_write(each)}": each == used and result.history.answered for each in values
         }
-    return found
+    return {name: int(count) for name, count in found.items()}
 
 
 def list_proved(result: Result) -> tuple[str, ...]:

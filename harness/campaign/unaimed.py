@@ -1,61 +1,137 @@
-"""The campaign of a user who has only named a database: every workload, with faults and settings that the seed chooses."""
+"""The campaign of a user who has only named a database: every workload, with faults and settings that the seed chooses.
+
+Most jobs run dense rounds in simulated time. A share runs in containers, for the real kernel and its TCP.
+"""
 
 import math
-import os
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from msgspec.structs import replace
+
 from sunder.harness.campaign import config
-from sunder.harness.common.errors import UsageError
+from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.common.processes import count_cores
 from sunder.harness.config import configuration
-from sunder.harness.config.registry import DATABASES, find_world
-from sunder.harness.config.settings import ALL
+from sunder.harness.config.build import run_settings
+from sunder.harness.config.objects import make_test
+from sunder.harness.config.registry import DATABASES, WORLDS, find_world
+from sunder.harness.config.settings import ALL, Settings
 from sunder.harness.core import declaration
-from sunder.harness.core.parts import Timing
+from sunder.workloads import WORKLOADS
 
 BUDGET = "1h"
 
-TIME_SECONDS_MIN = 40
-TIME_INTERVALS = 4
-"""A run lasts this many of the database's intervals between faults, so that a slow database gets several faults too."""
+DENSE_ELECTIONS, REAL_ELECTIONS = 80, 40
+"""The length of a run in simulated and in real time, in election timeouts. A longer run spends less on its start, and a
+shorter one lets the night try more settings."""
 
-SIMULATED_JOBS_PER_SECOND = 2
-"""More simulated runs than one core can do in a second."""
+REAL_SHARE, REAL_SEEDS_MIN = 0.1, 3
+"""The share of the budget for jobs in real time, if the others simulate it. One seed alone often misses a fault."""
+REAL_SLOWDOWN = 2
+"""With its start and its checks, a job in real time takes about this many times its planned length."""
 
-JOBS_MAX = 100_000
+JOBS_PER_SECOND_MAX, JOBS_MAX = 2, 100_000
+"""More runs than one core can do in a second, and the most jobs of a night."""
 
 
-def make_plan(system: str, budget: str | None, **own: Any) -> config.Plan:
+def make_plan(
+    system: str,
+    budget: str | None,
+    world: str | None,
+    tell: Callable[[str], None],
+    *,
+    tries: bool = True,
+    **own: Any,
+) -> config.Plan:
     """Returns a plan with more jobs than the budget allows. `own` is as in `config.read`.
 
-    Raises UsageError if the database cannot run any workload.
+    Without a `world`, chooses the worlds and tells why. If it `tries`, a short run shows whether simulated time suits the
+    database. Raises UsageError if the database cannot run any workload.
     """
     configuration.must_exist("system", system)
-    database, budget = DATABASES[system], budget or BUDGET
-    seconds = max(TIME_SECONDS_MIN, TIME_INTERVALS * Timing.of(database).nemesis_interval_seconds)
-    usual: dict[str, Any] = {"system": system, "nemesis": ALL, "vary": ALL, "time": f"{seconds:g}s"}
-    if world := "ssh" if own.get("hosts") else configuration.find_implied_world(own):
-        usual["world"] = world
-    content = {"defaults": usual, "budget": budget}
-    workloads, problems = list[str](), list[UsageError]()
-    plan: config.Plan | None = None
-    for workload in declaration.list_workloads(database):
-        try:
-            plan = config.plan(
-                {**content, "workloads": workload, "seeds": 1}, name=system, source=system, **own
+    budget = budget or BUDGET
+    core_seconds = config.budget_of(budget) * count_cores()
+    usual = _list_configurations(
+        system, world or ("ssh" if own.get("hosts") else configuration.find_implied_world(own)), own
+    )
+    faster = [] if world else _simulate_time(usual[0], own, tell, tries=tries)
+    parts = _divide(faster or usual, min(JOBS_MAX, core_seconds * JOBS_PER_SECOND_MAX))
+    if faster:
+        main, real = find_world(faster[0].world), find_world(usual[0].world)
+        jobs = int(REAL_SHARE * core_seconds / (REAL_SLOWDOWN * _choose_length_seconds(usual[0])))
+        if reason := real.why_unavailable() or "the budget is too short" * (jobs < REAL_SEEDS_MIN):
+            tell(f"all jobs run {main.where}, and none {real.where}: {reason}")
+        else:
+            parts += _divide(usual[: jobs // REAL_SEEDS_MIN], jobs)
+            tell(
+                f"most jobs run {main.where}, and about {jobs} {real.where}, for the real kernel and its TCP"
             )
+    content = {"defaults": {"system": system, "nemesis": ALL, "vary": ALL}, "budget": budget, "parts": parts}
+    return config.plan(content, name=system, source=system, **own)
+
+
+def _list_configurations(system: str, world: str | None, own: Mapping[str, Any]) -> list[Settings]:
+    """Returns the settings for each workload that can run in this world. Raises UsageError if there is none."""
+    usual = {"system": system, "nemesis": ALL, **({"world": world} if world else {})}
+    found, problems = list[Settings](), list[UsageError]()
+    for workload in declaration.list_workloads(DATABASES[system]):
+        content = {"defaults": usual, "workloads": workload, "seeds": 1}
+        try:
+            found += config.plan(content, name=system, source=system, **own).configurations
         except UsageError as problem:  # for example, the database guarantees nothing for this workload
             problems.append(problem)
-        else:
-            workloads.append(workload)
-    if plan is None:
+    if not found:
         raise problems[0]
-    is_simulated = find_world(plan.configurations[0].world).simulated
-    jobs = (
-        config.budget_of(budget)
-        * (os.cpu_count() or 1)
-        * (SIMULATED_JOBS_PER_SECOND if is_simulated else 1 / seconds)
+    return found
+
+
+def _simulate_time(
+    usual: Settings, own: Mapping[str, Any], tell: Callable[[str], None], *, tries: bool
+) -> list[Settings]:
+    """Returns the configurations of a world that stands in for the usual one, or nothing if there is none that works."""
+    world = next((each for each in WORLDS.values() if each.confirmed_in == usual.world), None)
+    test = make_test(usual)
+    if world is None or test.world.finds_running_nodes(test.database):
+        return []
+    try:
+        if not (reason := world.why_unavailable()):
+            found = _list_configurations(usual.system, world.name, own)
+            if not (tries and (reason := _try(found[0]))):
+                return found
+    except (UsageError, MachineProblem) as problem:
+        reason = str(problem)
+    tell(
+        f"all jobs run {test.world.where}, which is much slower, because none can run {world.where}: {reason}"
     )
-    seeds = math.ceil(min(jobs, JOBS_MAX) / len(workloads))
-    return config.plan(
-        {**content, "workloads": workloads, "seeds": f"{seeds} new"}, name=system, source=system, **own
-    )
+    return []
+
+
+def _try(settings: Settings) -> str:
+    """Returns why a short run without faults proves nothing, or ""."""
+    result = run_settings(replace(settings, nemesis=(), time_seconds=1, rate=30, seed=1))
+    return "" if result.verdict != "harness-error" and result.history.answered else result.message
+
+
+def _divide(configurations: Sequence[Settings], jobs: float) -> list[dict[str, Any]]:
+    """Returns the parts of a campaign file, in which each workload gets its share of the jobs."""
+    total = sum(WORKLOADS[each.workload].night_weight for each in configurations)
+    return [
+        {
+            "workloads": each.workload,
+            "worlds": each.world,
+            "defaults": {
+                "time": f"{_choose_length_seconds(each):g}s",
+                "dense": WORKLOADS[each.workload].can_pause or None,
+            },
+            "seeds": f"{math.ceil(jobs * WORKLOADS[each.workload].night_weight / total)} new",
+        }
+        for each in configurations
+    ]
+
+
+def _choose_length_seconds(settings: Settings) -> float:
+    test = make_test(settings)
+    is_fast = test.world.simulated or test.world.simulates_time
+    elections = DENSE_ELECTIONS / min(4, test.workload.calls_per_operation) if is_fast else REAL_ELECTIONS
+    return elections * test.election_ns / 1e9

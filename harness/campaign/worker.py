@@ -16,8 +16,8 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import small_runs
-from sunder.harness.campaign.jobs import FinishedJob, Job, fail_job
-from sunder.harness.campaign.reach import list_gaps, list_proved, list_situations
+from sunder.harness.campaign.jobs import DATABASE, FinishedJob, Job, fail_job
+from sunder.harness.campaign.reach import list_gaps, list_proved, list_situations, prefer_new_points
 from sunder.harness.campaign.small_runs import Order
 from sunder.harness.common.child import serve_parent
 from sunder.harness.common.errors import UsageError
@@ -98,6 +98,8 @@ def work(
     recording: Recording | None = None
     try:
         settings = draw_settings(settings)
+        if request.runs is not None and request.settings.vary:
+            settings = prefer_new_points(settings, Path(request.runs, DATABASE))
         if request.runs is not None and not find_world(settings.world).simulated:
             recording = Recording.begin(settings, campaign=request.runs)
         result: Result = execute(settings, folder=recording and recording.folder)

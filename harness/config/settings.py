@@ -14,9 +14,9 @@ ALL = "all"
 """In `nemesis` and `vary`, this word lets the seed choose (harness/config/variation.py)."""
 
 SIZES: dict[str, tuple[float, ...]] = {
-    "nodes": (1, 1, 3, 3, 3, 3, 3, 5),
-    "concurrency": (3, 5, 10, 10, 20),
-    "keys": (2, 3, 10, 10, 30),
+    "nodes": (1, 3, 3, 3, 3, 3, 3, 5),
+    "concurrency": (5, 10, 10, 15, 15),
+    "keys": (2, 2, 3, 3, 10, 30),
     "rate": (100.0, 100.0, 300.0),
 }
 """The settings of every run that the seed can vary, with their values. A value that is listed twice is twice as likely."""
@@ -180,6 +180,21 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         ),
     ] = None
 
+    dense: Annotated[
+        bool | None,
+        Help(
+            "search as a night does: short faults that overlap, and bursts of requests around them",
+            by_file=True,
+        ),
+    ] = None
+    points: Annotated[
+        tuple[Phrase, ...] | None,
+        Help(
+            "a point that `--nemesis point` prefers, such as 'wal.*'; may be repeated",
+            name="point",
+            by_file=True,
+        ),
+    ] = None
     fail_fast: Annotated[
         bool | None, Help("stop at the first anomaly; docker: keep the nodes as they are then", by_file=True)
     ] = None

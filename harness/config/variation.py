@@ -19,14 +19,17 @@ from sunder.harness.config.settings import ALL, SIZES, Settings
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.fault import CUSTOM_FAULTS
 from sunder.harness.core.session import find_support
+from sunder.harness.core.test import Test
 from sunder.history.op import MAINTENANCE
-from sunder.nemeses import POINT
-from sunder.nemeses.draw import shuffle_items
+from sunder.nemeses.dense import list_lots
 from sunder.nemeses.fault import FAMILY
-from sunder.nemeses.plan import CRASHES
 
-FAMILIES_MAX = 3
-"""The maximum number of families that the seed chooses. Maintenance comes on top."""
+FAMILIES_MAX = 4
+"""The maximum number of families that the seed chooses. In most runs, maintenance comes on top."""
+UNMAINTAINED_EVERY = 4
+
+REAL_ELECTION_NS_MIN = 500_000_000
+"""With a shorter election timeout, a busy machine would depose leaders without any fault."""
 
 
 def draw_settings(settings: Settings) -> Settings:
@@ -41,6 +44,9 @@ def draw_settings(settings: Settings) -> Settings:
     for name, values in list_choices(settings).items():
         changed = _change(drawn, name, values[draw(name) % len(values)])
         drawn = changed if _is_possible(changed) else drawn
+    if drawn.dense:  # the run keeps its length in election timeouts
+        scale = make_test(drawn).election_ns / make_test(settings).election_ns
+        drawn = replace(drawn, time_seconds=round(drawn.time_seconds * scale, 3))
     return _draw_families(drawn, draw) if ALL in drawn.nemesis else drawn
 
 
@@ -55,7 +61,7 @@ def list_choices(settings: Settings) -> dict[str, tuple[Any, ...]]:
     )
     for name, values in configuration.list_variables(settings.system).items():
         if {name, ALL} & {*settings.vary} and (name != "nodes" or makes_nodes):
-            possible = {value for value in set(values) if _is_possible(_change(settings, name, value))}
+            possible = {value for value in set(values) if _suits(_change(settings, name, value), test)}
             found[name] = tuple(value for value in values if value in possible)
     return {name: values for name, values in found.items() if values}
 
@@ -85,13 +91,10 @@ def _list_families(settings: Settings) -> tuple[str, ...]:
 
 def _draw_families(settings: Settings, draw: Draws) -> Settings:
     possible = list_families(settings)
-    order = [*shuffle_items(tuple(name for name in possible if name != MAINTENANCE), draw, "families")]
+    lots = enumerate(list_lots(name for name in possible if name != MAINTENANCE))
+    order = [name for _, name in sorted(lots, key=lambda each: draw("families", *each))]
     if not order:
         raise UsageError("no fault is possible here: `sunder doctor` says why")
-    # Recovery has more code, and more bugs, than any other reaction to a fault. A crash at a point meets far more narrow
-    # windows than one at a random time. So a third of the runs begin with points, and another third with any crash.
-    preferred = ((), (*CRASHES, POINT.name), (POINT.name,))[draw("crash") % 3]
-    order = [*[name for name in order if name in preferred][:1], *order]
     chosen = [name for name in settings.nemesis if name != ALL]
     wanted = len(chosen) + draw.between(1, FAMILIES_MAX, "count")
     for name in order:
@@ -101,7 +104,8 @@ def _draw_families(settings: Settings, draw: Draws) -> Settings:
             and _is_possible(replace(settings, nemesis=(*chosen, name)))
         ):
             chosen.append(name)
-    chosen += [MAINTENANCE] * (MAINTENANCE in possible and MAINTENANCE not in chosen)
+    if MAINTENANCE in possible and MAINTENANCE not in chosen and draw("maintained") % UNMAINTAINED_EVERY:
+        chosen.append(MAINTENANCE)
     return replace(settings, nemesis=tuple(chosen))
 
 
@@ -110,6 +114,12 @@ def _change(settings: Settings, name: str, value: Any) -> Settings:
         return replace(settings, **{name: value})
     values = configuration.merge_settings(configuration.values(settings), {"options": ((name, value),)})
     return configuration.settings_of(values)
+
+
+def _suits(changed: Settings, usual: Test) -> bool:
+    is_real = not (usual.world.simulated or usual.world.simulates_time)
+    shortest_ns = min(usual.election_ns, REAL_ELECTION_NS_MIN) * is_real
+    return _is_possible(changed) and make_test(changed).election_ns >= shortest_ns
 
 
 def _is_possible(settings: Settings) -> bool:

@@ -58,6 +58,9 @@ def collect(database: Database, workload: Workload) -> dict[str, Any]:
             cast("dict[str, Any]", convergence).get("seconds_max") if isinstance(convergence, dict) else None
         )
         always["digests"] = {"seconds_max": max(test.recovery_time_seconds, lag or 0)}
+    if test.tests_failover:
+        load = cast("dict[str, Any]", own) if isinstance(own := declared.get("availability"), dict) else {}
+        declared = declared | {"availability": load | {"failover_seconds_max": test.recovery_time_seconds}}
     return declared | {name: each for name, each in always.items() if not declared.get(name)}
 
 

@@ -22,7 +22,7 @@ from sunder.harness.core.inspector import Inspector
 from sunder.harness.core.lanes import ALL, Lane, list_lanes
 from sunder.harness.core.looks import Looks
 from sunder.harness.core.parts import Membership, Replication
-from sunder.harness.core.plan import Budget
+from sunder.harness.core.plan import Budget, families_in
 from sunder.harness.core.targets import Targets
 from sunder.harness.core.unfinished import Unfinished
 from sunder.harness.core.world import ON_STRIKE, Unsupported
@@ -38,7 +38,7 @@ from sunder.nemeses.membership import Join, Leave, Replace, SettleRing
 from sunder.nemeses.plan import continue_plan
 from sunder.nemeses.process import Kill, Pause, Restart
 from sunder.nemeses.schedule import LEFT_STARTING, TimedFault, split_round
-from sunder.nemeses.target import LAST, LEADER, is_late, nodes_in
+from sunder.nemeses.target import LAST, LEADER, VICTIM, find_victim, is_late, nodes_in
 
 HEAL_NS_MAX = 30_000_000_000
 """How long to retry a heal in the user's own code if it fails at the end of a run."""
@@ -99,6 +99,8 @@ class Nemesis:
         """The longest time so far in which no client was served, and which has ended before any heal."""
         self.victims: list[str] = []
         """The nodes that the faults of this round have hit. The latest one comes last."""
+        self._hit: dict[str | None, str] = {}
+        """The node that the latest fault of each family has hit most. The key None stands for any family."""
         self._broken: dict[Heal, set[str]] = {}
         """The heals that are still needed, each without its nodes, and the nodes that need it."""
         self.standing: dict[str, type[Action]] = {}
@@ -110,7 +112,11 @@ class Nemesis:
         self._supporting = cluster.test.supporting_nodes
         self._inspector = inspector
         self._recorder = recorder
-        current = {LEADER: lambda: cluster.leader_name or "", LAST: lambda: recorder.answered}
+        current = {
+            LEADER: lambda: cluster.leader_name or "",
+            LAST: lambda: recorder.answered,
+            VICTIM: lambda: self._hit.get(None, ""),
+        }
         self.targets = Targets(cluster.world, draw, inspector, planned, current, name_key)
         self._budget = Budget.of(cluster.test)
         self._unfinished = Unfinished(cluster, self._upcoming, lambda: self._overlaps)
@@ -140,6 +146,15 @@ class Nemesis:
     def remaining(self) -> Sequence[TimedFault]:
         """The planned faults and heals that have not begun."""
         return self.planned[self._invoked :]
+
+    @property
+    def has_struck(self) -> bool:
+        """Whether the step that began last has completed."""
+        return all(step.position != self._invoked - 1 for step in self._steps.values())
+
+    def predict_victim(self, fault: Action) -> str:
+        """Returns the node that a fault or heal would hit most now, or "" if that is not known yet."""
+        return self.targets.predict(fault) if nodes_in(fault) else self._hit.get(fault.family, "")
 
     def has_room(self) -> bool:
         """Whether the next step of the plan may begin beside the open ones."""
@@ -232,6 +247,12 @@ class Nemesis:
         """Continues with another plan from this planned time on."""
         self.planned = continue_plan(self.planned, self._invoked, other, now_ns)
 
+    def drop_later_rounds(self) -> None:
+        """Lets the present round be the last one, unless a family would then never strike."""
+        kept = self.planned[: self._invoked + len(split_round(self.remaining)[0]) + 1]
+        if families_in(kept) == families_in(self.planned):
+            self.planned = kept
+
     def stretch_round(self, factor: float) -> None:
         """Makes the next round last this many times as long. Its end stays, so it must begin with a greater lag."""
         steps, end = split_round(self.remaining)
@@ -305,6 +326,8 @@ class Nemesis:
             self._is_failing_over = isinstance(fault, Disruption)
         if isinstance(fault, Disruption) and disturbs:
             self.victims += [node for node in nodes_in(fault) if node in self._world.nodes]
+            if (victim := find_victim(fault)) in self._world.nodes:
+                self._hit[None] = self._hit[fault.family] = victim
             if not faults.is_instant(fault):  # even an injection that fails may break something
                 heal = faults.undo(fault)
                 self._broken.setdefault(_for_nodes(heal, ()), set()).update(nodes_in(heal))

@@ -139,6 +139,9 @@ class Timing(Part):
     """The maximum time from the recovery until all keys are readable."""
     nemesis_interval_seconds: float = 5.0
     """The default time between bursts of faults. Slow databases need a longer time to recover."""
+    election_seconds: float | None = None
+    """The time after which nodes give up on a silent leader. In dense rounds, all times are multiples of it. By default,
+    it is a fifth of the time between bursts."""
 
 
 class Replication(Part):
@@ -176,6 +179,8 @@ class Tolerance(Part):
     """The exits that are no bugs, such as `(sunder.ExpectedExit("disk-full", "No space left"),)`."""
     protected: tuple[str, ...] = ()
     """The nodes that random faults must not stop or damage. Partitions and slow links still affect them."""
+    fails_over: bool = False
+    """Whether the others must accept writes while any one of three or more nodes is away. Dense rounds test this."""
 
 
 class Diagnostics(Part):

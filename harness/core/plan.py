@@ -6,10 +6,12 @@ from sunder.harness.common.draws import Draws
 from sunder.harness.core import declaration
 from sunder.harness.core.parts import Replication, Tolerance
 from sunder.harness.core.test import Test
+from sunder.history.generator import SECOND
 from sunder.history.op import MAINTENANCE
+from sunder.nemeses.dense import DenseStrikes
 from sunder.nemeses.fault import DESTRUCTIVE, Action, Disruption, Replace, Rot
 from sunder.nemeses.maintenance import add_maintenance, choose_operations
-from sunder.nemeses.plan import Scope, budget, creeping, divide_into_rounds, parts, scheme, swarm
+from sunder.nemeses.plan import Scope, budget, creeping, divide_into_rounds, parts, plan_parts, scheme, swarm
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import FOLLOWER, nodes_in
 
@@ -58,20 +60,22 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
     in_parts = destructive and not test.unrestricted and Replication.of(database).converges
     windows = parts(test.time_ns, interval_ns) if in_parts else [(0, test.time_ns)]
     families = tuple(family for family in test.families if family != MAINTENANCE)
-    planned = scheme(
-        swarm(families, Draws(test.seed)) if test.swarm else dict.fromkeys(families, 1),
-        scope,
-        [(max(begin, begin_ns), end) for begin, end in windows],
-        interval_ns,
-        draw,
-        varied=test.swarm,
-        in_rounds=test.has_own_rounds,
-    )
+    weights = swarm(families, Draws(test.seed)) if test.swarm else dict.fromkeys(families, 1)
+    windows = [(max(begin, begin_ns), end) for begin, end in windows]
+    if test.dense and test.has_own_rounds:
+        failover_ns = test.recovery_ns * test.tests_failover
+        strikes = DenseStrikes(weights, scope, draw, election_ns=test.election_ns, failover_ns=failover_ns)
+        planned = plan_parts(strikes, windows, interval_ns)
+    else:
+        planned = scheme(
+            weights, scope, windows, interval_ns, draw, varied=test.swarm, in_rounds=test.has_own_rounds
+        )
     if MAINTENANCE in test.families:
         operations, end_ns = list_targets(test), test.time_ns
         if test.has_own_rounds and planned:
-            operations, end_ns = choose_operations(operations, draw), planned[-1].time
-        planned = add_maintenance(planned, operations, names, (begin_ns, end_ns), draw)
+            operations, end_ns = choose_operations(operations, draw, few=test.dense), planned[-1].time
+        unit_ns = test.election_ns * 2 if test.dense else SECOND
+        planned = add_maintenance(planned, operations, names, (begin_ns, end_ns), draw, unit_ns)
     return divide_into_rounds(planned, test.rounds, test.time_ns)
 
 

@@ -7,9 +7,18 @@ from sunder.checkers.health.faults import UNAIMED
 from sunder.harness.core.inspector import Inspector
 from sunder.harness.core.world import RunningWorld
 from sunder.nemeses.draw import Draw, shuffle_items
-from sunder.nemeses.fault import Action, Disruption, undo
+from sunder.nemeses.fault import Action, Disruption, HoldAtPoint, undo
 from sunder.nemeses.schedule import TimedFault
-from sunder.nemeses.target import LEADER, group_of, is_late, key_of, nodes_in, primaries_of, resolve_targets
+from sunder.nemeses.target import (
+    LEADER,
+    find_victim,
+    group_of,
+    is_late,
+    key_of,
+    nodes_in,
+    primaries_of,
+    resolve_targets,
+)
 
 LOOK_EVERY_NS = 250_000_000
 
@@ -26,7 +35,7 @@ class Targets:
     inspector: Inspector
     planned: Collection[TimedFault] = ()
     single: Mapping[str, Callable[[], str]] = field(default_factory=dict[str, Callable[[], str]])
-    """Maps the targets LEADER and LAST to functions. Each returns the node that its target means now, or "" if this
+    """Maps targets such as LEADER to functions. Each returns the node that its target means now, or "" if this
     node is unknown."""
     name_key: Callable[[str], str] = lambda key: key
     """Returns the name under which clients use a key now, such as `k0-w17` for `k0`."""
@@ -69,9 +78,16 @@ class Targets:
                 nodes |= self._choose_nodes(target, known, nodes_in(fault))
                 aims.append(target if known else f"{target}, {UNAIMED}")
         found = resolve_targets(fault, nodes)
-        if isinstance(fault, Disruption) and isinstance(found, Disruption):
+        has_heal = not (isinstance(fault, HoldAtPoint) and fault.lasting)
+        if has_heal and isinstance(fault, Disruption) and isinstance(found, Disruption):
             self._heals.setdefault(undo(fault), []).append(undo(found))
         return found, ", ".join(aims)
+
+    def predict(self, fault: Action) -> str:
+        """Returns the node that a fault or heal would hit most now, or "" if that is not known yet."""
+        due = None if isinstance(fault, Disruption) else self._heals.get(fault)
+        victim = find_victim(due[0] if due else fault)
+        return self.single[victim]() if victim in self.single else victim * (victim in self.world.nodes)
 
     def _choose_nodes(self, target: str, known: str, named: Collection[str]) -> dict[str, tuple[str, ...]]:
         """Maps a target, such as the leader, to the nodes that it means now.

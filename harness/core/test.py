@@ -17,7 +17,7 @@ from sunder.harness.core import declaration
 from sunder.harness.core.client import has_method
 from sunder.harness.core.database import Database
 from sunder.harness.core.fault import Fault
-from sunder.harness.core.parts import Replication, Timing
+from sunder.harness.core.parts import Replication, Timing, Tolerance
 from sunder.harness.core.world import World
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.base import Family
@@ -82,6 +82,10 @@ class Test:
     rounds: int = 0
     """The number of rounds into which `time_seconds` is divided. 1 is a classic Jepsen test, which examines the cluster only
     at its end. With 0, most bursts of faults are a round of their own."""
+    dense: bool = False
+    """Whether faults are short and overlap, and clients send their requests in bursts around them, as in a night."""
+    points: Sequence[str] = ()
+    """The points that faults at random points prefer, such as `wal.*`."""
     swarm: bool = False
     """Whether the seed chooses which kinds of faults are frequent, and which are left out."""
     creeping_rot: bool = False
@@ -128,7 +132,16 @@ class Test:
     """The same test as plain data. The history keeps it, so that the run can be repeated."""
 
     def __post_init__(self) -> None:
-        for name in ("faults", "checkers", "waive", "reseed", "alarm_lines", "known_lines", "known_errors"):
+        for name in (
+            "faults",
+            "checkers",
+            "waive",
+            "reseed",
+            "points",
+            "alarm_lines",
+            "known_lines",
+            "known_errors",
+        ):
             if not isinstance(getattr(self, name), list | tuple):
                 raise UsageError(f"{name} needs a list: write {name}=[...]")
         for name in ("database", "world", "workload", "faults", "checkers"):
@@ -224,6 +237,19 @@ class Test:
             (self.nemesis_interval_seconds or Timing.of(self.database).nemesis_interval_seconds) * 1e9
         )
         return min(interval_ns, self.time_ns // 2) if self.has_own_rounds else interval_ns
+
+    @property
+    def election_ns(self) -> int:
+        """The unit of the times in dense rounds."""
+        timing = Timing.of(self.database)
+        usual_seconds = timing.nemesis_interval_seconds
+        scale = (self.nemesis_interval_seconds or usual_seconds) / usual_seconds
+        return max(1_000_000, int((timing.election_seconds or usual_seconds / 5) * scale * 1e9))
+
+    @property
+    def tests_failover(self) -> bool:
+        """Whether the others must serve within the recovery time while one node is away."""
+        return self.dense and Tolerance.of(self.database).fails_over and len(self.nodes) > 2
 
     @property
     def recovery_ns(self) -> int:

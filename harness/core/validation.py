@@ -10,6 +10,7 @@ from sunder.harness.core import declaration, following, guarantees
 from sunder.harness.core.client import Node, has_leader, takes
 from sunder.harness.core.declaration import DAMAGES
 from sunder.harness.core.fault import CUSTOM_FAULTS, command_that_heals
+from sunder.harness.core.following import is_long
 from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.logs.declared import Declared
 from sunder.harness.core.parts import Backups, Deployment, Replication, Tolerance
@@ -135,6 +136,10 @@ def _of_faults(test: Test) -> Iterator[str]:
         yield f"membership needs a node that can join or leave: add --spares 1, or use more than {MEMBERS_MIN} nodes"
     if test.script is not None and (test.swarm or test.creeping_rot):
         yield "the schedule in `faults` sets the time of every fault: leave swarm and creeping-rot out"
+    if test.dense and (test.rounds or not test.can_have_rounds):
+        yield "--dense plans its own rounds: leave it out, or choose random faults with --rounds 0"
+    if test.dense and (test.outage_max_seconds or is_long(test)):
+        yield "--dense sends few requests between its faults: leave it out of soaks, and of runs with --outage-max"
     if test.creeping_rot and families != {"rot", "kill"}:
         yield "creeping-rot needs the faults rot and kill: add --nemesis rot,kill"
 

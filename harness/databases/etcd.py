@@ -29,10 +29,10 @@ TUNING = {
 """The flag for each option. It is given only if the option differs from etcd's default."""
 
 CATCH_UP = (
-    " $(for flag in --{{,experimental-}}snapshot-catchup-entries={}; do"
-    " etcd $flag --version &>/dev/null && echo $flag && break; done)"
+    "env ETCD_$(grep -qF experimental-snapshot-catchup-entries $(type -P etcd) && echo EXPERIMENTAL_)"
+    "SNAPSHOT_CATCHUP_ENTRIES={} "
 )
-"""Only newer releases have this flag, and its name has changed. So the node tries which one it accepts."""
+"""Only newer releases have this setting, and its name has changed. etcd ignores unknown variables, but not unknown flags."""
 
 ADMINISTRATOR, APPLICATION = "root", "application"
 """The users, with the option `authentication`. Each has a role and a password of the same name."""
@@ -83,10 +83,28 @@ class EtcdBackups(sunder.Backups):
             cluster.start(node)
 
 
+class EtcdTiming(sunder.Timing):
+    @property
+    def election_seconds(self):
+        return self.database.election_ms / 1000
+
+
+class EtcdChecks(sunder.Checks):
+    def guarantees_by_checker(self, workload):
+        # Any outage lets leases expire, so etcd guarantees only the fencing tokens. `--hold` asks for the stricter test.
+        found = super().guarantees_by_checker(workload)
+        return (
+            found | {"lock": {"lease": True}}
+            if "lock" in found and not self.database.test.hold_seconds
+            else found
+        )
+
+
 class Etcd(sunder.Database):
     packages = ("etcd-server", "etcd-client")
     port = 2379
     tolerance = sunder.Tolerance(
+        fails_over=True,
         expected_exits=(
             sunder.ExpectedExit("disk-full", "No space left on device"),
             # A new member gives up if another fault keeps it from getting the current list of members.
@@ -94,6 +112,8 @@ class Etcd(sunder.Database):
             sunder.ExpectedExit("membership", "member count is unequal"),
         ),
     )
+    checks = EtcdChecks()
+    timing = EtcdTiming()
     membership = EtcdMembership()
     backups = EtcdBackups()
 
@@ -111,20 +131,22 @@ class Etcd(sunder.Database):
     )
     audit_lag = sunder.option("revisions that the maintenance `audit` looks back", 0, varies=(0, 0, 0, 1000))
     election_ms = sunder.option(
-        "time without a leader after which a node starts an election", 1000, varies=(500,)
+        "time without a leader after which a node starts an election", 1000, varies=(300, 500, 500, 500, 500)
     )
 
     def command(self, node, nodes):
         cluster = ",".join(f"{each.name}=http://{each.address}:2380" for each in nodes)
         return (
-            f"etcd --name {node.name} --data-dir {self.data}/etcd --initial-cluster {cluster} --log-level warn "
+            CATCH_UP.format(self.catch_up_entries)
+            * self.is_tuned("catch_up_entries")
+            + f"etcd --name {node.name} --data-dir {self.data}/etcd --initial-cluster {cluster} --log-level warn "
             f"--initial-cluster-state {'existing' if self.membership.joins else 'new'} "
             f"--listen-client-urls http://0.0.0.0:{node.port} --advertise-client-urls http://{node.address}:{node.port} "
             f"--listen-peer-urls http://0.0.0.0:2380 --initial-advertise-peer-urls http://{node.address}:2380"
             + "".join(
                 f" --{flag} {getattr(self, name)}" for name, flag in TUNING.items() if self.is_tuned(name)
             )
-            + CATCH_UP.format(self.catch_up_entries) * self.is_tuned("catch_up_entries")
+            + f" --heartbeat-interval {self.election_ms // 5}" * self.is_tuned("election_ms")
             + " --bcrypt-cost 4" * self.has_users()
         )
 
@@ -424,8 +446,8 @@ class Renewal:
     def renew(self, client):
         own = Client()
         own.authentication = client.authentication
-        own.open(client.node)
         with contextlib.suppress(Exception):
+            own.open(client.node)
             while not self.ended.wait(client.lease_seconds / 4):
                 own.ask("lease/keepalive", {"ID": self.id})
         own.close()

@@ -48,6 +48,7 @@ class Nats(sunder.Database):
     tolerance = sunder.Tolerance(
         expected_exits=(sunder.ExpectedExit("disk-full", "No space left on device"),),
     )
+    timing = sunder.Timing(election_seconds=4.0)
     membership = NatsMembership()
     sync_interval = sunder.option(
         "how often NATS syncs its files; needs version 2.10 or later",

@@ -29,8 +29,10 @@ class Zookeeper(sunder.Database):
     packages = ("zookeeper",)
     port = 2181
     tolerance = sunder.Tolerance(
+        fails_over=True,
         expected_exits=(sunder.ExpectedExit("disk-full", "No space left on device"),),
     )
+    timing = sunder.Timing(election_seconds=2.5)  # tickTime times syncLimit
     membership = ZookeeperMembership()
     snap_count = sunder.option("transactions between two snapshots", 100_000, varies=(10, 100, 1000))
     commit_log_count = sunder.option(

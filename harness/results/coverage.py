@@ -103,6 +103,8 @@ def _load(history: History, verdicts: Sequence[Verdict]) -> str:
     )
     if not (isinstance(sent, int) and planned and seconds and "heal" in history.phases):
         return ""
+    if history.header.config.get("dense"):
+        return f"{sent:,} operations sent, in bursts around the faults"
     if settles := [op for op in history.nemesis if op.f == SETTLE and op.complete is not None]:
         # Rounds make a run longer. Its clients rest between them, unless it is a soak.
         rested_ns = sum(op.end_ns - op.invoke.time for op in settles if not _has_clients(history, op))

@@ -384,7 +384,7 @@ class Outcomes:
                 )
                 self.connection.executemany(
                     "INSERT INTO situation VALUES (?, ?, ?) ON CONFLICT DO UPDATE"
-                    " SET reached = max(reached, excluded.reached)",
+                    " SET reached = reached + excluded.reached",
                     [(night.id, *situation) for situation in done.situations.items()],
                 )
 
@@ -453,10 +453,12 @@ class Outcomes:
             found.setdefault(system, {})[name] = number
         return found
 
-    def list_situations(self, night: Night) -> dict[str, bool]:
-        """Returns the situations that should occur in a night, and whether each did in a job without a planted bug."""
-        found = self._ask("SELECT name, reached FROM situation WHERE night = ? ORDER BY rowid", night.id)
-        return {str(name): bool(reached) for name, reached in found}
+    def list_situations(self, night: Night) -> dict[str, int]:
+        """Returns the situations that should occur in a night, and how often each did in jobs without a planted bug."""
+        found = self._ask(
+            "SELECT name, CAST(reached AS INTEGER) FROM situation WHERE night = ? ORDER BY rowid", night.id
+        )
+        return {str(name): int(reached or 0) for name, reached in found}
 
     def rows(self, night: Night, most: int = -1) -> list[Row]:
         """Returns the outcomes of a night: failures first, and jobs with a planted bug last. Jobs with the same

@@ -46,6 +46,7 @@ def body(s: Summary, page: str, earlier: Summary | None = None) -> dict[str, Any
         "tallies": {system: dict(tally) for system, tally in s.tallies.items()},
         "never": s.never,
         "reached": [name for name, reached in s.situations.items() if reached],
+        "counts": dict(s.situations),
         "fixed": [{"id": bug.id, "title": message.title(bug)} for bug in s.gone],
     }
 

@@ -5,6 +5,7 @@ They need no server and can be copied, for example as an artifact of a CI job.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
@@ -180,20 +181,26 @@ def _render_coverage(s: Summary) -> Markup:
 
 
 def _render_reach(s: Summary) -> Markup | None:
-    """Returns a table of the faults, maintenance operations, settings and situations that the night reached or missed."""
-    groups: dict[str, dict[bool, list[str]]] = {}
-    for situation, reached in s.situations.items():
-        kind, name = reach.split_name(situation)
-        groups.setdefault(kind, {True: [], False: []})[reached].append(name)
-    rows = [
-        {
-            "Kind": title,
-            "Reached": join_items(groups[kind][True], REACHED_SHOWN) or "—",
-            "Never happened in this night": "; ".join(groups[kind][False]) or "—",
-        }
-        for kind, title in reach.KINDS.items()
-        if kind in groups
-    ]
+    """Returns a table that counts the night's faults, maintenance operations, points, settings and situations."""
+    rows: list[dict[str, str]] = []
+    named = [(*reach.split_name(situation), times) for situation, times in s.situations.items()]
+    for kind, title in reach.KINDS.items():
+        if own := Counter({name: times for each, name, times in named if each == kind}):
+            order = own.items() if kind == reach.SETTING else own.most_common()
+            never = [name for name, times in order if not times]
+            rows.append(
+                {
+                    "Kind": title,
+                    "Total": "" if kind in (reach.SETTING, "") else f"{own.total():,}",
+                    "How often": join_items(
+                        [f"{name} ({times:,})" for name, times in order if times], REACHED_SHOWN
+                    )
+                    or "—",
+                    "Never happened in this night": f"{len(never):,} of {len(own):,} known points; later jobs prefer them"
+                    if kind == reach.POINT and never
+                    else "; ".join(never) or "—",
+                }
+            )
     return table(rows) if rows else None
 
 

@@ -123,16 +123,17 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """For each system, what its jobs did to the data."""
     undecided: Mapping[str, str] = MappingProxyType({})
     """The configurations with an unknown job that the other jobs do not make up for, each with its seed and reason."""
-    situations: Mapping[str, bool] = MappingProxyType({})
-    """The situations that should occur at least once in a night, and whether each did (harness/campaign/reach.py)."""
+    situations: Mapping[str, int] = MappingProxyType({})
+    """The situations that should occur at least once in a night, and how often each did (harness/campaign/reach.py)."""
     settings: Mapping[str, Settings] = MappingProxyType({})
     """Maps the digest of each configuration to its settings as the user chose them for this night, including paths and
     hosts."""
 
     @property
     def never(self) -> list[str]:
-        """The situations that did not occur."""
-        return [name for name, reached in self.situations.items() if not reached]
+        """The situations that did not occur. No night can strike all points, so these are left out."""
+        missed = (name for name, times in self.situations.items() if not times)
+        return [name for name in missed if reach.split_name(name)[0] != reach.POINT]
 
     @property
     def unreached(self) -> list[str]:

@@ -58,6 +58,7 @@ every PAGE_SECONDS."""
     "--system", "test this database with all its workloads, faults and settings, instead of a FILE", "NAME"
 )
 @option("--client", "the same for your own database: its client, as a Python file or a program", "FILE")
+@option("--world", "with --system or --client: run all jobs there, such as lockstep or docker", "NAME")
 @plugin_option()
 @option("--budget", "end after this time, such as 6h", "DURATION")
 @option("--no-shrink", "shrink no failure, and give the jobs the whole budget")
@@ -89,6 +90,7 @@ def campaign(
     file: Path | None,
     system: str | None,
     client: Path | None,
+    world: str | None,
     plugin_names: tuple[str, ...],
     budget: str | None,
     no_shrink: bool,
@@ -114,8 +116,7 @@ def campaign(
         sunder campaign nightly.yaml --resume
         sunder campaign nightly.yaml --cluster tcp://scheduler:8786
     """
-    if sum(each is not None for each in (file, system, client)) != 1:
-        raise UsageError("say what to test: give one of a campaign file, --system NAME and --client FILE")
+    check_subject(file, system, client, world)
     if cluster is not None and workers is not None:
         raise UsageError(
             "--workers is for this machine, but the jobs run on --cluster: leave one of them out"
@@ -140,7 +141,8 @@ def campaign(
     if file is not None:
         plan = config.read(file, webhook=address, **own)
     else:
-        plan = unaimed.make_plan(system or plugins.system_in(str(client)), budget, webhook=address, **own)
+        name = system or plugins.system_in(str(client))
+        plan = unaimed.make_plan(name, budget, world, screen.note, tries=not dry_run, webhook=address, **own)
     tests = [*plugins.files(), *(Path(text) for _, text in plan.own_settings)]
     plan = msgspec.structs.replace(
         plan.plant(plant) if plant else plan,
@@ -160,6 +162,7 @@ def campaign(
     options = {
         "--system": system,
         "--client": client and str(client),
+        "--world": world,
         "--budget": None if file else budget,
         "--cluster": cluster,
         "--versions": versions,
@@ -212,6 +215,16 @@ def campaign(
         elif running.untested:
             screen.note(f"to test {', '.join(running.untested)} after all, continue with `{resuming}`")
         return code
+
+
+def check_subject(file: Path | None, system: str | None, client: Path | None, world: str | None) -> None:
+    """Raises UsageError unless the options name exactly one thing to test."""
+    if sum(each is not None for each in (file, system, client)) != 1:
+        raise UsageError("say what to test: give one of a campaign file, --system NAME and --client FILE")
+    if file and world:
+        raise UsageError(
+            f"{file} chooses its own worlds: leave out --world, and write `worlds: {world}` there"
+        )
 
 
 def list_jobs(plan: config.Plan) -> None:

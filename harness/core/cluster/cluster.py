@@ -297,7 +297,8 @@ class Cluster:
                     finally:
                         waiting.cancel()
                     rests = self.client.follow_leader == "none" and self.leader is not None
-                    await asyncio.sleep((REST_S if self.test.families else CALM_S) if rests else LOOK_S)
+                    rest_s = min(REST_S, 2 * self.test.election_ns / 1e9) if self.test.dense else REST_S
+                    await asyncio.sleep((rest_s if self.test.families else CALM_S) if rests else LOOK_S)
         except UsageError as mistake:
             self._mistake = mistake
 

@@ -14,6 +14,7 @@ import msgspec
 from sunder.checkers.health.digests import OBSERVATION, Digest, find_arrivals
 from sunder.harness.core.guarantees import compares_digests
 from sunder.harness.core.participant import Participant
+from sunder.harness.core.participants.loops import LoopWatch
 from sunder.harness.core.session import Session
 from sunder.history.generator import SECOND
 
@@ -96,6 +97,7 @@ class Digests(Participant):
             self._record(node, Digest(away=why), **meta)
         answers: dict[str, list[Digest]] = {node: [] for node in world.nodes if node not in away}
         began_ns = changed_ns = world.now_ns()
+        loops = LoopWatch(session)
         async with AsyncExitStack() as stack:
             connections = [
                 await stack.enter_async_context(
@@ -114,6 +116,8 @@ class Digests(Participant):
                         changed_ns = world.now_ns()
                 if is_last or is_done(answers) or session.stopping.is_set():
                     break
+                if meta.get("stage") != "loaded":
+                    await loops.note(dict(zip(answers, latest, strict=True)))
                 session.report_progress()
                 await world.sleep(DIGEST_PAUSE_NS)
         return answers

@@ -12,6 +12,7 @@ from sunder.harness.core.following import is_long
 from sunder.harness.core.interpreter import Interpreter
 from sunder.harness.core.parts import Timing
 from sunder.harness.core.plan import plan_faults
+from sunder.harness.core.rounds.bursts import Bursts
 from sunder.harness.core.rounds.service import OUTAGE_OPERATIONS, ServiceWatch, find_patience_ns, is_down
 from sunder.harness.core.session import Session
 from sunder.harness.core.world import Pool
@@ -81,6 +82,7 @@ class Load:
         self._aiming: Any = None
         self._patience_ns = find_patience_ns(session)
         self._pool: Pool | None = None
+        self._bursts: Bursts | None = None
         self._interpreter = Interpreter(
             session.world,
             any_of(),
@@ -113,9 +115,12 @@ class Load:
         if test.schedule is not None:
             return
         client, faults = test.database.client(), self._nemesis.active_families
-        operations = session.keys.retire_during(
-            shape_load(test.workload, test.workload_options, client, faults)
-        )
+        is_dense = test.dense and test.has_own_rounds
+        options = msgspec.structs.replace(test.workload_options, rate=math.inf if is_dense else test.rate)
+        operations = session.keys.retire_during(shape_load(test.workload, options, client, faults))
+        if is_dense:
+            self._operations = self._bursts = Bursts(session, operations, self._work)
+            return
         self._pool = session.world.open_pool(session)
         self._operations = await self._pool.start(operations) if self._pool else _Continued(operations)
 
@@ -194,6 +199,8 @@ class Load:
         if session.recorder.phase != "safety":
             return
         session.draw.reseed(seed)
+        if self._bursts:  # its faults stay, and the new seed changes only the requests around them
+            return
         nemesis.replan(plan_faults(self._test, seed, nemesis.planned_ns), nemesis.planned_ns)
         if self._is_striking:
             self._interpreter.generator = self._make_round()
@@ -205,7 +212,7 @@ class Load:
         test, failover_ns = self._test, self._nemesis.failover_ns
         # A soak must end in time, and at a low rate the pauses of clients look like outages.
         is_free = test.has_own_rounds and not (
-            test.schedule or test.world.deterministic or self.is_continuous
+            test.schedule or test.dense or test.world.deterministic or self.is_continuous
         )
         is_chosen = test.nemesis_interval_seconds not in (
             None,
@@ -222,6 +229,8 @@ class Load:
         """
         if self.rounds == 1 and not self._test.has_own_rounds:
             return True
+        if self._bursts:
+            self._bursts.serve()
         is_served = ServiceWatch(self._session).is_served
         await self._await(is_served)
         if first := self._nemesis.remaining[:1]:
@@ -235,6 +244,9 @@ class Load:
         # A slow machine makes a round longer. But a fault that hangs must not hold up the run forever.
         slack_ns = GRACE_NS + (test.recovery_ns + self._session.world.restart_ns) * len(faults)
         self._limit_ns = max(ends_ns, began_ns + test.time_ns * (end is None)) + slack_ns
+        if self._bursts and (steps := [*faults, end] if end else faults):
+            await self._bursts.strike(steps, self._limit_ns)
+            return self._now_ns() < self._limit_ns
         self._is_striking = True
         await self._interpreter.advance(self._make_round())
         self._is_striking = False
@@ -264,7 +276,8 @@ class Load:
         else:
             await self._work(idle)
             if end is not None:
-                await self._outlast_outage()
+                if not self._bursts:
+                    await self._outlast_outage()
                 await self._work(wait_until(lambda _: False, self._now_ns() + TICK_NS))
         self.stopped_ns = self._now_ns()
 

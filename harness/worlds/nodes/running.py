@@ -92,18 +92,20 @@ class NodesWorld:
         *,
         supporting: tuple[str, ...] = (),
         families: tuple[str, ...] = (),
+        points: tuple[str, ...] = (),
         begin: Callable[[Mapping[str, RunningNode]], Awaitable[None]] | None = None,
         clients: ClientProcesses | None = None,
         collection: Collection | None = None,
     ) -> None:
         """`families` are the families of faults that can be injected. The seed decides random details of the faults.
 
-        `supporting` are further nodes, which get faults but no clients.
+        `supporting` are further nodes, which get faults but no clients. Faults at random points prefer `points`.
 
         `begin` is called with the nodes when all of them are ready, just before the run's clock starts. With
         `clients`, the clients run in processes of their own.
         """
         self.seed = seed
+        self._points = points
         self.provider = provider
         self.nodes = tuple(nodes)
         self._all = (*self.nodes, *supporting)
@@ -665,10 +667,10 @@ class NodesWorld:
         points = self._mechanism(fault.family)
         assert isinstance(points, Points), points
         if isinstance(fault, PowerLossAtPoint):
-            return await points.strike(
-                fault, partial(self._mechanism("power").inject, PowerLoss(fault.nodes))
-            )
-        return await points.strike(fault, partial(self._processes.inject, Kill(fault.nodes)))
+            crash = partial(self._mechanism("power").inject, PowerLoss(fault.nodes))
+        else:
+            crash = partial(self._processes.inject, Kill(fault.nodes))
+        return await points.strike(fault, crash, self._points)
 
     async def _upgrade(self, nodes: list[RunningNode], version: str) -> Evidence:
         """Starts another version of the system on each node whose process has exited.

@@ -94,6 +94,7 @@ class RealWorld(World):
             programs.build,
             provider,
             test.seed,
+            points=tuple(test.points),
             supporting=test.supporting_nodes,
             families=test.needed_families,
             begin=begin,

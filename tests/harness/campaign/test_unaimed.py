@@ -246,8 +246,9 @@ def test_nodes_die_in_stages_and_come_back_one_by_one(run: Any) -> None:
 
 
 def test_all_lets_each_seed_choose_a_few_families_that_are_possible(run: Any) -> None:
-    chosen = [run(nemesis="all", time="1s", seed=seed).history.header.families for seed in range(12)]
-    assert all(2 <= len(each) <= 4 and "maintenance" in each for each in chosen)
+    chosen = [run(nemesis="all", time="1s", seed=seed).history.header.families for seed in range(16)]
+    assert {len({*each} - {"maintenance"}) for each in chosen} == {1, 2, 3, 4}
+    assert 8 < sum("maintenance" in each for each in chosen) < 16
     assert {name for each in chosen for name in each} == {
         "kill",
         "stop",

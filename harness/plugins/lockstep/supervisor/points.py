@@ -21,7 +21,7 @@ from sunder.harness.plugins.lockstep.supervisor.scheduler import (
 )
 from sunder.harness.plugins.lockstep.supervisor.tracee import ARGUMENTS, NUMBER, RIP
 from sunder.harness.worlds.nodes.agents.points import tracer
-from sunder.harness.worlds.nodes.agents.points.calls import ON_DESCRIPTOR, ON_PATH, name_call
+from sunder.harness.worlds.nodes.agents.points.calls import ON_DESCRIPTOR, ON_PATH, match_any, name_call
 
 CALLS = {*ON_DESCRIPTOR, *ON_PATH}
 
@@ -32,7 +32,9 @@ class Points:
     def __init__(self, scheduler: Scheduler, node: Node, directory: str) -> None:
         self._scheduler, self._node, self._directory = scheduler, node, directory
         self._programs: dict[Process, tracer.Process] = {}
-        self._is_watched: Callable[[str], object] = lambda point: False
+        self._is_watched: Callable[[str], object] = frozenset[str]().__contains__
+        self._addresses = set[int]()
+        """Where any of the programs has got a breakpoint. A forked child inherits those of its parent."""
         self._is_armed = self._freezes = self._has_left = False
         self._seen: dict[str, str] = {}
         self._reached = ""
@@ -46,7 +48,7 @@ class Points:
             self._watch(lambda point: True)
         elif request["do"] == "arm":
             self._is_armed, self._hold_ns, self._freezes = True, request["hold_ns"], request["freeze"]
-            self._watch(tracer.match_any(request["points"]))
+            self._watch(match_any(request["points"]))
         elif request["do"] == "leave":
             self._leave()
         seen, self._seen = self._seen, {}
@@ -105,7 +107,9 @@ class Points:
 
     def _set_breakpoints(self, program: tracer.Process) -> None:
         code = program.code
-        code.set_breakpoints([at for at, each in code.functions.items() if self._is_watched(each.name)])
+        addresses = [at for at, each in code.functions.items() if self._is_watched(each.name)]
+        code.set_breakpoints(addresses)
+        self._addresses.update(addresses)
 
     def _reach(self, point: str, owner: str = "") -> bool:
         """Notes that a thread has reached a point. Returns whether it must be held."""
@@ -135,11 +139,13 @@ class Points:
             for process in self._frozen:
                 process.is_stopped = True
             yield Wait(self._scheduler.now_ns, interrupted=None)
+        else:
+            self._leave()
 
     def _leave(self) -> None:
         self._has_left = True
         for process, program in [*self._programs.items()]:
-            program.code.remove_breakpoints(program.code.functions)
+            program.code.remove_breakpoints(self._addresses & program.code.functions.keys())
             self.notice_end(process)
         while self._frozen:
             self._scheduler.let_continue(self._frozen.pop())

@@ -4,21 +4,30 @@ import asyncio
 import contextlib
 import shlex
 import time
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.faults import STRIKE, UNCONFIRMED
+from sunder.checkers.health.faults import CANDIDATES, STRIKE, UNCONFIRMED
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.world import Support, Unsupported
 from sunder.harness.worlds.nodes.agent import Agent
+from sunder.harness.worlds.nodes.agents.points.calls import match_any
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.nemeses.fault import Evidence
-from sunder.nemeses.point import Catalog, CrashAtPoint, PointFault, describe_place, describe_strike
+from sunder.nemeses.point import (
+    Catalog,
+    CrashAtPoint,
+    HoldAtPoint,
+    PointFault,
+    describe_place,
+    describe_strike,
+)
 
 MECHANISM = "ptrace holds one thread at a breakpoint or at a system call"
 REMEDY = "Faults at points need x86-64, Linux 5.3, python3 and the right to use ptrace: remove `point` from the faults."
@@ -33,9 +42,9 @@ print("works" if is_traced and is_recent and platform.machine() == "x86_64" else
 """
 
 ROUND_S = 0.3
-"""How long to learn before each fault."""
-ROUNDS_MIN = 3
-"""The first fault learns for this many rounds, so that rare points differ from frequent ones."""
+"""How long one round of learning lasts."""
+ROUNDS_MIN, LEARNS_EVERY = 2, 6
+"""Faults learn until their activity has had this many rounds. Later, one in so many does, because it is expensive."""
 ROUNDS_MAX = 15
 """On a busy machine, a program may pass no point for several rounds."""
 START_S = 3.0
@@ -43,6 +52,9 @@ START_S = 3.0
 ARMED_COUNTS = (2, 4, 8, 16, 64, 1024)
 """How many points are armed in each part of the wait. If none of them is reached, the next part adds more."""
 POLL_S = 0.03
+CANDIDATES_MAX = 12
+"""The evidence names this many of the points that came next. A night remembers them."""
+STARTING = "start"
 
 
 class Points(Mechanism):
@@ -52,7 +64,8 @@ class Points(Mechanism):
 
     def __post_init__(self) -> None:
         self._agents = {name: Agent(node, "points") for name, node in self.nodes.items()}
-        self._running, self._starting = Catalog(), Catalog()
+        self._catalogs = defaultdict[str, Catalog](Catalog)
+        """The points of each activity. Those of a calm node have the key ""."""
         self._number = 0
 
     @staticmethod
@@ -65,7 +78,9 @@ class Points(Mechanism):
         if self.supported["point"].mechanism:
             await concurrently(map(self._start_agent, self.nodes.values()))
 
-    async def strike(self, fault: PointFault, crash: Callable[[], Awaitable[Evidence]]) -> Evidence:
+    async def strike(
+        self, fault: PointFault, crash: Callable[[], Awaitable[Evidence]], preferred: Sequence[str] = ()
+    ) -> Evidence:
         """Waits until a thread reaches a point, and holds it. If the fault ends the process, then calls `crash`.
 
         The fault is verified if the kernel shows the thread as stopped at the end of the hold, and if a process that
@@ -79,30 +94,40 @@ class Points(Mechanism):
             problem = f"{node.name} was {before[node.name]}, so it reached no point"
             return Evidence(False, MECHANISM, began_ns, self.now_ns(), before, {"problem": problem})
         self._number += 1
+        goes_on = False
         try:
-            return msgspec.structs.replace(await self._strike(fault, node, crash), before=before)
+            evidence = await self._strike(fault, node, crash, preferred)
+            goes_on = evidence.verified and _is_lasting(fault)  # the agent leaves at the end of the hold
+            return msgspec.structs.replace(evidence, before=before)
         except (
             NodeProblem
         ) as problem:  # the node may have crashed by itself, which the checker `crashes` judges
             return Evidence(False, MECHANISM, began_ns, self.now_ns(), before, {"problem": str(problem)})
         finally:
             with contextlib.suppress(NodeProblem):  # the program also leaves when its shell ends
-                await self._ask(node, "leave")
+                await self._ask(node, "look" if goes_on else "leave")
 
     async def _strike(
-        self, fault: PointFault, node: RunningNode, crash: Callable[[], Awaitable[Evidence]]
+        self,
+        fault: PointFault,
+        node: RunningNode,
+        crash: Callable[[], Awaitable[Evidence]],
+        preferred: Sequence[str],
     ) -> Evidence:
         is_starting = isinstance(fault, CrashAtPoint) and fault.starting
-        catalog = self._starting if is_starting else self._running
+        catalog = self._catalogs[STARTING if is_starting else fault.during]
         if is_starting and not (fault.point or catalog.seen):
             await self._learn_start(node)
         await self._attach(node, restarts=is_starting)
         if not (is_starting or fault.point):
-            await self._learn(node)
-        points = [fault.point] if fault.point else catalog.choose(Draws(self.seed()), self._number)
+            await self._learn(node, catalog)
+        points = [fault.point] if fault.point else self._choose(catalog, preferred)
         seen = await self._await_point(node, fault, points, catalog)
         injected_ns = self.now_ns() - (seen["ago_ns"] if seen["reached"] else 0)
-        after: dict[str, object] = {"armed": next(iter(points), "")}
+        after: dict[str, object] = {
+            "armed": next(iter(points), ""),
+            CANDIDATES: points[1 : 1 + CANDIDATES_MAX],
+        }
         if not seen["held_ns"]:
             after["problem"] = _explain_miss(node.name, fault, seen, len(points))
             return Evidence(False, MECHANISM, injected_ns, self.now_ns(), {}, after)
@@ -128,28 +153,37 @@ class Points(Mechanism):
         await self._start_agent(node)
         await self._ask(node, "attach", roots=node.pids, directory=node.program.directory)
 
-    async def _learn(self, node: RunningNode) -> None:
-        wanted = max(1, ROUNDS_MIN - self._running.rounds)
-        for done in range(ROUNDS_MAX):
-            if done >= wanted and self._running.seen:
-                return
+    def _choose(self, catalog: Catalog, preferred: Sequence[str]) -> list[str]:
+        others = (
+            each for activity, each in self._catalogs.items() if each is not catalog and activity != STARTING
+        )
+        usual = {point for each in others for point in each.seen}
+        wanted = {*filter(match_any([*preferred]), catalog.seen)}
+        return catalog.choose(Draws(self.seed()), self._number, usual, wanted)
+
+    async def _learn(self, node: RunningNode, catalog: Catalog) -> None:
+        if catalog.seen and catalog.rounds >= ROUNDS_MIN and self._number % LEARNS_EVERY:
+            return
+        for _ in range(ROUNDS_MAX):
             await self._ask(node, "learn")
             await asyncio.sleep(ROUND_S)
-            self._running.add_round((await self._ask(node, "look"))["seen"])
+            catalog.add_round((await self._ask(node, "look"))["seen"])
+            if catalog.seen:
+                return
 
     async def _learn_start(self, node: RunningNode) -> None:
         """Restarts a node, and learns the points that it passes until it serves clients."""
         await self._attach(node, restarts=True)
         await self._ask(node, "learn")
         await node.answers(START_S)
-        self._starting.add_round((await self._ask(node, "leave"))["seen"])
+        self._catalogs[STARTING].add_round((await self._ask(node, "leave"))["seen"])
 
     async def _await_point(
         self, node: RunningNode, fault: PointFault, points: Sequence[str], catalog: Catalog
     ) -> dict[str, Any]:
         """Arms more and more points, until a hold has ended or the wait is over. Returns the agent's last answer."""
         # A recovery passes most points only once, so its points are armed together.
-        counts = ARMED_COUNTS[2:3] if catalog is self._starting else ARMED_COUNTS
+        counts = ARMED_COUNTS[2:3] if catalog is self._catalogs[STARTING] else ARMED_COUNTS
         hold = {"hold_ns": fault.hold_ns, "freeze": isinstance(fault, CrashAtPoint)}
         passed: dict[str, str] = {}
         seen: dict[str, Any] = {}
@@ -157,6 +191,8 @@ class Points(Mechanism):
         async def ask(do: str, **details: object) -> None:
             seen.update(await self._ask(node, do, **details))
             passed.update(seen["seen"])
+            if seen["reached"] and seen["traced"] and _is_lasting(fault):
+                seen["held_ns"] = max(1, seen["ago_ns"])
 
         for count in counts if points else ():
             deadline = time.monotonic() + fault.wait_ns / 1e9 / len(counts)
@@ -170,7 +206,7 @@ class Points(Mechanism):
             await ask("leave")
             seen["held_ns"] = 0  # a hold may have ended just before, but the thread has gone on since then
         if not fault.point:  # functions that did not run while learning still had their breakpoints
-            catalog.add_round({name: owner for name, owner in passed.items() if name not in catalog.seen})
+            catalog.add({name: owner for name, owner in passed.items() if name not in catalog.seen})
         return seen
 
     async def _start_agent(self, node: RunningNode) -> None:
@@ -178,6 +214,10 @@ class Points(Mechanism):
 
     async def _ask(self, node: RunningNode, do: str, **details: object) -> dict[str, Any]:
         return await self._agents[node.name].ask(do=do, **details)
+
+
+def _is_lasting(fault: PointFault) -> bool:
+    return isinstance(fault, HoldAtPoint) and fault.lasting
 
 
 def _explain_miss(node: str, fault: PointFault, seen: dict[str, Any], known: int) -> str:

@@ -217,12 +217,21 @@ def test_half_of_the_choices_prefer_rare_points_and_few_choose_a_library() -> No
     assert all(first[f"hot{i}"] > 25 > first["library"] for i in range(9))
 
 
-def test_points_of_the_latest_round_are_preferred() -> None:
+@pytest.mark.parametrize(
+    ("other", "hints"),
+    [
+        ("raft.step", {"usual": {"raft.step"}}),
+        ("raft.step", {"preferred": {"wal.cut"}}),
+        ("raftpb.Entry.Marshal", {}),
+    ],
+)
+def test_unusual_and_preferred_points_come_early_and_codecs_late(
+    other: str, hints: dict[str, set[str]]
+) -> None:
     catalog = Catalog()
-    catalog.add_round({"earlier": ""})
-    catalog.add_round({"latest": ""})
-    first = Counter(catalog.choose(Draws(1), number)[0] for number in range(1000))
-    assert 750 < first["latest"] < 850
+    catalog.add_round({"wal.cut": "", other: ""})
+    first = Counter(catalog.choose(Draws(1), number, **hints)[0] for number in range(1000))
+    assert 900 < first["wal.cut"] < 1000
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ The real file always contains all writes. The journal lists the writes that are 
 each of them replaced. A power loss undoes all writes in the journal, and then repeats a random subset of them.
 """
 
+import errno
 import hashlib
 import os
 
@@ -117,7 +118,7 @@ class File(Inode):
 
     def truncate(self, size: int) -> None:
         if size < self.size:
-            old = os.pread(self.fd, self.size - size, size)
+            old = os.pread(self.fd, _find_last_hole(self.fd, size) - size, size)
             os.ftruncate(self.fd, size)
             self._add(Write(size, None, old, self.size))
         elif size > self.size:
@@ -224,6 +225,17 @@ class File(Inode):
                 missing = True
             start = stop
         return missing
+
+
+def _find_last_hole(fd: int, at: int) -> int:
+    """Returns the offset from which a file has no more data. Databases allocate large files in advance."""
+    try:
+        while True:
+            at = os.lseek(fd, os.lseek(fd, at, os.SEEK_DATA), os.SEEK_HOLE)
+    except OSError as problem:
+        if problem.errno != errno.ENXIO:
+            raise
+    return at
 
 
 def _put(fd: int, content: bytes, offset: int) -> None:

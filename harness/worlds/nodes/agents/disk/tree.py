@@ -316,7 +316,7 @@ def checksum(fd: int) -> int:
     """Returns the checksum of an open file. Skips zeros, because many databases allocate large files in advance."""
     found = 0
     for at, block in list_blocks(fd):
-        if block.strip(b"\0"):
+        if block != bytes(len(block)):
             found = crc32(block, crc32(b"%d" % at, found))
     return found
 

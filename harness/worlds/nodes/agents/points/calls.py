@@ -1,9 +1,11 @@
 """Names the system calls that change a file or write a log line. Names stay the same from run to run."""
 
+import glob
 import os
 import re
 import struct
 from collections.abc import Callable, Sequence
+from fnmatch import fnmatchcase
 
 BEFORE, AFTER, LOG = "before ", "after ", "log "
 """The first words of the points at system calls. The name of a function has no space."""
@@ -108,3 +110,13 @@ def name_line(text: str) -> str:
     words = (word.strip("[](){}:,.;\"'") for word in (message[1] if message else line).split())
     kept = [word for word in words if re.fullmatch(r"[A-Za-z_-]{2,}", word) and not _OF_DATE.fullmatch(word)]
     return " ".join(kept[:WORDS_MAX])
+
+
+def match_any(patterns: list[str]) -> Callable[[str], bool]:
+    """Returns a function that says whether a point matches one of these patterns, in which `*` stands for any text."""
+    names = {*patterns}
+    # Unlike a plain `.*` for each star, `fnmatch` stays fast if a pattern has many stars.
+    loose = ["*".join(map(glob.escape, each.split("*"))) for each in patterns if "*" in each]
+    if not loose:
+        return names.__contains__
+    return lambda point: point in names or any(fnmatchcase(point, each) for each in loose)

@@ -98,9 +98,11 @@ def shorten_go_name(symbol: str) -> tuple[str, str]:
     *folders, last = symbol.replace("[...]", "").partition("[")[0].split("/")
     if not (("." in folders[0] and ":" not in folders[0]) if folders else last.startswith("main.")):
         return "", ""
-    if re.match(r"[^.]+\.init\b", last):  # runs before `main`
+    if ".init" in last and re.match(r"[^.]+\.init\b", last):  # runs before `main`
         return "", ""
-    if len(folders) > 1 and re.match(r"v\d+\.", last):  # the path ends with the version of the module
+    if (
+        len(folders) > 1 and last[:1] == "v" and re.match(r"v\d+\.", last)
+    ):  # the path ends with the version of the module
         last = folders[-1] + last[last.index(".") :]
     owner = "/".join(folders[: 2 if folders and folders[0].startswith("git") else 1])
     return last.replace("(*", "").replace(")", ""), owner

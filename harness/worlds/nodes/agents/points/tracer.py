@@ -11,16 +11,14 @@ breakpoint, which looks like a crash.
 
 import contextlib
 import ctypes
-import glob
 import os
 import re
 import signal
 import struct
 import time
 from collections.abc import Callable, Iterable
-from fnmatch import fnmatchcase
 
-from .calls import ON_DESCRIPTOR, ON_PATH, may_name_call, name_call
+from .calls import ON_DESCRIPTOR, ON_PATH, match_any, may_name_call, name_call
 from .functions import Code, Function, read_functions
 
 PEEKUSER, POKEUSER, CONT, DETACH, SYSCALL = 3, 6, 7, 17, 24
@@ -70,14 +68,6 @@ class Process:
                 read_functions(path) if self.has_points and not _INTERPRETER.fullmatch(name) else {}
             )
         self.code = Code(pid, _programs[key])
-
-
-def match_any(patterns: list[str]) -> Callable[[str], bool]:
-    """Returns a function that says whether a point matches one of these patterns, in which `*` stands for any text."""
-    names = {*patterns}
-    # Unlike a plain `.*` for each star, `fnmatch` stays fast if a pattern has many stars.
-    loose = ["*".join(map(glob.escape, each.split("*"))) for each in patterns if "*" in each]
-    return lambda point: point in names or any(fnmatchcase(point, each) for each in loose)
 
 
 class Tracer:

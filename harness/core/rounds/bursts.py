@@ -1,0 +1,190 @@
+"""The load of dense rounds: requests are in flight when a fault begins and when it ends, and few are sent in between.
+
+Each request costs CPU, and those far from any fault rarely show a bug.
+"""
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from sunder.harness.core.session import Session
+from sunder.history.generator import (
+    MS,
+    NEMESIS_THREAD,
+    NEVER,
+    SECOND,
+    Ask,
+    Context,
+    Generator,
+    Pending,
+    Step,
+    bit,
+    wait_until,
+)
+from sunder.history.op import MAINTENANCE, Op
+from sunder.nemeses.draw import log_uniform
+from sunder.nemeses.fault import Disruption, Settle
+from sunder.nemeses.point import AtPoint
+from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule
+from sunder.workloads.several import parts_of
+
+BURST_MAX, BURST_GAP_NS = 12, (MS // 20, 2 * MS)
+"""The most requests in a burst, and the limits for the time between them."""
+
+SLOWER_EVERY = 6
+"""After this many requests, the pauses of the steady flow grow by their first length."""
+PAUSE_NS_MAX = 500 * MS
+
+
+class _Request(NamedTuple):
+    due_ns: int
+    node: str = ""
+    ask: Ask | None = None
+    """By default, the workload's next operation."""
+
+
+class Bursts:
+    """Decides when the operations of a generator without pauses are sent, and to which node. It is a generator itself.
+
+    `work` must run this generator until the given one has ended.
+    """
+
+    def __init__(
+        self, session: Session, operations: Generator, work: Callable[[Generator], Awaitable[None]]
+    ) -> None:
+        self._session, self._operations, self._work = session, operations, work
+        self._nemesis, self._now_ns = session.nemesis, session.world.now_ns
+        self._requests = deque[_Request]()
+        self._read: Ask | None = None
+        """The latest read, as a pattern for the question to a victim."""
+        self._limit_ns = NEVER
+        self._flow(self._rate_ns)
+
+    async def strike(self, steps: Sequence[TimedFault], limit_ns: int) -> None:
+        """Injects the faults and heals of a round. Each step keeps its planned distance from the one before it."""
+        self._limit_ns, nemesis = limit_ns, self._nemesis
+        is_quiet, election_ns = steps[-1].fault == Settle(quiet=True), self._session.test.election_ns
+        calm_ns = NEVER if is_quiet else self._draw("calm", election_ns // 8, 2 * election_ns)
+        nemesis.lag_ns = self._now_ns() - steps[0].time
+        for step in steps:
+            self._flow(calm_ns)
+            await self._sleep_until(step.time + nemesis.lag_ns)
+            if isinstance(step.fault, Settle):
+                break
+            await self._await(lambda ctx: not ctx.busy & bit(NEMESIS_THREAD))
+            if not (is_quiet or step.fault.family == MAINTENANCE or isinstance(step.fault, AtPoint)):
+                await self._prepare(step)
+            if self._now_ns() >= limit_ns:
+                break
+            await self._work(follow_schedule(Schedule(faults=(replace(step, time=0),))))
+            if isinstance(step.fault, Disruption) and step.fault.family != MAINTENANCE:
+                # An injection takes a moment, and a thread reaches most points only while clients work.
+                self._flow(NEVER if is_quiet else self._rate_ns)
+                await self._await(lambda _: nemesis.has_struck)
+            nemesis.lag_ns = self._now_ns() - step.time
+        await self._await(lambda _: not self._requests)
+        if self._now_ns() > self._session.test.time_ns:  # slow faults must not use up the night
+            nemesis.drop_later_rounds()
+
+    def serve(self) -> None:
+        """Lets requests flow at the rate of the test, as they must before a round."""
+        self._flow(self._rate_ns)
+
+    async def _prepare(self, step: TimedFault) -> None:
+        """Begins the burst of a step, and returns at the moment at which the step must strike."""
+        is_heal, victim = not isinstance(step.fault, Disruption), self._nemesis.predict_victim(step.fault)
+        written = (
+            await self._await_write(step.awaits_write_ns, [victim] * is_heal)
+            if step.awaits_write_ns
+            else None
+        )
+        count, gap_ns = self._draw("burst", 1, BURST_MAX), self._draw("burst-gap", *BURST_GAP_NS)
+        before, now_ns = 0 if written else self._draw("before", 1, count), self._now_ns()
+        requests = [_Request(now_ns + i * gap_ns, victim * (i % 2 == 0)) for i in range(count)]
+        strike_ns = now_ns + before * gap_ns
+        if is_heal and self._read:  # the victim is asked as it is healed, and just after
+            is_keyed = (
+                written and written.key and self._read.key and len(parts_of(self._session.workload)) == 1
+            )
+            question = replace(self._read, key=written.key) if written and is_keyed else self._read
+            lead_ns = self._draw("question", MS // 10, 5 * MS)
+            requests[:0] = [
+                _Request(strike_ns, victim, question),
+                _Request(strike_ns + 2 * lead_ns, victim, question),
+            ]
+            strike_ns += lead_ns
+        self._requests = deque(sorted(requests, key=lambda each: each.due_ns))
+        await self._sleep_until(strike_ns)
+
+    async def _await_write(self, patience_ns: int, avoided: Collection[str]) -> Op | None:
+        """Sends requests to the other nodes until one of them acknowledges a write. Returns its invocation."""
+        session, began_ns = self._session, self._now_ns()
+
+        def find_write() -> Op | None:
+            new = (op for op in session.recorder.latest_served.values() if op.time >= began_ns)
+            return next((op for op in new if not self._reads(op)), None)
+
+        self._flow(session.test.election_ns // 4, avoided)
+        await self._await(lambda _: find_write() is not None, began_ns + patience_ns)
+        return find_write()
+
+    # The generator
+
+    def op(self, ctx: Context) -> Step | None:
+        while self._requests and self._requests[0].due_ns <= ctx.time:
+            _, node, ask = self._requests.popleft()
+            if found := self._send(
+                ctx, [node] if node else self._session.world.nodes, ask, spares=ask is None
+            ):
+                return found, self
+        if self._due_ns <= ctx.time:
+            self._sent += 1
+            pause_ns = max(self._gap_ns, min(self._gap_ns * (1 + self._sent // SLOWER_EVERY), PAUSE_NS_MAX))
+            self._due_ns = ctx.time + 1 + ctx.draw("flow", ctx.time) % (2 * pause_ns)
+            nodes = [node for node in self._session.world.nodes if node not in self._avoided]
+            if found := self._send(ctx, nodes, None, spares=not self._avoided):
+                return found, self
+        return Pending(min(self._due_ns, self._requests[0].due_ns if self._requests else NEVER)), self
+
+    def _send(self, ctx: Context, nodes: Collection[str], ask: Ask | None, *, spares: bool) -> Ask | None:
+        """Gives an operation to a free client of these nodes. If it `spares` one on each, that stays free for a question."""
+        names, clients, free = self._session.world.nodes, self._session.test.concurrency, 0
+        for first in (at for at, name in enumerate(names) if name in nodes):
+            own = range(first, clients, len(names))
+            idle = ctx.free & sum(map(bit, own))
+            free |= idle if idle.bit_count() > (spares and len(own) > 2) else 0
+        if not free:
+            return None
+        if ask is None:
+            if (step := self._operations.op(ctx)) is None:
+                return None
+            wanted, self._operations = step
+            if isinstance(wanted, Pending):
+                return None
+            if (ask := wanted).thread is not None:
+                return ask
+            self._read = ask if self._reads(ask) else self._read
+        return replace(ask, thread=replace(ctx, free=free).pick())
+
+    def _flow(self, gap_ns: int, avoided: Collection[str] = ()) -> None:
+        """Sets the mean time between the requests outside of bursts. The first one comes after half of it."""
+        self._gap_ns, self._avoided, self._sent = max(1, gap_ns), avoided, 0
+        self._due_ns = NEVER if gap_ns == NEVER else self._now_ns() + gap_ns // 2
+
+    def _reads(self, op: Ask | Op) -> bool:
+        return any(part.reads_only(op) for part in parts_of(self._session.workload))
+
+    @property
+    def _rate_ns(self) -> int:
+        return int(SECOND / self._session.test.rate)
+
+    def _draw(self, purpose: str, low: int, high: int) -> int:
+        return log_uniform(low, high, self._session.draw, purpose, len(self._nemesis.remaining))
+
+    async def _await(self, is_over: Callable[[Context], bool], end_ns: int = NEVER) -> None:
+        await self._work(wait_until(is_over, min(end_ns, self._limit_ns), poll_ns=SECOND))
+
+    async def _sleep_until(self, end_ns: int) -> None:
+        await self._await(lambda _: False, end_ns)

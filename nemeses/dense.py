@@ -1,0 +1,211 @@
+"""Plans dense rounds: the search of a night (docs/guides/search.md).
+
+A bug needs a few events in the right order, and nobody knows how far apart. So all times are multiples of the database's
+election timeout, and each order of magnitude is equally likely. Some steps wait for an acknowledged write instead of a time.
+"""
+
+from collections.abc import Iterable, Mapping
+
+from msgspec.structs import replace
+
+from sunder.history.generator import NEVER
+from sunder.nemeses import partition, series
+from sunder.nemeses.draw import Draw, choose, log_uniform, shuffle_items
+from sunder.nemeses.fault import Disruption, Partition, Pause, Settle, undo
+from sunder.nemeses.plan import CRASHES, Scope, Strikes
+from sunder.nemeses.point import HOLD_NS_MAX, WAIT_NS_MAX, AtPoint, HoldAtPoint, PointFault
+from sunder.nemeses.schedule import SERIES_MAX, TimedFault
+from sunder.nemeses.target import FOLLOWER, LAST, LEADER, VICTIM, find_victim, resolve_targets
+
+SHARES = {"partition": 6, "point": 6, "kill": 5, "pause": 4, "power": 3}
+"""How likely each family is, if the others have the share 1. Partitions and crashes set off the most code, and a crash at a
+point meets far more narrow windows than one at a random time."""
+
+STRIKES = (1, 2, 2, 3, 4, 6)
+"""The number of strikes in a round."""
+
+GAP, LENGTH, LASTING_HOLD = (0.001, 2), (0.01, 10), (2, 8)
+"""The limits for the time between two strikes, for the length of a fault, and for a hold that spans another fault."""
+
+PATIENCE, POINT_WAIT = 6, 2
+"""How long a step waits for an acknowledged write, and how long for a thread to reach a point."""
+
+AIMS = (LEADER, LEADER, VICTIM, "")
+
+QUIET_EVERY, FAILOVER_EVERY, RELAY_EVERY = 3, 8, 4
+"""One round in so many is quiet, and one tests the failover. One crash in so many is part of a relay."""
+
+AWAY = ("partition", "pause", *CRASHES)
+"""The families that can take one node out of the cluster."""
+
+
+def list_lots(families: Iterable[str]) -> list[str]:
+    """Repeats each family as often as its share says."""
+    return [name for name in families for _ in range(SHARES.get(name, 1))]
+
+
+class DenseStrikes(Strikes):
+    """Chooses the strikes of dense rounds.
+
+    `election_ns` is the unit of all times. `failover_ns` is how long the others may need to serve while one node is away,
+    or 0 if they need not.
+    """
+
+    def __init__(
+        self, weights: Mapping[str, int], scope: Scope, draw: Draw, *, election_ns: int, failover_ns: int
+    ) -> None:
+        super().__init__(weights, scope, draw, varied=True, in_rounds=True)
+        self._election_ns, self._failover_ns = election_ns, failover_ns
+        self._delays_ns = election_ns // 20, 3 * election_ns
+        self._is_quiet = self._is_in_hold = False
+        self._held_until_ns = 0
+        """The end of the latest hold that spans other faults."""
+
+    def plan_rounds(
+        self, part: int, begin_ns: int, end_ns: int, interval_ns: int, *, is_last: bool
+    ) -> list[TimedFault]:
+        self._begin_part(part, begin_ns, NEVER)
+        at_ns = begin_ns
+        while self._list_families() and (at_ns < end_ns or (is_last and self._is_family_owed())):
+            self._burst += 1
+            at_ns = self._plan_round(at_ns + self._election_ns // 4)
+            self.number += 1
+            self._events.append(TimedFault(at_ns, Settle(self._is_quiet), SERIES_MAX * self.number))
+        return self._events
+
+    def _plan_round(self, at_ns: int) -> int:
+        """Plans the strikes of one round, and returns its end."""
+        draw, known = self._draw, len(self._events)
+        is_tested = not self._is_family_owed()
+        self._is_quiet = False
+        if (
+            is_tested
+            and self._failover_ns
+            and self._list_away()
+            and not draw("failover", self._burst) % FAILOVER_EVERY
+        ):
+            self._test_failover(at_ns)
+        else:
+            self._is_quiet = is_tested and not draw("quiet", self._burst) % QUIET_EVERY
+            for _ in range(choose(STRIKES, draw, "strikes", self._burst)):
+                at_ns = self._strike_after(at_ns, is_first=len(self._events) == known)
+        return 1 + max(at_ns, self._held_until_ns, *(each.time for each in self._events[known:]))
+
+    def _strike_after(self, at_ns: int, *, is_first: bool) -> int:
+        """Plans one strike, which overlaps the earlier ones if their locks allow that. Returns when it begins."""
+        self.number += 1
+        families = self._list_families()
+        name = choose(
+            [f for f in families if not self._struck[f]] or list_lots(families),
+            self._draw,
+            "family",
+            self.number,
+        )
+        self._struck[name] += 1
+        is_relay = (
+            name in CRASHES
+            and name in self._list_away()
+            and self._scope.staggers
+            and self._is("relay", RELAY_EVERY)
+        )
+        locks = self._locks(name) | ({"partition"} if is_relay else set[str]())
+        at_ns = max(at_ns, *(self._free_ns.get(lock, 0) for lock in locks)) + self._span(GAP, "gap")
+        self._is_in_hold = at_ns < self._held_until_ns
+        length_ns = self._span(LENGTH, "length")
+        steps = self._relay(name, length_ns) if is_relay else self._faults(name, length_ns, self._election_ns)
+        if steps and isinstance(steps[0].fault, AtPoint):
+            steps = self._at_point(steps[0].fault, steps[1:], at_ns, is_first=is_first)
+        elif name in AWAY and not is_relay:
+            steps = self._await_writes(steps)
+        self._add(steps, at_ns)
+        busy_ns = length_ns if name == "membership" else steps[-1].time
+        self._free_ns |= dict.fromkeys(locks, at_ns + busy_ns)
+        return at_ns
+
+    def _aim(self, disruption: Disruption) -> Disruption:
+        """Aims half of the faults at the leader, or else at the node that has answered last. Aims a quarter at the last victim."""
+        target = VICTIM if self._is_in_hold else choose(AIMS, self._draw, "aim", self.number)
+        target = LAST if target == LEADER and not self._scope.leader else target
+        victim = find_victim(disruption)
+        return (
+            resolve_targets(disruption, {victim: (target,)})
+            if target and victim in self._scope.nodes
+            else disruption
+        )
+
+    def _await_writes(self, steps: list[TimedFault]) -> list[TimedFault]:
+        """Often lets the others acknowledge a write before the heal. Sometimes strikes right after an acknowledgement."""
+        first, second, *rest = steps
+        patience_ns = PATIENCE * self._election_ns * (not self._is_quiet)
+        away = len(getattr(first.fault, "nodes", ()))
+        if self._is("after-write", 3):
+            first = replace(first, awaits_write_ns=patience_ns // 3)
+        if 2 * away < len(self._scope.nodes) and self._is("missed-write", 2):
+            second = replace(second, awaits_write_ns=patience_ns)
+        return [first, second, *rest]
+
+    def _at_point(
+        self, fault: PointFault, heals: list[TimedFault], at_ns: int, *, is_first: bool
+    ) -> list[TimedFault]:
+        """Lets half of the holds last while the next faults strike their node, and are healed."""
+        wait_ns = min(POINT_WAIT * self._election_ns, WAIT_NS_MAX)
+        fault = replace(fault, wait_ns=wait_ns, during="" if is_first else "faults")
+        # On real nodes, faults on clocks use ptrace too, and a process can have only one tracer.
+        if isinstance(fault, HoldAtPoint) and "clock" not in self._weights and self._is("lasts", 2):
+            hold_ns = min(self._span(LASTING_HOLD, "hold"), HOLD_NS_MAX)
+            self._held_until_ns = max(self._held_until_ns, at_ns + hold_ns)
+            return [TimedFault(0, replace(fault, hold_ns=hold_ns, lasting=True))]
+        return [TimedFault(0, fault), *heals]
+
+    def _relay(self, crash: str, length_ns: int) -> list[TimedFault]:
+        """One node misses some writes, and then nodes crash that have just acknowledged them.
+
+        If only the leader crashes, another node must lead that has these writes. So each member gets its turn. If all
+        others crash, the writes must be on their disks. Either side may come back first.
+        """
+        behind, *others = shuffle_items(self._scope.nodes, self._draw, "relay-order", self.number)
+        if self._scope.leader and self._is("succession", 2):
+            first, second = self._take_away(behind, FOLLOWER), CRASHES[crash]((LEADER,))
+        else:
+            first, second = self._take_away(behind, behind), CRASHES[crash](tuple(sorted(others)))
+        early, late = (first, second) if self._is("behind-first", 2) else (second, first)
+        back_ns = length_ns + self._span(GAP, "down")
+        patience_ns = PATIENCE * self._election_ns * (not self._is_quiet)
+        has_majority = early is second or len(second.nodes) == 1
+        return [
+            TimedFault(0, first),
+            TimedFault(length_ns, second, awaits_write_ns=patience_ns),
+            TimedFault(back_ns, undo(early)),
+            TimedFault(
+                back_ns + self._span(LENGTH, "alone"), undo(late), awaits_write_ns=patience_ns * has_majority
+            ),
+        ]
+
+    def _test_failover(self, at_ns: int) -> None:
+        """Takes one node away until the others serve."""
+        self.number += 1
+        node = choose(self._scope.nodes, self._draw, "away", self.number)
+        fault = self._take_away(node, LEADER if self._scope.leader and self._is("leader", 2) else node)
+        heal = TimedFault(self._election_ns // 4, undo(fault), awaits_write_ns=self._failover_ns * 5 // 4)
+        self._add([TimedFault(0, fault), heal], at_ns)
+
+    def _list_away(self) -> list[str]:
+        """Returns the families of this run that can take away any node, if a majority then remains."""
+        nodes = self._scope.nodes
+        possible = (f for f in AWAY if f in self._weights and {*nodes} <= {*self._scope.of(f, self._part)})
+        return [*possible] if len(nodes) >= series.STAGES_NODES_MIN else []
+
+    def _take_away(self, node: str, target: str) -> Disruption:
+        """Returns a fault that hits the target in the place of this node."""
+        family = choose(self._list_away(), self._draw, "away-family", self.number)
+        if family != "partition":
+            return CRASHES.get(family, Pause)((target,))
+        links = partition.block_links("isolate", self._scope.of(family, self._part), (node,))
+        return resolve_targets(Partition("isolate", links), {node: (target,)})
+
+    def _span(self, limits: tuple[float, float], purpose: str) -> int:
+        low_ns, high_ns = (int(each * self._election_ns) for each in limits)
+        return log_uniform(low_ns, high_ns, self._draw, purpose, self.number)
+
+    def _is(self, purpose: str, every: int) -> bool:
+        return self._draw(purpose, self.number) % every == 0

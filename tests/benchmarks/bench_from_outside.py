@@ -1,0 +1,60 @@
+"""Counts the planted bugs that are found without the checker `invariants`, as they would have to be in a user's database.
+
+    python tests/benchmarks/bench_from_outside.py [RUNS] [BUG ...]
+
+Each bug gets RUNS runs of its preset, by default 12. This is compared with the same number of runs, of which the second half
+have the preset's workload and options, but the dense rounds of a night, with power losses and partitions.
+"""
+
+import sys
+from collections.abc import Iterable
+from contextlib import closing
+
+from sunder.harness.campaign.jobs import Job
+from sunder.harness.campaign.pool import run_jobs
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.settings import Settings
+from sunder.harness.planted_bugs.catalog import MUTANTS
+
+FIRST_SEED = 1001
+"""The presets were tuned with low seeds."""
+
+
+def make_settings(preset: str, bug: str | None, seed: int, *, is_dense: bool) -> Settings:
+    usual = resolve(asked := {"mutant": bug, "preset": preset, "seed": seed})
+    if not is_dense or usual.faults or usual.creeping_rot:
+        return usual
+    families = [*dict.fromkeys([*usual.nemesis, "power", "partition"])]
+    return resolve({**asked, "dense": True, "rounds": 0, "swarm": False, "nemesis": families, "time": "80s"})
+
+
+def find(bug: str, seeds: Iterable[int], *, is_dense: bool) -> str:
+    """Returns the first failure that clients can see, or "". The same run must pass without the bug."""
+    preset = MUTANTS[bug].preset
+    with closing(
+        run_jobs([Job(make_settings(preset, bug, seed, is_dense=is_dense)) for seed in seeds], 1)
+    ) as jobs:
+        for done in jobs:
+            seen = [each for each in done.result.fingerprints if not each.startswith("invariants/")]
+            if done.verdict == "invalid" and seen:
+                if is_dense:
+                    [clean] = run_jobs(
+                        [Job(make_settings(preset, None, done.job.settings.seed, is_dense=True))], 1
+                    )
+                    assert clean.verdict != "invalid", clean
+                return seen[0]
+    return ""
+
+
+def main(runs: int, bugs: list[str]) -> None:
+    seeds, steady, mixed = range(FIRST_SEED, FIRST_SEED + runs), 0, 0
+    for bug in bugs:
+        early = find(bug, seeds[: runs // 2], is_dense=False)
+        before, after = (early or find(bug, seeds[runs // 2 :], is_dense=each) for each in (False, True))
+        steady, mixed = steady + bool(before), mixed + bool(after)
+        print(f"{bug:30} {before or '-':45} {after or '-'}", flush=True)
+    print(f"of {len(bugs)} bugs, the presets alone found {steady}; with dense rounds, {mixed} were found")
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]) if sys.argv[1:] else 12, sys.argv[2:] or [*MUTANTS])

@@ -1,0 +1,347 @@
+"""The rules of a night's search: dense rounds, the choice of worlds, and the points that nights remember."""
+
+import json
+import shutil
+import sqlite3
+from collections import Counter
+from contextlib import closing
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import pytest
+from commands import ROOT, printed, python, refused
+
+import sunder
+from sunder.harness.config.registry import DATABASES
+from sunder.history.history import History, Operation
+from sunder.history.journal import read_journal
+
+MS = 1_000_000
+
+
+def run_dense(**more: Any) -> sunder.Result:
+    usual = {
+        "system": "txdb",
+        "workload": "cas-register",
+        "nodes": 3,
+        "concurrency": 12,
+        "keys": 3,
+        "seed": 1,
+    }
+    return sunder.run(**{**usual, "nemesis": "partition,pause,kill", "time": "120s", "dense": True, **more})
+
+
+@pytest.fixture(scope="module")
+def result() -> sunder.Result:
+    return run_dense()
+
+
+@pytest.fixture(scope="module")
+def history(result: sunder.Result) -> History:
+    return result.history
+
+
+def list_faults(history: History) -> list[Operation]:
+    return [op for op in history.nemesis if not op.invoke.meta.get("heal")]
+
+
+def list_requests(history: History, first_ns: int, last_ns: int) -> list[Operation]:
+    return [
+        op for op in history.client if isinstance(op.process, int) and first_ns <= op.invoke.time <= last_ns
+    ]
+
+
+# Dense rounds
+
+
+def test_a_correct_database_is_valid_and_its_run_repeats(result: sunder.Result) -> None:
+    assert result.verdict == "valid"
+    again = sunder.replay(result).history
+    assert [(op.f, op.type, op.value) for op in again.client] == [
+        (op.f, op.type, op.value) for op in result.history.client
+    ]
+
+
+def test_a_fault_costs_few_requests(history: History) -> None:
+    usual = run_dense(dense=None, time="20s").history
+    costs = [len(each.client) / len(list_faults(each)) for each in (history, usual)]
+    assert costs[0] < costs[1] / 5
+
+
+def test_faults_aim_at_the_leader_and_at_the_last_victim(history: History) -> None:
+    faults = list_faults(history)
+    aims = Counter(op.invoke.meta.get("aim") for op in faults)
+    assert aims["leader"] > len(faults) / 4 and aims["last victim"] > len(faults) / 12
+    for first, then in pairwise(faults):
+        if then.invoke.meta.get("aim") == "last victim" and "partition" not in (first.f, then.f):
+            assert {*first.invoke.value["nodes"]} & {*then.invoke.value["nodes"]}
+
+
+def test_every_member_leads_at_some_time(history: History) -> None:
+    hit = (
+        op.invoke.value.get("nodes", ()) for op in history.nemesis if op.invoke.meta.get("aim") == "leader"
+    )
+    assert {nodes[0] for nodes in hit if len(nodes) == 1} == {"n1", "n2", "n3"}
+
+
+def test_the_lengths_of_faults_span_orders_of_magnitude(history: History) -> None:
+    lengths = [
+        b.invoke.time - a.invoke.time
+        for a, b in pairwise(history.nemesis)
+        if (a.f, b.f) == ("pause", "resume")
+    ]
+    assert max(lengths) > 50 * min(lengths)
+
+
+def test_all_times_follow_the_election_timeout() -> None:
+    words = "run --system etcd --dense --nemesis pause --seed 1 --dry-run --option"
+    slow, fast = (printed([*words.split(), f"election_ms={ms}"]).out.count("pause") for ms in (1000, 100))
+    assert fast > 5 * slow
+
+
+def test_requests_are_sent_right_around_most_faults_and_heals(history: History) -> None:
+    steps = [op.invoke.time for op in history.nemesis if op.f != "settle"]
+    assert sum(bool(list_requests(history, at - 2 * MS, at + 2 * MS)) for at in steps) > len(steps) / 2
+
+
+def test_a_victim_is_asked_for_the_write_that_it_has_just_missed(history: History) -> None:
+    def is_asked(heal: Operation) -> bool:
+        at_ns, [victim] = heal.invoke.time, heal.invoke.value["nodes"]
+        writes = (op for op in history.client if op.type == "ok" and op.f != "get" and op.node != victim)
+        missed = {op.key for op in writes if at_ns - 6 * MS <= op.end_ns <= at_ns}
+        return any(
+            (op.f, op.node) == ("get", victim) and op.key in missed
+            for op in list_requests(history, at_ns - 6 * MS, at_ns)
+        )
+
+    heals = [op for op in history.nemesis if op.f == "resume"]
+    assert sum(map(is_asked, heals)) > len(heals) / 6
+
+
+def test_nodes_lose_power_right_after_they_have_acknowledged_a_write() -> None:
+    history = run_dense(nemesis="power", time="40s").history
+    acknowledged = {op.end_ns for op in history.client if op.type == "ok" and op.f != "get"}
+    assert (
+        sum(any(0 <= op.invoke.time - at < 1000 for at in acknowledged) for op in list_faults(history)) >= 3
+    )
+
+
+@pytest.mark.parametrize("more", ["--rounds 1", "--outage-max 3s", "--time 2h"])
+def test_what_needs_a_steady_load_is_refused(more: str) -> None:
+    assert "--dense" in refused(["run", "--dense", *more.split()])
+
+
+# Liveness
+
+STORE = '''
+import sunder
+
+S = 10**9
+
+
+class Server:
+    """All nodes share one disk. A restarted node reports an old position for five seconds."""
+
+    def __init__(self, database, runtime):
+        self.database, self.runtime, self.values = database, runtime, database.disk
+        self.ready_ns = runtime.clock.mono_ns() + 5 * S * bool(self.values and database.says)
+
+    async def start(self):
+        self.runtime.spawn(self.work(), name="work")
+
+    async def work(self):
+        while True:
+            self.database.beats[self.runtime.node] = max(self.database.beats.values(), default=0) + 1
+            if self.runtime.clock.mono_ns() < self.ready_ns:
+                self.runtime.log(self.database.says.format(self.database.beats[self.runtime.node]))
+            await self.runtime.sleep(S // 10)
+
+    async def http(self, request):
+        method, key, _ = request.split(b" ", 2)
+        beats = self.database.beats.values()
+        if method == b"PUT" and self.database.needs_all and max(beats) - min(beats) > 3:
+            return b"HTTP/1.1 503 Busy\\r\\n\\r\\n"
+        if method == b"PUT":
+            self.values[key] = request.partition(b"\\r\\n\\r\\n")[2]
+        position = len(self.values) - (self.runtime.clock.mono_ns() < self.ready_ns)
+        return b"HTTP/1.1 200 OK\\r\\n\\r\\n" + (b"%d" % position if key == b"/" else self.values.get(key, b""))
+
+
+class Client(sunder.Client):
+    is_on_this_machine = False
+
+    async def open(self, node): ...
+
+    async def read(self, key):
+        return await self.ask(f"GET /{key} HTTP/1.1\\r\\n\\r\\n") or None
+
+    async def write(self, key, value):
+        await self.ask(f"PUT /{key} HTTP/1.1\\r\\n\\r\\n{value}")
+
+    async def digest(self):
+        position = int(await self.read(""))
+        return position, f"{position} keys"
+
+    async def ask(self, request):
+        answer = await self.transport.request(request.encode(), S)
+        if b"503" in answer[:13]:
+            raise sunder.Definite("no quorum")
+        return answer.partition(b"\\r\\n\\r\\n")[2]
+
+
+class Claim(sunder.Tolerance):
+    @property
+    def fails_over(self):
+        return self.database.claims
+
+
+class Shared(sunder.Database, sunder.Simulated):
+    tolerance = Claim()
+    claims = sunder.option("whether it guarantees a failover", True)
+    needs_all = sunder.option("whether writes need all nodes", False)
+    says = sunder.option("what a node logs while it is behind", "")
+
+    def simulate(self, node, nodes, runtime):
+        vars(self).setdefault("disk", {})
+        vars(self).setdefault("beats", {})
+        return Server(self, runtime)
+'''
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    path = tmp_path_factory.mktemp("search") / "shared_store.py"
+    path.write_text(STORE)
+    return path
+
+
+@pytest.fixture
+def run(store: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
+    monkeypatch.setattr(DATABASES, "data", dict(DATABASES.data))
+    monkeypatch.setenv("SUNDER_PLUGINS", "")
+    return lambda **more: sunder.run(
+        client=str(store), world="sim", nodes=3, seed=1, recovery_time="10s", **more
+    )
+
+
+@pytest.mark.parametrize(
+    ("options", "verdict"),
+    [
+        ("needs_all=true", "invalid"),
+        ("needs_all=false", "valid"),
+        ("needs_all=true,claims=false", "valid"),
+    ],
+)
+def test_the_others_must_serve_while_one_node_is_away(run: Any, options: str, verdict: str) -> None:
+    result = run(dense=True, nemesis="pause", time="250s", options=options)
+    assert result.verdict == verdict, result
+    assert ("No failover: while only n" in sunder.check(result.history).message) == (verdict == "invalid")
+
+
+@pytest.mark.parametrize(
+    ("line", "known", "verdict"),
+    [
+        ("installed the snapshot at 7", None, "invalid"),
+        ("installed the snapshot at 7", "installed the snapshot", "valid"),
+        ("installed the snapshot of shard {}", None, "valid"),
+        ("waiting until a snapshot is installed", None, "valid"),
+    ],
+)
+def test_work_without_progress_is_a_finding_although_the_member_recovers(
+    run: Any, line: str, known: str | None, verdict: str
+) -> None:
+    faults = [{"at": "1s", "fault": "kill", "nodes": "n2", "for": "0.5s"}, {"at": "2s", "fault": "settle"}]
+    result = run(faults=faults, time="4s", options={"says": line}, known_lines=known)
+    assert result.verdict == verdict, result
+    assert ("Work without progress: n2 logged" in result.message) == (verdict == "invalid")
+
+
+# The night
+
+
+def test_each_kind_of_fault_gets_its_share() -> None:
+    words = ["run", "--nemesis", "all", "--vary", "all", "--dense", "--time", "1s", "--dry-run", "--seed"]
+    plans = [printed([*words, str(seed)]).out for seed in range(40)]
+    assert sum("partition" in plan for plan in plans) >= 15
+    assert all(any(kind in plan for plan in plans) for kind in ("kill", "pause", "power", "wipe", "stop"))
+
+
+def test_the_page_of_a_night_counts_its_faults(tmp_path: Path) -> None:
+    (tmp_path / "night.yaml").write_text(
+        "{seeds: 2, workers: 1, defaults: {dense: true, nemesis: pause, time: 15s, nodes: 3}}"
+    )
+    assert python("-m", "sunder", "campaign", "night.yaml", at=tmp_path).returncode == 0
+    runs = [sunder.run(dense=True, nemesis="pause", time="15s", nodes=3, seed=seed) for seed in (1, 2)]
+    pauses = sum(len(list_faults(each.history)) for each in runs)
+    assert json.loads((tmp_path / "runs/night/night.json").read_text())["counts"]["fault: pause"] == pauses
+    assert f"pause ({pauses})" in (tmp_path / "runs/night/index.html").read_text()
+
+
+@pytest.mark.docker
+def test_a_night_runs_in_lockstep_with_a_share_in_containers_and_says_so() -> None:
+    said = printed(["campaign", "--system", "etcd", "--dry-run"])
+    assert "world=lockstep" in said.out and "world=docker" not in said.out.splitlines()[0]
+    assert "most jobs run in lockstep" in said.err
+    assert "lockstep" not in printed(["campaign", "--system", "etcd", "--world", "docker", "--dry-run"]).out
+
+
+@pytest.fixture
+def place(tmp_path: Path) -> Path:
+    shutil.copy(ROOT / "tests/harness/plugins/lockstep/tiny_store.py", tmp_path)
+    return tmp_path
+
+
+@pytest.mark.nightly
+@pytest.mark.docker
+def test_a_database_that_lockstep_cannot_run_gets_containers(place: Path) -> None:
+    unmodelled = "before=python3 -c 'import ctypes; ctypes.CDLL(None).syscall(321)'"
+    ended = python(
+        "-m",
+        "sunder",
+        "campaign",
+        "--client",
+        "tiny_store.py",
+        "--option",
+        unmodelled,
+        "--budget",
+        "1s",
+        at=place,
+        COLUMNS="500",
+    )
+    assert "none can run in lockstep" in ended.stderr and "system call 321" in ended.stderr
+
+
+@pytest.mark.nightly
+def test_the_next_night_in_lockstep_prefers_the_points_that_were_struck_least(place: Path) -> None:
+    usual = "{system: tiny, world: lockstep, nemesis: point, vary: keys, nodes: 1, concurrency: 3, dense: true, time: 4s}"
+    (place / "night.yaml").write_text(f"{{seeds: 1, again: 0, defaults: {usual}}}")
+    words = ("-m", "sunder", "campaign", "night.yaml", "--plugin", "tiny_store.py")
+    python(*words, at=place)
+    counts = json.loads((place / "runs/night/night.json").read_text())["counts"]
+    known = {name.removeprefix("point: ") for name in counts if name.startswith("point: ")}
+    with closing(sqlite3.connect(place / "runs/night/campaign.sqlite")) as database, database:
+        database.executemany(
+            "INSERT INTO situation VALUES (1, ?, 1000)", [(f"point: worn{n}",) for n in range(50)]
+        )
+    python(*words, at=place)
+    first, second = (
+        json.loads(each.read_text()) for each in sorted(place.glob("runs/night/tiny-*/2*/settings.json"))
+    )
+    assert known and not first.get("points") and {*second["points"][: len(known)]} <= known
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("world", ["lockstep", pytest.param("docker", marks=pytest.mark.docker)])
+def test_a_thread_is_held_across_a_fault_and_its_heal(place: Path, world: str) -> None:
+    (place / "faults.yaml").write_text(
+        "- {at: 0.2s, fault: hold-at-point, nodes: n1, point: before sync log, hold: 5s, lasting: true}\n"
+        "- {at: 0.6s, fault: pause, nodes: n1, for: 0.3s}"
+    )
+    words = f"run --client tiny_store.py --world {world} --nodes 1 --rate 20 --time 10s --faults faults.yaml --seed 1"
+    python("-m", "sunder", *words.split(), at=place)
+    history = read_journal((place / "runs/latest/history.jsonl.gz").read_bytes())
+    hold, _, heal = history.nemesis[:3]
+    served_ns = min(op.end_ns for op in history.client if op.type == "ok" and op.index > hold.end)
+    assert hold.value["verified"] and heal.f == "resume"
+    assert heal.end_ns < hold.invoke.time + 5000 * MS < served_ns
