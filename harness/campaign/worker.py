@@ -10,6 +10,7 @@ import time
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -181,6 +182,8 @@ def answering(execute_name: str) -> Callable[[Request], FinishedJob]:
     apply.current()  # raises an error if this process has not imported the planted bug
     plugins.load_all()
     second, rare = SecondProcess(execute_name), RareMoments()
+    repeating = set[tuple[str, str]]()
+    """The real programs that have repeated a run. A second run of each failure would take much of the night."""
 
     def answer(request: Request) -> FinishedJob:
         # Simulated runs are short, so it is faster to collect garbage only once, after the run.
@@ -191,7 +194,13 @@ def answering(execute_name: str) -> Callable[[Request], FinishedJob]:
             except Exception as problem:
                 return fail_job(request.settings, str(problem), error=traceback.format_exc())
             return FinishedJob(Job(request.settings), Result(verdict=Valid.UNKNOWN, message=""))
-        return work(request, execute, second, rare)
+        subject = request.settings.system, request.settings.world
+        if request.twice is False and subject in repeating:
+            request = msgspec.structs.replace(request, twice=None)
+        done = work(request, execute, second, rare)
+        if done.result.again == SAME and not find_world(request.settings.world).simulated:
+            repeating.add(subject)
+        return done
 
     return answer
 
