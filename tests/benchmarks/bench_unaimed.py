@@ -2,8 +2,10 @@
 
     python tests/benchmarks/bench_unaimed.py FOLDER [BUDGET]
 
-For each release, this runs `sunder campaign --system NAME --budget BUDGET`, by default for 30m. It needs Docker and Go.
-FOLDER gets the releases and the nights. A release whose night is already there does not run again.
+Each release gets five independent campaigns of BUDGET, by default 10m, on one core and without shrinking. The control gets
+six. The machine must be quiet, so that a minute is a minute of CPU; the page has the CPU time that was measured. It needs Go.
+FOLDER gets the releases and the campaigns. A campaign that has ended there does not run again. The class of the database
+is frozen: if it has changed since then, use another folder.
 
 The campaigns know nothing of the table below. It only says afterwards which bug a red run has shown.
 """
@@ -12,31 +14,35 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
-from datetime import UTC, datetime
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
 
+from sunder.checkers.health.maintenance import group_attempts
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.campaign.campaign import DATABASE
 from sunder.harness.campaign.outcomes.database import Outcomes, run_name
+from sunder.harness.common.processes import count_cores
 from sunder.harness.results.run_folder import read_run
 from sunder.history.history import History
 from sunder.history.journal import read_journal
 
 TOP = Path(__file__).parents[2]
 
-CONTROL, NATS = "etcd-3.5.37", "nats-2.10.22"
-RELEASES = ("etcd-3.5.2", "etcd-3.5.5", "etcd-3.5.17", CONTROL, NATS)
+CONTROL = "etcd-3.5.37"
+CAMPAIGNS = {"etcd-3.5.2": 5, "etcd-3.5.5": 5, "etcd-3.5.17": 5, CONTROL: 6}
 
-BUILD = {
-    "etcd": "go mod init etcd && go get go.etcd.io/etcd/server/v3@v$1 && go build -o etcd go.etcd.io/etcd/server/v3",
-    "nats": "GOBIN=$PWD go install github.com/nats-io/nats-server/v2@v$1",
-}
+BUILD = "go mod init etcd; go get go.etcd.io/etcd/server/v3@v$1 && CGO_ENABLED=0 go build -o etcd go.etcd.io/etcd/server/v3"
+
+COST = "cpu-seconds"
+"""The file that a campaign gets when it has ended."""
 
 
 class Run(msgspec.Struct, frozen=True, kw_only=True):
@@ -44,10 +50,10 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
 
     release: str
     verdict: str
-    seconds: float
-    """The time from the beginning of the night until the run's verdict."""
+    campaign: int
     signs: frozenset[str] = frozenset()
     message: str = ""
+    folder: str = ""
 
 
 class Bug(msgspec.Struct, frozen=True):
@@ -71,13 +77,7 @@ class Bug(msgspec.Struct, frozen=True):
 
     @property
     def link(self) -> str:
-        number = self.name.removeprefix("etcd #")
-        page = (
-            f"github.com/etcd-io/etcd/issues/{number}"
-            if number.isdigit()
-            else "jepsen.io/analyses/nats-2.12.1"
-        )
-        return f"[{self.name}](https://{page})"
+        return f"[{self.name}](https://github.com/etcd-io/etcd/issues/{self.name.removeprefix('etcd #')})"
 
 
 OLD, MIDDLE, NEW = "etcd-3.5.2", "etcd-3.5.5", "etcd-3.5.17"
@@ -105,44 +105,61 @@ BUGS = (
     Bug("etcd #20221", "a watch in the future gets old changes", (NEW,), "watch/unrequested !digests",
         "a watch in the future must stay open on a member until this member gets a snapshot"),
     Bug("etcd #20418", "a read is stale after a pause", (NEW,), "linearizability pause|throttle|point !digests",
-        "no run met its window, which is a few instructions wide"),
-    Bug("NATS, Jepsen 2025", "a power loss destroys acknowledged writes", (NATS,), f"{LOSS} power"),
+        "a pause must begin within one round trip, and two messages must then arrive in the wrong order"),
 )  # fmt: skip
 
 
-def run_night(folder: Path, release: str, budget: str) -> None:
-    """Builds a release if it is missing, and runs a night. A red night is no error."""
-    system, _, version = release.partition("-")
-    programs = folder / "releases" / release
-    if not programs.exists():
-        programs.mkdir(parents=True)
-        subprocess.run(["sh", "-c", BUILD[system], "build", version], cwd=programs, check=True)
-    words = [
-        "--system",
-        system,
-        "--option",
-        f"release={programs}",
-        "--budget",
-        budget,
-        "--runs",
-        folder / release,
-    ]
-    subprocess.run([sys.executable, "-m", "sunder", "campaign", *words], check=False)
+def prepare(folder: Path) -> None:
+    """Builds the missing releases, and freezes the class of the database."""
+    for release in CAMPAIGNS:
+        if not (programs := folder / "releases" / release).joinpath("etcd").exists():
+            programs.mkdir(parents=True, exist_ok=True)
+            subprocess.run(
+                ["sh", "-c", BUILD, "build", release.removeprefix("etcd-")], cwd=programs, check=True
+            )
+    frozen, present = folder / "etcd.py", (TOP / "harness/databases/etcd.py").read_bytes()
+    if frozen.exists() and frozen.read_bytes() != present:
+        sys.exit(f"etcd's class differs from {frozen}, so this is another score: use another folder")
+    frozen.write_bytes(present)
 
 
-def read_night(folder: Path, release: str) -> Iterator[Run]:
-    night_folder = folder / release / release.partition("-")[0]
-    outcomes = Outcomes(night_folder / DATABASE)
-    night = outcomes.last()
-    assert night is not None, night_folder
-    for row in outcomes.rows(night):
-        run = night_folder / run_name(row.folder or "")
-        began = re.match(r"\d{8}T\d{6}Z", run.name)
-        start = datetime.strptime(began[0], "%Y%m%dT%H%M%S%z") if began else datetime.now(UTC)
-        seconds = (start - datetime.fromisoformat(night.started)).total_seconds() + row.seconds
-        signs = frozenset(list_signs(run) if row.verdict == "invalid" else ())
-        yield Run(release=release, verdict=row.verdict, seconds=seconds, signs=signs, message=row.message)
-    outcomes.close()
+def run_campaign(folder: Path, release: str, number: int, budget: str) -> None:
+    """Runs a campaign, unless it has ended before. A red one is no error."""
+    if (runs := folder / release / str(number)).joinpath(COST).exists():
+        return
+    shutil.rmtree(runs, ignore_errors=True)  # a part of a campaign would be an extra chance
+    words = f"campaign --system etcd --world lockstep --workers 1 --no-shrink --budget {budget}".split()
+    words += ["--option", f"release={folder / 'releases' / release}", "--runs", str(runs)]
+    _, status, usage = os.wait4(
+        os.posix_spawn(sys.executable, [sys.executable, "-m", "sunder", *words], os.environ), 0
+    )
+    assert os.waitstatus_to_exitcode(status) in (0, 1, 2, 255), f"the campaign in {runs} did not end"
+    (runs / COST).write_text(str(usage.ru_utime + usage.ru_stime))
+
+
+def read_campaign(folder: Path, release: str, number: int) -> tuple[list[Run], Counter[str]]:
+    """Returns the runs of a campaign, and its totals: `minutes` of CPU, `fault` and `maintenance`."""
+    place = folder / release / str(number)
+    runs, totals = list[Run](), Counter(minutes=float((place / COST).read_text()) / 60)
+    with closing(Outcomes(place / "etcd" / DATABASE)) as outcomes:
+        night = outcomes.last()
+        assert night is not None, place
+        for name, times in outcomes.list_situations(night).items():
+            totals[name.partition(":")[0]] += times
+        for row in outcomes.rows(night):
+            run = place / "etcd" / run_name(row.folder or "")
+            signs = frozenset(list_signs(run) if row.verdict == "invalid" else ())
+            runs.append(
+                Run(
+                    release=release,
+                    campaign=number,
+                    verdict=row.verdict,
+                    signs=signs,
+                    message=row.message,
+                    folder=str(run),
+                )
+            )
+    return runs, totals
 
 
 def list_signs(folder: Path) -> Iterator[str]:
@@ -151,7 +168,8 @@ def list_signs(folder: Path) -> Iterator[str]:
     assert saved.result is not None, folder
     history = read_journal((folder / "history.jsonl.gz").read_bytes())
     yield from saved.settings.nemesis
-    yield from (name for name, value in saved.settings.options if value)
+    audits = "audit" in group_attempts(history)
+    yield from (name for name, value in saved.settings.options if value and (audits or name != "audit_lag"))
     yield from ["one-node"] * (saved.settings.nodes == 1)
     for verdict in saved.result.checks:
         for anomaly in verdict.anomalies:
@@ -172,49 +190,63 @@ def _misses_compacted_delete(history: History, anomaly: Anomaly) -> bool:
     return anomaly.kind in ("lost", "late") and any(start + 1 in deleted for start in starts)
 
 
-def find_first(bug: Bug, runs: Iterable[Run]) -> Run | None:
-    return min((run for run in runs if bug.is_shown_by(run)), key=lambda run: run.seconds, default=None)
+def find_campaigns(bug: Bug, runs: Iterable[Run]) -> Counter[str]:
+    """Counts the campaigns of each release that have shown a bug. Those of the control do not count."""
+    found = {(run.release, run.campaign) for run in runs if bug.is_shown_by(run) and run.release != CONTROL}
+    return Counter(release for release, _ in sorted(found))
 
 
 def describe_score(runs: Sequence[Run]) -> str:
-    """Returns the table of the README: the bugs that were found, and the time to each."""
-    found = [(bug, first) for bug in BUGS if (first := find_first(bug, runs))]
-    of_etcd = [sum(bug.name.startswith("etcd") for bug in each) for each in ([bug for bug, _ in found], BUGS)]
-    rows = (
-        f"| {bug.link} | {bug.harm} | {first.release.replace('-', ' ')} | {max(1, round(first.seconds / 60))} min |"
-        for bug, first in found
-    )
-    headline = f"One night on each release found {of_etcd[0]} of the {of_etcd[1]} bugs in the track record of etcd's own robustness tests."
+    """Returns the table of the README: the bugs that were found, and by how many campaigns."""
+    rows = [
+        f"| {bug.link} | {bug.harm} | "
+        + ", ".join(
+            f"{found[each]} of {CAMPAIGNS[each]} on {each.removeprefix('etcd-')}"
+            for each in bug.releases
+            if each != CONTROL
+        )
+        + " |"
+        for bug in BUGS
+        if (found := find_campaigns(bug, runs))
+    ]
+    headline = f"Five short campaigns on each of three releases found {len(rows)} of the {len(BUGS)} bugs in the track record of etcd's own robustness tests."
     return "\n".join(
-        [headline, "", "| published bug | what happens | release | found after |", "|---|---|---|--:|", *rows]
+        [headline, "", "| published bug | what happens | campaigns that found it |", "|---|---|---|", *rows]
     )
 
 
-def describe_rest(runs: Sequence[Run]) -> str:
-    """Returns the tables of the missed bugs and of all nights."""
-    missed = [f"| {bug.link} | {bug.harm} | {bug.lacking} |" for bug in BUGS if not find_first(bug, runs)]
+def describe_rest(runs: Sequence[Run], totals: Mapping[str, Counter[str]]) -> str:
+    """Returns the tables of the missed bugs and of all campaigns."""
+    missed = [f"| {bug.link} | {bug.harm} | {bug.lacking} |" for bug in BUGS if not find_campaigns(bug, runs)]
     lines = ["| missed bug | what happens | what is lacking |", "|---|---|---|", *missed, ""]
     lines += [
-        "| release | runs | valid | invalid | of these, no bug above | unknown or error |",
-        "|---|--:|--:|--:|--:|--:|",
+        "| release | minutes of CPU | faults | maintenance | runs | valid | invalid | of these, no bug above | unknown or error |",
+        "|---|" + "--:|" * 8,
     ]
-    for release in RELEASES:
+    for release, total in totals.items():
         own = [run for run in runs if run.release == release]
         counts = Counter(run.verdict for run in own)
         other = sum(run.verdict == "invalid" and not any(bug.is_shown_by(run) for bug in BUGS) for run in own)
-        name, rest = (
-            release.replace("-", " ") + " (control)" * (release == CONTROL),
-            len(own) - counts["valid"] - counts["invalid"],
-        )
-        lines.append(f"| {name} | {len(own)} | {counts['valid']} | {counts['invalid']} | {other} | {rest} |")
+        numbers = [
+            total["minutes"],
+            total["fault"],
+            total["maintenance"],
+            len(own),
+            counts["valid"],
+            counts["invalid"],
+            other,
+        ]
+        numbers.append(len(own) - counts["valid"] - counts["invalid"])
+        name = release.replace("-", " ") + " (control)" * (release == CONTROL)
+        lines.append(f"| {name} | {' | '.join(f'{each:,.0f}' for each in numbers)} |")
     return "\n".join(lines)
 
 
-def write_pages(runs: Sequence[Run], top: Path) -> None:
+def write_pages(runs: Sequence[Run], totals: Mapping[str, Counter[str]], top: Path) -> None:
     score = describe_score(runs)
     for name, text in (
         ("README.md", score),
-        ("docs/reference/score.md", f"{score}\n\n{describe_rest(runs)}"),
+        ("docs/reference/score.md", f"{score}\n\n{describe_rest(runs, totals)}"),
     ):
         before, _, rest = (top / name).read_text("utf-8").partition("<!-- unaimed -->\n")
         (top / name).write_text(
@@ -222,16 +254,28 @@ def write_pages(runs: Sequence[Run], top: Path) -> None:
         )
 
 
-def main(folder: Path, budget: str = "30m") -> None:
-    for release in RELEASES:
-        if not (folder / release).exists():
-            run_night(folder, release, budget)
-    runs = [run for release in RELEASES for run in read_night(folder, release)]
-    write_pages(runs, TOP)
-    print(describe_score(runs), describe_rest(runs), sep="\n\n")
-    for run in runs:
-        if run.verdict == "invalid" and not any(bug.is_shown_by(run) for bug in BUGS):
-            print(f"\nno bug above: {run.release}: {run.message}")
+def main(folder: Path, budget: str = "10m") -> None:
+    prepare(folder)
+    campaigns = [
+        (each, number) for number in range(1, 7) for each, count in CAMPAIGNS.items() if number <= count
+    ]
+    with ThreadPoolExecutor(count_cores()) as cores:
+        [*cores.map(lambda each: run_campaign(folder, *each, budget), campaigns)]
+    runs, totals = list[Run](), {release: Counter[str]() for release in CAMPAIGNS}
+    for release, number in campaigns:
+        own, total = read_campaign(folder, release, number)
+        runs += own
+        totals[release] += total
+    write_pages(runs, totals, TOP)
+    print(
+        describe_score(runs),
+        describe_rest(runs, totals),
+        "Trace one run of each bug to its cause:",
+        sep="\n\n",
+    )
+    for run in (each for each in runs if each.verdict == "invalid"):
+        names = ", ".join(bug.name for bug in BUGS if bug.is_shown_by(run))
+        print(f"\n{names or 'no bug above'}: {run.folder}\n{run.message}")
 
 
 if __name__ == "__main__":
