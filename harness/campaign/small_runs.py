@@ -81,15 +81,21 @@ def showing(job: Path) -> dict[str, Path]:
 
     If a failure has no small run of its own, returns another small run that also shows it.
     """
-    found: dict[str, Path] = {}
+    found, readable = dict[str, Path](), set[Path]()
     for test in sorted(job.glob(f"*/{TEST}")):
         try:
             saved = run_folder.read_run(test.parent).result
         except UsageError:
             continue  # a damaged file must not prevent the summary of the night
+        readable.add(test.parent)
         for fingerprint in saved.fingerprints if saved else ():
             own = folder_of(job, fingerprint)
             found[fingerprint] = own if (own / TEST).is_file() else test.parent
+    with suppress(UsageError):  # a small run may show another kind of loss than its job
+        whole = run_folder.read_run(job).result
+        found |= {
+            f: run for f in (whole.fingerprints if whole else ()) if (run := folder_of(job, f)) in readable
+        }
     return found
 
 

@@ -68,7 +68,7 @@ def find_conditions(settings: Settings, schedule: Schedule) -> Conditions:
         faults=tuple(sorted(list_faults(schedule))),
         tuning={name: known[name].text(value) for name, value in sorted(read_tuning(schedule).items())},
         options={name: known[name].text(value) for name, value in own if not known[name].is_tuning},
-        nodes=len(schedule.nodes),
+        nodes=len(schedule.nodes) - settings.spares,
     )
 
 

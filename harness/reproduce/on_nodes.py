@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from sunder.checkers.verdict import Anomaly
+from sunder.checkers.verdict import LOST, Anomaly
 from sunder.harness.common import screen
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import find_world
@@ -76,6 +76,8 @@ class Attempts:
         """The combined failure rate of all schedules that `repeat` has made fail."""
         self.wanted = wanted
         self.signature = source.find_signature(wanted)
+        self.takes_any_loss = False
+        """Whether all kinds of lost data count. A fault may decide only whether a write vanishes or is overwritten."""
         self.count = 0
         self.doing = ""
         """The purpose of the current attempts, as the progress line shows it."""
@@ -120,10 +122,11 @@ class Attempts:
 
     def find_failure(self, result: Result) -> Failure | None:
         """Returns the first failure of the wanted kind. The same faults may affect another key in each attempt."""
-        shown = ((v.checker, a) for v in result.checks if v.fails for a in v.anomalies)
-        return next(
-            ((name, a.kind, a.key) for name, a in shown if signature(name, a) == self.signature), None
-        )
+        shown = [(v.checker, a) for v in result.checks if v.fails for a in v.anomalies]
+        same = [(name, a) for name, a in shown if signature(name, a) == self.signature]
+        if self.takes_any_loss and self.wanted[1] in LOST:
+            same += [(name, a) for name, a in shown if name == self.wanted[0] and a.kind in LOST]
+        return next(((name, a.kind, a.key) for name, a in same), None)
 
     def result_of(self, schedule: Schedule) -> Result | None:
         return self._failed.get(msgspec.json.encode(schedule))

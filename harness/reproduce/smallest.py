@@ -97,6 +97,8 @@ def _find_needs(
     knows_needs = interrupted = False
     with screen.line() as show:
         attempts = on_nodes.Attempts(source, settings, wanted, show, end)
+        # On real nodes, the search for a commit needs the same kind.
+        attempts.takes_any_loss = find_world(settings.world).simulated
         search = needs.Search(attempts, settings, source.pace(settings.world))
         try:
             if search.keep_rounds(source.anomaly(wanted)):

@@ -95,6 +95,8 @@ def title(bug: Bug) -> str:
     words = bug.message.partition(": ")[0]
     if is_alarm(bug.failure) and (origin := bug.failure.split("/")[2:3]):
         words += f": {origin[0].partition(', ')[0]}"
+    elif bug.is_final and not bug.commit and bug.conditions and bug.conditions.faults:
+        words += f" after {' and '.join(bug.conditions.faults)}"
     words = cut(words, TITLE_MAX)
     return f"{words[:1].upper()}{words[1:]}"
 

@@ -89,6 +89,7 @@ def test_losses_with_different_needs_are_different_bugs() -> None:
         lost("kill", "kill"), lost("kill power-loss", "power-loss"), lost("kill segment=4", "segment=4")
     )
     assert {entry.bug.id for entry in found.entries} == {KILL, POWER, f"{LOST}+no-fault+segment"}
+    assert "Lost after power-loss" in message.text(found)
     assert "Needs no fault, with segment=4. Shows on 3 nodes." in message.markdown(found)
 
 
