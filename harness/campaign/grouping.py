@@ -260,7 +260,9 @@ class Cards:
         """Returns a bug that the tiny run of another symptom shows too. With more faults, a bug may do more harm."""
         symptom = _name_symptom(other.failure)
         for bug in self.final.values():
-            is_shown = {*map(_name_symptom, bug.fingerprints)} & (self._list_symptoms(run) - {symptom})
+            is_shown = {*map(_name_symptom, bug.fingerprints), *self.symptoms[bug.id]} & (
+                self._list_symptoms(run) - {symptom}
+            )
             is_possible = (
                 bug.conditions and needs.satisfy(bug.conditions) and self._has_symptom(bug, other, run)
             )
