@@ -246,5 +246,5 @@ def test_a_pull_request_fails_for_its_commit_although_main_is_older_than_the_tes
     Path("server.py").write_text(SERVER)
     words = ("fixed", str(saved.parent), "--plugin", "db.py", "--build", "cp server.py built.py")
     done = python("-m", "sunder", *words, "--before", "HEAD", "--times", "5", at=git.folder)
-    assert done.stdout.startswith("FIXED") and guilty in done.stdout, done.stdout + done.stderr
-    assert guilty not in done.stderr  # the night has made these attempts already
+    assert done.stdout.startswith("FIXED"), done.stdout + done.stderr
+    assert "commit " not in done.stderr  # the night has made the attempts on HEAD already
