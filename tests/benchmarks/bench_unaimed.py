@@ -209,7 +209,8 @@ def describe_score(runs: Sequence[Run]) -> str:
         for bug in BUGS
         if (found := find_campaigns(bug, runs))
     ]
-    headline = f"Five short campaigns on each of three releases found {len(rows)} of the {len(BUGS)} bugs in the track record of etcd's own robustness tests."
+    headline = f"Five short campaigns on each of three releases found {len(rows)} of the {len(BUGS)} bugs"
+    headline += " in the track record of etcd's own robustness tests."
     return "\n".join(
         [headline, "", "| published bug | what happens | campaigns that found it |", "|---|---|---|", *rows]
     )
