@@ -25,6 +25,9 @@ SECOND = 1_000_000_000
 
 POLL_NS = 20 * MS
 
+TICK_NS = 1
+"""A step waits this long after the answer that it has waited for. Otherwise, a replay could change their order."""
+
 SKIPPED_MAX = 100_000
 """The maximum number of operations to skip in search of one with a certain name."""
 

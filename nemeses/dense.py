@@ -33,7 +33,7 @@ PATIENCE, POINT_WAIT = 6, 2
 AIMS = (LEADER, LEADER, VICTIM, "")
 
 QUIET_EVERY, FAILOVER_EVERY, RELAY_EVERY = 3, 8, 4
-"""One round in so many is quiet, and one tests the failover. One crash in so many is part of a relay."""
+"""One round in so many is quiet, and one tests the failover, as the first one does. One crash in so many is part of a relay."""
 
 AWAY = ("partition", "pause", *CRASHES)
 """The families that can take one node out of the cluster."""
@@ -50,6 +50,8 @@ class DenseStrikes(Strikes):
     `election_ns` is the unit of all times. `failover_ns` is how long the others may need to serve while one node is away,
     or 0 if they need not.
     """
+
+    ends_on_time = False
 
     def __init__(
         self, weights: Mapping[str, int], scope: Scope, draw: Draw, *, election_ns: int, failover_ns: int
@@ -78,12 +80,8 @@ class DenseStrikes(Strikes):
         draw, known = self._draw, len(self._events)
         is_tested = not self._is_family_owed()
         self._is_quiet = False
-        if (
-            is_tested
-            and self._failover_ns
-            and self._list_away()
-            and not draw("failover", self._burst) % FAILOVER_EVERY
-        ):
+        is_failover = self._burst == 1 or not draw("failover", self._burst) % FAILOVER_EVERY
+        if is_failover and self._failover_ns and self._list_away():
             self._test_failover(at_ns)
         else:
             self._is_quiet = is_tested and not draw("quiet", self._burst) % QUIET_EVERY
@@ -110,6 +108,7 @@ class DenseStrikes(Strikes):
         )
         locks = self._locks(name) | ({"partition"} if is_relay else set[str]())
         at_ns = max(at_ns, *(self._free_ns.get(lock, 0) for lock in locks)) + self._span(GAP, "gap")
+        at_ns = max(at_ns, self._held_until_ns) if name == "point" else at_ns  # it would end the hold
         self._is_in_hold = at_ns < self._held_until_ns
         length_ns = self._span(LENGTH, "length")
         steps = self._relay(name, length_ns) if is_relay else self._faults(name, length_ns, self._election_ns)
@@ -117,6 +116,8 @@ class DenseStrikes(Strikes):
             steps = self._at_point(steps[0].fault, steps[1:], at_ns, is_first=is_first)
         elif name in AWAY and not is_relay:
             steps = self._await_writes(steps)
+        elif name == "rollback":  # there must be something to undo
+            steps[1] = replace(steps[1], awaits_write_ns=PATIENCE * self._election_ns)
         self._add(steps, at_ns)
         busy_ns = length_ns if name == "membership" else steps[-1].time
         self._free_ns |= dict.fromkeys(locks, at_ns + busy_ns)

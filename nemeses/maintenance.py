@@ -60,7 +60,11 @@ def add_maintenance(
     events = [*_in_background(planned, operations, nodes, window_ns, draw, unit_ns)]
     earlier_ns = window_ns[0]
     for event in planned:
-        if isinstance(event.fault, (*STOPPING, AtPoint)) and draw("aimed", event.order) % 2:
+        if (
+            isinstance(event.fault, (*STOPPING, AtPoint))
+            and not event.awaits_write_ns
+            and draw("aimed", event.order) % 2
+        ):
             events += _aim(event, operations, earlier_ns, draw)
         else:
             events.append(event)
@@ -113,4 +117,4 @@ def _aim(event: TimedFault, operations: Mapping[str, str], earliest_ns: int, dra
         event.order + SERIES_MAX // 2,  # it belongs to the same strike
     )
     fault = replace(event.fault, during=name) if isinstance(event.fault, AtPoint) else event.fault
-    return [operation, replace(event, fault=fault, awaits_write_ns=0)]
+    return [operation, replace(event, fault=fault)]

@@ -157,7 +157,7 @@ def plan_parts(strikes: "Strikes", windows: list[tuple[int, int]], interval_ns: 
         if not is_last:
             planned.append(TimedFault(end_ns + late_ns, Quiesce(), SERIES_MAX * (strikes.number + 1) - 1))
     planned.sort(key=lambda e: (e.time, e.order))
-    return _cut_last_round(planned, windows[-1][1]) if in_rounds else planned
+    return _cut_last_round(planned, windows[-1][1]) if in_rounds and strikes.ends_on_time else planned
 
 
 def _cut_last_round(planned: list[TimedFault], end_ns: int) -> list[TimedFault]:
@@ -203,6 +203,9 @@ class Strikes:
 
     Strikes are numbered through the whole run, not separately for each part.
     """
+
+    ends_on_time = True
+    """Whether the end of the run cuts the last round short."""
 
     def __init__(
         self, weights: Mapping[str, int], scope: Scope, draw: Draw, *, varied: bool, in_rounds: bool

@@ -105,9 +105,16 @@ def _is_forgotten(graph: Graph, write: Any, ancestor: Any, restored: Sequence[Re
 
     A client keeps its context across a restore. The database then cannot know what an undone write had replaced.
     """
+    covers = graph.descent
     return ancestor not in graph.contexts[write] and any(
-        graph.puts[ancestor].index < each.backup_end and each.begin < graph.puts[write].end
+        each.backup_begin < put.end
+        and put.index < each.end
+        and covers(write, value)
+        and covers(value, ancestor)
         for each in restored
+        if graph.puts[ancestor].index < each.backup_end and each.begin < graph.puts[write].end
+        for value, put in graph.puts.items()
+        if value not in (write, ancestor)
     )
 
 

@@ -6,7 +6,7 @@ from itertools import pairwise
 from sunder.checkers.health.errors import READS, error_of, is_answer
 from sunder.checkers.health.faults import description, evidence, family_of
 from sunder.checkers.health.outages import kind_of
-from sunder.checkers.health.recovery import ATTEMPTS_MIN, NEED_OPERATOR
+from sunder.checkers.health.recovery import ATTEMPTS_MIN
 from sunder.checkers.observations import list_exits
 from sunder.checkers.verdict import Anomaly, anomaly, get_guarantee_options
 from sunder.history.history import History, Operation
@@ -20,6 +20,12 @@ AWAY = {
     "partition": "cut off",
 }
 
+MAY_CHANGE_NOTHING = ("assign", "dequeue", "drain")
+"""These operations are no reads, but their success does not show that the cluster accepts writes."""
+
+WEAKENING = ("membership", "rot", "fsync")
+"""After these families, a cluster may have settled with a member less, or with damage that nobody has met yet."""
+
 
 def find_missed_failovers(history: History) -> Iterator[Anomaly]:
     """Judges each fault that has hit one node of a settled cluster, until the next step of the nemesis."""
@@ -27,11 +33,12 @@ def find_missed_failovers(history: History) -> Iterator[Anomaly]:
         return
     steps = [op for op in history.nemesis if family_of(op) != MAINTENANCE]
     crashed_ns = min((each.at_ns for each in list_exits(history) if not each.cause), default=float("inf"))
-    for before, (fault, after) in zip(steps, pairwise(steps[1:]), strict=False):
-        if family_of(before) in NEED_OPERATOR or crashed_ns < after.invoke.time:
+    for before, (fault, after) in zip([None, *steps], pairwise(steps), strict=False):
+        if family_of(fault) in WEAKENING or crashed_ns < after.invoke.time:
             return  # a second node may be missing
         due_ns = fault.end_ns + seconds_max * 1e9
-        is_alone = before.f == SETTLE and evidence(before).get("verified") and evidence(fault).get("verified")
+        is_settled = before is None or (before.f == SETTLE and evidence(before).get("verified"))
+        is_alone = is_settled and evidence(fault).get("verified")
         if not (is_alone and due_ns < after.invoke.time and (node := _find_absent_node(history, fault))):
             continue
         writes = [
@@ -63,7 +70,7 @@ def _is_write(op: Operation) -> bool:
     # The absent node's client may hold a lock.
     return (
         op.parent is None
-        and op.f not in ("acquire", "release")
+        and op.f not in ("acquire", "release", *MAY_CHANGE_NOTHING)
         and (kind_of(op) if op.f == "txn" else op.f) not in READS
     )
 

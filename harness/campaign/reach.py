@@ -79,7 +79,7 @@ def list_situations(asked: Settings, drawn: Settings, result: Result) -> dict[st
     for name in list_families(asked) if ALL in asked.nemesis else (each for each in families if each in met):
         if name != MAINTENANCE:
             found[f"{FAULT}: {name}"] = families[name]["verified"] if name in met else 0
-    if MAINTENANCE in drawn.nemesis:
+    if MAINTENANCE in (list_families(asked) if ALL in asked.nemesis else drawn.nemesis):
         attempts = group_attempts(result.history)
         for name in list_targets(make_test(drawn)):
             found[f"{OPERATION}: {name}"] = sum(each.has_worked for each in attempts.get(name, ()))

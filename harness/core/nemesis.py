@@ -101,6 +101,8 @@ class Nemesis:
         """The nodes that the faults of this round have hit. The latest one comes last."""
         self._hit: dict[str | None, str] = {}
         """The node that the latest fault of each family has hit most. The key None stands for any family."""
+        self._effective = set[str]()
+        """The families that have had an effect."""
         self._broken: dict[Heal, set[str]] = {}
         """The heals that are still needed, each without its nodes, and the nodes that need it."""
         self.standing: dict[str, type[Action]] = {}
@@ -248,10 +250,9 @@ class Nemesis:
         self.planned = continue_plan(self.planned, self._invoked, other, now_ns)
 
     def drop_later_rounds(self) -> None:
-        """Lets the present round be the last one, unless a family would then never strike."""
-        kept = self.planned[: self._invoked + len(split_round(self.remaining)[0]) + 1]
-        if families_in(kept) == families_in(self.planned):
-            self.planned = kept
+        """Lets the present round be the last one, if each family has had an effect."""
+        if families_in(self.planned) <= self._effective:
+            del self.planned[self._invoked + len(split_round(self.remaining)[0]) + 1 :]
 
     def stretch_round(self, factor: float) -> None:
         """Makes the next round last this many times as long. Its end stays, so it must begin with a greater lag."""
@@ -383,6 +384,7 @@ class Nemesis:
         elif faults.is_instant(fault) and fault.family != MAINTENANCE:
             self.ended_ns = max(self.ended_ns, evidence.verified_ns)
         if isinstance(fault, Disruption):
+            self._effective.update([fault.family] * evidence.verified)
             if evidence.verified and not faults.is_instant(fault):
                 self.standing[fault.family if isinstance(fault, Custom) else name] = fault.heal
         elif not isinstance(fault, EndCustom):

@@ -103,7 +103,7 @@ def _load(history: History, verdicts: Sequence[Verdict]) -> str:
     )
     if not (isinstance(sent, int) and planned and seconds and "heal" in history.phases):
         return ""
-    if history.header.config.get("dense"):
+    if history.header.config.get("dense") and any(op.f == SETTLE for op in history.nemesis):
         return f"{sent:,} operations sent, in bursts around the faults"
     if settles := [op for op in history.nemesis if op.f == SETTLE and op.complete is not None]:
         # Rounds make a run longer. Its clients rest between them, unless it is a soak.

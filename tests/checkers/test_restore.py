@@ -17,6 +17,10 @@ def did(f: str, value: Any = None, answer: Any = None, *, client: int = 0) -> li
     return [Op(client, "invoke", f, "x", value), Op(client, "ok", f, "x", answer)]
 
 
+def replaces(value: int, old: list[int]) -> list[Op]:
+    return [Op(0, "invoke", "put", "x", value, meta={"context": old}), Op(0, "ok", "put", "x", value)]
+
+
 def begins(f: str, value: Any = None, *, client: int) -> list[Op]:
     return did(f, value, client=client)[:1]
 
@@ -114,9 +118,13 @@ def test_elements_of_a_set_survive_a_restore(kept: list[int], *, valid: bool) ->
 
 @pytest.mark.parametrize(("context", "expected"), [([2], Valid.VALID), ([1], Valid.INVALID)])
 def test_a_restore_forgets_what_an_undone_write_had_replaced(context: list[int], expected: Valid) -> None:
-    def replaces(value: int, old: list[int]) -> list[Op]:
-        return [Op(0, "invoke", "put", "x", value, meta={"context": old}), Op(0, "ok", "put", "x", value)]
-
     before = replaces(1, []), reads(1), backup(replaces(2, [1])), reads(2)
     after = restore(), replaces(3, context), reads(1, 3)
     assert verdict(*before, *after, checker="siblings") is expected
+
+
+def test_a_restore_does_not_excuse_siblings_that_later_writes_have_replaced() -> None:
+    later = replaces(2, [1]), reads(2), replaces(3, [2]), reads(1, 3)
+    assert (
+        verdict(replaces(1, []), reads(1), backup(), restore(), *later, checker="siblings") is Valid.INVALID
+    )

@@ -24,7 +24,8 @@ _FINISHED = re.compile(
     r"\b(installed|restored|applied|loaded)\b|(sync|transfer|up)\W+(finished|completed?)\b", re.IGNORECASE
 )
 _PARTLY = re.compile(
-    r"chunk|part|file|segment|batch|block|entr[yi]|wait|fail|\bnot?\b|already|last", re.IGNORECASE
+    r"\b(chunks?|parts?|files?|segments?|batch|blocks?|entry|entries|wait\w*|fail\w*|not?|already|last)\b(?![-=])",
+    re.IGNORECASE,
 )
 _STAMP = re.compile(r"\d\d:\d\d:\d\d([.,]\d+)?|\b1\d{9}\.\d+")
 

@@ -9,12 +9,14 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from sunder.checkers.health.failover import MAY_CHANGE_NOTHING
 from sunder.harness.core.session import Session
 from sunder.history.generator import (
     MS,
     NEMESIS_THREAD,
     NEVER,
     SECOND,
+    TICK_NS,
     Ask,
     Context,
     Generator,
@@ -67,7 +69,7 @@ class Bursts:
         self._limit_ns, nemesis = limit_ns, self._nemesis
         is_quiet, election_ns = steps[-1].fault == Settle(quiet=True), self._session.test.election_ns
         calm_ns = NEVER if is_quiet else self._draw("calm", election_ns // 8, 2 * election_ns)
-        nemesis.lag_ns = self._now_ns() - steps[0].time
+        nemesis.lag_ns = self._now_ns() + TICK_NS - steps[0].time
         for step in steps:
             self._flow(calm_ns)
             await self._sleep_until(step.time + nemesis.lag_ns)
@@ -124,7 +126,7 @@ class Bursts:
 
         def find_write() -> Op | None:
             new = (op for op in session.recorder.latest_served.values() if op.time >= began_ns)
-            return next((op for op in new if not self._reads(op)), None)
+            return next((op for op in new if not (self._reads(op) or op.f in MAY_CHANGE_NOTHING)), None)
 
         self._flow(session.test.election_ns // 4, avoided)
         await self._await(lambda _: find_write() is not None, began_ns + patience_ns)
@@ -185,6 +187,7 @@ class Bursts:
 
     async def _await(self, is_over: Callable[[Context], bool], end_ns: int = NEVER) -> None:
         await self._work(wait_until(is_over, min(end_ns, self._limit_ns), poll_ns=SECOND))
+        await self._sleep_until(self._now_ns() + TICK_NS)
 
     async def _sleep_until(self, end_ns: int) -> None:
-        await self._await(lambda _: False, end_ns)
+        await self._work(wait_until(lambda _: False, min(end_ns, self._limit_ns), poll_ns=SECOND))

@@ -20,6 +20,7 @@ from sunder.history.generator import (
     MS,
     NEVER,
     SECOND,
+    TICK_NS,
     Context,
     Generator,
     Step,
@@ -43,9 +44,6 @@ time. Each injection takes a moment."""
 
 FAILOVERS, STRETCH_MAX = 2, 2.0
 """On real nodes, the interval between faults grows to this many failover times, but at most by this factor."""
-
-TICK_NS = 1
-"""A step waits this long after the answer that it has waited for. Otherwise, a replay could change their order."""
 
 
 class _Continued:

@@ -55,12 +55,14 @@ def list_requests(history: History, first_ns: int, last_ns: int) -> list[Operati
 # Dense rounds
 
 
-def test_a_correct_database_is_valid_and_its_run_repeats(result: sunder.Result) -> None:
+def test_a_correct_database_is_valid(result: sunder.Result) -> None:
     assert result.verdict == "valid"
-    again = sunder.replay(result).history
-    assert [(op.f, op.type, op.value) for op in again.client] == [
-        (op.f, op.type, op.value) for op in result.history.client
-    ]
+
+
+@pytest.mark.parametrize("seed", [2, 3])
+def test_the_schedule_of_a_dense_run_gives_the_same_history(seed: int) -> None:
+    first = sunder.run(dense=True, nemesis="partition,kill", time="5s", seed=seed)
+    assert [*sunder.replay(first).history.events] == [*first.history.events]
 
 
 def test_a_fault_costs_few_requests(history: History) -> None:
@@ -234,7 +236,7 @@ def run(store: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     ],
 )
 def test_the_others_must_serve_while_one_node_is_away(run: Any, options: str, verdict: str) -> None:
-    result = run(dense=True, nemesis="pause", time="250s", options=options)
+    result = run(dense=True, nemesis="pause", time="1s", options=options)
     assert result.verdict == verdict, result
     assert ("No failover: while only n" in sunder.check(result.history).message) == (verdict == "invalid")
 
