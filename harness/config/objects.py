@@ -157,6 +157,12 @@ def read_tuning(schedule: Schedule) -> dict[str, Any]:
     )
 
 
+def strip_config(schedule: Schedule) -> Schedule:
+    """Leaves only the tuning in a schedule's config. In a deterministic world, the rest would change nothing but the timing."""
+    tuning = {name: schedule.config["options"][name] for name in sorted(read_tuning(schedule))}
+    return msgspec.structs.replace(schedule, config={"options": tuning} if tuning else {})
+
+
 def _with_tuning_of(settings: Settings, schedule: Schedule) -> Settings:
     """Returns the settings, with the tuning of the recorded run. Raises UsageError if the schedule is damaged."""
     known = options_of_system(settings.system) or {}

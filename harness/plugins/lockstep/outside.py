@@ -17,7 +17,7 @@ from sunder.harness.common import capture, scratch
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import MachineProblem, NodeProblem, UsageError
 from sunder.harness.config import plugins
-from sunder.harness.config.objects import make_settings, read_tuning
+from sunder.harness.config.objects import make_settings, strip_config
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.parts import Releases
@@ -142,9 +142,7 @@ def _ask(
     import_module(PROGRAM)  # the controller cannot keep what it compiles
     project, classes = world.read_project(test.database), [*own_classes.find(test)]
     folders = [Path.cwd(), *plugins.list_folders(), *(Path(file).parent for _, file, _ in classes)]
-    if schedule := test.schedule:  # the rest of its config would change nothing but the timing
-        tuning = {name: schedule.config["options"][name] for name in sorted(read_tuning(schedule))}
-        schedule = msgspec.structs.replace(schedule, config={"options": tuning})
+    schedule = test.schedule and strip_config(test.schedule)
     job = Job(
         settings=msgspec.structs.replace(make_settings(test), runs=Settings().runs),
         project=project,

@@ -11,7 +11,7 @@ import msgspec
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import own_files, plugins
-from sunder.harness.config.objects import make_settings, make_test
+from sunder.harness.config.objects import make_settings, make_test, strip_config
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import samples
 from sunder.harness.core.parts import Deployment, Releases
@@ -177,11 +177,7 @@ def _requests(
     """Returns the request for the run, and one more for each further seed."""
     # Leave out settings that cannot change the history, because a longer request would change the machine's timing.
     sent = msgspec.structs.replace(settings, runs=Settings().runs, reseed=None)
-    content = (
-        schedules.encode_schedule(msgspec.structs.replace(schedule, config={}))
-        if schedule is not None
-        else b""
-    )
+    content = schedules.encode_schedule(strip_config(schedule)) if schedule is not None else b""
     # For the same reason, all times are floats: an integer has a shorter encoding.
     seeds = list_seeds(make_test(settings, schedule), stop_seconds)
     (_, until_seconds), *later = ((seed, float(until)) for seed, until in seeds)
