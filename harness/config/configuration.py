@@ -4,6 +4,7 @@ Each source becomes a dict with the key of each setting, such as `nemesis_interv
 these dicts and makes `Settings` from them. `written` and `flags` convert `Settings` back.
 """
 
+import re
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from itertools import chain
@@ -287,9 +288,18 @@ def must_repeat(source: str, missing: Mapping[str, str]) -> UsageError:
     )
 
 
-def placeholders(keys: Iterable[str]) -> list[str]:
-    """Returns the flags for these settings without their values, such as `--hosts FILE`."""
-    return [f"--{list_options()[key].name} {list_options()[key].metavar}".strip() for key in keys]
+def placeholders(withheld: Mapping[str, str]) -> list[str]:
+    """Returns the flags for these settings without their values, such as `--hosts FILE`.
+
+    >>> placeholders({"options": "release=/opt/db,$(evil)=1"})
+    ['--option release=VALUE']
+    """
+    names = re.findall(r"(?a)(?:^|,)(\w[\w-]*)=", withheld.get("options", ""))
+    shown = {"options": ",".join(f"{name}=VALUE" for name in names)}
+    return [
+        f"--{list_options()[key].name} {shown.get(key) or list_options()[key].metavar}".strip()
+        for key in withheld
+    ]
 
 
 # Checking

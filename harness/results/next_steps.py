@@ -90,10 +90,15 @@ def next_commands(folder: object, settings: Settings) -> Iterator[tuple[str, str
         f"{variables}sunder shrink {place}{named}{own} --emit {REGRESSIONS}/test_{test_name(settings)}.py",
     )
     if other := find_world(settings.world).confirmed_in:
-        kept = configuration.own_settings(settings).items()
-        flags = configuration.own_flags(
-            {key: each for key, each in kept if key in ("options", *world_settings(WORLDS[other]))}
+        kept, needed = (
+            configuration.own_settings(settings).items(),
+            ("options", *world_settings(WORLDS[other])),
         )
+        flags = configuration.own_flags({key: each for key, each in kept if key in needed})
+        for flag in configuration.placeholders(
+            {key: each for key, each in settings.withheld if key in needed}
+        ):
+            flags += flag.split()
         yield (
             "confirm",
             f"{variables}sunder replay {place}{named} {shlex.join([*flags, '--world', other, '--times', '3'])}",

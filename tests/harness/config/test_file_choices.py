@@ -130,7 +130,7 @@ def changed(run: Path, folder: Path, settings: Mapping[str, Any], schedule: Mapp
         ),
         (
             {"options": {"upgrade_to": "evil"}},
-            r"option \(it names upgrade_to=evil\), because .* to use this setting, add --option NAME=VALUE",
+            r"option \(it names upgrade_to=evil\), because .* to use this setting, add --option upgrade_to=VALUE",
         ),
     ],
 )
@@ -181,7 +181,7 @@ def test_text_options_of_other_systems_need_the_user(monkeypatch: pytest.MonkeyP
 
     monkeypatch.setattr(DATABASES["redis"], "client", Client)
     file = {"system": "redis", "world": "docker", "options": {"image": "evil", "peers": "3"}}
-    with pytest.raises(UsageError, match=r"it names image=evil.*add --option NAME=VALUE"):
+    with pytest.raises(UsageError, match=r"it names image=evil.*add --option image=VALUE"):
         resolve({}, {}, file)
     found = only_by_user(Settings(system="redis", options=(("image", "evil"), ("peers", 3))))
     assert found == {"options": {"image": "evil"}}
