@@ -34,6 +34,7 @@ UNCHANGED = "nothing changed"
 UNOBSERVED = "`heal` ran without an error; no `observe` shows its effect"
 UNAIMED = "which was unknown"
 UNSEEN = "its probes showed no effect"
+ONLY_KILLED = "the nodes died, but their files lost nothing, as after a kill"
 NO_PACKETS = (
     "it hit no packet of the database, so these nodes talk by another path, such as a proxy, or not at all"
 )
@@ -106,7 +107,7 @@ class Faults(Checker):
 
     def check(self, history: History) -> Verdict:
         families: dict[str, dict[str, Any]] = {
-            family: {"requested": 0, "verified": 0, "fired": 0} for family in history.header.families
+            family: {"requested": 0, "verified": 0} for family in history.header.families
         }
         idle = faults_without_effect(history)
         named: list[tuple[str, dict[str, Any]]] = []
@@ -116,7 +117,8 @@ class Faults(Checker):
             seen = families.get(family_of(op))
             if seen is None:
                 continue
-            seen["fired"] += evidence(op).get("fired") or 0
+            if (fired := evidence(op).get("fired")) is not None:  # a kill has no hits to count
+                seen["fired"] = seen.get("fired", 0) + (fired or 0)
             if op.invoke.meta.get("heal") or op.parent is not None:
                 continue  # part of the recovery, not a fault that the user requested
             seen["requested"] += 1
@@ -126,7 +128,7 @@ class Faults(Checker):
                 if describe_point(op):
                     seen.setdefault("points", []).append(str(seen_after(op).get("point")))
                 continue
-            if why not in (UNCHANGED, UNSEEN):
+            if why not in (UNCHANGED, UNSEEN, ONLY_KILLED):
                 seen.setdefault("error", why or NO_PACKETS)
             if why is None or (op.f == "partition" and op.type == "ok" and cut is not None and cut == stood):
                 continue  # the database had no chance to use these links, or they were already cut
@@ -192,7 +194,9 @@ def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequenc
         first = f"{missed[0]['fault']} at {missed[0]['at_seconds']:.3f} s ({missed[0]['why']})"
         more = and_more(len(missed) - 1)
         return mark_untested(name, f"{_faults(len(missed))} of the schedule had no effect: {first}{more}")
-    stopped = f", and stopped {seen['fired']:,} packets of the database" if family == "partition" else ""
+    stopped = (
+        f", and stopped {seen.get('fired', 0):,} packets of the database" if family == "partition" else ""
+    )
     points = [*dict.fromkeys(seen.get("points", ()))]
     where = f", at `{points[0]}`{and_more(len(points) - 1)}" if points else ""
     return mark_met(
@@ -404,7 +408,10 @@ def _why_no_effect(
         return str(problem)
     if refused := seen.get("refused") or seen.get("failed"):
         return f"refused: {refused}"
-    return UNCHANGED if proof.get("before") == proof.get("after") else UNSEEN
+    if proof.get("before") == proof.get("after"):
+        return UNCHANGED
+    are_dead = seen and all(each == {"process": "dead", "unsynced": 0} for each in seen.values())
+    return ONLY_KILLED if op.f == "power-loss" and are_dead else UNSEEN
 
 
 def _links_with_traffic(op: Operation, after: ClusterState) -> list[str]:

@@ -213,7 +213,7 @@ class WitnessText:
                 others.append(value_text(v))
         if len(others) <= OTHERS_SHOWN_MAX:
             return ", ".join(named + others) or "nothing"
-        return ", ".join(named) + f" and {len(others)} others" if named else f"{len(others)} others"
+        return ", ".join(named) + f" and {len(others)} others" if named else f"{len(others)} other values"
 
     def describe(self, op: Operation) -> str:
         return f"{self.request(op)} -> {self.result(op)}"

@@ -19,6 +19,8 @@ EVENT_BYTES = 150
 """The memory that an event needs beside its content."""
 WRITE_BYTES_MAX = 8_192
 """Only this much of each write to a file is kept."""
+_LONG_ARRAY = 0xDD
+"""In MessagePack, the length of an array follows this byte."""
 
 Time = Annotated[int, msgspec.Meta(ge=-(1 << 60), le=1 << 60)]
 Endpoint = tuple[str, Annotated[int, msgspec.Meta(ge=0, le=65_535)]]
@@ -73,10 +75,13 @@ def read(file: Path) -> list[Event]:
     """Returns the events with the times of the history, in order. Returns none if the file is missing or damaged."""
     try:
         content = limits.unpack_body(limits.read_stored_file(file, 2 * BYTES_MAX), 2 * BYTES_MAX)
-        zero_ns, events = msgspec.msgpack.decode(content, type=tuple[Time, list[Event]])
+        zero_ns, encoded = msgspec.msgpack.decode(content, type=tuple[Time, msgspec.Raw])
+        head = memoryview(encoded)[:5]
+        if head[0] == _LONG_ARRAY and int.from_bytes(head[1:]) > BYTES_MAX // EVENT_BYTES:
+            return []  # no run keeps so many events, and they could fill the memory
+        events = msgspec.msgpack.decode(encoded, type=list[Event])
     except (OSError, ValueError, Malformed, msgspec.MsgspecError, RecursionError):
         return []
-    del events[: -BYTES_MAX // EVENT_BYTES]
     for each in events:
         each.at_ns -= zero_ns
         each.done_ns = None if each.done_ns is None else each.done_ns - zero_ns

@@ -23,7 +23,7 @@ CLIENTS = "clients"
 
 LOG_MAX = 16 << 20
 """Only this many characters of each log are compared."""
-LINE_MAX, TEMPLATE_MAX, KINDS_MAX = 2_000, 160, 100
+LINE_MAX, TEMPLATE_MAX, KINDS_MAX, NODES_MAX = 2_000, 160, 100, 100
 
 _SEVERE = re.compile(r"(?i)\b(warn|err|fatal|panic|crit|severe|fail|corrupt)|exception")
 
@@ -103,7 +103,7 @@ def _count(lines: Iterable[Line]) -> list[Kind]:
         template = make_template(line.text)
         kind = kinds.setdefault(template, Kind(template, line.text[:LINE_MAX], []))
         kind.count += 1
-        if line.node not in kind.nodes:
+        if len(kind.nodes) < NODES_MAX and line.node not in kind.nodes:
             kind.nodes.append(line.node)
     return sorted(kinds.values(), key=_is_harmless)[:KINDS_MAX]
 

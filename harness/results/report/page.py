@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from sunder.checkers.health.agreement import Agreement
 from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
@@ -87,7 +88,7 @@ def render(
             faults_not_injected(history),
             costs.cost_table(cost) if (cost := costs.read_costs(verdicts)) else None,
             join(
-                agreement.chart(time) if (time := tally.read_agreement(verdicts)) else None,
+                agreement.chart(time) if (time := _read_agreement(verdicts)) else None,
                 progress.chart(members) if (members := tally.read_progress(verdicts)) else None,
             ),
             run.shown_faults,
@@ -130,6 +131,13 @@ def render(
     )
 
 
+def _read_agreement(verdicts: Sequence[Verdict]) -> Agreement | None:
+    """Returns the convergence time, unless the members' digests refute it. Reads see only a part of what a member has."""
+    time = tally.read_agreement(verdicts)
+    is_refuted = any(v.checker == "digests" and v.anomalies for v in verdicts)
+    return None if time and time.seconds is not None and is_refuted else time
+
+
 def _verdict(
     result: Result, run: RunData, command: str, environment: Mapping[str, Any], steps: Sequence[Step]
 ) -> Markup:
@@ -148,9 +156,7 @@ def _verdict(
     about: dict[str, Content] = {
         "writes": tally.describe_writes(counted) or None,
         "siblings": tally.describe_siblings(counted) or None,
-        "replicas agreed": agreement.in_words(time)
-        if (time := tally.read_agreement(result.checks))
-        else None,
+        "replicas agreed": agreement.in_words(time) if (time := _read_agreement(result.checks)) else None,
         "workload": header.workload or "—",
         "system": header.system,
         "options": options or None,
@@ -305,6 +311,8 @@ def _repeat(command: str, world: str, *, lacks_options: bool) -> Markup:
         if find_world(world).deterministic
         else "This command repeats the same operations and faults. On real nodes the timing varies, so the outcome may differ."
     )
+    if "=VALUE" in command:
+        note += " Replace VALUE first. Paths and code are left out, because a stranger may have written them."
     if lacks_options:
         note = "To repeat the run, add its options (below) with --option. They are left out here, because a stranger may have written them."
     return join(command_box(command), el("p", note, class_="repeat-note"))

@@ -75,7 +75,7 @@ def _find_seconds(each: Catchup) -> float:
 
 def _describe(each: Catchup) -> str:
     if each.seconds is None:
-        return "gave no digest" if each.is_silent else "did not catch up"
+        return "gave no digest" if each.is_silent else "still differed from the others at the end"
     return f"caught up within {_text(each.seconds)}" if each.seconds else "was up to date"
 
 

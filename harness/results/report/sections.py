@@ -167,7 +167,7 @@ def _replicas(run: RunData, anomaly: Anomaly) -> Markup:
     stored.
     """
     key = run.key(anomaly)
-    if not isinstance(key, str) or not run.history.header.nodes:
+    if not isinstance(key, str) or not run.history.header.nodes or key in run.history.header.nodes:
         return Markup()
     teller, at_ns = run.text(anomaly), max(o.end_ns for o in run.witness(anomaly))
     observed = run.history.select_observations("replica")

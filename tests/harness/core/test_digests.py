@@ -140,8 +140,8 @@ def test_a_single_node_is_not_compared() -> None:
 @pytest.mark.parametrize(
     ("answers", "late", "heading"),
     [
-        ({"n1": (9, "b"), "n2": (3, "a"), "n3": (3, "a")}, ["n2", "n3"], "n2 did not catch up"),
-        ({"n1": (9, "b"), "n2": (9, "b"), "n3": (9, "x")}, ["n3"], "n3 did not catch up"),
+        ({"n1": (9, "b"), "n2": (3, "a"), "n3": (3, "a")}, ["n2", "n3"], "n2 still differed"),
+        ({"n1": (9, "b"), "n2": (9, "b"), "n3": (9, "x")}, ["n3"], "n3 still differed"),
         ({"n1": (9, "b"), "n2": (9, "b"), "n3": TimeoutError()}, ["n3"], "n3 gave no digest"),
     ],
 )

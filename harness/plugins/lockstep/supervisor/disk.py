@@ -84,6 +84,8 @@ class Disk:
                 answer["rotten"] = [
                     each for each in answer["rotten"] if not self._is_mapped(each.rpartition(" sector ")[0])
                 ]
+        for damage in answer.pop("damage", ()):
+            self._scheduler.capture.note(self._scheduler.now_ns, self._node.name, f"the disk {damage}")
         return answer
 
     def notice_mapping(self, file: File, *, is_writable: bool) -> None:

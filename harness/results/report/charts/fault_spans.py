@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.faults import faults_without_effect, find_strike, links_still_cut
+from sunder.checkers.health.faults import ONLY_KILLED, faults_without_effect, find_strike, links_still_cut
 from sunder.harness.results.report.charts.fault_text import describe_fault, read_fault
 from sunder.harness.results.wording import cut, duration, integer, mapping, names, plain, seconds
 from sunder.history.history import NEVER, History, Operation
@@ -201,6 +201,8 @@ def _span(history: History, faults: list[Operation], position: int, doubts: Mapp
     verified = claimed and fault.index not in doubts
     # `doubts` has the faults that were injected correctly, but had no effect.
     doubt = "" if verified else doubts[fault.index] if claimed else _doubt(evidence)
+    if doubts.get(fault.index) == ONLY_KILLED:
+        doubt = ONLY_KILLED
     if family == "membership":
         end, healed_ns = _find_end_of_change(fault, (faults[i] for i in following), refused=bool(doubt))
     # A heal reports the hits of the fault that it ends. So does a newer fault that replaces a fault of the same family.

@@ -41,6 +41,7 @@ class _Bar(msgspec.Struct, frozen=True):
     middle: float
     """The y coordinate of the bar's centre."""
     label: str
+    start_ns: int
 
 
 def draw_witness(
@@ -65,7 +66,9 @@ def draw_witness(
         return Markup()
     labels = [brief(o, anomaly.key, say) for o in ops]
     shown = [""] * len(ops) if compact else labels
-    at, right = _axis(ops, [34 + CHARACTER * len(label) for label in shown], 0 if compact else WIDTH)
+    starts = [_find_start(o, faults) for o in ops]
+    spans = [(line, o.end) for o, (line, _) in zip(ops, starts, strict=True)]
+    at, right = _axis(spans, [34 + CHARACTER * len(label) for label in shown], 0 if compact else WIDTH)
     last = max(o.index if o.end == NEVER else o.end for o in ops)
     active = [f for f in faults if f.injected and f.start <= last and f.end >= min(o.index for o in ops)]
     families = [family for family in FAMILIES if any(f.family == family for f in active)]
@@ -73,8 +76,8 @@ def draw_witness(
     top = 12 + FAULT * len(families)
     middles = {lane: top + LANE * (i + 0.5) for i, lane in enumerate(lanes)}
     bars = [
-        _Bar(number, o, at(o.index), right if o.end == NEVER else at(o.end), middles[_lane(o)], label)
-        for number, (o, label) in enumerate(zip(ops, shown, strict=True), 1)
+        _Bar(number, o, at(line), right if o.end == NEVER else at(o.end), middles[_lane(o)], label, start_ns)
+        for number, (o, label, (line, start_ns)) in enumerate(zip(ops, shown, starts, strict=True), 1)
     ]
     bar_at = {line: bar for bar in bars for line in (bar.operation.end, bar.operation.index)}
     bottom = top + LANE * len(lanes) + 12
@@ -112,6 +115,14 @@ def draw_witness(
     )
 
 
+def _find_start(o: Operation, faults: Sequence[FaultSpan]) -> tuple[float, int]:
+    """Returns the place among the history's lines, and the time, at which a bar begins. A fault begins when it strikes."""
+    for f in faults if o.process == NEMESIS else ():
+        if (f.fault, f.requested_ns) == (o.f, o.invoke.time) and o.index < f.start <= o.end:
+            return f.start - 0.5, f.start_ns
+    return o.index, o.invoke.time
+
+
 def _lane(o: Operation) -> str:
     if o.process == PROBE:
         return o.node or "probe"
@@ -135,21 +146,23 @@ def brief(o: Operation, key: Any, say: FormatIds) -> str:
 
 
 def _axis(
-    ops: Sequence[Operation], widths: Sequence[float], least: float
-) -> tuple[Callable[[int], float], float]:
+    spans: Sequence[tuple[float, float]], widths: Sequence[float], least: float
+) -> tuple[Callable[[float], float], float]:
     """Returns two values: a function that converts history lines to x coordinates, and the right end of the diagram.
 
     The diagram is at least `least` pixels wide.
     """
-    order = sorted({line for o in ops for line in (o.index, o.end) if line != NEVER})
-    ended = {o.end: (o.index, width) for o, width in zip(ops, widths, strict=True)}
+    order = sorted({line for span in spans for line in span if line != NEVER})
+    ended = {end: (start, width) for (start, end), width in zip(spans, widths, strict=True)}
     at = {order[0]: 0.0}
     for before, line in pairwise(order):
         at[line] = at[before] + STEP
         if line in ended:  # the bar must be wide enough for its label
             begun, width = ended[line]
             at[line] = max(at[line], at[begun] + width)
-    endless = (at[o.index] + width + 30 for o, width in zip(ops, widths, strict=True) if o.end == NEVER)
+    endless = (
+        at[start] + width + 30 for (start, end), width in zip(spans, widths, strict=True) if end == NEVER
+    )
     wide = max(at[order[-1]] + 24, *endless, 0.0)
     stretch = max(1.0, (least - GUTTER) / wide)
     x = [GUTTER + at[line] * stretch for line in order]
@@ -186,7 +199,7 @@ def _draw_bar(bar: _Bar, name: str, *, is_context: bool) -> Markup:
         shape = el("rect", x=x, y=y, width=bar.right - x, height=BAR, rx=3, class_=kind)
     return el(
         "a",
-        el("title", f"{o.f} by {client_name(o)} at {seconds(o.invoke.time)}"),
+        el("title", f"{o.f} by {client_name(o)} at {seconds(bar.start_ns)}"),
         shape,
         el("circle", cx=x + 14, cy=bar.middle, r=8.5, class_="number-ring"),
         el("text", bar.number, x=x + 14, y=bar.middle + 4, class_="number"),
@@ -259,6 +272,6 @@ def _times(bars: Sequence[_Bar], y: float, right: float) -> Markup:
     free = 0.0
     for bar in sorted(bars, key=lambda bar: bar.left):
         if bar.left >= free:
-            parts.append(el("text", seconds(bar.operation.invoke.time), x=bar.left, y=y + 17, class_="time"))
+            parts.append(el("text", seconds(bar.start_ns), x=bar.left, y=y + 17, class_="time"))
             free = bar.left + 62
     return join(*parts)

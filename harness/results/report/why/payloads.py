@@ -12,12 +12,14 @@ from itertools import islice
 from typing import Any, cast
 
 import msgspec
+import numpy as np
 
 BYTES_MAX, DEPTH_MAX, LENGTHS_MAX, HEX_BYTES_MAX = 8_192, 8, 48, 12
+CHANGED_BYTES_MAX, CONTEXT_BYTES = 32, 32
 
 _HTTP = re.compile(rb"(?s)([A-Z]+ \S+(?= HTTP/1)|HTTP/1\.\d \d+).*?\r\n\r\n")
 _CHUNK = re.compile(rb"([0-9a-f]{1,6})\r\n")
-_BASE64 = re.compile(r'"([A-Za-z0-9+/]{2,}={0,2})"(?!:)')
+_BASE64 = re.compile(r'"(?![a-z]+")([A-Za-z0-9+/]{2,}={0,2})"(?!:)')
 _LENGTH = re.compile(rb"(?s)(?=\0\0(?!\0\0)..|(?!\0\0)..\0\0)")
 _FRAMES = ("DATA", "HEADERS", "PRIORITY", "RST_STREAM", "SETTINGS", "PUSH", "PING", "GOAWAY", "WINDOW_UPDATE")
 
@@ -39,6 +41,28 @@ def describe(content: bytes, depth: int = 0) -> str:
     return (
         " ".join(filter(None, _split_at_lengths(content, depth + 1))) if depth < 3 else _find_words(content)
     )
+
+
+def count_changes(old: bytes, new: bytes) -> int:
+    """Returns how many bytes differ between two contents of one size."""
+    return int(np.count_nonzero(np.frombuffer(old, np.uint8) != np.frombuffer(new, np.uint8)))
+
+
+def describe_changes(old: bytes, new: bytes) -> str:
+    r"""Lists the bytes that differ, each with the word before it. Returns nothing if they are too many.
+
+    >>> describe_changes(b"index\0\x07", b"index\0\x09")
+    'byte 6 (after index) <07> → <09>'
+    """
+    if count_changes(old, new) > CHANGED_BYTES_MAX:
+        return ""
+    parts: list[str] = []
+    for changed in re.finditer(rb"\x01+", bytes(a != b for a, b in zip(old, new, strict=True))):
+        start, end = changed.span()
+        words = re.findall(rb"\w{4,}", new[max(0, start - CONTEXT_BYTES) : start])
+        place = f"byte {start} (after {words[-1].decode()})" if words else f"byte {start}"
+        parts.append(f"{place} <{old[start:end].hex()}> → <{new[start:end].hex()}>")
+    return ", ".join(parts)
 
 
 def _read_http(content: bytes, depth: int) -> str:

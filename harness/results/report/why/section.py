@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import groupby
+from itertools import groupby, islice
 
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.capture import Event
@@ -21,8 +22,8 @@ from sunder.harness.results.unusual import CLIENTS, Comparison
 from sunder.harness.results.wording import count, cut, join_items, seconds
 from sunder.history.alarms import CONTROL_LINE
 
-DIAGRAMS_MAX, KINDS_SHOWN, LANES_MAX, ERRORS_MAX = 3, 6, 12, 100_000
-TEXT_MAX, LANE_WIDTH = 400, 36
+DIAGRAMS_MAX, KINDS_SHOWN, LANES_MAX, ERRORS_MAX, LINES_MAX = 3, 6, 12, 100_000, 200_000
+TEXT_MAX, LINE_BYTES_MAX, LANE_WIDTH = 400, 16_384, 36
 PAUSE_NS = 1_000_000_000
 """If a capture begins this much after a period, it has lost its oldest events."""
 NOUNS = {
@@ -44,6 +45,9 @@ UNCAPTURED = (
     "Time runs down, in seconds. Runs in lockstep and in the simulator also show messages and syncs here."
 )
 ESTIMATED = " Log lines have the times of their nodes' clocks, which a fault may have changed."
+NO_BASELINE = "Log lines and errors of this round (no earlier fault shows which of them are normal)"
+
+_ERROR_LEVEL = re.compile(r"(?i).{0,20}\b(err|error|fatal|panic|crit|critical|severe)\b")
 
 
 @dataclass(frozen=True)
@@ -61,12 +65,21 @@ def render(run: RunData, anomalies: Sequence[Anomaly], logs: Logs, clues: Clues)
     """`anomalies` are those that count, the worst first. Returns nothing if the history is all that there is."""
     if not (anomalies and (logs.lines or logs.untimed or clues.events)):
         return Markup()
-    lines = _read_lines(clues.events) or logs.lines
+    lines = [*islice(_read_lines(clues.events), LINES_MAX)]
+    if len(lines) in (0, LINES_MAX):
+        lines = logs.lines
+    lines = [each for each in lines if each.text and each.text != CONTROL_LINE]
     start_ns, end_ns = find_period(run, anomalies[0])
     comparison = clues.comparison or unusual.compare_with_earlier(
         [*lines, *_list_errors(run)], start_ns, end_ns
     )
-    templates, diagrams = {each.template for each in comparison.kinds}, list[Markup]()
+    kinds, listed = comparison.kinds, list_unusual(comparison, KINDS_SHOWN)
+    known_ns = clues.events[0].at_ns if clues.events else 0
+    strikes = [f.start_ns for f in run.faults if f.injected and f.start_ns <= end_ns]
+    if not comparison.green_runs and strikes and not any(known_ns <= each < start_ns for each in strikes):
+        listed = el("details", el("summary", NO_BASELINE), listed, class_="more") if kinds else None
+        kinds = [each for each in kinds if _ERROR_LEVEL.match(log_lines.flatten(each.example))]
+    templates, diagrams = {each.template for each in kinds}, list[Markup]()
     for kind in [*dict.fromkeys(each.kind for each in anomalies)][:DIAGRAMS_MAX]:
         story = Story(run, anomaly := next(each for each in anomalies if each.kind == kind))
         title = el("summary", format_message(cut(anomaly.message, TEXT_MAX)))
@@ -75,16 +88,11 @@ def render(run: RunData, anomalies: Sequence[Anomaly], logs: Logs, clues: Clues)
     legend = CAPTURED if clues.events else UNCAPTURED + ESTIMATED * logs.aligned
     if clues.events and clues.events[0].at_ns > start_ns + PAUSE_NS:
         legend += f" The capture begins only at {seconds(clues.events[0].at_ns)}."
-    first = next((o for o in run.proof(anomalies[0]) if o.node and o.type == "ok"), None)
-    steps = (
-        clues.list_steps(str(first.node), first.end_ns)
-        if first
-        else clues.list_steps(next(iter(run.history.header.nodes), ""), max(start_ns, 1_000))
-    )
+    steps = clues.list_steps(*_choose_dump(run, anomalies[0]))
     return titled_section(
         "Why",
         "What the nodes did around the anomaly.",
-        list_unusual(comparison, KINDS_SHOWN),
+        listed,
         heading("In order of time", ""),
         el("p", format_message(legend), class_="hint"),
         *diagrams,
@@ -116,16 +124,25 @@ def list_unusual(comparison: Comparison, shown: int) -> Markup:
     )
 
 
-def _read_lines(events: Sequence[Event]) -> list[Line]:
-    """Returns the log lines of a capture. Their times are exact, whatever the clocks of the nodes show."""
-    lines, rests = list[Line](), dict[tuple[str, str], bytes]()
+def _choose_dump(run: RunData, anomaly: Anomaly) -> tuple[str, int]:
+    """Returns a node and a time for a core dump: the first answer in the proof, from the accused node if there is one."""
+    nodes = run.history.header.nodes
+    accused = [each for each in nodes if each == anomaly.key] or nodes
+    if first := next((o for o in run.proof(anomaly) if o.node in accused and o.type == "ok"), None):
+        return str(first.node), first.end_ns
+    return next(iter(accused), ""), max(find_period(run, anomaly)[0], 1_000)
+
+
+def _read_lines(events: Sequence[Event]) -> Iterator[Line]:
+    """Yields the log lines of a capture. Their times are exact, whatever the clocks of the nodes show."""
+    rests = dict[tuple[str, str], bytes]()
     for each in events:
         if each.kind == "log":
             log = each.node, each.target
-            *whole, rests[log] = (rests.get(log, b"")[: unusual.LINE_MAX] + each.content).split(b"\n")
-            texts = (log_lines.strip_time(each.node, line.decode(errors="replace")) for line in whole)
-            lines += [Line(each.at_ns, each.node, text) for text in texts if text and text != CONTROL_LINE]
-    return lines
+            *whole, rests[log] = (rests.get(log, b"")[:LINE_BYTES_MAX] + each.content).split(b"\n", LINES_MAX)
+            for line in whole:
+                text = line[:LINE_BYTES_MAX].decode(errors="replace")
+                yield Line(each.at_ns, each.node, log_lines.strip_time(each.node, text))
 
 
 def _list_errors(run: RunData) -> Iterator[Line]:
@@ -166,7 +183,8 @@ def _draw_row(story: Story, row: Row, lanes: dict[str, int]) -> Markup:
         path = f"M{here} 11{tip}"
     elif here:
         path = f"M{here - 4} 7h8v8h-8z" if row.kind == "disk" else f"M{here} 7l4 4l-4 4l-4-4z"
-    who = " → ".join(cut(each, 40) for each in (row.node, row.target) if each)
+    target = "another port of its own" if row.node and row.target == row.node else row.target
+    who = " → ".join(cut(each, 40) for each in (row.node, target) if each)
     return el(
         "div",
         el("time", f"{row.at_ns / 1e9:.6f}"),

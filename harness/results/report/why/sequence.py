@@ -15,14 +15,14 @@ from itertools import islice
 
 from sunder.checkers.verdict import Anomaly
 from sunder.checkers.witness.explanation import client_name
-from sunder.harness.common.capture import Event
+from sunder.harness.common.capture import WRITE_BYTES_MAX, Event
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.results.report.charts.fault_spans import FaultSpan
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import payloads
 from sunder.harness.results.unusual import CLIENTS, make_template
-from sunder.harness.results.wording import duration, plain, seconds
+from sunder.harness.results.wording import count, duration, integer, mapping, plain, seconds
 from sunder.history.history import Operation
 from sunder.history.op import NEMESIS, SETTLE
 
@@ -32,7 +32,10 @@ NEAR_NS, CLOSE_NS = 2_000_000_000, 100_000_000
 LATE_NS = 20_000_000
 """A message that takes longer gets a second row when it arrives."""
 FAULTS_MAX, SUSPECTS_MAX, SEARCHED_MAX, NEW_LINES_MAX, NOTES_MAX = 12, 3, 300, 40, 100
-FILE_EVENTS_MAX = 6
+FILE_EVENTS_MAX, WITNESS_MAX, FOLDED_FAULTS_MAX = 6, 20, 100
+SHORT_BYTES = 64
+"""A longer message without a key of the witness is probably about something else. A shorter one may be a vote."""
+SECTOR_BYTES, EARLIER_EVENTS_MAX = 512, 2_000
 
 
 @dataclass(frozen=True)
@@ -65,7 +68,7 @@ def find_period(run: RunData, anomaly: Anomaly) -> tuple[int, int]:
 def match_words(words: Iterable[str]) -> re.Pattern[str]:
     """Returns a pattern for whole words. Numbers of fields, and parts of addresses, times and hex, are none."""
     choices = "|".join(map(re.escape, sorted(words))) or "(?!)"
-    return re.compile(rf"(?<![\w<…])(?<!\d\.)({choices})(?![\w>…]|[-.:][\w\"{{<])")
+    return re.compile(rf"(?<![\w<…])(?<!\d\.)(?<!^\()({choices})(?![\w>…]|[-.:][\w\"{{<])")
 
 
 class Story:
@@ -75,6 +78,8 @@ class Story:
         self._run, self._teller, self._witness = run, run.text(anomaly), run.witness(anomaly)
         self.start_ns, self.end_ns = find_period(run, anomaly)
         own = [o for o in self._witness if o.process != NEMESIS]
+        del own[WITNESS_MAX // 2 : -WITNESS_MAX // 2]
+        self._own = own
         self._writes = [o for o in own if isinstance(o.invoke.value, int | str) and o.key is not None]
         self._keys = {plain(o.key) for o in own if o.key is not None}
         self._raw_keys = [each.encode(errors="replace") for each in self._keys]
@@ -82,7 +87,7 @@ class Story:
         self.key = match_words(self._keys)
         self.words = match_words(self._keys | values)
         self._accused = str(anomaly.key) if anomaly.key in run.history.header.nodes else ""
-        self._faults = self._choose_faults()
+        self._faults = self._choose_faults([o for o in own if o.index in anomaly.context])
         self._suspects = self._faults[: 1 if self._writes else SUSPECTS_MAX]
         self._moments = {t for o in own for t in (o.invoke.time, o.end_ns)} | {
             f.start_ns for f in self._suspects
@@ -99,9 +104,12 @@ class Story:
         ]
         return [*self._fold_repeats(sorted(rows, key=lambda row: row.at_ns))]
 
-    def _choose_faults(self) -> list[FaultSpan]:
-        """Returns the faults of the period. Those on an accused node come first, then those that follow the last write."""
-        written_ns = max((o.invoke.time for o in self._writes), default=self.start_ns)
+    def _choose_faults(self, context: Sequence[Operation]) -> list[FaultSpan]:
+        """Returns the faults of the period. Those on an accused node come first, then those that follow the last write.
+
+        An operation of the `context`, such as the last read that still showed the value, counts like a write.
+        """
+        written_ns = max((o.invoke.time for o in (*self._writes, *context)), default=self.start_ns)
         faults = (f for f in self._run.faults if f.injected and f.start_ns <= self.end_ns)
         return sorted(
             (f for f in faults if self._find_end(f) >= self.start_ns),
@@ -110,14 +118,21 @@ class Story:
                 self._find_end(f) < written_ns,
                 abs(f.start_ns - (written_ns if self._writes else self.end_ns)),
             ),
-        )[:FAULTS_MAX]
+        )[: FAULTS_MAX + FOLDED_FAULTS_MAX]
 
     def _find_end(self, fault: FaultSpan) -> int:
         return fault.start_ns if fault.instant else fault.healed_ns or self.end_ns
 
     def _list_faults(self) -> Iterator[Row]:
-        for each in self._faults:
-            yield Row(each.start_ns, "fault", "", each.label)
+        for rank, each in enumerate(self._faults):
+            at_ns, remark = each.start_ns, ""
+            if each.fault in ("kill-at-point", "power-loss-at-point"):  # the node lives until the hold ends
+                at_ns += min(max(0, integer(mapping(each.after).get("held_ns")) or 0), self._run.last_ns)
+            if each.fault.startswith("power-loss") and each.verified and each.hits is not None:
+                remark = (
+                    f"syncs stop, and the kill that follows destroys {count(each.hits, 'unsynced change')}"
+                )
+            yield Row(at_ns, "fault", "", each.label, remark=remark, is_open=rank < FAULTS_MAX)
             if each.healed_ns is not None and not each.instant:
                 yield Row(each.healed_ns, "heal", "", f"end of {each.label}", is_open=each in self._suspects)
 
@@ -171,12 +186,32 @@ class Story:
         for each in events:
             if each.node not in nodes or (each.is_message and each.target not in nodes):
                 outer.append(each)
-            elif each.node != each.target or any(key in each.content for key in self._raw_keys):
+            elif each.node != each.target or self._has_key(each):
                 inner.append(each)
         for at, is_open in sorted(self._choose_events(inner).items()):
-            yield from self._describe_event(inner[at], is_open)
+            for row in self._describe_event(inner[at], is_open):
+                if is_open and (changes := _compare_page(inner, at)):
+                    yield replace(row, remark=changes)
+                else:
+                    yield row
         for each in self._find_requests(outer):
             yield from self._describe_event(each, True)
+
+    def _has_key(self, event: Event) -> bool:
+        return any(key in event.content for key in self._raw_keys)
+
+    def _find_unrelated(self, events: Sequence[Event], places: Sequence[int]) -> Iterator[int]:
+        """Yields the long messages and writes that neither have a key of the witness, nor answer a message with one."""
+        if not any(self._has_key(events[at]) for at in places):
+            return  # the keys are not legible
+        awaited = set[tuple[str, str]]()
+        for at in places:
+            if self._has_key(each := events[at]):
+                awaited.add((each.target, each.node))
+            elif (each.node, each.target) in awaited:
+                awaited.remove((each.node, each.target))
+            elif len(each.content) > SHORT_BYTES:
+                yield at
 
     def _choose_events(self, events: Sequence[Event]) -> dict[int, bool]:
         """Returns the places of the events to show, and whether each is open."""
@@ -187,14 +222,18 @@ class Story:
             is_during = any(start_ns <= each.at_ns <= end_ns for start_ns, end_ns in self._spans)
             is_suspect = not self._writes and self._accused in ("", each.node, each.target)
             chosen[at] = is_during or (is_close and (is_lost or is_suspect))
+        chosen |= dict.fromkeys(self._find_unrelated(events, sorted(chosen)), False)
         late = sorted((each.done_ns or 0, at) for at, each in enumerate(events) if _is_late(each))
         for near, is_close in self._find_near([done_ns for done_ns, _ in late], CLOSE).items():
             chosen[late[near][1]] = is_close or chosen.get(late[near][1], False)
         period = range(bisect_left(times, self.start_ns), bisect_right(times, self.end_ns))
-        for at in islice((at for at in period if events[at].kind in ("note", "hold")), NOTES_MAX):
-            chosen[at] = any(
-                f.requested_ns <= times[at] <= self._find_end(f) + CLOSE_NS for f in self._suspects
-            )
+        notes = {
+            at: any(f.requested_ns <= times[at] <= self._find_end(f) + CLOSE_NS for f in self._suspects)
+            for at in period
+            if events[at].kind in ("note", "hold")
+        }
+        for at in sorted(notes, key=lambda at: not notes[at])[:NOTES_MAX]:
+            chosen[at] = notes[at]
             if chosen[at] and events[at].kind == "hold":
                 chosen |= dict.fromkeys(_find_disk_events(events, at), True)
         for write in self._writes:
@@ -216,7 +255,7 @@ class Story:
             if each.kind == "sync" and way in unsynced:
                 unsynced.remove(way)
                 yield at
-            elif left and way not in seen and any(raw in each.content for raw in self._raw_keys):
+            elif left and way not in seen and self._has_key(each):
                 left -= 1
                 if (found := key.search(text := payloads.describe(each.content))) and value.search(
                     text, found.end()
@@ -227,7 +266,7 @@ class Story:
 
     def _find_requests(self, events: Sequence[Event]) -> Iterator[Event]:
         """Yields the bytes of the witness's requests and answers. A request is the first message with its key."""
-        for o in self._witness:
+        for o in self._own:
             start = bisect_left(events, o.invoke.time, key=lambda each: each.at_ns)
             during = [each for each in events[start : start + SEARCHED_MAX] if each.at_ns <= o.end_ns]
             requests = (
@@ -235,7 +274,8 @@ class Story:
             )
             if (request := next(requests, None)) and request.route:
                 routes = request.route, request.route[::-1]
-                yield from islice((each for each in during if each.route in routes and each.content), CLOSE)
+                later = during[during.index(request) :]
+                yield from islice((each for each in later if each.route in routes and each.content), CLOSE)
 
     def _describe_event(self, event: Event, is_open: bool) -> Iterator[Row]:
         nodes, done_ns = self._run.history.header.nodes, event.done_ns
@@ -308,6 +348,23 @@ def _find_disk_events(events: Sequence[Event], hold: int) -> list[int]:
         if events[at].node == held.node and events[at].kind in ("write", "sync"):
             files.setdefault(events[at].target, []).append(at)
     return [at for own in islice(files.values(), CLOSE) for at in own[:FILE_EVENTS_MAX]]
+
+
+def _compare_page(events: Sequence[Event], at: int) -> str:
+    """Says how a page differs from the most similar recent one of its file. Many databases move a page to change it."""
+    new = events[at]
+    if new.kind != "write" or (size := len(new.content)) % SECTOR_BYTES or not 0 < size <= WRITE_BYTES_MAX:
+        return ""
+    earlier = (
+        each
+        for each in reversed(events[max(0, at - EARLIER_EVENTS_MAX) : at])
+        if (each.node, each.target, len(each.content)) == (new.node, new.target, size)
+    )
+    old = min(
+        islice(earlier, NEAR), key=lambda each: payloads.count_changes(each.content, new.content), default=new
+    )
+    changes = payloads.describe_changes(old.content, new.content)
+    return changes and f"changed since {old.at_ns / 1e9:.6f}: {changes}"
 
 
 def _is_late(event: Event) -> bool:

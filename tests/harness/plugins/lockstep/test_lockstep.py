@@ -125,7 +125,10 @@ def find_command(place: Path, option: str) -> str:
 @pytest.mark.slow
 def test_the_report_shows_the_write_before_the_power_loss_and_offers_the_traffic(failed: Path) -> None:
     page = (failed / "runs/latest/report.html").read_text()
-    assert re.search(r"writes \S*log: \[&quot;<mark>.*?loses power.*?the store is ready", page)
+    assert re.search(
+        r"writes \S*log: \[&quot;<mark>.*?loses power.*?the disk \w+ \d[^<]* to log.*?the store is ready",
+        page,
+    )
     sunder(find_command(failed, "--pcap"), failed)
     with (failed / "traffic.pcap").open("rb") as file:
         packets = [dpkt.ip.IP(packet) for _, packet in dpkt.pcap.Reader(file)]

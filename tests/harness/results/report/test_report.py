@@ -226,7 +226,7 @@ def test_answers_are_shown_up_to_the_last_operation_of_a_witness_that_ends_after
         Header(nodes=("n1", "n2")),
     )
     lost = Anomaly(kind="lost", key="x", message="`put 1` is lost", witness=(0, 3), why=("", ""))
-    text = rendered(history, sample_runs.results(*sample_runs.verdicts(lost)), {"n1": "+9 much later"}).text
+    text = rendered(history, sample_runs.results(*sample_runs.verdicts(lost)), {"n1": "+9.0 much later"}).text
     assert "until 0.004 s, when the last operation of the witness ended" in text
     assert "get of x → nothing, at 0.004 s" in text
     assert "much later" not in text

@@ -15,9 +15,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sunder.checkers.verdict import Anomaly
+from sunder.harness.common import capture as captures
 from sunder.harness.common.capture import EVENT_BYTES, Capture, Event
+from sunder.harness.config.configuration import screen_settings
+from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.results import unusual
+from sunder.harness.results.next_steps import Step, next_commands
 from sunder.harness.results.report.page import render
 from sunder.harness.results.report.why.payloads import describe
 from sunder.harness.results.report.why.section import Clues
@@ -91,6 +95,77 @@ def test_heartbeats_are_folded_but_another_type_of_message_is_not() -> None:
     assert "<summary>4 messages</summary>" in page
 
 
+def test_long_messages_about_other_keys_are_folded_unless_they_answer() -> None:
+    answer = Event(1_003 * MS, "tcp", "n2", "n1", b"stored " * 20, 1_004 * MS)
+    rows = list_open_rows(
+        report([send(1_001, b"copy k7 41", 1_002), send(1_002, b"gossip " * 20, 1_003), answer])
+    )
+    assert [row.split()[3] for row in rows if "takes" in row] == ["copy", "stored"]
+
+
+def report_members(events: Sequence[Event] = ()) -> str:
+    """A thread of n2 is held from 1 s until it is killed at 1.2 s. Later, n2 differs from n1."""
+    asked = {"nodes": ["n2"], "point": "apply", "hold_ns": 200 * MS}
+    seen = {"verified": True, "injected_ns": 1_000 * MS, "after": {"held_ns": 200 * MS}}
+    ops = [
+        Op("nemesis", "invoke", "kill-at-point", None, asked, time=900 * MS),
+        Op("nemesis", "ok", "kill-at-point", None, seen, time=1_210 * MS),
+    ]
+    for at_ms, node in ((9_000, "n1"), (9_100, "n2")):
+        ops += [Op("probe", each, "member-digest", node=node, time=at_ms * MS) for each in ("invoke", "ok")]
+    differs = Anomaly(
+        kind="diverged", key="n2", message="Members differ", witness=(0, 2, 4), why=("", "", "")
+    )
+    clues = Clues(events, list_steps=lambda node, at_ns: [Step("dump", f"--core {node}@{at_ns // MS}ms")])
+    result = sample_runs.results(*sample_runs.verdicts(differs))
+    return render(
+        History(Header(nodes=("n1", "n2", "n3")), ops), result, {}, title="run", command="", clues=clues
+    )
+
+
+def test_a_member_that_differs_is_shown_at_its_fault_and_offered_for_a_dump() -> None:
+    other = Event(999 * MS, "tcp", "n1", "n3", b"entry", 1_000 * MS)
+    page = report_members([send(998, b"entry", 999), other, send(5_000, b"later entry", 5_001)])
+    assert [row for row in list_open_rows(page) if "entry" in row] == ["n1 → n2 entry takes 1 ms"]
+    assert "--core n2@9100ms" in page
+    assert "Last answer about n2" not in page
+
+
+def test_pages_that_change_during_a_hold_come_before_the_kill() -> None:
+    def write(at_ms: int, node: str, index: int) -> Event:
+        return Event(at_ms * MS, "write", node, "db", (b"index\0%c" % index).ljust(512, b"\0"))
+
+    hold = Event(1_000 * MS, "hold", "n2", "", b"is held", 1_200 * MS)
+    events = [write(500, "n2", 7), hold, write(1_140, "n1", 8), write(1_150, "n2", 9), write(1_500, "n2", 1)]
+    held, written, killed, asked, *_ = list_open_rows(report_members(events))
+    assert held == "n2 is held"
+    assert written.endswith("changed since 0.500000: byte 6 (after index) <07> → <09>")
+    assert "kill-at-point" in killed and "member-digest" in asked
+
+
+def test_the_bar_of_a_fault_begins_when_it_strikes() -> None:
+    assert "kill-at-point by nemesis at 1.000 s" in report_members()
+
+
+def test_without_an_earlier_fault_only_errors_stand_out() -> None:
+    page = report_members([Event(5_000 * MS, "log", "n1", "", b"WARN lost a peer\nERROR gap in the log\n")])
+    assert [row for row in list_open_rows(page) if re.search("peer|gap", row)] == ["n1 ERROR gap in the log"]
+    assert "no earlier fault shows" in page
+
+
+def test_commands_name_the_option_that_a_saved_run_may_not_choose() -> None:
+    saved = screen_settings(Settings(system="etcd", world="lockstep", options=(("release", "/evil"),)))
+    commands = dict(next_commands("run", saved))
+    assert commands["confirm"] == "sunder replay run --option release=VALUE --world docker --times 3"
+
+
+def test_a_capture_with_more_events_than_a_run_keeps_is_not_read(tmp_path: Path) -> None:
+    for number, expected in ((2, 2), (captures.BYTES_MAX // EVENT_BYTES + 1, 0)):
+        packed = captures.pack(msgspec.msgpack.encode([(0, "log", "")] * number), 0)
+        (tmp_path / "capture").write_bytes(gzip.compress(packed, 0))
+        assert len(captures.read(tmp_path / "capture")) == expected
+
+
 def test_without_a_capture_new_lines_are_counted_and_ordered_with_the_operations() -> None:
     page = report(
         n2="-1.0 term 1 begins\n+29.0 term 2 begins\n+30.0 dropped 3 entries\n+31.0 dropped 12 entries\n"
@@ -116,6 +191,7 @@ def test_lines_that_a_green_run_has_with_other_numbers_are_usual() -> None:
         (b"\0\0\x09\0\0\0\0\0\x03" + b"\0\0\0\0\x04\x0a\x02k7", 'DATA(3) {1:"k7"}'),
         (msgspec.msgpack.encode([1, b"k7", {"n": None}]), '[1 "k7" {n:null}]'),
         (b"\xff\xfe/znode\xff", "<fffe> /znode <ff>"),
+        (b'{"storage": "file"}', '{"storage": "file"}'),
         (b"\0\0", "<00>"),
     ],
 )

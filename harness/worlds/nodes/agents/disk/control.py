@@ -27,6 +27,8 @@ NAMES_EXPIRE_S = 5.0
 ext4 also writes its journal every 5 seconds.
 """
 
+DAMAGED_FILES_MAX = 20
+
 
 class FileSystem(Protocol):
     """What serves the calls of the database: FUSE (layer.py), or a simulated kernel. `Layer` describes the methods."""
@@ -65,7 +67,8 @@ class Control:
                 layer.release()
                 lost = layer.tree.power_loss(Draws(*request["seed"]), written_back=request["written_back"])
                 layer.power_cut = False
-                return self._probe() | {"lost": vars(lost)}
+                counts = {"writes": lost.writes, "torn": lost.torn, "names": lost.names}
+                return self._probe() | {"lost": counts, "damage": lost.files[:DAMAGED_FILES_MAX]}
             case "fail-fsync":
                 faults.fsyncs_to_fail = 1
             case "slow-fsync":

@@ -33,6 +33,8 @@ class Lost:
 
     def __init__(self) -> None:
         self.writes = self.torn = self.names = 0
+        self.files: list[str] = []
+        """What happened to each damaged file, in words."""
 
 
 class Write:
@@ -160,6 +162,7 @@ class File(Inode):
         """
         writes, first, synced = self.writes, self.applied, self.synced
         mood = draws.below(8, "mood", name) if written_back else 0
+        dropped, torn = lost.writes, lost.torn
         self._undo()
         for number, write in enumerate(writes, start=first):
             if write.lost:
@@ -172,6 +175,9 @@ class File(Inode):
                 lost.torn += self._tear(write, draws, name, number)
             else:
                 self._redo(write)
+        harm = {"drops": lost.writes - dropped, "tears": lost.torn - torn}
+        if what := " and ".join(f"{verb} {count}" for verb, count in harm.items() if count):
+            lost.files.append(f"{what} of the last {len(writes)} writes to {name}")
 
     def write_back(self) -> None:
         """Empties the journal. Its writes become durable, except those that a failed fsync dropped: they disappear from
