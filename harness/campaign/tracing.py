@@ -231,7 +231,7 @@ class Tracer:
             and each.configuration not in compared
             for each in self.findings
         )
-        if not has_gaps and (before.matched or (own and all(cause.inherited for cause in own))):
+        if not has_gaps and (all(cause.inherited for cause in own) if own else before.accounts_for(now)):
             return Cause(inherited=True)
         return Cause(undecided=True)
 
@@ -438,8 +438,11 @@ def _is_inherited(versions: Sequence[Versions], since: str, without: Sequence[st
     Repeats the run with the entire code of this commit, because the failure may come from a change outside the store.
     If that is impossible, for example because a checker is new, takes only the store from this commit.
     """
-    answers = (each.is_inherited(since, without) for each in reversed(versions))
-    return next((answer for answer in answers if answer is not None), None)
+    for each in reversed(versions):
+        answer = each.is_inherited(since, without)
+        if answer is not None or each.on(since, without).find("passed", "failed", "failed differently"):
+            return answer
+    return None
 
 
 @contextmanager

@@ -178,15 +178,12 @@ class Versions:
 
     def is_inherited(self, since: str, without: Sequence[str] = ()) -> bool | None:
         """Whether the commit `since` already has the failure, or None if the attempts do not show that."""
-        before = self.on(since, without)
-        if (is_new := is_rarer(before, self.on(self.latest, without))) is not None:
+        before, now = self.on(since, without), self.on(self.latest, without)
+        if (is_new := is_rarer(before, now)) is not None:
             return not is_new
         before.extend([ORIGINAL])  # the failure may be too rare for new seeds
-        return (
-            True
-            if before.find("failed") and not self.on(self.latest, without).measure() and self.go_on()
-            else None
-        )
+        is_old = before.find("failed") and not now.measure() and now.find("passed", "failed differently")
+        return True if is_old and self.go_on() else None
 
     def cause(self) -> Cause:
         """Finds the commits that cause the failure. The cause is unknown if every commit shows the failure, or if the

@@ -9,14 +9,16 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Collection, Generator, Sequence
+from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Literal
 
 import msgspec
 
-from sunder.checkers.obligations import Status
+from sunder.checkers.health import maintenance
+from sunder.checkers.health.faults import describe_point, seen_after
+from sunder.checkers.obligations import PROGRESS, Status
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import processes, scratch
 from sunder.harness.common.errors import UsageError
@@ -39,6 +41,9 @@ START_SECONDS, NODES_START_SECONDS = 120.0, 1200.0
 HEAL_SECONDS = 60.0
 POLL_SECONDS = 0.05
 
+HEALTH = ("node", "formation", "heal", PROGRESS)
+"""The kinds of obligations that no run is too short for. If the failing run has left one open, its bug may be the cause."""
+
 Outcome = Literal["failed", "failed differently", "passed", "unknown", "error"]
 
 
@@ -49,6 +54,8 @@ class Attempt(msgspec.Struct, frozen=True):
     outcome: Outcome
     message: str = ""
     fingerprints: tuple[str, ...] = ()
+    tested: tuple[str, ...] = ()
+    """What it has tested of the things that another build may lack: points, maintenance operations and guarantees."""
 
     def __str__(self) -> str:
         name = "the original seed" if self.number == ORIGINAL else f"attempt {self.number}"
@@ -63,35 +70,55 @@ class Original(msgspec.Struct, frozen=True):
     """Its open obligations, if they are known. A shrunk run has several, because it does so little."""
     ineffective: Collection[int] | None
     """The numbers of its faults without an effect. None if it is not shrunk, so that no single fault is known to matter."""
+    broken: Collection[str] = ()
+    """The guarantees that it has broken."""
 
     @classmethod
     def of(cls, result: Result, *, is_shrunk: bool) -> Original:
         unproved = tuple(each.name for each in result.obligations if each.status is Status.OPEN)
+        declared = result.history.header.guarantees
         return cls(
             result.fingerprints,
             unproved,
             tuple(replaying.find_ineffective_faults(result)) if is_shrunk else None,
+            tuple(each.checker for each in result.checks if each.fails and declared.get(each.checker)),
         )
 
     def judge(self, number: int, result: Result) -> Attempt:
         """Returns what the result of an attempt says about this failure."""
         message = result.message.removeprefix(f"{result.verdict}: ")
-        if result.verdict is Valid.INVALID:
-            is_same = not self.fingerprints or any(each in self.fingerprints for each in result.fingerprints)
-            return Attempt(
-                number, "failed" if is_same else "failed differently", message, result.fingerprints
-            )
         if result.verdict is Valid.HARNESS_ERROR:
             return Attempt(number, "error", message)
+        judged = {each.checker for each in result.obligations if each.status in (Status.MET, Status.BROKEN)}
+        tested = tuple(sorted({*_list_targets(result), *judged.intersection(self.broken)}))
+        if result.verdict is Valid.INVALID:
+            is_same = not self.fingerprints or any(each in self.fingerprints for each in result.fingerprints)
+            outcome = "failed" if is_same else "failed differently"
+            return Attempt(number, outcome, message, result.fingerprints, tested)
+        gap = next(self._list_gaps(result, judged), "" if judged else message)
+        return Attempt(number, "unknown" if gap else "passed", gap, tested=tested)
+
+    def _list_gaps(self, result: Result, judged: Collection[str]) -> Iterator[str]:
+        """Yields the reasons why an attempt without a failure proves nothing."""
         for fault, name in replaying.find_ineffective_faults(result).items():
             if self.ineffective is not None and fault not in self.ineffective:
-                return Attempt(number, "unknown", f"fault {fault}, a {name}, had no effect")
+                yield f"fault {fault}, a {name}, had no effect"
         for each in result.obligations:
             if each.name == "fault:power" and replaying.had_nothing_to_lose(result):
                 continue
-            if each.status is Status.OPEN and self.unproved is not None and each.name not in self.unproved:
-                return Attempt(number, "unknown", f"{each.name}: {each.text}")
-        return Attempt(number, "passed")
+            was_open = self.unproved is None or each.name in self.unproved
+            if each.status is Status.OPEN and (not was_open or each.name.partition(":")[0] in HEALTH):
+                yield f"{each.name}: {each.text}"
+        yield from (f"{name} was not judged" for name in self.broken if name not in judged)
+
+
+def _list_targets(result: Result) -> Iterator[str]:
+    """Yields the points that faults have struck, and the maintenance operations that have worked."""
+    for fault in filter(describe_point, result.history.nemesis):
+        yield f"the point `{seen_after(fault).get('point')}`"
+    for _, each in maintenance.list_attempts(result.history):
+        if each.has_worked:
+            yield f"the operation `{each.operation}`"
 
 
 class Build(msgspec.Struct, frozen=True, kw_only=True):

@@ -13,7 +13,7 @@ the risk equally (Bonferroni's correction). A comparison may then stop at any of
 CERTAINTY_MIN = 0.95
 
 OVERLOOKED = 0.05
-ATTEMPTS_OF_A_TEST_MAX = 10
+ATTEMPTS_NEEDED_MAX = 10
 
 
 class Rate(msgspec.Struct, frozen=True):
@@ -65,6 +65,15 @@ class Rate(msgspec.Struct, frozen=True):
         """
         return self.certainty_below(other) >= CERTAINTY_MIN
 
+    def accounts_for(self, other: Rate) -> bool:
+        """Whether this rate is above zero, and at least half of the other one.
+
+        >>> [Rate(3, 10).accounts_for(each) for each in (Rate(6, 10), Rate(7, 10), Rate(0, 10, void=10))]
+        [True, False, False]
+        """
+        judged, other_judged = self.times - self.void, other.times - other.void
+        return 0 < 2 * self.matched * other_judged >= other.matched * judged
+
     @property
     def likely(self) -> float:
         """The estimated failure rate (Laplace's rule of succession)."""
@@ -96,5 +105,5 @@ def attempts_needed(rate: float) -> int:
     """
     if rate >= 1 - OVERLOOKED:
         return 1
-    wanted = ceil(log(OVERLOOKED) / log(1 - rate)) if rate > 0 else ATTEMPTS_OF_A_TEST_MAX
-    return min(wanted, ATTEMPTS_OF_A_TEST_MAX)
+    wanted = ceil(log(OVERLOOKED) / log(1 - rate)) if rate > 0 else ATTEMPTS_NEEDED_MAX
+    return min(wanted, ATTEMPTS_NEEDED_MAX)

@@ -96,6 +96,7 @@ def write_test(
         "times": rate.times,
         "void": rate.void,
         "ineffective": original.ineffective,
+        "broken": original.broken,
     }
     arguments: dict[str, Any] = {name: each for name, each in facts.items() if each} | {
         "unproved": original.unproved

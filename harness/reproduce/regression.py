@@ -26,6 +26,7 @@ def replay_in_test(
     void: int = 0,
     unproved: Collection[str] | None = None,
     ineffective: Collection[int] = (),
+    broken: Collection[str] = (),
     plugins: Collection[str] = (),
     inputs: object = None,
     **own: Any,
@@ -33,7 +34,7 @@ def replay_in_test(
     """Replays a shrunk schedule with its own seed, and then with new ones. Returns the first failure, or the last result.
 
     With the bug, `failed` of `times` attempts have failed, and `void` had no verdict. This decides the number of seeds.
-    `unproved` and `ineffective` say what the failing run has not tested either (see `Original`).
+    `unproved`, `ineffective` and `broken` describe the failing run (see `Original`).
 
     Raises AssertionError if the attempts prove nothing, for example because a fault has no effect any more. Raises
     SkipTest if the world is not available here, and UsageError if the schedule cannot be run.
@@ -61,7 +62,7 @@ def replay_in_test(
     def make(numbers: Sequence[int]) -> Generator[Attempt]:
         for number in numbers:
             last[:] = [run(number)]
-            yield Original((), unproved, ineffective).judge(number, last[0])
+            yield Original((), unproved, ineffective, broken).judge(number, last[0])
 
     series = Series("this build", make)
     series.extend([ORIGINAL])

@@ -19,6 +19,7 @@ from pathlib import Path
 import msgspec
 
 from sunder.harness.common import screen
+from sunder.harness.judging import run_files
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Outcome
 from sunder.harness.reproduce.confidence import LOOKS, Rate
 from sunder.harness.results import environment
@@ -28,6 +29,9 @@ FILE = "attempts.jsonl"
 
 UNSEEN_MAX = 20
 """A comparison gives up if the build with the bug has not shown it in this many attempts."""
+
+ALIKE_FAILURES_MIN = 3
+"""In fewer than UNSEEN_MAX attempts, it takes this many failures to say that a build is no better than another one."""
 
 TEST_ATTEMPTS, TEST_ATTEMPTS_MAX = 10, 20
 """How many attempts a regression test makes if the rate of its failure is unknown, and if the failure is rare."""
@@ -40,6 +44,7 @@ class _Line(msgspec.Struct):
     build: str
     key: str
     attempt: Attempt
+    stamp: str = ""
 
 
 @dataclass
@@ -57,6 +62,10 @@ class Series:
     """The failure that counts. By default, all failures of the original run do."""
     tell: Callable[[Series, Attempt], None] = lambda series, attempt: None
     attempts: dict[int, Attempt] = field(default_factory=dict[int, Attempt])
+    world: str = ""
+    """The world of the attempts, if the user has chosen one."""
+    needs: frozenset[str] = frozenset()
+    """What the failure may need. An attempt without the failure has no verdict unless it has tested all of this."""
 
     def find(self, *outcomes: Outcome) -> Attempt | None:
         """Returns the first attempt with one of these outcomes."""
@@ -64,7 +73,7 @@ class Series:
 
     def extend(self, numbers: Iterable[int], *until: Outcome) -> None:
         """Makes those of the attempts that are missing. Stops if one has an outcome in `until`."""
-        saved = read_series(self.run).get(self.key) if self.run else None
+        saved = read_series(self.run, make_stamp(self.run, self.world)).get(self.key) if self.run else None
         for attempt in saved.attempts.values() if saved else ():
             if attempt.outcome != "error":
                 self._add(attempt)
@@ -80,7 +89,7 @@ class Series:
 
     def rate(self, times: int = LOOKS[-1]) -> Rate:
         """Sums up the attempts so far, up to the number `times`."""
-        counts = Counter(each.outcome for each in self.attempts.values() if ORIGINAL < each.number <= times)
+        counts = Counter(each.outcome for each in self._apply_needs() if ORIGINAL < each.number <= times)
         return Rate(counts["failed"], counts.total(), counts["unknown"] + counts["error"])
 
     def look(self, times: int) -> Rate | None:
@@ -122,11 +131,20 @@ class Series:
         return None if shows is None or is_provable else True
 
     def __str__(self) -> str:
-        rate, problem = self.rate(), self.find("failed differently") or self.find("error", "unknown")
+        void = (each for each in self._apply_needs() if each.outcome in ("error", "unknown"))
+        rate, problem = self.rate(), self.find("failed differently") or next(void, None)
         counts = f"failed in {rate}" if rate.void < rate.times else "no attempt gave a verdict"
         return limits.printable(
             f"{limits.short(self.name, 200)}: {counts}{f'; {problem}' if problem else ''}"
         )
+
+    def _apply_needs(self) -> Generator[Attempt]:
+        for each in self.attempts.values():
+            missed = self.needs.difference(each.tested)
+            if missed and each.outcome in ("passed", "failed differently"):
+                yield Attempt(each.number, "unknown", f"unlike all failures, it did not test {min(missed)}")
+            else:
+                yield each
 
     def _is_broken(self) -> bool:
         counts = Counter(each.outcome for each in self.attempts.values())
@@ -142,11 +160,12 @@ class Series:
     def _save(self, attempt: Attempt) -> None:
         if self.run is None:
             return
+        line = _Line(self.name, self.key, attempt, make_stamp(self.run, self.world))
         # In a folder from a stranger, the file may be a link or a pipe.
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
         try:
             with open(os.open(self.run / FILE, flags, 0o644), "ab") as file:
-                file.write(msgspec.json.encode(_Line(self.name, self.key, attempt)) + b"\n")
+                file.write(msgspec.json.encode(line) + b"\n")
         except OSError as problem:
             screen.note(f"the attempts are not saved in {self.run / FILE}: {problem.strerror}")
             self.run = None
@@ -158,13 +177,17 @@ def is_rarer(one: Series, other: Series, times_min: int = 0) -> bool | None:
     Returns False if it fails at least half as often, and None if the attempts show neither.
     """
     for times in (each for each in LOOKS if each >= times_min):
-        if (low := one.look(times)) is None or (high := other.look(times)) is None:
+        if one.look(times) is None or other.look(times) is None:
             break
+        # In a long run, some faults always miss. Only those that took part in every failure may be needed.
+        failures = [frozenset(each.tested) for each in other.attempts.values() if each.outcome == "failed"]
+        one.needs = other.needs = failures[0].intersection(*failures) if failures else frozenset()
+        low, high = one.rate(times), other.rate(times)
         if low.is_lower_than(high):
             return True
-        if low.matched and 2 * low.matched * high.times >= high.matched * low.times:
+        if low.accounts_for(high) and (low.matched >= ALIKE_FAILURES_MIN or times >= UNSEEN_MAX):
             return False
-        if times >= UNSEEN_MAX and not high.matched:
+        if times >= UNSEEN_MAX and (not high.matched or low.void == low.times):
             break
     return None
 
@@ -184,17 +207,30 @@ def make_key(*build: object) -> str:
     return sha256(repr((environment.build().source, build)).encode()).hexdigest()[:16]
 
 
-def read_series(run: Path) -> dict[str, Series]:
-    """Returns the saved series of a run by their keys, the oldest first. Skips damaged lines."""
+def make_stamp(run: Path, world: str) -> str:
+    """Returns what marks the attempts that were made in this very folder, and in this world.
+
+    No copy or archive can choose the inode of a file, or the time of its last change. So a stranger cannot forge a stamp.
+    """
+    with suppress(OSError):
+        status = (run / run_files.SETTINGS).lstat()
+        return f"{status.st_ino}-{status.st_ctime_ns}-{world}"
+    return ""
+
+
+def read_series(run: Path, stamp: str | None = None) -> dict[str, Series]:
+    """Returns the saved series of a run by their keys, the oldest first. Skips damaged lines, and those of another stamp."""
     found: dict[str, Series] = {}
     with suppress(OSError):
         for text in limits.read_stored_file(run / FILE).splitlines():
             with suppress(ValueError, msgspec.MsgspecError, RecursionError):
                 line = msgspec.json.decode(text, type=_Line)
+                if stamp not in (None, line.stamp):
+                    continue
                 found.setdefault(line.key, Series(line.build)).attempts[line.attempt.number] = line.attempt
     return found
 
 
-def find_baseline(run: Path) -> Series | None:
+def find_baseline(run: Path, stamp: str | None = None) -> Series | None:
     """Returns the oldest saved series that shows the failure of a run. The best one would exaggerate its rate."""
-    return next((each for each in read_series(run).values() if each.rate().matched), None)
+    return next((each for each in read_series(run, stamp).values() if each.rate().matched), None)

@@ -84,6 +84,8 @@ def fixed(
         sunder fixed runs/latest --compose compose.yaml --before TAG=7.0 --after TAG=7.2
         sunder fixed runs/latest --plugin kv.py --build make --before main
     """
+    if before and before == after:
+        raise UsageError(f"--before and --after are both {before}: name two different builds")
     end = time.monotonic() + budget_of(budget)
     own = {key: value for key, value in own.items() if value is not None}
     search = Search(
@@ -102,6 +104,7 @@ def fixed(
         builds = Builds(source, source.folder, own, repository, search, stack, resume)
         new = builds.open(after)
         old = builds.open(before) if before else builds.find_original(is_replaced=after is None)
+        new.world = old.world = own.get("world", "")
         new.tell = old.tell = lambda each, attempt: screen.note(f"{each.name}, {attempt}")
         if find_world(own.get("world", source.settings.world)).deterministic:
             new.extend([ORIGINAL])
@@ -219,7 +222,7 @@ class Builds:
             return self._open_here(f"with {mutant}", Build(own=self.own, variables=planted.environment({})))
         if not is_replaced:
             return self.open(None)
-        if saved := series.find_baseline(self.run):
+        if saved := series.find_baseline(self.run, series.make_stamp(self.run, self.own.get("world", ""))):
             saved.name = f"saved earlier as {saved.name}"
         return saved or Series("no build")
 

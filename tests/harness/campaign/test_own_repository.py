@@ -15,12 +15,13 @@ from test_bugs import Repository as Git
 
 from sunder.harness.campaign.outcomes.database import Finding
 from sunder.harness.campaign.repository import Checkout, Repository
-from sunder.harness.campaign.tracing import Shape, Tracer
+from sunder.harness.campaign.tracing import Shape, Tracer, _is_inherited
 from sunder.harness.campaign.versions import Cause, Search, Versions
 from sunder.harness.common import processes
 from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.judging import run_files
 from sunder.harness.reproduce.attempts import Attempt, Build
+from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.series import read_series
 
 LOST, CRASH = "linearizability/stale-read/db", "crashes/crash/db"
@@ -85,14 +86,14 @@ def test_no_commit_is_blamed_for_a_failure_that_all_of_them_have(
 
 @pytest.mark.parametrize(
     ("main", "branch", "is_inherited"),
-    [(0.0, 0.6, False), (0.6, 0.6, True), (None, 1.0, None), (0.0, 0.0, None)],
+    [(0.0, 0.6, False), (0.6, 0.6, True), (None, 1.0, None), (0.6, None, None), (0.0, 0.0, None)],
 )
 def test_a_branch_is_compared_with_main_by_the_rate_of_one_failure(
     git: Git,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     main: float | None,
-    branch: float,
+    branch: float | None,
     is_inherited: bool | None,
 ) -> None:
     base = git.git("rev-parse", "HEAD")
@@ -109,6 +110,21 @@ def test_an_old_bug_excuses_no_configuration_that_was_not_compared(tmp_path: Pat
     searched = [(Cause(inherited=True), Shape(tmp_path, 1, [old]))]
     assert Tracer([old], (), Search()).compare_with_main(LOST, searched).inherited
     assert Tracer([old, other], (), Search()).compare_with_main(LOST, searched).undecided
+    tracer = Tracer([old], (), Search(), simulated=[old.job])
+    tracer.rates[LOST] = Rate(5, 50), Rate(6, 50)
+    assert tracer.compare_with_main(LOST, []).inherited
+    assert tracer.compare_with_main(LOST, [(Cause(undecided=True), Shape(tmp_path, 1, [old]))]).undecided
+    tracer.rates[LOST] = Rate(1, 50), Rate(6, 50)
+    assert tracer.compare_with_main(LOST, []).undecided
+
+
+def test_a_rare_failure_is_not_excused_by_a_store_that_the_branch_has_not_changed(
+    git: Git, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, _, _ = search(git, tmp_path, monkeypatch, lambda files: 1.0)
+    assert store.is_inherited("main")
+    whole, _, _ = search(git, tmp_path, monkeypatch, lambda files: 0.0, seed=2)
+    assert _is_inherited([store, whole], "main", ()) is None
 
 
 def test_a_commit_that_cannot_be_built_is_neither_good_nor_bad(

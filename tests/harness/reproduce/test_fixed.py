@@ -14,6 +14,7 @@ from commands import printed, refused
 from msgspec.structs import replace
 
 import sunder
+from sunder.checkers.obligations import Status
 from sunder.harness.reproduce import attempts, series
 from sunder.harness.reproduce.attempts import Attempt, Build, Original, Outcome
 from sunder.harness.reproduce.confidence import CERTAINTY_MIN, LOOKS, Rate
@@ -141,6 +142,36 @@ def test_a_build_that_is_gone_is_known_by_its_saved_attempts(run: str, script: S
     ask(run, 1)
     script(new="..")
     assert ask(run, 0)["before"]["failed"] == 10
+    assert ask(shutil.copytree(run, f"{run}-of-a-stranger"), 2)["before"]["times"] == 0
+
+
+def test_attempts_of_another_folder_or_world_are_made_again(run: str) -> None:
+    def count(letters: str, folder: str, world: str = "") -> Rate | None:
+        return series.Series("", lambda numbers: play(letters, numbers), Path(folder), world=world).look(5)
+
+    assert count("..", run) == count("FF", run) == Rate(0, 5)
+    assert count("FF", shutil.copytree(run, f"{run}-copy")) == count("FF", run, "docker") == Rate(5, 5)
+
+
+@pytest.mark.parametrize(
+    ("outcome", "point", "is_rarer"),
+    [("passed", "sync", True), ("passed", "other", None), ("failed differently", "other", None)],
+)
+def test_a_build_must_reach_the_points_that_all_failures_have_struck(
+    outcome: Outcome, point: str, is_rarer: bool | None
+) -> None:
+    old = series.Series("", lambda ns: (Attempt(n, "failed", tested=("sync", f"rare{n % 2}")) for n in ns))
+    new = series.Series("", lambda ns: (Attempt(n, outcome, tested=(point,)) for n in ns))
+    assert series.is_rarer(new, old) is is_rarer
+
+
+def test_one_early_failure_does_not_make_two_builds_alike() -> None:
+    main = series.Series("", lambda numbers: play(".F" + "." * 99, numbers))
+    assert series.is_rarer(main, series.Series("", lambda numbers: play("FFF...", numbers)))
+
+
+def test_a_build_is_not_compared_with_itself(run: str) -> None:
+    assert "two different builds" in refused(["fixed", run, "--before", "V=1", "--after", "V=1"])
 
 
 def test_attempts_are_not_written_through_the_link_of_a_stranger(tmp_path: Path) -> None:
@@ -168,6 +199,16 @@ def test_an_attempt_must_prove_what_the_failing_run_has_proved(failure: Path) ->
     original = Original.of(full, is_shrunk=True)
     assert [original.judge(1, each).outcome for each in (full, empty)] == ["passed", "unknown"]
     assert Original(["other/kind"], (), ()).judge(1, sunder.check(failure)).outcome == "failed differently"
+
+    def change(name: str, status: Status) -> sunder.Result:
+        changed = (replace(o, status=status) if o.name == name else o for o in full.obligations)
+        return replace(full, obligations=tuple(changed))
+
+    stuck = change("node:n1", Status.OPEN)
+    assert Original.of(stuck, is_shrunk=True).judge(1, stuck).outcome == "unknown"
+    lost = Original.of(sunder.check(failure), is_shrunk=False)
+    assert lost.judge(1, change("cart", Status.WAIVED)).message == "cart was not judged"
+    assert original.judge(1, replace(full, obligations=())).outcome == "unknown"
 
 
 @pytest.mark.parametrize("share", [0.2, 0.5])

@@ -22,8 +22,10 @@ from containers import needs_compose, node_image
 from dask_machines import machines
 from waiting import wait_for
 
+from sunder import check
 from sunder.harness.common import exits
 from sunder.harness.plugins.lockstep.protocol import TRACE
+from sunder.harness.reproduce.attempts import Original
 from sunder.history.journal import read_journal
 
 RUN = "run --client tiny_store.py --world lockstep --nodes 2 --concurrency 2 --keys 4 --rate 20 --seed 1"
@@ -183,6 +185,9 @@ def test_a_node_is_killed_at_a_file_operation_and_at_a_log_line(place: Path) -> 
     assert (
         "killed before `sync log`" in history
         and "killed at the log line `the store is ready` while starting" in history
+    )
+    assert (
+        "the point `before sync log`" in Original((), (), None).judge(1, check(place / "runs/latest")).tested
     )
 
 
