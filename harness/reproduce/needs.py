@@ -56,6 +56,8 @@ class Search:
                     _replace_kind(self.best, name, milder), f"{milder} instead of {name}"
                 ):
                     break
+        if {"kill", "power-loss"} <= {*list_faults(self.best)}:  # the kill may only have to take a node away
+            self._try(_replace_kind(self.best, "kill", "power-loss"), "power-loss instead of kill")
 
     def reset_settings(self, names: Sequence[str], *, has_needed: bool = False) -> bool:
         """Resets these options at once, or else each half of them. Returns whether all were reset."""
@@ -99,7 +101,10 @@ def _select_rounds(schedule: Schedule, anomaly: Anomaly | None) -> Iterator[Sche
         )
         end_ns = min((end for end in ends if end >= last_ns), default=last_ns + HEALED_NS)
         begins = [end for end in reversed(ends) if end < first_ns]
-        for begin_ns in (*begins[:1], *begins[2:3], 0):
+        spans = [(begin_ns, end_ns) for begin_ns in (*begins[:1], *begins[2:3], 0)]
+        # Often, the harm is done in the first round of the witness, and only the last read proves it.
+        first = [(spans[0][0], end) for end in ends if first_ns <= end < end_ns][:1]
+        for begin_ns, end_ns in (*first, *spans):
             gone = [each for each in schedule.events if each.time > end_ns or 0 < each.time <= begin_ns]
             if gone:
                 yield _shift(replace(without(schedule, gone), end=min(end_ns, schedule.end)), begin_ns)
@@ -121,13 +126,13 @@ def _remove_kind(schedule: Schedule, name: str) -> Schedule:
     return without(rest, [each for each in rest.faults if type(each.fault) in before - after])
 
 
-def _replace_kind(schedule: Schedule, name: str, milder: str) -> Schedule:
-    def soften(event: TimedFault) -> TimedFault:
+def _replace_kind(schedule: Schedule, name: str, other: str) -> Schedule:
+    def convert(event: TimedFault) -> TimedFault:
         fields = asdict(event.fault)
-        kept = {field: fields[field] for field in FAULTS[milder].__struct_fields__ if field in fields}
-        return replace(event, fault=FAULTS[milder](**kept))
+        kept = {field: fields[field] for field in FAULTS[other].__struct_fields__ if field in fields}
+        return replace(event, fault=FAULTS[other](**kept))
 
-    faults = (soften(each) if name_fault(each.fault) == name else each for each in schedule.faults)
+    faults = (convert(each) if name_fault(each.fault) == name else each for each in schedule.faults)
     return replace(schedule, faults=tuple(faults))
 
 
