@@ -17,6 +17,7 @@ import zlib
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from datetime import UTC, datetime
+from math import inf
 from pathlib import Path
 
 import msgspec
@@ -95,6 +96,7 @@ def run(build: Build, execute: str, packed: bytes, seconds: float, code: bytes =
 
 
 def _answers(requests: Sequence[Request], execute: str, seconds: float, code: bytes) -> Iterator[FinishedJob]:
+    began = time.monotonic()
     with _worker(execute, requests[0].settings.mutant, code) as worker, scratch.folder("jobs") as runs:
         # Measure the time only after unpacking the code. Otherwise, a slow machine would never start a request.
         end = time.monotonic() + seconds
@@ -104,9 +106,13 @@ def _answers(requests: Sequence[Request], execute: str, seconds: float, code: by
             here = msgspec.structs.replace(request, runs=str(runs) if request.runs is not None else None)
             answer = worker.run(here)
             if (result := answer.result).folder and request.shrinking.covers(request.settings, result):
-                worker.backlog.add(answer.job, result.folder, result.fingerprints)
+                worker.backlog.add(answer.job, result.folder, result.fingerprints, request.shrinking.muted)
+            # A failure that arrives after the end of the night is lost, so leave ample time to send it.
+            until = began + (request.seconds_left or inf) / 2 - result.seconds
             while task := worker.backlog.take():  # now, because the folder leaves this machine
-                worker.shrink(task, request.shrinking, worker.backlog.count_unexplained())
+                worker.shrink(
+                    task, request.shrinking, worker.backlog.count_unexplained(), until - time.monotonic()
+                )
                 worker.backlog.finish(task)
             yield pack_folder(answer)
 

@@ -36,6 +36,7 @@ from sunder.harness.campaign.scheduler import RunJobs
 from sunder.harness.campaign.worker import Shrinking
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.registry import find_world
+from sunder.harness.judging.failure_names import name_symptom
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.conditions import Conditions
 from sunder.harness.results.environment import revision
@@ -72,6 +73,12 @@ class Campaign:
             failure_seconds=plan.shrink_seconds,
             total_seconds=plan.budget_seconds and RESERVE * plan.budget_seconds,
             planted=plan.planted,
+            muted=frozenset(
+                name_symptom(each)
+                for name, note in plan.notes.items()
+                if note.muted or note.known_until
+                for each in note.list_fingerprints(name)
+            ),
         )
         self.revision = plan.repository.revision() if plan.repository else revision()
         self.run_jobs = run_jobs or pool.run_jobs
@@ -143,7 +150,7 @@ class Campaign:
             folder = self.plan.folder / run_name(row.folder or "")
             found = Result(verdict=row.verdict, message=row.message, path=str(folder), again=row.again)
             if row.job in jobs and row.folder and self.shrinking.covers(jobs[row.job].settings, found):
-                self.backlog.add(jobs[row.job], folder, shown[row.folder])
+                self.backlog.add(jobs[row.job], folder, shown[row.folder], self.shrinking.muted)
 
     def results(self, look: Callable[[str], None] = lambda progress: None) -> Iterator[FinishedJob]:
         """Runs the remaining jobs.

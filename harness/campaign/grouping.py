@@ -18,7 +18,6 @@ from types import MappingProxyType
 
 from msgspec.structs import replace
 
-from sunder.checkers.verdict import LOST
 from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.outcomes.database import Bug, Commit, Finding, Night, Outcomes, run_name
@@ -26,6 +25,7 @@ from sunder.harness.campaign.tracing import Shape, Tracer
 from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, is_gone
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import failure_names
+from sunder.harness.judging.failure_names import name_symptom
 from sunder.harness.judging.result import order_checks
 from sunder.harness.reproduce import inputs
 from sunder.harness.reproduce.conditions import Conditions, find_conditions, name_bug
@@ -258,15 +258,15 @@ class Cards:
 
     def _find_cause(self, other: Bug, needs: Conditions, run: Path) -> Bug | None:
         """Returns a bug that the tiny run of another symptom shows too. With more faults, a bug may do more harm."""
-        symptom = _name_symptom(other.failure)
+        symptom = name_symptom(other.failure)
         for bug in self.final.values():
-            is_shown = {*map(_name_symptom, bug.fingerprints), *self.symptoms[bug.id]} & (
+            is_shown = {*map(name_symptom, bug.fingerprints), *self.symptoms[bug.id]} & (
                 self._list_symptoms(run) - {symptom}
             )
             is_possible = (
                 bug.conditions and needs.satisfy(bug.conditions) and self._has_symptom(bug, other, run)
             )
-            if is_shown and is_possible and symptom != _name_symptom(bug.failure):
+            if is_shown and is_possible and symptom != name_symptom(bug.failure):
                 return bug
         return None
 
@@ -283,8 +283,8 @@ class Cards:
             return True
         if bug.excused != other.excused or any(map(failure_names.is_alarm, (bug.failure, other.failure))):
             return False
-        ours = {*map(_name_symptom, bug.fingerprints)}
-        return _name_symptom(other.failure) in ours | self.symptoms[bug.id] or (
+        ours = {*map(name_symptom, bug.fingerprints)}
+        return name_symptom(other.failure) in ours | self.symptoms[bug.id] or (
             run is not None and not ours.isdisjoint(self._list_symptoms(run))
         )
 
@@ -302,42 +302,54 @@ class Cards:
     def store(self) -> None:
         """Finds a card for each failure that was not shrunk, and stores all cards."""
         for searched, findings in self.unshrunk:
+            findings.sort(key=lambda each: each.run is None)
             if left := [each for each in findings if not self._add_unshrunk(each, searched)]:
                 self._store_provisional(searched, left)
         for name, members in sorted(self.members.items(), key=lambda item: -len(item[1])):
             self.outcomes.assign(self.night, bug := self.final[name], members)
             for old in filter(None, map(self.open.get, bug.fingerprints)):
-                had = (
-                    None
-                    if old.is_final
-                    else old.conditions or _recover_conditions(self.folder / str(old.run))
-                )
-                if not old.is_final and bug.conditions and (had is None or had.satisfy(bug.conditions)):
+                if old.is_final:
+                    continue
+                had = old.conditions or _recover_conditions(self.folder / str(old.run))
+                if bug.conditions and (had is None or had.satisfy(bug.conditions)):
                     self.outcomes.merge(old, bug, self.night)  # the card has become final
 
     def _add_unshrunk(self, finding: Finding, searched: Bug) -> bool:
         """Gives a failure the card that fits its run best. Returns False if none fits."""
         had = self._read_conditions(finding)
+
+        def follows_others(name: str) -> bool:
+            """A night deletes a run folder if it has many of the same sort. But a folder can also get lost."""
+            others = (each.fingerprint for each in self.members.get(name, ()))
+            return finding.run is None and finding.fingerprint in others
+
         fitting = [
             (len({*needs.words} & {*had.words}) if had else 0, len(self.members.get(name, ())), name)
             for name, bug in self.final.items()
             if (needs := bug.conditions) and self._has_symptom(bug, searched)
-            # A night deletes a run folder only if it has many of the same sort.
-            if finding.run is None or name == finding.fingerprint or (had and had.satisfy(needs))
+            if follows_others(name) or name == finding.fingerprint or (had and had.satisfy(needs))
         ]
         if fitting:
             self._join(max(fitting)[-1], finding, searched)
         return bool(fitting)
 
     def _store_provisional(self, bug: Bug, findings: Sequence[Finding]) -> None:
-        if bug.run and any(bug.failure in each.fingerprints for each in self.final.values()):
-            bug = _copy_comparison(_from_finding(bug.id, findings), bug)  # its run may show a final bug
-            with suppress(UsageError):
-                shape = Shape(self._find_run(findings[0]), 0, [*findings])
-                bug = _copy_comparison(_bug(bug.id, [shape], self.folder), bug)
         had = [*filter(None, map(self._read_conditions, findings))]
+        shape = Shape(self._find_run(findings[0]), 0, [*findings])
+        with suppress(UsageError):
+            if bug.run and self._is_misleading(self.folder / bug.run, bug.failure):
+                bug = _copy_comparison(_from_finding(bug.id, findings), bug)
+                bug = _copy_comparison(_bug(bug.id, [shape], self.folder), bug)
+            elif had and not bug.run:  # the message of a job may be about another one of its failures
+                bug = replace(bug, message=_bug(bug.id, [shape], self.folder).message)
         shared = reduce(Conditions.intersect, had) if had else None
         self.outcomes.assign(self.night, replace(bug, conditions=shared, is_final=False), findings)
+
+    def _is_misleading(self, run: Path, fingerprint: str) -> bool:
+        """Whether the run of a provisional card may show a final bug, or has lost this failure in further shrinking."""
+        if any(fingerprint in each.fingerprints for each in self.final.values()):
+            return True
+        return small_runs.is_small(run) and fingerprint not in small_runs.showing(run.parent)
 
     def _find_run(self, finding: Finding) -> Path:
         """Returns the smallest run of a failure. Shrinking may have removed something before its time was over."""
@@ -357,17 +369,7 @@ def _recover_conditions(run: Path) -> Conditions | None:
 
 
 def _list_symptoms(run: Path) -> set[str]:
-    return {*map(_name_symptom, small_runs.list_related(run))}
-
-
-def _name_symptom(fingerprint: str) -> str:
-    """Returns the fingerprint, but the same name for all lost data of a system, whichever workload has noticed it.
-
-    >>> _name_symptom("cart/lost/redis") == _name_symptom("lost_writes/vanished/redis") != _name_symptom("cart/lost")
-    True
-    """
-    _, kind, system = f"{fingerprint}//".split("/")[:3]
-    return f"lost/{system}" if kind in LOST else fingerprint
+    return {*map(name_symptom, small_runs.list_related(run))}
 
 
 def _is_traced(finding: Finding, known: Mapping[str, Bug]) -> bool:

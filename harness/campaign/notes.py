@@ -29,6 +29,12 @@ class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
     """The options of the database with which the bug is known or muted. None means all."""
     conditions: Conditions | None = None
     """The conditions on the bug's card at the time of the decision."""
+    fingerprints: tuple[str, ...] = ()
+    """The kinds of failures on the card at that time."""
+
+    def list_fingerprints(self, bug_id: str) -> tuple[str, ...]:
+        """Returns the kinds of failures that the decision was about. Most ids begin with one."""
+        return self.fingerprints or (bug_id.partition("+")[0],)
 
     def accepts(self, day: date, options: Collection[str] = ()) -> bool:
         """Returns whether a night on this day can pass although it shows the bug with these options of the database."""

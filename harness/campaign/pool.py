@@ -248,7 +248,7 @@ class Pool(Scheduler):
         yield from self.accept(slot, answers)
         [[job, _]] = slot.jobs
         if (result := answers[0].result).folder and self.shrinking.covers(job.settings, result):
-            self.backlog.add(job, result.folder, result.fingerprints)
+            self.backlog.add(job, result.folder, result.fingerprints, self.shrinking.muted)
 
     def close(self) -> None:
         # Stop all workers at the same time, because real nodes take some seconds to stop.

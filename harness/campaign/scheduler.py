@@ -152,6 +152,7 @@ class Scheduler(ABC):
             twice=twice,
             branches=self.branches,
             shrinking=self.shrinking,
+            seconds_left=self.seconds_left(),
         )
 
     def startable(self) -> set[str]:

@@ -39,6 +39,9 @@ from sunder.nemeses.schedule import Schedule, load_schedule
 EXAMPLES_MAX = 4
 """A failure is not shrunk if its run has all that this many shrunk failures of its kind have needed."""
 
+MUTED_EXAMPLES_MAX = 20
+"""The same limit for the symptom of a muted bug, where a wrong match would hide a new bug."""
+
 TINY_EVENTS = 20
 """A run with at most this many operations and faults hardly shows two bugs by chance."""
 
@@ -140,6 +143,7 @@ class Task(NamedTuple):
     folder: Path
     fingerprint: str
     conditions: Conditions
+    is_muted: bool
 
 
 class Backlog:
@@ -150,9 +154,13 @@ class Backlog:
         self._taken: defaultdict[str, dict[Path, Conditions]] = defaultdict(dict)
         """For each fingerprint, what the failure of each job needs, as far as this is known."""
 
-    def add(self, job: Job, folder: Path, fingerprints: Iterable[str]) -> None:
+    def add(self, job: Job, folder: Path, fingerprints: Iterable[str], muted: Container[str] = ()) -> None:
+        """Takes the failures of a job. `muted` has the symptoms of muted bugs."""
         for fingerprint in fingerprints:
-            task = Task(job, folder, fingerprint, read_conditions(folder) or Conditions())
+            is_muted = failure_names.name_symptom(fingerprint) in muted and not failure_names.is_alarm(
+                fingerprint
+            )
+            task = Task(job, folder, fingerprint, read_conditions(folder) or Conditions(), is_muted)
             if read_conditions(folder_of(folder, fingerprint)):
                 self.finish(task)
             else:
@@ -163,7 +171,8 @@ class Backlog:
         self._waiting = [
             each
             for each in self._waiting
-            if each.folder not in self._taken[each.fingerprint] and self._count_examples(each) < EXAMPLES_MAX
+            if each.folder not in self._taken[each.fingerprint]
+            and self._count_examples(each) < (MUTED_EXAMPLES_MAX if each.is_muted else EXAMPLES_MAX)
         ]
         possible = (each for each in self._waiting if each.job.settings.world in worlds)
         if task := min(possible, key=self._rank, default=None):
@@ -196,8 +205,11 @@ class Backlog:
         return sum(had.satisfy(needs) and {*needs.faults} <= {*had.faults} for needs in taken)
 
     def _rank(self, task: Task) -> tuple[object, ...]:
+        examples = self._count_examples(task)
         return (
-            self._count_examples(task),
+            examples > 0,
+            not task.is_muted,
+            examples,
             not find_world(task.job.settings.world).deterministic,
             len(self._taken[task.fingerprint]),
             failure_names.severity(task.fingerprint),
@@ -226,15 +238,22 @@ def shrink(order: Order, settings: Settings) -> None:
     """
     # Turn garbage collection on again. Workers turn it off for single runs, but shrinking makes many runs.
     gc.enable()
-    source, own = inputs.read(Path(order.folder)), configuration.own_settings(settings)
-    for signature, failure in source.signatures().items():
-        if failure_names.fingerprint(settings.system, *signature) == order.fingerprint:
-            small, shrunk = smallest.shrink(
-                source, own, [failure], order.seconds, None, order.operations_seconds
-            )
-            _save(source, small, shrunk, folder_of(Path(order.folder), order.fingerprint))
-            if shrunk.interrupted:
-                raise KeyboardInterrupt
+    job, own = Path(order.folder), configuration.own_settings(settings)
+    folder = folder_of(job, order.fingerprint)
+    sources = [inputs.read(job)]
+    if is_small(folder):  # continue where an earlier command ran out of time
+        with suppress(UsageError):
+            sources.insert(0, inputs.read(folder))
+    for source in sources:
+        for signature, failure in source.signatures().items():
+            if failure_names.fingerprint(settings.system, *signature) == order.fingerprint:
+                small, shrunk = smallest.shrink(
+                    source, own, [failure], order.seconds, None, order.operations_seconds
+                )
+                _save(sources[-1], small, shrunk, folder)
+                if shrunk.interrupted:
+                    raise KeyboardInterrupt
+                return
 
 
 def _save(source: Input, settings: Settings, shrunk: Shrunk, folder: Path) -> None:

@@ -54,6 +54,8 @@ class Shrinking(msgspec.Struct, frozen=True, kw_only=True):
     """The time limit for all failures that one worker shrinks."""
     planted: str | None = None
     """The planted bug that counts as a real one."""
+    muted: frozenset[str] = frozenset()
+    """The symptoms of the bugs that are muted or known. Only shrinking can tell a new bug from them."""
 
     def covers(self, settings: Settings, result: Result) -> bool:
         """Returns whether a job has failures that can be shrunk. That would take too long in the emulated machine."""
@@ -80,6 +82,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     twice: bool | None = None
     branches: int = 0
     failure: Order | None = None
+    seconds_left: float | None = None
+    """How long the campaign still waits for the answer."""
     shrinking: Shrinking = Shrinking()
 
 

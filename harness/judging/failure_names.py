@@ -66,6 +66,20 @@ def lasting_kind(checker: str, kind: str) -> tuple[str, str]:
     return checker, "stale-read" if (checker, kind) == ("linearizability", "lost") else kind
 
 
+def name_symptom(fingerprint: str) -> str:
+    """Returns the fingerprint, but the same name for all lost data of a system, whichever workload has noticed it.
+
+    >>> name_symptom("cart/lost/redis") == name_symptom("lost_writes/vanished/redis") != name_symptom("cart/lost")
+    True
+    """
+    _, kind, system = f"{fingerprint}//".split("/")[:3]
+    return f"lost/{system}" if kind in LOST else fingerprint
+
+
+def is_loss(fingerprint: str) -> bool:
+    return name_symptom(fingerprint).startswith("lost/")
+
+
 def is_alarm(fingerprint: str) -> bool:
     """Whether the database itself has named this failure, with a stack trace or a message."""
     return fingerprint.startswith(f"{ALARMS}/")

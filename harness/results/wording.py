@@ -65,8 +65,10 @@ def count(number: int, one: str, many: str | None = None) -> str:
 
     >>> count(1, "fault"), count(12_000, "fault"), count(0, "inquiry", "inquiries")
     ('1 fault', '12,000 faults', '0 inquiries')
+    >>> count(2, "power-loss")
+    '2 power-losses'
     """
-    return f"{number:,} {one if number == 1 else many or one + 's'}"
+    return f"{number:,} {one if number == 1 else many or one + ('es' if one.endswith('ss') else 's')}"
 
 
 def join_items(items: Sequence[str], most: int) -> str:

@@ -153,7 +153,7 @@ class Finding(NamedTuple):
 
 def run_name(folder: str) -> str:
     """Returns the path of a run folder relative to the campaign's folder, even if the campaign's folder was moved."""
-    return "/".join(folder.replace("\\", "/").split("/")[-2:])
+    return "/".join(part for part in folder.replace("\\", "/").split("/")[-2:] if part not in ("", ".."))
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):

@@ -72,6 +72,7 @@ def _bug(entry: Entry, address: str, known: Collection[str]) -> dict[str, Any]:
         "builds": [*entry.builds],
         "jobs": entry.jobs,
         "configurations": entry.shown,
+        "matched": entry.matched,
         "ran": entry.ran,
         "provisional": entry.is_provisional,
         "conditions": bug.conditions and msgspec.structs.asdict(bug.conditions),

@@ -58,7 +58,16 @@ def xml(s: Summary) -> str:
 def _bug(entry: Entry) -> Case:
     bug = entry.bug
     text = "\n".join(
-        filter(None, (bug.message, message.origin(entry), bug.commit and str(bug.commit), entry.command))
+        filter(
+            None,
+            (
+                bug.message,
+                message.conditions(entry),
+                message.origin(entry),
+                bug.commit and str(bug.commit),
+                entry.command,
+            ),
+        )
     )
     verdict = Valid.UNKNOWN if entry.accepted else entry.verdict
     shown = f"{entry.jobs:,} of {entry.ran:,} jobs: {bug.message}"

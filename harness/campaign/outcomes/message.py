@@ -69,6 +69,10 @@ def rest(s: Summary) -> str:
     if s.untested:
         reasons = [f"{system} ({reason.rstrip('.')})" for system, reason in s.untested.items()]
         parts.append(f"not tested: {join_items(reasons, NAMED_MAX)}")
+    if matched := sum(entry.matched for entry in s.entries if entry.accepted and not entry.bug.inherited):
+        parts.append(
+            f"a new bug may hide in {count(matched, 'failure')} matched to known or muted bugs without shrinking"
+        )
     if s.waived:
         parts.append(f"waived: {', '.join(s.waived)}")
     if s.undecided:
@@ -97,7 +101,7 @@ def title(bug: Bug) -> str:
         words += f": {origin[0].partition(', ')[0]}"
     elif bug.is_final and not bug.commit and bug.conditions and bug.conditions.faults:
         words += f" after {' and '.join(bug.conditions.faults)}"
-    words = cut(words, TITLE_MAX)
+    words = cut(printable(words), TITLE_MAX)
     return f"{words[:1].upper()}{words[1:]}"
 
 
@@ -125,7 +129,12 @@ def conditions(entry: Entry) -> str:
     if entry.is_provisional:
         shared = f" Its runs share {said}." if found and found.words else ""
         return f"Provisional: shrinking has not found out what it needs.{shared}"
-    return f"Needs {said}. Shows on {count(found.nodes, 'node')}." if found and entry.bug.is_final else ""
+    rest = f" Only matched, not shrunk: {entry.matched:,} of {count(entry.jobs, 'job')}." * bool(
+        entry.matched
+    )
+    return (
+        f"Needs {said}. Shows on {count(found.nodes, 'node')}.{rest}" if found and entry.bug.is_final else ""
+    )
 
 
 def markdown(s: Summary) -> str:

@@ -81,21 +81,23 @@ def _bug(entry: Entry, folder: Path) -> Markup:
     """Returns the part of the page about one bug."""
     bug = entry.bug
     said = bug.message.partition(": ")[2] or bug.message
+    if not said[1:2].isdigit():  # a node keeps its name, such as n1
+        said = said[:1].upper() + said[1:]
     links = [el("a", "Report", href=f"{quote(entry.run)}/{run_files.REPORT}")] if entry.run else []
     state = ", ".join(
         filter(None, ("new" if entry.new else "", "provisional" * entry.is_provisional, str(entry.note)))
     )
     if bug.run and small_runs.is_small(folder / bug.run):
-        links += [Markup(" · "), el("a", "Regression test", href=f"{bug.run}/{small_runs.TEST}")]
+        links += [Markup(" · "), el("a", "Regression test", href=f"{quote(bug.run)}/{small_runs.TEST}")]
     if bug.run and (folder / bug.run / exports.CAPSULE).is_file():
         links += [
             Markup(" · "),
-            el("a", "Capsule for colleagues", href=f"{bug.run}/{exports.CAPSULE}", download=True),
+            el("a", "Capsule for colleagues", href=f"{quote(bug.run)}/{exports.CAPSULE}", download=True),
         ]
     return el(
         "section",
         el("h2", message.title(bug), el("span", state, class_="state") if state else None),
-        el("p", format_message(f"{said[:1].upper()}{said[1:]}.")),
+        el("p", format_message(f"{said}.")),
         el("p", needs) if (needs := message.conditions(entry)) else None,
         facts(
             {

@@ -15,13 +15,14 @@ import msgspec
 from sunder.checkers.obligations import HARNESS, decide
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import PRECEDENCE, Proof, Valid, Verdict, mark_met, mark_unmet
-from sunder.harness.campaign import reach
+from sunder.harness.campaign import reach, small_runs
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.outcomes.database import (
     MISSED,
     Bug,
     Count,
+    Finding,
     LongestConvergence,
     LongestOutage,
     Night,
@@ -35,7 +36,7 @@ from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.guarantees import Checks
-from sunder.harness.judging.failure_names import is_alarm
+from sunder.harness.judging.failure_names import is_alarm, is_loss
 from sunder.harness.reproduce.conditions import name_bug
 from sunder.harness.reproduce.series import read_series
 from sunder.harness.results import run_folder
@@ -64,6 +65,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     bug that may come from the main branch."""
     shown: Mapping[str, int] = MappingProxyType({})
     ran: int = 0
+    matched: int = 0
+    """The number of its jobs that only resemble the bug: neither shrinking nor a stack trace has identified them."""
     since: Night
     new: bool
     accepted: bool = False
@@ -256,6 +259,7 @@ def summarise(
     day = date.fromisoformat(night.started[:10])
 
     final = outcomes.list_final_bugs()
+    identified = _count_identified(folder, outcomes.findings(night))
 
     def entry(bug: Bug) -> Entry:
         # The run folder can be missing, for example if CI kept only the database.
@@ -264,6 +268,12 @@ def summarise(
         since, example = outcomes.since(bug), outcomes.example(bug)
         shown, ran = outcomes.frequency(bug, night)
         note = notes.get(note_id := _find_note(bug, notes, final) or "", Note())
+        if (
+            not bug.commit
+            and any(map(is_loss, bug.fingerprints))
+            and not any(map(is_loss, note.list_fingerprints(note_id)))
+        ):
+            note = Note(owner=note.owner)  # nobody has accepted that data is lost
         command = repeat_command(example, settings)
         if bug.run:
             command = dict(next_commands(folder / bug.run, settings_of(example, settings)))["replay"]
@@ -275,6 +285,7 @@ def summarise(
             verdict=Valid.HARNESS_ERROR if example.verdict is Valid.HARNESS_ERROR else verdict,
             shown=shown,
             ran=ran,
+            matched=sum(shown.values()) - identified[bug.id] if example.verdict is Valid.INVALID else 0,
             builds=_describe_builds(folder / run) if run else (),
             since=since,
             new=since.id == night.id,
@@ -307,6 +318,20 @@ def summarise(
         situations=outcomes.list_situations(night),
         settings=settings,
     )
+
+
+def _count_identified(folder: Path, findings: Iterable[Finding]) -> Counter[str | None]:
+    """Counts for each bug the jobs in which it is an alarm, or was shrunk to its needs."""
+    found = {
+        (f.bug, f.job)
+        for f in findings
+        if is_alarm(f.fingerprint)
+        or (
+            f.run
+            and small_runs.read_conditions(small_runs.folder_of(folder / run_name(f.run), f.fingerprint))
+        )
+    }
+    return Counter(bug for bug, _ in found)
 
 
 def _find_note(bug: Bug, notes: Mapping[str, Note], final: Sequence[Bug]) -> str | None:

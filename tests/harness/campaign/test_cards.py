@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import html
 import json
+import os
 import re
 import shlex
 import shutil
@@ -11,29 +12,37 @@ from collections.abc import Mapping
 from contextlib import closing
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 from commands import ROOT, printed, python, run_tests
 
-from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import grouping, notes, small_runs
+from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.harness.campaign import batch, grouping, notes, pool, small_runs
 from sunder.harness.campaign.campaign import DATABASE, Campaign
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import message, summary
-from sunder.harness.campaign.outcomes.database import Outcomes
+from sunder.harness.campaign.outcomes.database import Outcomes, run_name
+from sunder.harness.campaign.queue import Queue
+from sunder.harness.campaign.worker import Request
 from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
-from sunder.harness.reproduce.conditions import Conditions
-from sunder.nemeses.schedule import Schedule
+from sunder.harness.reproduce import inputs, smallest
+from sunder.harness.reproduce.conditions import Conditions, list_faults
+from sunder.harness.reproduce.needs import Search
+from sunder.harness.results import environment
+from sunder.nemeses.fault import Kill, PowerLoss, Settle
+from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 
 LOST, DIVERGED = "lost_writes/lost", "convergence/diverged"
 FOLDER = Path("runs/dynamo")
 KILL, POWER = f"{LOST}+kill", f"{LOST}+power-loss"
 
 Failed = tuple[str, Mapping[str, str | None]]
-"""The conditions of a job, and what each of its failures needs. None if it was not shrunk."""
+"""The conditions of a job, and what each of its failures needs. None if it was not shrunk. A job without conditions
+has no folder."""
 
 
 @pytest.fixture(autouse=True)
@@ -48,9 +57,13 @@ def lost(had: str, needs: str | None = None) -> Failed:
 def write_run(folder: Path, conditions: str, *fingerprints: str) -> Result:
     words = [each.partition("=") for each in conditions.split()]
     result = Result(verdict=Valid.INVALID, message="Lost: all", fingerprints=fingerprints, path=str(folder))
+    checks = tuple(
+        Verdict(checker=checker, valid=Valid.INVALID, anomalies=(Anomaly(kind=kind, message=f"{kind}: all"),))
+        for checker, kind in (each.split("/") for each in fingerprints)
+    )
     files = {
         run_files.SETTINGS: encode_settings(resolve({"seed": 1})),
-        run_files.RESULTS: result,
+        run_files.RESULTS: {**msgspec.to_builtins(result), "results": checks},
         run_files.SCHEDULE: Schedule(),
         small_runs.CONDITIONS: Conditions(
             faults=tuple(name for name, _, value in words if not value),
@@ -70,6 +83,7 @@ def night(*jobs: Failed) -> summary.Summary:
         begun = outcomes.begin("2026-01-01T00:00:00Z", "aaa", len(jobs))
         for seed, (had, failures) in enumerate(jobs):
             result = write_run(folder := FOLDER / f"cart/{begun.id}-{seed}", had, *failures)
+            result = result if had else msgspec.structs.replace(result, path=None)
             outcomes.record(begun, FinishedJob(Job(resolve({"seed": seed})), result))
             grouping.group_alike(outcomes, begun)  # for the page of the running night
             for name, needs in failures.items():
@@ -106,7 +120,8 @@ def test_a_failure_that_lacks_what_a_bug_needs_gets_a_provisional_card() -> None
 
 @pytest.mark.parametrize("needs", ["kill", None])
 def test_different_symptoms_in_the_same_jobs_have_their_own_cards(needs: str | None) -> None:
-    assert len(red(*[("kill", {LOST: needs, DIVERGED: needs})] * 2)) == 2
+    found = night(*[("kill", {LOST: needs, DIVERGED: needs})] * 2)
+    assert sorted(entry.bug.message for entry in found.red) == ["diverged: all", "lost: all"]
 
 
 @pytest.mark.parametrize("forgets", [False, True])
@@ -122,6 +137,44 @@ def test_a_muted_bug_stays_muted_and_hides_no_other(needs: str | None, forgets: 
         if forgets:  # as a CI job does that keeps only the notes
             shutil.rmtree(FOLDER)
         assert red(*jobs) == expected
+
+
+def test_a_green_night_counts_the_failures_that_only_resemble_a_muted_bug() -> None:
+    printed(["bugs", "dynamo", *red(lost("kill", "kill")), "--mute"])
+    assert "may hide" not in message.text(night(lost("kill", "kill")))
+    found = night(lost(""), lost("kill", "kill"), lost("kill pause"))
+    assert not found.red and "a new bug may hide in 2 failures" in message.text(found)
+    assert "Only matched, not shrunk: 2 of 3 jobs." in message.markdown(found)
+
+
+def test_a_muted_bug_does_not_take_a_lone_failure_whose_folder_is_lost() -> None:
+    printed(["bugs", "dynamo", *red(lost("kill", "kill")), "--mute"])
+    assert red(lost("")) == {LOST: 1}
+
+
+def test_a_muted_card_that_begins_to_lose_data_needs_a_new_decision() -> None:
+    printed(["bugs", "dynamo", *red(("kill", {DIVERGED: "kill"})), "--mute"])
+    write_run(small_runs.folder_of(FOLDER / "cart/2-0", LOST), "kill", LOST, DIVERGED)
+    [name] = red(lost("kill"))
+    printed(["bugs", "dynamo", name, "--mute"])
+    assert red(lost("kill", "kill")) == {}
+
+
+@pytest.mark.parametrize(
+    "text", [None, '{"x":' + "[" * 50_000, '{"faults": 1}', r'{"faults": ["\u001b[2J<img>"]}'], ids=range(4)
+)
+def test_a_hostile_file_with_needs_is_only_shown(text: str | None) -> None:
+    write_run(run := small_runs.folder_of(FOLDER / "cart/1-0", LOST), "kill", LOST)
+    (file := run / small_runs.CONDITIONS).unlink()
+    file.write_text(text) if text else os.mkfifo(file)
+    found = night(lost("kill"))
+    assert found.exit_code == 1 and "<img" not in message.markdown(found)
+    assert "\x1b" not in message.text(found) + printed(["bugs", "dynamo"]).out
+
+
+@pytest.mark.parametrize("stored", ["a/../other", "/other"])
+def test_a_stored_folder_cannot_lead_out_of_the_campaign(stored: str) -> None:
+    assert run_name(stored) == "other"
 
 
 def test_symptoms_share_a_card_if_one_tiny_run_shows_both() -> None:
@@ -153,6 +206,80 @@ def test_a_failure_that_no_card_explains_is_shrunk_first() -> None:
         write_run(small_runs.folder_of(task.folder, LOST), order[-1])
         backlog.finish(task)
     assert order == ["kill", "pause", "kill", "kill", "kill"]
+
+
+def test_failures_that_resemble_a_muted_bug_are_shrunk_sooner_and_longer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    order = list[str]()
+
+    def fail(_: pool.Worker, request: Request) -> FinishedJob:
+        order.extend([request.failure.fingerprint] if request.failure else [])
+        folder = FOLDER / f"cart/{request.settings.seed}"
+        return FinishedJob(Job(request.settings), write_run(folder, "kill", LOST, DIVERGED))
+
+    monkeypatch.setattr(pool.Worker, "run", fail)
+    Path("dynamo.yaml").write_text("seeds: 6\nworkers: 1")
+    printed(["bugs", "dynamo.yaml", f"{DIVERGED}+kill", "--mute"])
+    printed(["campaign", "dynamo.yaml"], 1)
+    assert order == [DIVERGED, LOST, *[DIVERGED] * 5, *[LOST] * 3]
+
+
+def test_another_machine_stops_shrinking_in_time_to_send_the_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+    limits, job = list[float](), Job(resolve({"seed": 1}))
+
+    def fail(_: pool.Worker, request: Request) -> FinishedJob:
+        limits.extend([request.failure.seconds] if request.failure else [])
+        return FinishedJob(job, write_run(FOLDER, "kill", LOST))
+
+    monkeypatch.setattr(pool.Worker, "run", fail)
+    request = pool.Pool(queue=Queue([]), size=1, runs="runs", seconds_left=lambda: 50).build_request(job)
+    batch.run(environment.build(), "unused", batch.pack([request]), 60)
+    assert len(limits) == 1 and limits[0] < 25
+
+
+def test_a_loss_that_only_the_last_read_proves_is_first_tried_in_its_own_round() -> None:
+    ops = tuple(TimedOp(time=n, thread=0, f="put", order=n) for n in (1, 3, 5))
+    whole = Schedule(ops=ops, faults=tuple(TimedFault(n, Settle(), n) for n in (2, 4, 6)), end=6)
+    search = Search(Mock(repeat=lambda schedule, complete: schedule), resolve({}), whole)
+    search.keep_rounds(Anomaly(kind="lost", message="", witness=(3, 9)))
+    assert [each.order for each in search.best.events] == [3, 4]
+
+
+def test_a_kill_is_not_needed_if_another_power_loss_can_take_its_place() -> None:
+    def repeat(schedule: Schedule, complete: bool) -> Schedule | None:
+        return schedule if len(schedule.faults) == 2 and "power-loss" in list_faults(schedule) else None
+
+    whole = Schedule(faults=(TimedFault(1, Kill(("n1",)), 1), TimedFault(2, PowerLoss(("n2",)), 2)))
+    search = Search(Mock(repeat=repeat), resolve({}), whole)
+    search.remove_faults()
+    assert list_faults(search.best) == ["power-loss"]
+
+
+def write_partly_shrunk(*fingerprints: str) -> Path:
+    write_run(run := small_runs.folder_of(FOLDER / "cart/1-0", LOST), "kill", *fingerprints)
+    (run / small_runs.CONDITIONS).rename(run / small_runs.TEST)
+    return run
+
+
+def test_a_resumed_night_continues_with_the_partly_shrunk_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    run = write_partly_shrunk(LOST)
+    shown = {("lost_writes", "lost"): None}
+    monkeypatch.setattr(inputs, "read", lambda folder: Mock(folder=folder, signatures=lambda: shown))
+    monkeypatch.setattr(smallest, "shrink", shrink := Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        small_runs.shrink(small_runs.Order(str(run.parent), LOST, 1, 1), resolve({}))
+    assert shrink.call_args.args[0].folder == run
+
+
+def test_a_card_gives_up_a_run_that_no_longer_shows_its_failure() -> None:
+    run = write_partly_shrunk(LOST, DIVERGED)
+    found = night(("kill", {LOST: None, DIVERGED: None}))
+    assert {FOLDER / str(entry.run) for entry in found.entries} == {run}
+    write_partly_shrunk(LOST)
+    with closing(Outcomes(FOLDER / DATABASE)) as outcomes:
+        grouping.group_alike(outcomes, found.night)
+        assert outcomes.bugs(found.night)[DIVERGED].run == "cart/1-0"
 
 
 @pytest.mark.parametrize(("words", "jobs_seconds"), [([], 800), (["--no-shrink"], 1000)])
