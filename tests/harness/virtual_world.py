@@ -82,6 +82,11 @@ class VirtualWorld:
             if not future.done():
                 future.set_result(None)
 
+    async def copy_logs(self) -> None: ...
+
+    def output(self, node: str) -> Output:
+        return Output("")
+
     def now_ns(self) -> int:
         return self._now
 
