@@ -235,7 +235,10 @@ NIGHT = (
     Part(
         "score",
         "the planted and the published bugs that sunder finds; rewrites the scores in README.md and docs/",
-        ("python tests/scores.py", *benchmarks('bench_unaimed.py "$CI_NIGHT/score"')),
+        (
+            "python tests/scores.py",
+            *benchmarks("bench_from_outside.py", 'bench_unaimed.py "$CI_NIGHT/score"'),
+        ),
         "image drivers",
         minutes_max=480,
     ),

@@ -82,11 +82,6 @@ class VirtualWorld:
             if not future.done():
                 future.set_result(None)
 
-    async def copy_logs(self) -> None: ...
-
-    def output(self, node: str) -> Output:
-        return Output("")
-
     def now_ns(self) -> int:
         return self._now
 
@@ -144,6 +139,8 @@ class VirtualWorld:
 
     def list_exits(self) -> tuple[()]:
         return ()
+
+    async def copy_logs(self) -> None: ...
 
     def output(self, node: str) -> Output:
         return Output("")
