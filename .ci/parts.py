@@ -227,6 +227,7 @@ NIGHT = (
             "bench_growth.py run",
             "bench_growth.py check",
             'bench_guilty_commit.py "$(mktemp -d "$CI_NIGHT/guilty-commit.XXX")"',
+            "bench_pull_request.py",
             "bench_soak.py",
         ),
         "compose image",
