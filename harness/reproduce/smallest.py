@@ -18,6 +18,9 @@ from sunder.harness.reproduce.shrinking import BudgetSpent, Shrunk, list_tuning
 from sunder.harness.results.recording import Recording
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
 
+NEEDS_SHARE = 0.2
+"""Outside of nights, the share of the budget for finding what a failure needs. These runs still have all operations."""
+
 
 def shrink(
     source: inputs.Input,
@@ -68,9 +71,13 @@ def _shrink_in(
     """Shrinks a run in the world of these settings, until the time `end` on the monotonic clock."""
     world, coarse = find_world(settings.world), Shrunk(schedule=source.schedule, attempts=0)
     if operations_seconds is not None if world.simulated else world.simulates_time:
-        settings, coarse = _find_needs(settings, source, wanted[0], end)
-        if coarse.result is None or coarse.interrupted or not coarse.knows_needs:
+        is_night, now = operations_seconds is not None, time.monotonic()
+        settings, coarse = _find_needs(
+            settings, source, wanted[0], end if is_night else now + NEEDS_SHARE * (end - now)
+        )
+        if coarse.interrupted or (is_night and not coarse.knows_needs):
             return settings, coarse
+    if coarse.result is not None:
         source, wanted = _as_input(settings, coarse), [coarse.failure]
         end = min(end, time.monotonic() + (inf if operations_seconds is None else operations_seconds))
         if time.monotonic() + coarse.result.seconds > end:

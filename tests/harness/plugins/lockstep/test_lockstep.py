@@ -282,7 +282,7 @@ def test_the_missing_fsync_of_the_go_example_is_found_replayed_and_shrunk(tmp_pa
     assert "a second run gave the same history" in sunder(run, place, 1)
     printed = sunder(replay, place, TMUX_PANE="%" * 99)
     assert "REPRODUCED  byte for byte" in printed and "changed since" not in printed
-    assert "SHRUNK" in sunder(shrink, place)
+    assert "SHRUNK" in sunder(f"{shrink} --budget 15m", place)
     assert 0 < (place / "test_loss.py").read_text().count("'f':") <= 20
     assert "Lost write" in run_tests("test_loss.py", at=place).stdout
 
