@@ -54,6 +54,9 @@ _CONFLICT = re.compile(
 )
 """Matches the errors with which databases end a transaction because of another one."""
 
+_ENDED = re.compile(r"closed|reset|ended|eof|cancel", re.IGNORECASE)
+"""Matches the errors of a stream that has ended."""
+
 _ROLE = re.compile(r"read.?only|standby|replica|follower|leader|primary|master|moved|redirect", re.IGNORECASE)
 """Matches the errors with which a node refuses writes by design."""
 
@@ -197,6 +200,8 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
     serving: set[tuple[str | None, str]] = set()
     served_ns: dict[tuple[Process, str], int] = {}
     """For each client and kind of operation, when the last success began."""
+    streams_ns: dict[tuple[Process, object], int] = {}
+    """When each client has opened the stream of each key. It notices the end only after it has read all that came before."""
     refusals, early = Counter[tuple[Process, str]](), list[tuple[Operation, tuple[Process, str]]]()
     for op in history.client:
         if op.parent is not None:
@@ -205,8 +210,14 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
         if op.type == "ok":
             served_ns[asker], refusals[asker] = op.invoke.time, 0
             serving.add((op.node, op.f))
+            if op.meta.get("opened"):
+                streams_ns[client, op.key] = op.invoke.time
             continue
         error, since_ns = error_of(op), served_ns.get(asker, 0)
+        if op.f == "watch" and error == QUIET_STREAM:
+            streams_ns.setdefault((client, op.key), op.invoke.time)
+        elif op.f == "watch" and _ENDED.search(error):
+            since_ns = min(since_ns, streams_ns.pop((client, op.key), since_ns))
         refusals[asker] += op.f in PLAIN_WRITES and not (is_answer(op) or _ROLE.search(error))
         if not history.weigh(op):
             continue

@@ -31,6 +31,10 @@ def ask(at: float, error: str = "", f: str = "get", client: int = 0, outcome: st
     return pair(at, client, f, outcome if error else "ok", error=error or None, node=NODES[client % 3])
 
 
+def opened(at: float) -> list[Op]:
+    return pair(at, 0, "watch", node="n1", meta={"opened": True})
+
+
 def fault(at: float, f: str, family: str = "", outcome: str = "ok", **about: Any) -> list[Op]:
     return pair(at, "nemesis", f, outcome, about, meta={"family": family or f})
 
@@ -60,6 +64,11 @@ SCENES = {
     "a write finds no connection without a fault": ("open", [ask(1, REFUSED, "put")]),
     "the client has a new number": ("open", [ask(1, "timeout", client=3)]),
     "a stream is quiet": ("judged", [ask(1, "the stream has delivered nothing new", "watch")]),
+    "a stream delivers old changes before its end": (
+        "kill",
+        [opened(0), KILL, SETTLE, ask(4, f="watch"), ask(5, "closed", "watch")],
+    ),
+    "a later stream ends": ("open", [opened(0), KILL, SETTLE, opened(4), ask(5, "closed", "watch")]),
     "a write is refused": ("judged", [ask(1, "read only", "put")]),
     "a final reader tries again": ("judged", [pair(1, "reader", "get", "fail", error="timeout")]),
     "a standby refuses": ("not yet served", [ask(1, "standby", client=1)]),
