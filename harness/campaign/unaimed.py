@@ -133,5 +133,5 @@ def _divide(configurations: Sequence[Settings], jobs: float) -> list[dict[str, A
 def _choose_length_seconds(settings: Settings) -> float:
     test = make_test(settings)
     is_fast = test.world.simulated or test.world.simulates_time
-    elections = DENSE_ELECTIONS / min(4, test.workload.calls_per_operation) if is_fast else REAL_ELECTIONS
+    elections = DENSE_ELECTIONS / min(3, test.workload.calls_per_operation) if is_fast else REAL_ELECTIONS
     return elections * test.election_ns / 1e9

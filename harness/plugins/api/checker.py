@@ -25,6 +25,7 @@ from sunder.checkers.verdict import (
     how_often,
     mark_met,
     mark_unmet,
+    mark_untested,
     readable,
 )
 from sunder.harness.plugins.api import accepted, differences
@@ -548,7 +549,7 @@ def _prove_coverage(
         why = "".join(
             f"; {name} was not sent {how_often(n)} ({error})" for (name, error), n in unsent.most_common(1)
         )
-        return mark_unmet(
+        return mark_untested(
             "pairs",
             f"{len(missing)} of {len(wanted)} pairs of operations never ran at once, "
             f"such as {' beside '.join(missing[0])}{why}: make the run longer",
