@@ -65,10 +65,11 @@ def count(number: int, one: str, many: str | None = None) -> str:
 
     >>> count(1, "fault"), count(12_000, "fault"), count(0, "inquiry", "inquiries")
     ('1 fault', '12,000 faults', '0 inquiries')
-    >>> count(2, "power-loss")
-    '2 power-losses'
+    >>> count(2, "power-loss"), count(2, "watch"), count(2, "cas")
+    ('2 power-losses', '2 watches', '2 cas')
     """
-    return f"{number:,} {one if number == 1 else many or one + ('es' if one.endswith('ss') else 's')}"
+    ending = "es" if one.endswith(("ss", "ch")) else "" if one.endswith("s") else "s"
+    return f"{number:,} {one if number == 1 else many or one + ending}"
 
 
 def join_items(items: Sequence[str], most: int) -> str:
