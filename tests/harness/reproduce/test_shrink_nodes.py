@@ -16,7 +16,9 @@ import pytest
 from commands import printed, refused
 from containers import needs_compose
 
+from sunder import option
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.databases import Etcd
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.objects import make_settings, make_test
@@ -224,6 +226,19 @@ def test_an_interrupt_keeps_the_smallest_so_far(monkeypatch: pytest.MonkeyPatch)
     assert found.result is not None
 
 
+class Tuned(Etcd):
+    client = Etcd.client
+    history = option("values that it keeps for each key", 1, varies=(2,))
+    replicas_min = option("fewest replicas", 5, varies=(3,))
+    sync_interval = option(
+        "how often it syncs",
+        "2m",
+        "always",
+        varies=("always",),
+        protects_from=("power-loss", "power-loss-at-point"),
+    )
+
+
 @pytest.mark.parametrize(
     ("crashes", "needs"),
     [((Kill, PowerLoss), ("kill", "history")), ((PowerLoss,), ("power-loss", "history", "sync_interval"))],
@@ -244,11 +259,12 @@ def test_lockstep_finds_the_round_the_fault_and_the_settings_with_several_seeds(
 
     replace_runs(monkeypatch, run)
     monkeypatch.setattr(Input, "anomaly", lambda *_: Anomaly(kind="lost", message="", witness=(11, 13)))
+    monkeypatch.setitem(DATABASES.data, "tuned", Tuned)
     options = {"history": 2, "replicas_min": 3, "sync_interval": "always", "release": str(tmp_path)}
-    settings = resolve({"system": "nats", "world": "lockstep", "options": options})
+    settings = resolve({"system": "tuned", "world": "lockstep", "options": options})
     steps = [Pause(("n1",)), PowerLoss(("n1",)), RESTART, Settle()]
     whole = Schedule(
-        system="nats",
+        system="tuned",
         world="lockstep",
         workload="register",
         nodes=("n1", "n2", "n3", "n4", "n5"),
