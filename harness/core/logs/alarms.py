@@ -227,11 +227,18 @@ class _Log:
         end = 0
         fatal: _Report | None = None
         previous: _Report | None = None
+        adjacent: list[_Report] = []
         for number, line in enumerate(self._lines):
             if number >= end and _SIGN.search(line.lower()) and (report := self._report(number, end)):
                 end = report.end
                 if previous is not None and _is_same_death(report, previous):
                     continue
+                if previous is not None and report.first - previous.end > GAP_LINES_MAX:
+                    adjacent.clear()
+                if any(_announces(each.lines, report.text) for each in adjacent):
+                    adjacent.clear()
+                    continue
+                adjacent += [report] * _is_fatal(self._lines[number])
                 previous = report
                 if self._is_known(report):
                     end = self._find_next_alarm(report)
@@ -354,6 +361,8 @@ class _Log:
             if is_alarm and not _continues(lines, parts[0], kind, has_frames):
                 break
             if erlang.HEADING.search(parts[0]) or (TRACEBACK in parts[0] and has_frames):
+                break
+            if has_frames and _is_fatal(self._lines[number]):  # another thread fails too
                 break
             if number - end > GAP_LINES_MAX or (self._strict and log_lines.moment(self._lines[number])):
                 break
@@ -548,12 +557,16 @@ def _is_aftermath(report: _Report, fatal: _Report) -> bool:
     return is_near and bool(_SIGNAL.search(report.text)) and not _SIGNAL.search(fatal.text)
 
 
+def _announces(lines: list[str], text: str) -> bool:
+    """Whether a logger of Go has printed these lines, and now panics with the same message. Go may add a remark."""
+    is_first = text.startswith("panic: ") and not any(line.startswith("panic: ") for line in lines)
+    return is_first and text.removeprefix("panic: ").partition(" [recovered")[0] in lines[0]
+
+
 def _continues(lines: list[str], text: str, kind: Alarm | Remark | None, has_frames: bool) -> bool:
     """Whether a line that looks like an alarm belongs to the report with these lines."""
     if text.startswith("panic: "):
-        # A logger of Go prints the message with a trace, and then panics with the same message. Go may add a remark.
-        is_first = not any(line.startswith("panic: ") for line in lines)
-        return is_first and text.removeprefix("panic: ").partition(" [recovered")[0] in lines[0]
+        return _announces(lines, text)
     if text.lstrip().startswith(("SUMMARY: ", "Caused by: ")) or (text[:1].isspace() and "panic: " in text):
         return True
     is_repeated = _ADDRESS.sub("", text) in (_ADDRESS.sub("", line) for line in lines)

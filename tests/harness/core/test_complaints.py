@@ -379,3 +379,14 @@ def test_a_known_line_must_name_one_line(pattern: str, problem: str) -> None:
 def test_an_assertion_that_cannot_be_read_is_a_problem(line: str) -> None:
     [problem] = read_assertions([(line, 1, 2), ("", 1, 2)]).problems
     assert line in problem
+
+
+@pytest.mark.parametrize(
+    ("panic", "further"), [("cannot commit", []), ("cannot save", []), ("nil map", ["panic: nil map"])]
+)
+def test_threads_that_fail_at_once_each_keep_their_reason(panic: str, further: list[str]) -> None:
+    fields = {"level": "panic", "error": "no space", "stacktrace": "main.f\n\t/src/main.go:3"}
+    lines = [json.dumps({"msg": text, **fields}) for text in ("cannot commit", "cannot save")]
+    lines += [f"panic: {panic}", "", "goroutine 7 [running]:", "main.f()", "\t/src/main.go:3 +0x1d"]
+    found = [each.text for each in scan("\n".join(lines))]
+    assert found == ["cannot commit: no space", "cannot save: no space", *further]
