@@ -87,11 +87,12 @@ CRASH = "kill|power|point"
 LOSS = "set_full/lost|linearizability|watch/lost"
 
 BUGS = (
-    Bug("etcd #13766", "a member skips a write", (OLD,), f"member-behind {CRASH} !audit_lag"),
+    Bug("etcd #13766", "a member skips a write", (OLD,), f"member-behind {CRASH} !audit_lag !backup"),
     Bug("etcd #14370", "a single node loses a write", (OLD,), f"one-node {LOSS} {CRASH} !delete-missing"),
-    Bug("etcd #14685", "writes are applied twice", (OLD, MIDDLE), f"member-ahead {CRASH} !audit_lag !authentication",
+    Bug("etcd #14685", "writes are applied twice", (OLD, MIDDLE), f"member-ahead {CRASH} !audit_lag !authentication !backup",
         "a crash must strike inside a defragmentation, and a night has only a few such crashes"),
-    Bug("etcd #14571", "a restarted member refuses writes that the others apply", (MIDDLE,), "member-behind authentication !audit_lag",
+    Bug("etcd #14571", "a restarted member refuses writes that the others apply", (MIDDLE,),
+        "member-behind authentication !audit_lag !backup",
         "a new member must start from a snapshot, which this release sends only after 5,000 entries"),
     Bug("etcd #15220", "a progress notification overtakes changes", (OLD, MIDDLE), "watch/overtaken progress_requests !digests"),
     Bug("etcd #15271", "a watch goes back in time after a snapshot", (OLD, MIDDLE),
@@ -115,7 +116,7 @@ def prepare(folder: Path) -> None:
     """Builds the missing releases, and freezes the class of the database."""
     for release in CAMPAIGNS:
         (place := folder / "releases" / release).mkdir(parents=True, exist_ok=True)
-        for module, program in [("server", "etcd"), *[("etcdutl", "etcdutl")] * (release == CONTROL)]:
+        for module, program in (("server", "etcd"), ("etcdutl", "etcdutl")):
             if not (place / program).exists():
                 words = ["sh", "-c", BUILD, "build", release.removeprefix("etcd-"), module, program]
                 subprocess.run(words, cwd=place, check=True)
