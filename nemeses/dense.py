@@ -4,7 +4,7 @@ A bug needs a few events in the right order, and nobody knows how far apart. So 
 election timeout, and each order of magnitude is equally likely. Some steps wait for an acknowledged write instead of a time.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -17,15 +17,18 @@ from sunder.nemeses.point import HOLD_NS_MAX, WAIT_NS_MAX, AtPoint, HoldAtPoint,
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.target import FOLLOWER, LAST, LEADER, VICTIM, find_victim, resolve_targets
 
-SHARES = {"partition": 6, "point": 6, "kill": 5, "pause": 4, "power": 3, "wipe": 3}
-"""How likely each family is, if the others have the share 1. Partitions and crashes set off the most code, and a crash at a
-point meets far more narrow windows than one at a random time."""
+SHARES = {"partition": 6, "point": 6, "kill": 5, "pause": 4, "power": 3, "wipe": 3, "membership": 3}
+"""How likely each family is, if the others have the share 1. Partitions, crashes and new members set off the most code. A
+crash at a point meets far more narrow windows than one at a random time."""
 
 STRIKES = (1, 2, 2, 3, 4, 6)
 """The number of strikes in a round."""
 
 GAP, LASTING_HOLD = (0.001, 2), (2, 8)
 """The limits for the time between two strikes, and for a hold that spans another fault."""
+
+FLUSH_HOLD = (0.25, 1)
+"""The limits for a hold before a crash that lets the other threads save the half-done work."""
 
 LENGTHS = ((0.01, 3), (0.01, 10))
 """The limits for the length of a fault. Even waiting costs CPU, so only half of the runs have long faults."""
@@ -35,10 +38,13 @@ PATIENCE, POINT_WAIT = 6, 2
 
 AIMS = (LEADER, LEADER, VICTIM, "")
 
-QUIET_EVERY, FAILOVER_EVERY, RELAY_EVERY = 4, 8, 3
+QUIET_EVERY, FAILOVER_EVERY, RELAY_EVERY = 4, 8, 2
 """One round in so many is quiet, and one tests the failover, as the first one does. One crash in so many is part of a relay."""
 
-AWAY = ("partition", "pause", *CRASHES)
+SEPARATIONS = ("partition", "pause")
+"""The families that let a node fall behind, while it keeps its memory and its clients."""
+
+AWAY = (*SEPARATIONS, *CRASHES)
 """The families that can take one node out of the cluster."""
 
 NEED_TRAFFIC = ("network", "disk-full", "slow-disk")
@@ -48,6 +54,16 @@ NEED_TRAFFIC = ("network", "disk-full", "slow-disk")
 def list_lots(families: Iterable[str]) -> list[str]:
     """Repeats each family as often as its share says."""
     return [name for name in families for _ in range(SHARES.get(name, 1))]
+
+
+def pair_families(order: Sequence[str]) -> list[str]:
+    """Moves the first separation and the first crash to the front. Together, they let a live node follow a restarted one.
+
+    >>> pair_families(["clock", "kill", "power", "pause"])
+    ['pause', 'kill', 'clock', 'power']
+    """
+    pair = [name for kind in (SEPARATIONS, CRASHES) for name in [f for f in order if f in kind][:1]]
+    return [*dict.fromkeys([*pair, *order])]
 
 
 class DenseStrikes(Strikes):
@@ -158,7 +174,7 @@ class DenseStrikes(Strikes):
     def _at_point(
         self, fault: PointFault, heals: list[TimedFault], at_ns: int, *, is_first: bool
     ) -> list[TimedFault]:
-        """Lets half of the holds last while the next faults strike their node, and are healed."""
+        """Lets half of the holds last across the next faults and heals, and half of the crashes wait for a flush."""
         wait_ns = min(POINT_WAIT * self._election_ns, WAIT_NS_MAX)
         fault = replace(fault, wait_ns=wait_ns, during="" if is_first else "faults")
         # On real nodes, faults on clocks use ptrace too, and a process can have only one tracer.
@@ -166,6 +182,8 @@ class DenseStrikes(Strikes):
             hold_ns = min(self._span(LASTING_HOLD, "hold"), HOLD_NS_MAX)
             self._held_until_ns = max(self._held_until_ns, at_ns + hold_ns)
             return [TimedFault(0, replace(fault, hold_ns=hold_ns, lasting=True))]
+        if not isinstance(fault, HoldAtPoint) and self._is("flushes", 2):
+            fault = replace(fault, hold_ns=min(self._span(FLUSH_HOLD, "hold"), HOLD_NS_MAX))
         return [TimedFault(0, fault), *heals]
 
     def _relay(self, crash: str, length_ns: int) -> list[TimedFault]:
@@ -175,7 +193,7 @@ class DenseStrikes(Strikes):
         others crash, the writes must be on their disks. Either side may come back first.
         """
         behind, *others = shuffle_items(self._scope.nodes, self._draw, "relay-order", self.number)
-        alive = self._is("alive", 2)  # it then keeps its memory and its clients
+        alive = not self._is("dead", 4)
         if self._scope.leader and self._is("succession", 2):
             first, second = self._take_away(behind, FOLLOWER, alive=alive), CRASHES[crash]((LEADER,))
         else:

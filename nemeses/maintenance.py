@@ -35,12 +35,12 @@ def make_operation(name: str, node: str, *, awaited: bool = False, repeated: boo
 def choose_operations(operations: Mapping[str, str], draw: Draw, *, few: bool = False) -> dict[str, str]:
     """Leaves out about a quarter of the operations, because one of them may hide the bugs of another. Keeps at least two.
 
-    With `few`, keeps one to four, so that many faults meet each of them.
+    With `few`, keeps two to four, so that many faults meet each of them.
     """
     order = shuffle_items(tuple(operations), draw, "maintenance-kept")
     kept = {*order[:2], *(name for name in order if draw("maintenance-left-out", name) % 3)}
     if few:
-        kept = {*order[: between(1, 4, draw, "maintenance-count")]}
+        kept = {*order[: between(2, 4, draw, "maintenance-count")]}
     return {name: target for name, target in operations.items() if name in kept}
 
 

@@ -23,7 +23,7 @@ from sunder.harness.core.fault import CUSTOM_FAULTS
 from sunder.harness.core.session import find_support
 from sunder.harness.core.test import Test
 from sunder.history.op import MAINTENANCE
-from sunder.nemeses.dense import list_lots
+from sunder.nemeses.dense import list_lots, pair_families
 from sunder.nemeses.fault import FAMILY
 
 FAMILIES_MAX = 4
@@ -117,6 +117,8 @@ def _draw_families(settings: Settings, draw: Draws) -> Settings:
         raise UsageError("no fault is possible here: `sunder doctor` says why")
     chosen = [name for name in settings.nemesis if name != ALL]
     wanted = len(chosen) + draw.between(1, FAMILIES_MAX, "count")
+    if settings.dense and settings.nodes > 1 and wanted > 1 and draw("paired") % 2:
+        order = pair_families(order)
     for name in order:
         if (
             len(chosen) < wanted

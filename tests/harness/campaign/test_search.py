@@ -1,6 +1,7 @@
 """The rules of a night's search: dense rounds, the choice of worlds, and the points that nights remember."""
 
 import json
+import re
 import shutil
 import sqlite3
 from collections import Counter
@@ -102,6 +103,12 @@ def test_all_times_follow_the_election_timeout() -> None:
     words = "run --system etcd --dense --nemesis pause --seed 1 --dry-run --option"
     slow, fast = (printed([*words.split(), f"election_ms={ms}"]).out.count("pause") for ms in (1000, 100))
     assert fast > 5 * slow
+
+
+def test_some_crashes_at_a_point_strike_at_once_and_others_wait_for_a_flush() -> None:
+    words = "run --system etcd --dense --nemesis point --time 20s --seed 1 --dry-run"
+    holds = [*map(float, re.findall(r"kill-at-point.* hold: ([\d.]+)s", printed(words.split()).out))]
+    assert min(holds) < 0.02 and max(holds) > 0.5
 
 
 def test_requests_are_sent_right_around_most_faults_and_heals(history: History) -> None:
