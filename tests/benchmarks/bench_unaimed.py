@@ -271,7 +271,10 @@ def main(folder: Path, budget: str = "10m") -> None:
     campaigns = [
         (each, number) for number in range(1, 7) for each, count in CAMPAIGNS.items() if number <= count
     ]
-    with ThreadPoolExecutor(count_cores()) as cores:
+    free = [*os.sched_getaffinity(0)]  # a campaign inherits the core of the thread that starts it
+    with ThreadPoolExecutor(
+        count_cores(), initializer=lambda: os.sched_setaffinity(0, {free.pop()})
+    ) as cores:
         [*cores.map(lambda each: run_campaign(folder, *each, budget), campaigns)]
     runs, totals = list[Run](), {release: Counter[str]() for release in CAMPAIGNS}
     for release, number in campaigns:
