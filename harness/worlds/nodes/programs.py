@@ -216,7 +216,10 @@ class Programs:
         places = tuple(f"{tree}/" for tree in self._release_trees())
         programs = {PurePosixPath(path).name for path in printed} - OF_SUNDER
         of_jars = [each for each in self._releases if "java" in programs and _find_jars(Path(each))]
-        if release and release not in of_jars and not any(path.startswith(places) for path in printed):
+        if release in of_jars:  # a command with its own class path would run the installed jars
+            opened = (await node.remote.run("readlink /proc/[0-9]*/fd/*")).output.splitlines()
+            printed += [each for each in opened if each.endswith(".jar")]
+        if release and not any(path.startswith(places) for path in printed):
             raise UsageError(
                 f"{name} runs no program from {release}: name the folder that contains its program"
             )

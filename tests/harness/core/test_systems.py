@@ -19,6 +19,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Annotated, Any, ClassVar
+from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
@@ -39,6 +40,7 @@ from sunder.harness.core.parts import Choices
 from sunder.harness.core.session import open_session
 from sunder.harness.core.world import Reply
 from sunder.harness.databases import etcd, redis
+from sunder.harness.worlds.nodes.programs import Programs
 from sunder.history.journal import read_journal
 from sunder.nemeses import KILL, WIPE
 from sunder.workloads.connection import Definite, Indefinite, Siblings
@@ -886,6 +888,16 @@ def test_the_jars_of_a_release_replace_the_installed_ones_unless_it_is_a_java(
         (tmp_path / name).touch()
     database = etcd.Etcd(release=str(tmp_path))
     assert program_of(database, "n1", {"n1": "10.0.0.1"}).environment["CLASSPATH"].endswith(jars)
+
+
+@pytest.mark.parametrize("is_used", [True, False])
+def test_a_release_is_refused_unless_a_node_has_opened_one_of_its_jars(tmp_path: Path, is_used: bool) -> None:
+    (tmp_path / "db.jar").touch()
+    database, node = etcd.Etcd(release=str(tmp_path)), AsyncMock()
+    jar = f"{tmp_path if is_used else '/usr/share/java'}/db.jar"
+    node.remote.run.side_effect = [Mock(output="/usr/bin/java"), Mock(output=jar)]
+    with nullcontext() if is_used else pytest.raises(UsageError, match="runs no program from"):
+        asyncio.run(Programs(Mock(database=database), Mock(), database).check_releases(node))
 
 
 @pytest.mark.nightly  # only these tests have the drivers
