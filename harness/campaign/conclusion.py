@@ -70,6 +70,7 @@ def summarise_night(running: campaigns.Campaign) -> summary.Summary:
         running.night,
         notes=plan.notes,
         left=running.left,
+        omitted=plan.omitted,
         forge=next((each.forge() for each in plan.repositories), ""),
         planned=[
             Job(c)

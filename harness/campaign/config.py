@@ -69,6 +69,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """A bug that is planted in all jobs. The night treats it like a real one."""
     shares: dict[tuple[str, str], float] = {}
     """If only the budget ends the night, maps each world and workload to its share of the time."""
+    omitted: tuple[str, ...] = ()
+    """The workloads that the database has, but that do not fit into this night."""
 
     def plant(self, bug: str) -> Plan:
         """Returns the same campaign with a planted bug, in a folder of its own. Raises UsageError if the bug does not fit."""

@@ -198,12 +198,16 @@ def group_alike(
         may_join &= not failure_names.is_alarm(fingerprint) or fingerprint in vanished
         together = Counter(bug for finding in members for bug in shown[finding.job] if may_join)
         near = [bug for bug, jobs in together.most_common(1) if 2 * jobs > len(members)]
-        if names := [*(bug for bug, _ in alike[fingerprint].most_common(1)), *near]:
+        names = [*(bug for bug, _ in alike[fingerprint].most_common(1)), *near]
+        joining, apart = list[Finding](), list[Finding]()
+        for each in members:
+            (joining if names and not cards.lacks_needs(each, known[names[0]]) else apart).append(each)
+        if joining:
             known[names[0]] = _worst(known[names[0]], untraced.get(fingerprint, described))
-            outcomes.assign(night, known[names[0]], members)
-        else:
+            outcomes.assign(night, known[names[0]], joining)
+        if apart:
             own = known.get(fingerprint) or replace(described, between=(earlier or described).between)
-            cards.add(members, _copy_comparison(own if own.failure == fingerprint else described, described))
+            cards.add(apart, _copy_comparison(own if own.failure == fingerprint else described, described))
     cards.store()
 
 
@@ -226,6 +230,15 @@ class Cards:
     def add(self, findings: Sequence[Finding], searched: Bug) -> None:
         """Takes the failures of one fingerprint, the worst first. `searched` has what the search for a commit found."""
         self.unshrunk.append((searched, [each for each in findings if not self._add_shrunk(each, searched)]))
+
+    def lacks_needs(self, finding: Finding, bug: Bug) -> bool:
+        """Whether a failure was shrunk, and does without something that the bug needs. An alarm names its bug anyway."""
+        if not (bug.is_final and bug.conditions) or failure_names.is_alarm(finding.fingerprint):
+            return False
+        needs = small_runs.read_conditions(
+            small_runs.folder_of(self.folder / run_name(finding.run or ""), finding.fingerprint)
+        )
+        return needs is not None and not needs.satisfy(bug.conditions)
 
     def _add_shrunk(self, finding: Finding, searched: Bug) -> bool:
         """Gives a failure the card of its small run. Returns False if its needs are unknown."""
@@ -251,7 +264,11 @@ class Cards:
         # Prefer a run of this night, because a seed belongs to one build.
         bug = min(old, new, key=self._rank) if self.members[old.id] else new
         self.final[old.id] = replace(
-            bug, id=old.id, is_final=True, fingerprints=old.fingerprints, between=old.between
+            _copy_comparison(bug, old),
+            id=old.id,
+            is_final=True,
+            fingerprints=old.fingerprints,
+            between=old.between,
         )
         self._join(old.id, finding, searched)
         self.symptoms[old.id] |= self._list_symptoms(run)
@@ -380,8 +397,8 @@ def _is_traced(finding: Finding, known: Mapping[str, Bug]) -> bool:
 
 
 def _is_gone(outcomes: Outcomes, night: Night, bug: Bug, folder: Path, search: Search) -> bool | None:
-    """Returns whether a bug is gone: no job of the night showed it, and its shrunk run passes. Without such a run,
-    chance must not explain that the jobs have missed it.
+    """Returns whether a bug is gone: no job of the night showed it, and its shrunk run passes. Chance must not
+    explain this: either the jobs or the attempts must have been enough to show it.
 
     Returns None if this could not be checked, for example because the budget is spent.
     """
@@ -389,6 +406,7 @@ def _is_gone(outcomes: Outcomes, night: Night, bug: Bug, folder: Path, search: S
     if jobs:
         return False
     run = folder / bug.run if bug.run is not None else None
+    may_hide = outcomes.estimate_chance_of_missing(bug) > OVERLOOKED
     if run is None or not small_runs.is_small(run):
-        return True if ran and outcomes.estimate_chance_of_missing(bug) <= OVERLOOKED else None
-    return is_gone(run, search)
+        return True if ran and not may_hide else None
+    return is_gone(run, search, needs_proof=may_hide)

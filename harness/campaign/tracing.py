@@ -223,12 +223,10 @@ class Tracer:
             for cause, (run, _, _) in searched
             if run == small_runs.folder_of(run.parent, fingerprint) or not _is_simulated(run)
         ]
-        # On real nodes, an old bug in one configuration says nothing about another one that was not compared.
-        compared = {finding.configuration for _, shape in searched for finding in shape.findings}
+        # On real nodes, an old bug says nothing about a job that was not compared.
+        compared = {finding.job for _, shape in searched for finding in shape.findings}
         has_gaps = fingerprint not in self.explained and any(
-            each.fingerprint == fingerprint
-            and each.job not in self.simulated
-            and each.configuration not in compared
+            each.fingerprint == fingerprint and each.job not in self.simulated and each.job not in compared
             for each in self.findings
         )
         if not has_gaps and (all(cause.inherited for cause in own) if own else before.accounts_for(now)):
@@ -338,7 +336,9 @@ class Tracer:
     def _prepare(self, shape: Shape, copies: Sequence[Checkout]) -> list[Versions]:
         """Returns a search in each repository."""
         if _is_simulated(shape.run):
-            return [Versions(each, self.search, shape.run) for each in copies]
+            # A milder failure of the main branch must not excuse a worse one.
+            counted = shape.worst if self.search.since else ""
+            return [Versions(each, self.search, shape.run, counted) for each in copies]
         versions = [Versions(each, self.search, shape.run, shape.worst) for each in copies]
         if small_runs.is_small(shape.run) and any(
             v.on(v.latest).shows(LOOKS[0]) is False for v in versions[:1]
@@ -469,8 +469,9 @@ def _shapes(findings: Sequence[Finding], folder: Path) -> list[Shape]:
         job = folder / run_name(finding.run)
         run = showing(job).get(finding.fingerprint)
         on_nodes = run_files.find_history(job).is_file() and not _is_simulated(job)
-        # On real nodes, a failure may appear too rarely to be shrunk. So only its configuration tells it from others.
-        alike = (finding.fingerprint, str(finding.configuration))
+        # On real nodes, a failure may appear too rarely to be shrunk. One configuration can draw many kinds of faults.
+        had = (run and small_runs.read_conditions(run)) or small_runs.read_conditions(job)
+        alike = (finding.fingerprint, str(finding.configuration), *(had.words if had else ()))
         if run is not None and (run / run_files.SCHEDULE).is_file():
             try:
                 schedule = schedules.load_schedule(run / run_files.SCHEDULE)

@@ -76,7 +76,10 @@ def make_plan(
     parts = [_write_part(each, math.ceil(share * most)) for each, share in shares]
     content = {"defaults": {"system": system, "nemesis": ALL, "vary": ALL}, "budget": budget, "parts": parts}
     plan = config.plan(content, name=system, source=system, **own)
-    return replace(plan, shares={(each.world, each.workload): share for each, share in shares})
+    omitted = tuple(sorted({each.workload for each in usual} - {each.workload for each, _ in shares}))
+    return replace(
+        plan, omitted=omitted, shares={(each.world, each.workload): share for each, share in shares}
+    )
 
 
 def _list_configurations(system: str, world: str | None, own: Mapping[str, Any]) -> list[Settings]:

@@ -95,7 +95,11 @@ class Search(NamedTuple):
 def find_build(run: Path, search: Search, **variables: str) -> Build:
     """Returns the night's build for a run. A stranger may have written the run, so its hosts must be the night's too."""
     withheld = run_folder.read_run(run).settings.withheld
-    return Build(own={key: text for key, text in withheld if (key, text) in search.own}, variables=variables)
+    own = {key: text for key, text in withheld if (key, text) in search.own}
+    tonight = {text for key, text in search.own if key == "options"}
+    if "options" in dict(withheld) and len(tonight) == 1:  # the night may test a newer release than the run
+        own["options"] = tonight.pop()
+    return Build(own=own, variables=variables)
 
 
 def _repeat(run: Path, build: Build, numbers: Sequence[int], search: Search) -> Generator[Attempt]:
@@ -142,11 +146,15 @@ def on_commit(
     return Series(name, make, run, key, tell=lambda _, attempt: search.tell(f"{name}, {attempt}"))
 
 
-def is_gone(run: Path, search: Search) -> bool | None:
-    """Whether the night's build passes the regression test of a shrunk run. None if the attempts prove nothing."""
-    before = find_baseline(run)
+def is_gone(run: Path, search: Search, *, needs_proof: bool) -> bool | None:
+    """Whether the night's build passes the regression test of a shrunk run. None if the attempts prove nothing.
+
+    If it `needs_proof`, the build must also fail clearly less often than an earlier one.
+    """
+    before = baseline.rate() if (baseline := find_baseline(run)) else Rate()
     now = on_build(run, find_build(run, search), f"the night on {search.revision or 'this checkout'}", search)
-    return now.passes(before.rate() if before else Rate())
+    passes = now.passes(before)
+    return None if passes and needs_proof and not now.rate().is_lower_than(before) else passes
 
 
 class Versions:
@@ -169,7 +177,7 @@ class Versions:
         if (key := (commit, *without)) not in self._series:
             build = find_build(self.run, self.search)
             self._series[key] = on_commit(self.run, build, self.checkout, commit, without, self.search)
-            self._series[key].fingerprint = self.fingerprint
+            self._series[key].count_only(self.fingerprint)
         return self._series[key]
 
     def is_cause(self, commit: str, others: Sequence[str] = ()) -> bool:

@@ -232,7 +232,7 @@ def _answer(request: _Request, answers: Path) -> None:
     assert source.result is not None, source.name
     result = msgspec.structs.replace(source.result, history=source.read_history() or source.result.history)
     original = Original.of(result, is_shrunk="shrunk_from" in source.environment)
-    run = replaying.prepare(source, settings, seconds_max=resource_limits.SECONDS)
+    run = replaying.prepare(inputs.retune(source, own), settings, seconds_max=resource_limits.SECONDS)
     for number in request.numbers:
         with answers.open("ab") as file:
             file.write(msgspec.json.encode(original.judge(number, run(number))) + b"\n")

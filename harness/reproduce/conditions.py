@@ -30,6 +30,8 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     options: dict[str, str] = {}
     """The other options that the user has chosen. They may change a guarantee, so they always stay."""
     nodes: int = 0
+    protections: dict[str, tuple[str, ...]] = {}
+    """The tuning that makes the database safer, each with the faults that must then do no harm."""
 
     @property
     def words(self) -> tuple[str, ...]:
@@ -47,15 +49,23 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def satisfy(self, needs: Conditions) -> bool:
         """Whether a bug with these needs can show under these conditions."""
-        return {*needs.words} <= self.implied and needs.options == self.options
+        return (
+            {*needs.words} <= self.implied and needs.options == self.options and not self.protect_from(needs)
+        )
+
+    def protect_from(self, needs: Conditions) -> bool:
+        """Whether a setting rules out a bug that was only seen without it. A failure despite it is another bug."""
+        added = self.protections.keys() - needs.tuning.keys() - needs.protections.keys()
+        return any(fault in needs.faults for name in added for fault in self.protections[name])
 
     def intersect(self, other: Conditions) -> Conditions:
-        """Returns what both have."""
+        """Returns what both have, and the protections of either."""
         return Conditions(
             faults=tuple(sorted({*self.faults, *other.faults} & self.implied & other.implied)),
             tuning={name: value for name, value in self.tuning.items() if name in other.tuning},
             options=dict(sorted(self.options.items() & other.options.items())),
             nodes=self.nodes if self.nodes == other.nodes else 0,
+            protections=self.protections | other.protections,
         )
 
 
@@ -69,6 +79,7 @@ def find_conditions(settings: Settings, schedule: Schedule) -> Conditions:
         tuning={name: known[name].text(value) for name, value in sorted(read_tuning(schedule).items())},
         options={name: known[name].text(value) for name, value in own if not known[name].is_tuning},
         nodes=len(schedule.nodes) - settings.spares,
+        protections={name: faults for name in read_tuning(schedule) if (faults := known[name].protects_from)},
     )
 
 

@@ -16,7 +16,7 @@ from sunder.harness.config import configuration, plugins
 from sunder.harness.config.configuration import read as read_settings
 from sunder.harness.config.configuration import settings_of as settings_from
 from sunder.harness.config.objects import make_test, world_settings
-from sunder.harness.config.registry import WORLDS, find_world
+from sunder.harness.config.registry import WORLDS, find_world, options_of_system
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.plan import families_in
 from sunder.harness.core.test import Test
@@ -185,6 +185,19 @@ def of_schedule(content: Schedule | Mapping[str, Any], world: str | None = None)
         return Input(name="the schedule", schedule=schedule, settings=here)
     except Malformed as problem:
         raise UsageError(str(problem)) from None
+
+
+def retune(source: Input, own: Mapping[str, Any]) -> Input:
+    """Writes the user's tuning options into the schedule, whose recorded ones would replace them otherwise."""
+    given = {"options": read_settings(own).get("options", ())}
+    settings = settings_from(configuration.merge_settings(configuration.values(source.settings), given))
+    known, names = options_of_system(settings.system) or {}, dict(given["options"])
+    written = configuration.written_options(settings, names)
+    if not (tuning := {name: written[name] for name in names if name in known and known[name].is_tuning}):
+        return source
+    config = source.schedule.config
+    config = {**config, "options": {**config.get("options", {}), **tuning}}
+    return msgspec.structs.replace(source, schedule=msgspec.structs.replace(source.schedule, config=config))
 
 
 def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:

@@ -20,6 +20,7 @@ import msgspec
 
 from sunder.harness.common import screen
 from sunder.harness.judging import run_files
+from sunder.harness.judging.failure_names import name_symptom
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Outcome
 from sunder.harness.reproduce.confidence import LOOKS, Rate
 from sunder.harness.results import environment
@@ -70,6 +71,12 @@ class Series:
     def find(self, *outcomes: Outcome) -> Attempt | None:
         """Returns the first attempt with one of these outcomes."""
         return next((each for each in self.attempts.values() if each.outcome in outcomes), None)
+
+    def count_only(self, fingerprint: str) -> None:
+        """Counts only this failure, also in the attempts so far."""
+        self.fingerprint = fingerprint
+        for each in [*self.attempts.values()]:
+            self._add(each)
 
     def extend(self, numbers: Iterable[int], *until: Outcome) -> None:
         """Makes those of the attempts that are missing. Stops if one has an outcome in `until`."""
@@ -152,7 +159,8 @@ class Series:
         return says_nothing and (counts["error"] >= LOOKS[0] or counts.total() >= LOOKS[1])
 
     def _add(self, attempt: Attempt) -> Attempt:
-        if attempt.outcome == "failed" and self.fingerprint not in ("", *attempt.fingerprints):
+        shown = {*map(name_symptom, attempt.fingerprints)}
+        if self.fingerprint and shown and name_symptom(self.fingerprint) not in shown:
             attempt = msgspec.structs.replace(attempt, outcome="failed differently")
         self.attempts[attempt.number] = attempt
         return attempt

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
@@ -603,28 +604,34 @@ class Outcomes:
             night.id,
         )
         (ran,) = self._ask(
-            "SELECT count(*) FROM job WHERE night = ? AND digest IN"
-            " (SELECT c.digest FROM finding f JOIN configuration c ON c.id = f.configuration WHERE f.bug = ?)",
+            f"SELECT count(*) FROM job WHERE night = ? AND configuration IN ({self._list_affected(bug)})",
             night.id,
-            bug.id,
         ).fetchone()
         return dict(shown), ran
+
+    def _list_affected(self, bug: Bug) -> str:
+        """Returns the ids of the configurations that have shown the bug, also with other releases, as a list for SQL."""
+        known = self._ask("SELECT id, label FROM configuration")
+        labels = {number: re.sub(r"\brelease=[^, ]*", "", label) for number, label in known}
+        failed = self._ask("SELECT DISTINCT configuration FROM finding WHERE bug = ?", bug.id)
+        affected = {labels.get(number) for (number,) in failed}
+        return ", ".join(f"{number:d}" for number, label in labels.items() if label in affected)
 
     def estimate_chance_of_missing(self, bug: Bug) -> float:
         """Returns the chance that all jobs since the bug's last night would miss it, if it were as frequent as before.
 
-        It is 0 if one of its failed jobs has run again with the same seed, or if it has made no job invalid.
+        It is 0 if one of its failed jobs has run again in the simulator, or if it has made no job invalid.
         """
         failed, before, after, repeated = self._ask(
             "WITH failed AS (SELECT DISTINCT night, digest, seed FROM finding JOIN job USING (night, configuration, seed)"
             "   WHERE bug = ? AND verdict = 'invalid'),"
             " seen AS (SELECT count(*) AS jobs, min(night) AS earliest, max(night) AS latest FROM failed)"
             " SELECT jobs, total(night BETWEEN earliest AND latest), total(night > latest),"
-            "   total(night > latest AND (digest, seed) IN (SELECT digest, seed FROM failed))"
-            " FROM job, seen WHERE digest IN (SELECT digest FROM failed) AND verdict IN ('valid', 'invalid')",
+            "   total(night > latest AND world = 'sim' AND (digest, seed) IN (SELECT digest, seed FROM failed))"
+            f" FROM job, seen WHERE configuration IN ({self._list_affected(bug)}) AND verdict IN ('valid', 'invalid')",
             bug.id,
         ).fetchone()
-        return (1 - failed / before) ** after if failed and not repeated else 0.0
+        return (1 - failed / (before + 1)) ** after if failed and not repeated else 0.0
 
     def since(self, bug: Bug) -> Night:
         """Returns the first night that showed the bug."""

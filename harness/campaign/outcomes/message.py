@@ -69,6 +69,8 @@ def rest(s: Summary) -> str:
     if s.untested:
         reasons = [f"{system} ({reason.rstrip('.')})" for system, reason in s.untested.items()]
         parts.append(f"not tested: {join_items(reasons, NAMED_MAX)}")
+    if s.omitted:
+        parts.append(f"workloads left out: {', '.join(s.omitted)}")
     if matched := sum(entry.matched for entry in s.entries if entry.accepted and not entry.bug.inherited):
         parts.append(
             f"a new bug may hide in {count(matched, 'failure')} matched to known or muted bugs without shrinking"

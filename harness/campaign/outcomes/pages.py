@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -18,7 +19,14 @@ from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign import reach, small_runs
 from sunder.harness.campaign.outcomes import exports, message
 from sunder.harness.campaign.outcomes.database import Bug, LongestOutage, Night, Outcomes, Row, run_name
-from sunder.harness.campaign.outcomes.summary import Counts, Entry, Summary, repeat_command, total
+from sunder.harness.campaign.outcomes.summary import (
+    Counts,
+    Entry,
+    Summary,
+    repeat_command,
+    replay_command,
+    total,
+)
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.results import run_folder, tally, unusual
@@ -414,6 +422,12 @@ def _jobs(outcomes: Outcomes, s: Summary) -> lists.List:
         except (UsageError, msgspec.MsgspecError, TypeError) as problem:
             return f"# this release cannot read the settings: {problem}"
 
+    def repeat(row: Row) -> str:
+        with suppress(UsageError, msgspec.MsgspecError, TypeError):  # `command` reports it
+            if replay := replay_command(outcomes.path.parent, row, s.settings):
+                return replay
+        return f"{command(row.label, row.system)} --seed {row.seed}"
+
     shown = {"verdict": "Verdict", "job": "Job", "seed": "Seed", "result": "Result", "seconds": "Duration"}
     return lists.List(
         title=f"The first {len(rows):,} of {jobs:,} jobs"
@@ -422,7 +436,7 @@ def _jobs(outcomes: Outcomes, s: Summary) -> lists.List:
         lead="Failures come first, and jobs with a planted bug last.",
         columns=shown,
         folded=len(rows) > OPEN_JOBS_MAX,
-        rows=[_job(row, f"{command(row.label, row.system)} --seed {row.seed}") for row in rows],
+        rows=[_job(row, repeat(row)) for row in rows],
     )
 
 

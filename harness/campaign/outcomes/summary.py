@@ -119,6 +119,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """The configurations without any result."""
     untested: dict[str, str]
     """The systems with jobs that could not run, each with the reason."""
+    omitted: tuple[str, ...] = ()
+    """The workloads that the night has left out on purpose."""
     outages: tuple[LongestOutage, ...]
     """The longest outage for each system and type of fault."""
     convergence: tuple[LongestConvergence, ...]
@@ -245,6 +247,7 @@ def summarise(
     notes: Mapping[str, Note] = MappingProxyType({}),
     left: int = 0,
     planned: Iterable[Job] = (),
+    omitted: tuple[str, ...] = (),
     forge: str = "",
 ) -> Summary:
     """Summarises a night. `folder` is the campaign's folder.
@@ -274,7 +277,7 @@ def summarise(
             and not any(map(is_loss, note.list_fingerprints(note_id)))
         ):
             note = Note(owner=note.owner)  # nobody has accepted that data is lost
-        command = repeat_command(example, settings)
+        command = replay_command(folder, example, settings) or repeat_command(example, settings)
         if bug.run:
             command = dict(next_commands(folder / bug.run, settings_of(example, settings)))["replay"]
         run = bug.run or (run_name(example.folder) if example.folder else None)
@@ -311,6 +314,7 @@ def summarise(
         left=left,
         not_run=tuple(sorted({job.label for job in planned} - tested)),
         untested=untested,
+        omitted=omitted,
         outages=tuple(outcomes.outages(night)),
         convergence=tuple(outcomes.convergence(night)),
         tallies=outcomes.tallies(night),
@@ -353,7 +357,9 @@ def _find_note(bug: Bug, notes: Mapping[str, Note], final: Sequence[Bug]) -> str
     if bug.id in notes and find_heir(bug.id) == bug.id:
         # Runs that have no fault in common with the earlier ones show another bug. An alarm names its bug.
         then, now = notes[bug.id].conditions, None if is_alarm(bug.id) else bug.conditions
-        if not (then and now and then.faults and now.faults) or not now.implied.isdisjoint(then.faults):
+        if not (then and now and then.faults and now.faults):
+            return bug.id
+        if not (now.implied.isdisjoint(then.faults) or now.protect_from(then)):
             return bug.id
     if bug.conditions is None or bug.commit:
         return None
@@ -413,6 +419,21 @@ def settings_of(row: Row, chosen: Mapping[str, Settings]) -> Settings:
 def repeat_command(row: Row, chosen: Mapping[str, Settings]) -> str:
     """Returns the command that runs a job again. `chosen` is as in `settings_of`."""
     return run_folder.command_of(settings_of(row, chosen))
+
+
+def replay_command(folder: Path, row: Row, chosen: Mapping[str, Settings]) -> str:
+    """Returns the command that replays a red job with drawn settings, and "" for other jobs.
+
+    Its seed is not enough, because the campaign in `folder` has also given it points to prefer.
+    """
+    if (
+        row.verdict is Valid.INVALID
+        and row.settings.get("vary")
+        and row.folder
+        and _is_folder_in(folder, run_name(row.folder))
+    ):
+        return dict(next_commands(folder / run_name(row.folder), settings_of(row, chosen)))["replay"]
+    return ""
 
 
 def _is_folder_in(folder: Path, name: str) -> bool:

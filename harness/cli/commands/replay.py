@@ -84,6 +84,7 @@ def replay(
         screen.lines(encode_schedule(source.schedule).decode().rstrip())
         return exits.VALID
     settings = inputs.settings_in(source, world or source.settings.world, own)
+    source = inputs.retune(source, own)
     if settings.mutant is not None and apply.current() is None:
         return running.repeat_with_mutant(settings.mutant)
     if core is not None:

@@ -303,6 +303,26 @@ def test_a_run_is_repeated_only_on_hosts_that_the_user_chose(tmp_path: Path) -> 
     assert [each.own for each in builds] == [{}, {"hosts": "theirs.yaml"}]
 
 
+def test_a_run_of_an_old_release_is_repeated_on_that_of_the_night(tmp_path: Path) -> None:
+    small_run(run := tmp_path / "run")
+    settings = encode_settings(resolve({"seed": 1, "system": "etcd"})) | {"options": {"release": "old"}}
+    (run / run_files.SETTINGS).write_bytes(msgspec.json.encode(settings))
+    assert versions.find_build(run, Search(own={("options", "release=new")})).own == {
+        "options": "release=new"
+    }
+
+
+@pytest.mark.parametrize(("failures", "is_gone"), [(1, None), (20, True)])
+def test_a_few_passes_prove_the_fix_only_of_a_frequent_failure(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failures: int, is_gone: bool | None
+) -> None:
+    small_run(run := tmp_path / "run")
+    fail_at_rate(monkeypatch, lambda *_: Rate(failures, 20))
+    versions.on_build(run, Build(), "old", Search()).look(20)
+    fail_at_rate(monkeypatch, lambda *_: Rate(0, 20))
+    assert versions.is_gone(run, Search(), needs_proof=True) is is_gone
+
+
 @pytest.mark.parametrize(("first_bad", "found"), [(0, None), (1, "1.1"), (2, "1.2"), (4, "1.4"), (5, None)])
 def test_the_version_of_a_database_that_brought_a_failure_is_found(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first_bad: int, found: str | None

@@ -19,11 +19,11 @@ import pytest
 from commands import ROOT, printed, python, run_tests
 
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
-from sunder.harness.campaign import batch, grouping, notes, pool, small_runs
+from sunder.harness.campaign import batch, grouping, notes, pool, small_runs, tracing
 from sunder.harness.campaign.campaign import DATABASE, Campaign
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import message, summary
-from sunder.harness.campaign.outcomes.database import Outcomes, run_name
+from sunder.harness.campaign.outcomes.database import Bug, Commit, Outcomes, run_name
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.worker import Request
 from sunder.harness.config.configuration import encode_settings, resolve
@@ -69,6 +69,7 @@ def write_run(folder: Path, conditions: str, *fingerprints: str) -> Result:
             faults=tuple(name for name, _, value in words if not value),
             tuning={name: value for name, _, value in words if value},
             nodes=3,
+            protections={"sync": ("power-loss",)} if "sync=" in conditions else {},
         ),
     }
     folder.mkdir(parents=True, exist_ok=True)
@@ -77,14 +78,14 @@ def write_run(folder: Path, conditions: str, *fingerprints: str) -> Result:
     return result
 
 
-def night(*jobs: Failed) -> summary.Summary:
+def night(*jobs: Failed, **settings: Any) -> summary.Summary:
     FOLDER.mkdir(parents=True, exist_ok=True)
     with closing(Outcomes(FOLDER / DATABASE)) as outcomes:
         begun = outcomes.begin("2026-01-01T00:00:00Z", "aaa", len(jobs))
         for seed, (had, failures) in enumerate(jobs):
             result = write_run(folder := FOLDER / f"cart/{begun.id}-{seed}", had, *failures)
             result = result if had else msgspec.structs.replace(result, path=None)
-            outcomes.record(begun, FinishedJob(Job(resolve({"seed": seed})), result))
+            outcomes.record(begun, FinishedJob(Job(resolve({"seed": seed, **settings})), result))
             grouping.group_alike(outcomes, begun)  # for the page of the running night
             for name, needs in failures.items():
                 if needs is not None:
@@ -137,6 +138,49 @@ def test_a_muted_bug_stays_muted_and_hides_no_other(needs: str | None, forgets: 
         if forgets:  # as a CI job does that keeps only the notes
             shutil.rmtree(FOLDER)
         assert red(*jobs) == expected
+
+
+@pytest.mark.parametrize("needs", ["power-loss", None])
+def test_a_muted_loss_does_not_hide_one_with_a_setting_that_should_prevent_it(needs: str | None) -> None:
+    printed(["bugs", "dynamo", *red(lost("power-loss", needs)), "--mute"])
+    assert red(lost("power-loss segment=4")) == {}
+    assert red(lost("power-loss sync=always")) == {LOST: 1}
+
+
+def test_the_card_of_a_commit_takes_no_failure_with_other_needs() -> None:
+    begun = night(lost("power-loss", "power-loss"), lost("kill", "kill"), lost("pause power-loss")).night
+    with closing(Outcomes(FOLDER / DATABASE)) as outcomes:
+        traced = msgspec.structs.replace(outcomes.bugs(begun)[POWER], id="abc", commit=Commit(id="abc"))
+        outcomes.assign(begun, traced, [each for each in outcomes.findings(begun) if each.seed == 0])
+        grouping.group_alike(outcomes, begun)
+        assert {each.seed: each.bug for each in outcomes.findings(begun)} == {0: "abc", 1: KILL, 2: "abc"}
+
+
+def test_a_card_stays_inherited_when_a_smaller_run_replaces_its_example() -> None:
+    begun = night(lost("kill", "kill"), lost("kill", "kill")).night
+    longer = Schedule(ops=(TimedOp(time=0, thread=0, f="get"),))
+    (small_runs.folder_of(FOLDER / "cart/1-0", LOST) / run_files.SCHEDULE).write_bytes(
+        msgspec.json.encode(longer)
+    )
+    with closing(Outcomes(FOLDER / DATABASE)) as outcomes:
+        grouping.group_alike(outcomes, begun, {LOST: Bug(id=LOST, failure=LOST, message="", inherited=True)})
+        assert outcomes.bugs(begun)[KILL].inherited
+
+
+def test_jobs_on_real_nodes_with_different_faults_are_traced_apart() -> None:
+    begun = night(lost("kill"), lost("power-loss"), lost("kill")).night
+    for run in FOLDER.glob("cart/*"):
+        (run / run_files.HISTORY).touch()
+        (run / run_files.SETTINGS).write_bytes(
+            msgspec.json.encode(encode_settings(resolve({"seed": 1})) | {"world": "docker"})
+        )
+    with closing(Outcomes(FOLDER / DATABASE)) as outcomes:
+        traced = tracing.Tracer(outcomes.findings(begun), [], tracing.Search()).causes(FOLDER)
+        assert sorted(len(shape.findings) for shape, _ in traced) == [1, 2]
+
+
+def test_a_job_with_drawn_settings_is_repeated_from_its_folder() -> None:
+    assert night(lost("kill"), vary="all").red[0].command == "sunder replay runs/dynamo/cart/1-0"
 
 
 def test_a_green_night_counts_the_failures_that_only_resemble_a_muted_bug() -> None:

@@ -13,6 +13,7 @@ from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes.database import Count, Outcomes
 from sunder.harness.campaign.progress import Tally
 from sunder.harness.config.configuration import resolve
+from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Result
 
 
@@ -49,13 +50,29 @@ def test_a_bug_without_a_shrunk_run_stays_open_while_chance_explains_its_absence
     red = Result(verdict=Valid.INVALID, message="invalid: cart: Lost item", fingerprints=("cart/lost",))
     green, open_bugs = Result(verdict=Valid.VALID, message="valid"), list[int]()
     with closing(Outcomes(tmp_path / "c.sqlite")) as outcomes:
-        for day in range(4):
+        for day in range(5):
             night = outcomes.begin(f"2024-01-0{day + 1}", None, 4)
             for seed in range(4 * day, 4 * day + 4):
                 outcomes.record(night, FinishedJob(job(seed), green if seed else red))
             group(outcomes, night, tmp_path)
             open_bugs.append(len(outcomes.bugs(night)))
-    assert open_bugs == [1, 1, 1, 0]  # 8 jobs miss it with a chance of 10 %, and 12 with 3 %
+    assert open_bugs == [1, 1, 1, 1, 0]  # 12 jobs miss it with a chance of 7 %, and 16 with 3 %
+
+
+@pytest.mark.parametrize("release", ["old", "new"])
+def test_one_pass_on_real_nodes_closes_no_bug_but_many_do(tmp_path: Path, release: str) -> None:
+    red = Result(verdict=Valid.INVALID, message="invalid: cart: Lost item", fingerprints=("cart/lost",))
+    green, open_bugs = Result(verdict=Valid.VALID, message="valid"), list[int]()
+    with closing(Outcomes(tmp_path / "c.sqlite")) as outcomes:
+        for day, jobs in enumerate((1, 1, 4)):
+            night = outcomes.begin(f"2024-01-0{day + 1}", None, jobs)
+            options = (("release", release if day else "old"),)
+            for seed in range(jobs):
+                settings = Settings(system="etcd", world="docker", seed=seed, options=options)
+                outcomes.record(night, FinishedJob(Job(settings), green if day else red))
+            group(outcomes, night, tmp_path)
+            open_bugs.append(len(outcomes.bugs(night)))
+    assert open_bugs == [1, 1, 0]
 
 
 # Progress

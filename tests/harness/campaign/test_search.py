@@ -9,12 +9,15 @@ from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from commands import ROOT, printed, python, refused
 
 import sunder
-from sunder.harness.campaign import unaimed
+from sunder.harness.campaign import conclusion, unaimed
+from sunder.harness.campaign.outcomes import message
+from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.config.registry import DATABASES
 from sunder.history.history import History, Operation
@@ -315,6 +318,16 @@ def test_a_short_night_leaves_out_a_heavy_workload_and_names_the_budget_that_it_
     short = printed([*words, "5s"])
     assert "workload=api" not in short.out and "the workload api is not tested" in short.err
     assert "workload=api" in printed([*words, short.err.split("--budget")[1].split()[0]]).out
+
+
+def test_the_summary_of_a_night_names_the_workloads_that_it_left_out(tmp_path: Path) -> None:
+    plan = unaimed.make_plan("etcd", "5s", "lockstep", print)
+    with closing(Outcomes(tmp_path / "c.sqlite")) as outcomes:
+        night = outcomes.begin("2026-01-01", None, 1)
+        summary = conclusion.summarise_night(
+            Mock(plan=plan, outcomes=outcomes, night=night, left=1, untested={})
+        )
+    assert "workloads left out: api" in message.markdown(summary)
 
 
 def test_the_page_of_a_night_counts_its_faults(tmp_path: Path) -> None:

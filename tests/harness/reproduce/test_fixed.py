@@ -22,6 +22,7 @@ from sunder.harness.reproduce.confidence import CERTAINTY_MIN, LOOKS, Rate
 LETTERS: dict[str, Outcome] = {
     "F": "failed",
     "D": "failed differently",
+    "M": "failed",  # only with a milder symptom
     ".": "passed",
     "?": "unknown",
     "E": "error",
@@ -47,7 +48,8 @@ def run(failure: Path, tmp_path: Path) -> str:
 def play(letters: str, numbers: Sequence[int]) -> Generator[Attempt]:
     """The first letter is the outcome of the original seed. The others repeat."""
     for n in numbers:
-        yield Attempt(n, LETTERS[letters[n and 1 + (n - 1) % len(letters[1:])]], f"reason {n}")
+        letter = letters[n and 1 + (n - 1) % len(letters[1:])]
+        yield Attempt(n, LETTERS[letter], f"reason {n}", ("convergence/diverged",) * (letter == "M"))
 
 
 @pytest.fixture
@@ -86,6 +88,8 @@ def test_a_planted_bug_is_fixed_in_the_real_store(run: str) -> None:
         ("FF", "F.", "not fixed", 1, 10),
         ("FF", "..D", "fails differently", 1, 10),
         ("F.", "..", "undecided", 2, 20),
+        ("FM", "..", "undecided", 2, 20),
+        ("FF", "..M", "not fixed", 1, 10),
         ("FF", "??", "undecided", 2, 10),
         ("FF", "EE", "undecided", 2, 10),
         ("FF.", ".?.", "undecided", 2, 160),
