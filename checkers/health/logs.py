@@ -197,6 +197,10 @@ def _sorted_out(
         between_ns = alarm.between_ns or (0, NEVER)
         # Only the first lines count. The rest of a report may quote anything, such as earlier lines of the log.
         texts = [alarm.text, *alarm.trace[:2]]
+        if alarm.text.endswith("…"):  # the reason may be at the end of a long message
+            texts += [
+                m.text for m in said if (m.kind, m.file, m.line) == ("expected", alarm.file, alarm.line)
+            ]
         window = next(
             (
                 each

@@ -198,7 +198,8 @@ def _scan(log: "_Log", expected: Sequence[str], exits: Sequence[Exit]) -> tuple[
             matches.append(log.match(report))
     # Disk errors are left out of this number, because a full disk causes thousands of them.
     left_out = sum(max(0, n - MATCHES_MAX) for kind, n in counts.items() if kind not in (*_EXAMPLES, "disk"))
-    return [*matches, *log.containing(expected), *map(log.match, last[:MATCHES_MAX])], left_out
+    named = log.containing(expected, {each.line for each in matches if each.is_alarm})
+    return [*matches, *named, *map(log.match, last[:MATCHES_MAX])], left_out
 
 
 class _Report(NamedTuple):
@@ -481,14 +482,14 @@ class _Log:
             else None
         )
 
-    def containing(self, texts: Iterable[str]) -> Iterator[Match]:
-        """Yields the lines that contain one of these texts, at most one for each text and second."""
+    def containing(self, texts: Iterable[str], alarms: set[int]) -> Iterator[Match]:
+        """Yields the lines that contain one of these texts: those in `alarms`, and one for each text and second."""
         for text in dict.fromkeys(texts):
             wanted, seen = text.lower(), set[int | None]()
             for number, line in enumerate(self._lines):
                 if wanted in line.lower():
                     at_ns, between_ns = self._time(number)
-                    if (second := between_ns and between_ns[1] // 10**9) not in seen:
+                    if (second := between_ns and between_ns[1] // 10**9) not in seen or number + 1 in alarms:
                         seen.add(second)
                         yield Match(number + 1, "expected", text, at_ns, between_ns)
 

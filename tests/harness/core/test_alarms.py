@@ -44,7 +44,8 @@ def misbehave():
         before = time.monotonic()
         time.sleep(0.05)
         if time.monotonic() - before > 0.9:
-            print("my lease has expired", flush=True)
+            print("my lease has expired")
+            print(json.dumps({"level": "fatal", "msg": "a long story, " * 50 + "and so my lease has expired"}), flush=True)
             os._exit(1)
 
 class Handler(http.server.BaseHTTPRequestHandler):
