@@ -236,6 +236,9 @@ class _Log:
                     continue
                 if previous is not None and report.first - previous.end > GAP_LINES_MAX:
                     adjacent.clear()
+                if any(_is_raised_again(self._lines[each.first], line) for each in adjacent):
+                    previous = report
+                    continue
                 if any(_announces(each.lines, report.text) for each in adjacent):
                     adjacent.clear()
                     continue
@@ -562,6 +565,12 @@ def _announces(lines: list[str], text: str) -> bool:
     """Whether a logger of Go has printed these lines, and now panics with the same message. Go may add a remark."""
     is_first = text.startswith("panic: ") and not any(line.startswith("panic: ") for line in lines)
     return is_first and text.removeprefix("panic: ").partition(" [recovered")[0] in lines[0]
+
+
+def _is_raised_again(earlier: str, line: str) -> bool:
+    """Whether a line in JSON has recovered from the panic of an earlier line. It quotes the message, but not the error."""
+    quoted = _fields(line).get("panic")
+    return bool(quoted) and quoted in map(_fields(earlier).get, ("msg", "message", "M"))
 
 
 def _continues(lines: list[str], text: str, kind: Alarm | Remark | None, has_frames: bool) -> bool:

@@ -390,3 +390,13 @@ def test_threads_that_fail_at_once_each_keep_their_reason(panic: str, further: l
     lines += [f"panic: {panic}", "", "goroutine 7 [running]:", "main.f()", "\t/src/main.go:3 +0x1d"]
     found = [each.text for each in scan("\n".join(lines))]
     assert found == ["cannot commit: no space", "cannot save: no space", *further]
+
+
+@pytest.mark.parametrize(("panic", "further"), [("cannot save", []), ("nil map", ["job failed: nil map"])])
+def test_a_panic_that_is_logged_again_is_one_alarm(panic: str, further: list[str]) -> None:
+    fields = {"level": "panic", "stacktrace": "main.f\n\t/src/main.go:3"}
+    logged = [{"msg": "cannot save", "error": "no space"}, {"msg": "job failed", "panic": panic}]
+    lines = [json.dumps(each | fields) for each in logged]
+    lines += [f"panic: {panic} [recovered]", "\tpanic: job failed", "", "goroutine 7 [running]:", "main.f()"]
+    found = [each.text for each in scan("\n".join([*lines, "\t/src/main.go:3 +0x1d"]))]
+    assert found == ["cannot save: no space", *further]
