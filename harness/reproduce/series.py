@@ -159,7 +159,7 @@ class Series:
         return says_nothing and (counts["error"] >= LOOKS[0] or counts.total() >= LOOKS[1])
 
     def _add(self, attempt: Attempt) -> Attempt:
-        shown = {*map(name_symptom, attempt.fingerprints)}
+        shown = {*map(name_symptom, attempt.fingerprints if attempt.outcome == "failed" else ())}
         if self.fingerprint and shown and name_symptom(self.fingerprint) not in shown:
             attempt = msgspec.structs.replace(attempt, outcome="failed differently")
         self.attempts[attempt.number] = attempt

@@ -35,6 +35,7 @@ from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import webhook
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.cli.main import call
+from sunder.harness.common import exits
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.configuration import variables
@@ -417,10 +418,9 @@ def test_a_campaign_killed_before_or_after_any_write_stays_red(monkeypatch: pyte
 
 def test_the_next_night_reports_the_failures_of_a_killed_one() -> None:
     run_night(plan(seeds=[7, 1]), most=1)  # seed 7 is invalid
-    campaign("seeds: [1]\n")
-    assert [bug["id"] for bug in json.loads(Path("runs/night/night.json").read_text())["fixed"]] == [
-        "lost_writes/lost/kill"
-    ]
+    said = campaign("seeds: [1]\n", code=exits.INVALID)  # one other seed proves no fix
+    assert "that may be chance" in said.err
+    assert "lost_writes/lost/kill" in Path("runs/night/night.json").read_text()
 
 
 def children_of(pid: int) -> list[int]:
