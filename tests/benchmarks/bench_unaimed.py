@@ -93,16 +93,17 @@ BUGS = (
         "a crash must strike inside a defragmentation, and a night has only a few such crashes"),
     Bug("etcd #14571", "a restarted member refuses writes that the others apply", (MIDDLE,),
         "member-behind authentication !audit_lag !backup",
-        "a new member must start from a snapshot, which this release sends only after 5,000 entries"),
+        "a new member must start from a snapshot, in a job with authentication"),
     Bug("etcd #15220", "a progress notification overtakes changes", (OLD, MIDDLE), "watch/overtaken progress_requests !digests"),
     Bug("etcd #15271", "a watch goes back in time after a snapshot", (OLD, MIDDLE),
-        "watch/repeated|watch/reordered !digests !in-future",
-        "a member must fall 5,000 entries behind, and these releases have no setting that lowers this"),
+        "watch/repeated|watch/reordered !digests !in-future !one-node",
+        "a member that stays alive must get a snapshot from a restarted leader"),
     Bug("etcd #17529", "a slow watch loses changes", lacking="clients would have to read many watches slowly through one stream"),
     Bug("etcd #17780", "the revision decreases", (OLD, MIDDLE), f"watch/stale-position {CRASH} !digests !one-node",
         "a crash must strike inside a compaction, while the last write was a delete"),
     Bug("etcd #18089", "a compaction drops a delete from a watch", (OLD, MIDDLE), "delete-missing !digests"),
-    Bug("etcd #18667", "members differ after a transaction that reads a compacted revision", (NEW,), "digests audit_lag"),
+    Bug("etcd #18667", "members differ after a transaction that reads a compacted revision", (NEW,), "digests audit_lag",
+        "a job must draw `audit_lag`, and run `audit` soon after a compaction; no job on 3.5.17 showed it"),
     Bug("etcd #19179", "a watch misses a delete after a compaction and a restart", (NEW,), "delete-missing !digests",
         "a compaction must end at a delete, and the member must restart before the next one"),
     Bug("etcd #20221", "a watch in the future gets old changes", (NEW,), "watch/unrequested|watch/reordered in-future !digests",
@@ -178,7 +179,10 @@ def list_signs(folder: Path) -> Iterator[str]:
             yield from (verdict.checker, f"{verdict.checker}/{anomaly.kind}")
             if anomaly.kind == "other-position":
                 own, others = map(int, re.findall(r"at position (\d+)", anomaly.message)[:2])
-                yield "member-behind" if own < others else "member-ahead"
+                if own > others:
+                    yield "member-ahead"
+                elif re.search(r"but n\d+, ", anomaly.message):  # if no two agree, all others may be ahead
+                    yield "member-behind"
             if verdict.checker == "watch" and _misses_compacted_delete(history, anomaly):
                 yield "delete-missing"
             if verdict.checker == "watch" and _is_in_future(history, anomaly):
