@@ -1,6 +1,7 @@
 """Clients read, write, and compare-and-set registers."""
 
 from collections.abc import Mapping
+from itertools import islice
 from typing import Any
 
 from sunder.history.generator import Ask, Context
@@ -40,7 +41,8 @@ def cas_register(ctx: Context, i: int, options: Options) -> Ask:
     Four operations in ten read, three write, and three compare and set.
 
     The number of an operation is the value that it writes. A compare-and-set expects the value of the previous write to
-    its key. It fails if the key no longer has this value.
+    its key. It fails if the key no longer has this value. One in four expects the value before that, so that the
+    database must refuse some even without a race.
     """
 
     def key(j: int) -> str:
@@ -49,11 +51,15 @@ def cas_register(ctx: Context, i: int, options: Options) -> Ask:
     def choice(j: int) -> int:
         return ctx.draw("f", j) % 10
 
+    def is_outdated(j: int) -> bool:
+        return choice(j) >= 7 and ctx.draw("outdated", j) % 4 == 0
+
     name, chosen = key(i), choice(i)
     if chosen < 4:
         return Ask("get", name)
     earlier = range(i - 1, max(-1, i - 200), -1) if chosen >= 7 else ()
-    last = next((j for j in earlier if key(j) == name and choice(j) >= 4), None)
+    writes = (j for j in earlier if key(j) == name and choice(j) >= 4 and not is_outdated(j))
+    last = next(islice(writes, int(is_outdated(i)), None), None)
     if last is None:
         return Ask("put", name, i + 1)
     return Ask("cas", name, [last + 1, i + 1])
