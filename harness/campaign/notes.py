@@ -36,9 +36,13 @@ class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
         """Returns the kinds of failures that the decision was about. Most ids begin with one."""
         return self.fingerprints or (bug_id.partition("+")[0],)
 
+    def covers(self, options: Collection[str]) -> bool:
+        """Returns whether the decision was about these options of the database."""
+        return self.options is None or {*options} <= {*self.options}
+
     def accepts(self, day: date, options: Collection[str] = ()) -> bool:
         """Returns whether a night on this day can pass although it shows the bug with these options of the database."""
-        if self.options is not None and not {*options} <= {*self.options}:
+        if not self.covers(options):
             return False
         return self.muted or (self.known_until is not None and day <= self.known_until)
 

@@ -9,6 +9,9 @@ from sunder.history.op import BUILT_IN, Header
 
 ALARMS = "logs"
 
+LOST_WRITE = "linearizability/lost"
+"""A kind of failure that has no fingerprint of its own (see `lasting_kind`)."""
+
 
 def fingerprint(system: str, checker: str, kind: str) -> str:
     """Returns a name for a kind of failure. The built-in store's name is left out.
@@ -63,7 +66,7 @@ def lasting_kind(checker: str, kind: str) -> tuple[str, str]:
     >>> lasting_kind("linearizability", "lost") == lasting_kind("linearizability", "stale-read")
     True
     """
-    return checker, "stale-read" if (checker, kind) == ("linearizability", "lost") else kind
+    return checker, "stale-read" if f"{checker}/{kind}" == LOST_WRITE else kind
 
 
 def name_symptom(fingerprint: str) -> str:

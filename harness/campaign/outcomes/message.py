@@ -118,7 +118,7 @@ def origin(entry: Entry) -> str:
     elif entry.bug.undecided:
         since = "the comparison with the main branch is incomplete"
     fix = "not seen in this night, fix not confirmed yet" if entry.unconfirmed else ""
-    return ", ".join(filter(None, (since, fix, str(entry.note))))
+    return ", ".join(filter(None, (since, fix, entry.decision)))
 
 
 def conditions(entry: Entry) -> str:

@@ -93,7 +93,7 @@ def _bug(entry: Entry, folder: Path) -> Markup:
         said = said[:1].upper() + said[1:]
     links = [el("a", "Report", href=f"{quote(entry.run)}/{run_files.REPORT}")] if entry.run else []
     state = ", ".join(
-        filter(None, ("new" if entry.new else "", "provisional" * entry.is_provisional, str(entry.note)))
+        filter(None, ("new" if entry.new else "", "provisional" * entry.is_provisional, entry.decision))
     )
     if bug.run and small_runs.is_small(folder / bug.run):
         links += [Markup(" · "), el("a", "Regression test", href=f"{quote(bug.run)}/{small_runs.TEST}")]

@@ -6,6 +6,7 @@ import os
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import date
 from pathlib import Path
 from types import MappingProxyType
@@ -36,7 +37,7 @@ from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.guarantees import Checks
-from sunder.harness.judging.failure_names import is_alarm, is_loss
+from sunder.harness.judging.failure_names import LOST_WRITE, is_alarm, is_loss, lasting_kind
 from sunder.harness.reproduce.conditions import name_bug
 from sunder.harness.reproduce.series import read_series
 from sunder.harness.results import run_folder
@@ -72,6 +73,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     accepted: bool = False
     """Whether the night can pass despite this bug, because the bug is muted or known, or because the main branch has it
     too."""
+    kinds: tuple[str, ...] = ()
+    """The kinds of failures that a decision about it accepts."""
     note: Note = Note()
     note_id: str = ""
     """The id under which the note is stored. The bug may have had another one at that time."""
@@ -86,6 +89,11 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     def jobs(self) -> int:
         """The number of jobs that showed the bug."""
         return sum(self.shown.values())
+
+    @property
+    def decision(self) -> str:
+        """What people have decided about the bug, and why that does not apply, if it is so."""
+        return f"{self.note}{'' if self.note.covers(options_of(self.shown)) else ' only with other options'}"
 
     @property
     def is_provisional(self) -> bool:
@@ -262,7 +270,8 @@ def summarise(
     day = date.fromisoformat(night.started[:10])
 
     final = outcomes.list_final_bugs()
-    identified = _count_identified(folder, outcomes.findings(night))
+    findings = outcomes.findings(night)
+    identified = _count_identified(folder, findings)
 
     def entry(bug: Bug) -> Entry:
         # The run folder can be missing, for example if CI kept only the database.
@@ -271,9 +280,12 @@ def summarise(
         since, example = outcomes.since(bug), outcomes.example(bug)
         shown, ran = outcomes.frequency(bug, night)
         note = notes.get(note_id := _find_note(bug, notes, final) or "", Note())
+        kinds = bug.fingerprints or (bug.failure,)
+        if any(_shows_lost_write(folder, each) for each in findings if each.bug == bug.id):
+            kinds += (LOST_WRITE,)
         if (
             not bug.commit
-            and any(map(is_loss, bug.fingerprints))
+            and any(map(is_loss, kinds))
             and not any(map(is_loss, note.list_fingerprints(note_id)))
         ):
             note = Note(owner=note.owner)  # nobody has accepted that data is lost
@@ -293,6 +305,7 @@ def summarise(
             since=since,
             new=since.id == night.id,
             accepted=note.accepts(day, options_of(shown)) or bug.inherited,
+            kinds=kinds,
             note=note,
             note_id=note_id,
             commit_page=f"{forge}/commit/{bug.commit.id}"
@@ -379,6 +392,18 @@ def _find_note(bug: Bug, notes: Mapping[str, Note], final: Sequence[Bug]) -> str
     return None
 
 
+def _shows_lost_write(folder: Path, finding: Finding) -> bool:
+    """Whether a stale read was really a loss. Both have one fingerprint, but only one may have been accepted."""
+    checker, kind = LOST_WRITE.split("/")
+    if tuple(finding.fingerprint.split("/")[:2]) != lasting_kind(checker, kind):
+        return False
+    if finding.run and _is_folder_in(folder, run_name(finding.run)):
+        with suppress(UsageError):
+            if result := run_folder.read_run(folder / run_name(finding.run)).result:
+                return any(a.kind == kind for v in result.checks if v.checker == checker for a in v.anomalies)
+    return "Lost write" in finding.message
+
+
 def _describe_builds(run: Path) -> tuple[str, ...]:
     # If a small run fails too rarely, the search continues with its job.
     return tuple(str(each) for place in (run, run.parent) for each in read_series(place).values())[
@@ -387,13 +412,13 @@ def _describe_builds(run: Path) -> tuple[str, ...]:
 
 
 def options_of(configurations: Iterable[str]) -> tuple[str, ...]:
-    """Returns the different options of the database in these configurations.
+    """Returns the different options of the database in these configurations, without the folders of releases.
 
     >>> options_of(["system=etcd option=reads=stale nemesis=kill", "system=etcd option=reads=stale nemesis=pause", "system=etcd"])
     ('', 'reads=stale')
     """
     words = (f" {each}".partition(" option=")[2].partition(" ")[0] for each in configurations)
-    return tuple(sorted({*words}))
+    return tuple(sorted({re.sub(r"(^|,)release=[^,]*", "", each).lstrip(",") for each in words}))
 
 
 def plugins_of(run: Path) -> Iterable[str]:

@@ -85,7 +85,7 @@ def bugs(
             given["options"] = summary.options_of(entry.shown)
             given["conditions"] = entry.bug.conditions
         if entry is not None and (until or mutes):
-            given["fingerprints"] = entry.bug.fingerprints or (entry.bug.failure,)
+            given["fingerprints"] = entry.kinds
         old = notes.Note() if clears else decided.get(name, notes.Note())
         decided[name] = replace(old, **{key: value for key, value in given.items() if value is not None})
         screen.out(f"{name}: {str(decided[name]) or 'nothing recorded'}")

@@ -196,6 +196,27 @@ def test_a_muted_bug_does_not_take_a_lone_failure_whose_folder_is_lost() -> None
     assert red(lost("")) == {LOST: 1}
 
 
+def test_a_muted_stale_read_does_not_hide_a_lost_write() -> None:
+    stale = "linearizability/stale-read"
+    printed(["bugs", "dynamo", *red(("kill", {stale: None})), "--mute"])
+    assert red(("kill", {stale: None})) == {}
+    write_run(FOLDER / "cart/2-0", "kill", "linearizability/lost")
+    assert "muted" not in printed(["bugs", "dynamo"]).out
+    printed(["bugs", "dynamo", stale, "--mute"])
+    assert "muted" in printed(["bugs", "dynamo"]).out
+
+
+def test_a_bug_stays_muted_in_another_release_but_not_with_other_options() -> None:
+    def with_options(**options: str) -> summary.Summary:
+        Path(options["release"]).mkdir(exist_ok=True)
+        return night(lost("kill", "kill"), system="etcd", options=options)
+
+    with_options(release="old")
+    printed(["bugs", "dynamo", KILL, "--mute"])
+    assert not with_options(release="new").red
+    assert "muted only with other options" in message.text(with_options(release="new", arguments="--fast"))
+
+
 def test_a_muted_card_that_begins_to_lose_data_needs_a_new_decision() -> None:
     printed(["bugs", "dynamo", *red(("kill", {DIVERGED: "kill"})), "--mute"])
     write_run(small_runs.folder_of(FOLDER / "cart/2-0", LOST), "kill", LOST, DIVERGED)
