@@ -99,7 +99,7 @@ class Causes:
         if _OF_BUG.search(error):
             return ""
         found = self.list_between(since_ns, op.end_ns if op.complete else NEVER)
-        if not _OF_AFTERMATH.search(error):  # the client was served after these heals
+        if not is_transient(error):  # the client was served after these heals
             found = (
                 each for each in found if each.family not in SPARE_DISKS or since_ns <= each.heal_began_ns
             )
@@ -139,6 +139,11 @@ class Causes:
         if cause.clients is not None:
             return client in cause.clients
         return op.node in cause.nodes or not self._refuses_alone
+
+
+def is_transient(error: str) -> bool:
+    """Whether an error is one of an election, of a new connection, or of a node that catches up."""
+    return bool(_OF_AFTERMATH.search(error))
 
 
 @lru_cache(maxsize=1024)

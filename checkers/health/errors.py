@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
-from sunder.checkers.health.causes import Causes, names_defect
+from sunder.checkers.health.causes import Causes, is_transient, names_defect
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Proof, and_more, how_often, mark_met, mark_unmet
@@ -24,6 +24,7 @@ from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import (
     CLIENT_EXITED,
     GARBLED,
+    MAINTENANCE,
     NO_CONNECTION,
     QUIET_STREAM,
     UNCHANGED,
@@ -128,6 +129,17 @@ class Ledger:
             f"no fault explains why {op.f} failed {how_often(count)}{and_more(sums[OPEN] - count)}, first through "
             f"{op.node or 'any node'} at {op.end_ns / 1e9:.1f} s (event {op.index}): {error_of(op)}. {advice}",
         )
+
+
+def find_read_broken_by_maintenance(history: History) -> Operation | None:
+    """Returns a failed read that only maintenance explains, although its error speaks of no busy or absent node."""
+    causes = Causes(history)
+    for op, account in _book(history):
+        if account == MAINTENANCE and op.f in ("get", "read") and not is_transient(error_of(op)):
+            families = {each.family for each in causes.list_between(op.invoke.time, op.end_ns)}
+            if families == {MAINTENANCE}:
+                return op
+    return None
 
 
 def error_of(op: Operation) -> str:

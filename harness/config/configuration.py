@@ -288,14 +288,18 @@ def must_repeat(source: str, missing: Mapping[str, str]) -> UsageError:
     )
 
 
+def list_withheld_options(withheld: Mapping[str, str]) -> list[str]:
+    """Returns the names of the database's options among these settings."""
+    return re.findall(r"(?a)(?:^|,)(\w[\w-]*)=", withheld.get("options", ""))
+
+
 def placeholders(withheld: Mapping[str, str]) -> list[str]:
     """Returns the flags for these settings without their values, such as `--hosts FILE`.
 
     >>> placeholders({"options": "release=/opt/db,$(evil)=1"})
     ['--option release=VALUE']
     """
-    names = re.findall(r"(?a)(?:^|,)(\w[\w-]*)=", withheld.get("options", ""))
-    shown = {"options": ",".join(f"{name}=VALUE" for name in names)}
+    shown = {"options": ",".join(f"{name}=VALUE" for name in list_withheld_options(withheld))}
     return [
         f"--{list_options()[key].name} {shown.get(key) or list_options()[key].metavar}".strip()
         for key in withheld

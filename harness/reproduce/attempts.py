@@ -16,7 +16,7 @@ from typing import Literal
 
 import msgspec
 
-from sunder.checkers.health import maintenance
+from sunder.checkers.health import errors, maintenance
 from sunder.checkers.health.faults import describe_point, seen_after
 from sunder.checkers.obligations import PROGRESS, Status
 from sunder.checkers.verdict import Valid
@@ -41,7 +41,7 @@ START_SECONDS, NODES_START_SECONDS = 120.0, 1200.0
 HEAL_SECONDS = 60.0
 POLL_SECONDS = 0.05
 
-HEALTH = ("node", "formation", "heal", PROGRESS)
+HEALTH = ("node", "formation", "heal", PROGRESS, errors.OBLIGATION)
 """The kinds of obligations that no run is too short for. If the failing run has left one open, its bug may be the cause."""
 
 Outcome = Literal["failed", "failed differently", "passed", "unknown", "error"]
@@ -109,6 +109,8 @@ class Original(msgspec.Struct, frozen=True):
             was_open = self.unproved is None or each.name in self.unproved
             if each.status is Status.OPEN and (not was_open or each.name.partition(":")[0] in HEALTH):
                 yield f"{each.name}: {each.text}"
+        if read := errors.find_read_broken_by_maintenance(result.history):
+            yield f"a {read.f} failed after maintenance, which may hide a wrong answer: {errors.error_of(read)}"
         yield from (f"{name} was not judged" for name in self.broken if name not in judged)
 
 

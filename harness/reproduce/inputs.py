@@ -213,6 +213,13 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
     unused = held.keys() if WORLDS[world].simulated else of_worlds - world_settings(WORLDS[world]).keys()
     if missing := {key: text for key, text in held.items() if key not in {*given, *unused}}:
         raise configuration.must_repeat(source.name, missing)
+    known = options_of_system(source.settings.system) or {}
+    for name in () if "options" in unused else configuration.list_withheld_options(held):
+        if name in known and name not in dict(given["options"]):
+            raise UsageError(
+                f"{source.name} ran with the option {name}, so another database would be tested without it: "
+                f"add --option {name}=VALUE"
+            )
     # Only now are all options known. One that the file has may need one that the user has added, such as a release.
     original = configuration.merge_settings(
         configuration.values(source.settings), {"options": given.get("options", ())}

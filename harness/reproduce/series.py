@@ -140,7 +140,10 @@ class Series:
     def __str__(self) -> str:
         void = (each for each in self._apply_needs() if each.outcome in ("error", "unknown"))
         rate, problem = self.rate(), self.find("failed differently") or next(void, None)
-        counts = f"failed in {rate}" if rate.void < rate.times else "no attempt gave a verdict"
+        nothing = (
+            "no attempt gave a verdict" if rate.times or problem else "no attempt with a new seed has ended"
+        )
+        counts = f"failed in {rate}" if rate.void < rate.times else nothing
         return limits.printable(
             f"{limits.short(self.name, 200)}: {counts}{f'; {problem}' if problem else ''}"
         )

@@ -54,7 +54,7 @@ def shrink(
         if shrunk.result is not None or shrunk.interrupted or first == last:
             return settings, shrunk
         screen.note(f"the simulator does not show the failure: {shrunk.why}")
-    settings = inputs.settings_in(source, last, own)
+    settings, source = inputs.settings_in(source, last, own), inputs.retune(source, own)
     rare = "" if find_world(last).deterministic else "; the failure may not appear in every attempt"
     left_seconds = max(1.0, end - time.monotonic())
     screen.note(f"shrinking {find_world(last).where} for at most {left_seconds:.0f} s{rare}")

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from sunder.checkers.health.errors import Ledger
+from sunder.checkers.health.errors import Ledger, find_read_broken_by_maintenance
 from sunder.checkers.health.recovery import find_lasting_failures
 from sunder.checkers.scope import Scope
 from sunder.harness.judging.outline import Outline
@@ -247,3 +247,11 @@ ENDINGS = {
 def test_only_what_certainly_never_works_again_is_broken(name: str) -> None:
     is_broken, steps = ENDINGS[name]
     assert [each.kind for each in find_lasting_failures(tell(*steps))] == ["never-recovered"] * is_broken
+
+
+@pytest.mark.parametrize(
+    ("error", "other", "is_found"),
+    [("server error", [], True), ("timeout", [], False), ("server error", KILL, False)],
+)
+def test_maintenance_may_delay_a_read_but_not_break_it(error: str, other: list[Op], is_found: bool) -> None:
+    assert bool(find_read_broken_by_maintenance(tell(other, COMPACTED, ask(3, error)))) is is_found

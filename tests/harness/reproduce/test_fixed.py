@@ -15,9 +15,11 @@ from msgspec.structs import replace
 
 import sunder
 from sunder.checkers.obligations import Status
-from sunder.harness.reproduce import attempts, series
+from sunder.harness.config.configuration import resolve, screen_settings
+from sunder.harness.reproduce import attempts, inputs, series
 from sunder.harness.reproduce.attempts import Attempt, Build, Original, Outcome
 from sunder.harness.reproduce.confidence import CERTAINTY_MIN, LOOKS, Rate
+from sunder.nemeses.schedule import Schedule
 
 LETTERS: dict[str, Outcome] = {
     "F": "failed",
@@ -208,8 +210,8 @@ def test_an_attempt_must_prove_what_the_failing_run_has_proved(failure: Path) ->
         changed = (replace(o, status=status) if o.name == name else o for o in full.obligations)
         return replace(full, obligations=tuple(changed))
 
-    stuck = change("node:n1", Status.OPEN)
-    assert Original.of(stuck, is_shrunk=True).judge(1, stuck).outcome == "unknown"
+    for stuck in (change("node:n1", Status.OPEN), change("errors", Status.OPEN)):
+        assert Original.of(stuck, is_shrunk=True).judge(1, stuck).outcome == "unknown"
     lost = Original.of(sunder.check(failure), is_shrunk=False)
     assert lost.judge(1, change("cart", Status.WAIVED)).message == "cart was not judged"
     assert original.judge(1, replace(full, obligations=())).outcome == "unknown"
@@ -230,3 +232,12 @@ def test_equal_builds_rarely_seem_to_differ_at_any_of_the_looks(share: float) ->
             (a, b): p for (a, b), p in undecided.items() if not Rate(a, times).is_lower_than(Rate(b, times))
         }
     assert 0.001 < 1 - sum(undecided.values()) < (1 - CERTAINTY_MIN) * len(looks) / len(LOOKS)
+
+
+def test_an_option_replaces_the_drawn_one_but_not_the_release(tmp_path: Path) -> None:
+    settings = screen_settings(resolve({"system": "etcd", "options": {"release": str(tmp_path)}}))
+    drawn = Schedule(config={"options": {"audit_lag": 9, "snapshot_count": 5}})
+    source, own = inputs.Input(name="run", settings=settings, schedule=drawn), {"options": "audit_lag=0"}
+    assert inputs.retune(source, own).schedule.config["options"] == {"audit_lag": 0, "snapshot_count": 5}
+    with pytest.raises(sunder.UsageError, match="add --option release=VALUE"):
+        inputs.settings_in(source, "lockstep", own)
