@@ -35,7 +35,7 @@ from sunder.harness.reproduce.determinism import SAME, SecondProcess
 from sunder.harness.reproduce.reseeding import RareMoments
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.report import costs
-from sunder.harness.results.tally import make_tally, read_agreement
+from sunder.harness.results.tally import make_tally, read_measured_agreement
 from sunder.harness.results.unusual import list_templates
 from sunder.history.history import Malformed
 
@@ -152,7 +152,7 @@ def work(
         error = traceback.format_exc()
     # After a harness error, don't measure outages, because they may not be the database's fault.
     cost = None if result.verdict is Valid.HARNESS_ERROR else costs.read_costs(result.checks)
-    agreed = None if result.verdict is Valid.HARNESS_ERROR else read_agreement(result.checks)
+    agreed = None if result.verdict is Valid.HARNESS_ERROR else read_measured_agreement(result.checks)
     brief = Result(
         verdict=result.verdict,
         message=f"{result.message} (with --reseed {configuration.list_options()['reseed'].text(settings.reseed)})"

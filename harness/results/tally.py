@@ -60,6 +60,12 @@ def read_agreement(verdicts: Iterable[Verdict]) -> Agreement | None:
     return found if found.curve and all(0 <= number < 1e15 for number in numbers) else None
 
 
+def read_measured_agreement(verdicts: Iterable[Verdict]) -> Agreement | None:
+    """Like `read_agreement`, but None if the replicas neither agreed nor differed at last, because some refuse reads."""
+    time = read_agreement(verdicts)
+    return time if time and (time.seconds is not None or time.curve[-1][1]) else None
+
+
 def read_progress(verdicts: Iterable[Verdict]) -> dict[str, list[Catchup]]:
     """Returns how each member caught up after each round. Empty if the members' digests were not compared."""
     evidence = next((v.evidence.get("progress") for v in verdicts if v.checker == "digests"), None)
@@ -80,7 +86,7 @@ def make_tally(verdicts: Iterable[Verdict]) -> dict[str, int]:
             tally[name] = found
     if "keys with siblings" in tally:
         tally["unresolved siblings"] = len(by_name["siblings"].anomalies) + by_name["siblings"].more
-    time = read_agreement(by_name.values())
+    time = read_measured_agreement(by_name.values())
     tally.update(name_bucket(ROUNDS, each.upper) for each in (time.rounds if time else ()))
     catchups = (
         each for own in read_progress(by_name.values()).values() for each in own if not each.is_silent

@@ -21,7 +21,7 @@ from sunder.harness.core.rounds.recovery import recover
 from sunder.harness.core.rounds.stopwatch import Stopwatch
 from sunder.harness.core.session import open_session
 from sunder.harness.results.report import agreement
-from sunder.harness.results.tally import read_agreement
+from sunder.harness.results.tally import make_tally, read_agreement
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header, Op
 from sunder.history.recorder import Recorder
@@ -107,6 +107,14 @@ def test_a_replica_that_catches_up_in_time_is_valid_and_the_time_is_measured() -
     assert time.differed_seconds < 4 <= (time.seconds or 0) < 4.3
     assert agreement.in_words(time).endswith("(limit: 10 s)")
     assert 'class="limit"' in agreement.chart(time)
+
+
+@pytest.mark.parametrize(("differing", "counted"), [(0, {}), (2, {"rounds without agreement": 1})])
+def test_a_night_does_not_count_silent_replicas_as_differing(differing: int, counted: dict[str, int]) -> None:
+    rounds = [{"round": 1, "at_seconds": 0, "lower": 1, "upper": None}]
+    time = {"seconds": None, "differed_seconds": 1, "watched_seconds": 9, "unit": "keys", "rounds": rounds}
+    evidence = {"agreement": {**time, "curve": [(1, 2), (9, differing)]}}
+    assert make_tally([Verdict(checker="convergence", valid=Valid.UNKNOWN, evidence=evidence)]) == counted
 
 
 def test_a_replica_that_catches_up_too_late_is_invalid() -> None:
