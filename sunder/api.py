@@ -78,7 +78,7 @@ def replay(
         saved = inputs.of_result(source) if isinstance(source, Result) else inputs.of_schedule(source)
     settings = inputs.settings_in(saved, own.get("world", saved.settings.world), own)
     return replaying.replay(
-        saved,
+        inputs.retune(saved, own),
         _without_planted_bug(settings, "replay"),
         times=times,
         saves=runs is not None,

@@ -409,4 +409,4 @@ def _is_gone(outcomes: Outcomes, night: Night, bug: Bug, folder: Path, search: S
     may_hide = outcomes.estimate_chance_of_missing(bug) > OVERLOOKED
     if run is None or not small_runs.is_small(run):
         return True if ran and not may_hide else None
-    return is_gone(run, search, needs_proof=may_hide)
+    return is_gone(run, search, needs_proof=may_hide, fingerprint=bug.failure)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from functools import lru_cache
 from typing import Any
 
@@ -113,3 +114,12 @@ class FinishedJob(msgspec.Struct, frozen=True, omit_defaults=True):
 def fail_job(settings: Settings, message: str, **fields: Any) -> FinishedJob:
     """Returns a job that has ended with a harness error. `fields` are further fields of its result."""
     return FinishedJob(Job(settings), Result(verdict=Valid.HARNESS_ERROR, message=message, **fields))
+
+
+def without_release(text: str) -> str:
+    """Removes the release from options, or from the label of a job. A bug keeps its identity from build to build.
+
+    >>> [without_release(each) for each in ("a=1,release=x,b=2", "release=x", "system=etcd option=release=x nodes=3")]
+    ['a=1,b=2', '', 'system=etcd nodes=3']
+    """
+    return re.sub(r"\brelease=[^, ]*,|( option=|,)?\brelease=[^, ]*(?= |$)", "", text)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgspec
 
+from sunder.harness.campaign.jobs import without_release
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.reproduce.conditions import Conditions
@@ -38,7 +39,7 @@ class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
 
     def covers(self, options: Collection[str]) -> bool:
         """Returns whether the decision was about these options of the database."""
-        return self.options is None or {*options} <= {*self.options}
+        return self.options is None or {*options} <= {*map(without_release, self.options)}
 
     def accepts(self, day: date, options: Collection[str] = ()) -> bool:
         """Returns whether a night on this day can pass although it shows the bug with these options of the database."""

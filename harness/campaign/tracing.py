@@ -125,7 +125,7 @@ class Tracer:
 
     def causes(self, folder: Path) -> Generator[tuple[Shape, Cause]]:
         """Yields the causes of the failures, each as soon as it is known. `folder` is the campaign's folder."""
-        shapes = _shapes(self.findings, folder)
+        shapes = _shapes(self.findings, folder, None if self.search.since else SHAPES_MAX)
         # A build may write outside its copy of the repository, such as the tag of an image. So only one runs at a time.
         builds = any(each.build for each in self.search.repositories)
         workers = min(1 if builds else self.search.workers, len(shapes))
@@ -283,7 +283,7 @@ class Tracer:
         ]
         folders = {finding.job: Path(finding.run or "") for finding in failed}
         while failed := self._remaining(failed, runs):
-            for shape, cause in self._causes(_shapes(failed, runs), pool):
+            for shape, cause in self._causes(_shapes(failed, runs, SHAPES_MAX), pool):
                 # These jobs failed even without the commits in `left_out`, so another commit is the cause.
                 commits = tuple(commit for commit in cause.commits if commit not in self.left_out)
                 if cause.inherited or not commits:
@@ -457,9 +457,11 @@ def _copy_repositories(search: Search) -> Generator[Sequence[Checkout]]:
         yield copies if all(map(search.find_latest, copies)) else []
 
 
-def _shapes(findings: Sequence[Finding], folder: Path) -> list[Shape]:
+def _shapes(findings: Sequence[Finding], folder: Path, shapes_max: int | None) -> list[Shape]:
     """Groups similar shrunk runs of these failures. Sorts the groups by the size of their smallest run, because small
     runs can be repeated quickly, and often have the same cause as the larger ones.
+
+    Keeps the `shapes_max` most frequent groups. A pull request needs all, because main excuses only what was compared.
     """
     similar: defaultdict[tuple[str, ...], list[tuple[int, Path, Finding]]] = defaultdict(list)
     showing = cache(small_runs.showing)
@@ -486,5 +488,5 @@ def _shapes(findings: Sequence[Finding], folder: Path) -> list[Shape]:
         for members in similar.values()
         for events, run, _ in [min(members)]
     ]
-    frequent = sorted(shapes, key=lambda shape: -len(shape.findings))[:SHAPES_MAX]
+    frequent = sorted(shapes, key=lambda shape: -len(shape.findings))[:shapes_max]
     return sorted(frequent, key=lambda shape: shape.events)

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from sunder.harness.campaign.jobs import without_release
 from sunder.harness.campaign.outcomes.database import Commit
 from sunder.harness.campaign.repository import UNUSABLE, BuildFailed, Checkout, Repository, explain
 from sunder.harness.campaign.scheduler import RunJobs
@@ -26,7 +27,7 @@ from sunder.harness.config import plugins
 from sunder.harness.config.registry import find_world
 from sunder.harness.reproduce import attempts
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Build
-from sunder.harness.reproduce.confidence import LOOKS, Rate, attempts_needed
+from sunder.harness.reproduce.confidence import LOOKS, attempts_needed
 from sunder.harness.reproduce.series import Series, find_baseline, is_rarer, make_key
 from sunder.harness.results import run_folder
 
@@ -97,7 +98,10 @@ def find_build(run: Path, search: Search, **variables: str) -> Build:
     withheld = run_folder.read_run(run).settings.withheld
     own = {key: text for key, text in withheld if (key, text) in search.own}
     tonight = {text for key, text in search.own if key == "options"}
-    if "options" in dict(withheld) and len(tonight) == 1:  # the night may test a newer release than the run
+    then = dict(withheld).get("options")
+    if then and [*map(without_release, tonight)] == [
+        without_release(then)
+    ]:  # the night tests another release
         own["options"] = tonight.pop()
     return Build(own=own, variables=variables)
 
@@ -146,12 +150,14 @@ def on_commit(
     return Series(name, make, run, key, tell=lambda _, attempt: search.tell(f"{name}, {attempt}"))
 
 
-def is_gone(run: Path, search: Search, *, needs_proof: bool) -> bool | None:
+def is_gone(run: Path, search: Search, *, needs_proof: bool, fingerprint: str = "") -> bool | None:
     """Whether the night's build passes the regression test of a shrunk run. None if the attempts prove nothing.
 
-    If it `needs_proof`, the build must also fail clearly less often than an earlier one.
+    If it `needs_proof`, the build must also show the `fingerprint` clearly less often than an earlier one.
     """
-    before = baseline.rate() if (baseline := find_baseline(run)) else Rate()
+    baseline = find_baseline(run) or Series("")
+    baseline.count_only(fingerprint)
+    before = baseline.rate()
     now = on_build(run, find_build(run, search), f"the night on {search.revision or 'this checkout'}", search)
     passes = now.passes(before)
     return None if passes and needs_proof and not now.rate().is_lower_than(before) else passes

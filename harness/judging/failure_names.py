@@ -36,6 +36,12 @@ def severity(fingerprint: str) -> tuple[bool, bool, bool, bool, int]:
     return kind not in LOST, finds != "loss", finds not in ("alarm", "crash"), traits.subject == "run", place
 
 
+def find_worst(names: Sequence[str], verdicts: Sequence[Verdict]) -> str:
+    """Returns the worst of a run's fingerprints. Only its verdicts say whether a stale read was a loss."""
+    losses = {signature(v.checker, each) for v in verdicts for each in v.anomalies if each.kind in LOST}
+    return min(names, key=lambda name: (tuple(name.split("/")[:2]) not in losses, severity(name)))
+
+
 def fingerprints(header: Header, verdicts: Sequence[Verdict]) -> tuple[str, ...]:
     """Returns the fingerprint of each kind of failure, the worst first."""
     return tuple(fingerprint(header.system, *signature) for signature in signatures(verdicts))

@@ -12,7 +12,7 @@ from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import replaying, rounds
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original, can_vary
 from sunder.harness.reproduce.confidence import Rate
-from sunder.harness.reproduce.inputs import of_schedule, settings_in
+from sunder.harness.reproduce.inputs import of_schedule, retune, settings_in
 from sunder.harness.reproduce.series import Series
 from sunder.harness.worlds.simulator.world import Simulator
 
@@ -53,7 +53,7 @@ def replay_in_test(
     for name in plugins:
         load(name)
     source = of_schedule(schedule, world)
-    settings = settings_in(source, world, own)
+    settings, source = settings_in(source, world, own), retune(source, own)
     run = replaying.prepare(
         replace(source, schedule=rounds.repeat_schedule(source.schedule, world)), settings
     )

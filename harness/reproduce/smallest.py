@@ -50,7 +50,7 @@ def shrink(
         given = configuration.read(own).get("options", ())
         here = {"runs": own.get("runs"), "options": dict(fitting(given, source.settings.system, first))}
         settings = inputs.settings_in(source, first, here)
-        settings, shrunk = _shrink_in(settings, source, wanted, end, operations_seconds)
+        settings, shrunk = _shrink_in(settings, inputs.retune(source, here), wanted, end, operations_seconds)
         if shrunk.result is not None or shrunk.interrupted or first == last:
             return settings, shrunk
         screen.note(f"the simulator does not show the failure: {shrunk.why}")

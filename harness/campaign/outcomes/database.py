@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import sqlite3
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
@@ -13,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.verdict import PRECEDENCE, Valid, and_more
-from sunder.harness.campaign.jobs import NOT_IDENTITY, FinishedJob, Job, anonymous
+from sunder.harness.campaign.jobs import NOT_IDENTITY, FinishedJob, Job, anonymous, without_release
 from sunder.harness.campaign.outcomes import causes, schema
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import configuration
@@ -612,7 +611,7 @@ class Outcomes:
     def _list_affected(self, bug: Bug) -> str:
         """Returns the ids of the configurations that have shown the bug, also with other releases, as a list for SQL."""
         known = self._ask("SELECT id, label FROM configuration")
-        labels = {number: re.sub(r"\brelease=[^, ]*", "", label) for number, label in known}
+        labels = {number: without_release(label) for number, label in known}
         failed = self._ask("SELECT DISTINCT configuration FROM finding WHERE bug = ?", bug.id)
         affected = {labels.get(number) for (number,) in failed}
         return ", ".join(f"{number:d}" for number, label in labels.items() if label in affected)

@@ -17,7 +17,7 @@ from sunder.checkers.obligations import HARNESS, decide
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import PRECEDENCE, Proof, Valid, Verdict, mark_met, mark_unmet
 from sunder.harness.campaign import reach, small_runs
-from sunder.harness.campaign.jobs import Job
+from sunder.harness.campaign.jobs import Job, without_release
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.outcomes.database import (
     MISSED,
@@ -412,13 +412,13 @@ def _describe_builds(run: Path) -> tuple[str, ...]:
 
 
 def options_of(configurations: Iterable[str]) -> tuple[str, ...]:
-    """Returns the different options of the database in these configurations, without the folders of releases.
+    """Returns the different options of the database in these configurations, without `release`.
 
     >>> options_of(["system=etcd option=reads=stale nemesis=kill", "system=etcd option=reads=stale nemesis=pause", "system=etcd"])
     ('', 'reads=stale')
     """
     words = (f" {each}".partition(" option=")[2].partition(" ")[0] for each in configurations)
-    return tuple(sorted({re.sub(r"(^|,)release=[^,]*", "", each).lstrip(",") for each in words}))
+    return tuple(sorted({*map(without_release, words)}))
 
 
 def plugins_of(run: Path) -> Iterable[str]:

@@ -23,7 +23,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import count_cores
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import find_world
-from sunder.harness.judging.failure_names import severity
+from sunder.harness.judging.failure_names import find_worst
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.reproduce import attempts, inputs, series
@@ -105,7 +105,9 @@ def fixed(
         builds = Builds(source, source.folder, own, repository, search, stack, resume)
         new = builds.open(after)
         old = builds.open(before) if before else builds.find_original(is_replaced=after is None)
-        old.count_only(min(source.result.fingerprints, key=severity))  # a milder one may have another cause
+        old.count_only(
+            find_worst(source.result.fingerprints, source.result.checks)
+        )  # others may have another cause
         new.world = old.world = own.get("world", "")
         new.tell = old.tell = lambda each, attempt: screen.note(f"{each.name}, {attempt}")
         if find_world(own.get("world", source.settings.world)).deterministic:

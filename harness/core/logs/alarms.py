@@ -7,7 +7,7 @@ causes one.
 
 import re
 from bisect import bisect_right
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, cast
 
@@ -228,7 +228,7 @@ class _Log:
         end = 0
         fatal: _Report | None = None
         previous: _Report | None = None
-        adjacent: list[_Report] = []
+        adjacent = deque[_Report](maxlen=16)  # the threads that fail at once
         for number, line in enumerate(self._lines):
             if number >= end and _SIGN.search(line.lower()) and (report := self._report(number, end)):
                 end = report.end

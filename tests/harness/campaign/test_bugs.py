@@ -310,6 +310,7 @@ def test_a_run_of_an_old_release_is_repeated_on_that_of_the_night(tmp_path: Path
     assert versions.find_build(run, Search(own={("options", "release=new")})).own == {
         "options": "release=new"
     }
+    assert versions.find_build(run, Search(own={("options", "arguments=--safe,release=new")})).own == {}
 
 
 @pytest.mark.parametrize(("failures", "is_gone"), [(1, None), (20, True)])

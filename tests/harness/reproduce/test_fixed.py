@@ -15,7 +15,9 @@ from msgspec.structs import replace
 
 import sunder
 from sunder.checkers.obligations import Status
+from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.configuration import resolve, screen_settings
+from sunder.harness.judging.failure_names import find_worst
 from sunder.harness.reproduce import attempts, inputs, series
 from sunder.harness.reproduce.attempts import Attempt, Build, Original, Outcome
 from sunder.harness.reproduce.confidence import CERTAINTY_MIN, LOOKS, Rate
@@ -241,3 +243,12 @@ def test_an_option_replaces_the_drawn_one_but_not_the_release(tmp_path: Path) ->
     assert inputs.retune(source, own).schedule.config["options"] == {"audit_lag": 0, "snapshot_count": 5}
     with pytest.raises(sunder.UsageError, match="add --option release=VALUE"):
         inputs.settings_in(source, "lockstep", own)
+
+
+@pytest.mark.parametrize(("kind", "worst"), [("lost", 1), ("stale-read", 0)])
+def test_a_lost_write_is_worse_than_a_panic_but_a_stale_read_is_not(kind: str, worst: int) -> None:
+    names = ("logs/main.f/etcd", "linearizability/stale-read/etcd")
+    found = Verdict(
+        checker="linearizability", valid=Valid.INVALID, anomalies=(Anomaly(kind=kind, message=""),)
+    )
+    assert find_worst(names, [found]) == names[worst]
