@@ -217,8 +217,9 @@ class Programs:
         programs = {PurePosixPath(path).name for path in printed} - OF_SUNDER
         of_jars = [each for each in self._releases if "java" in programs and _find_jars(Path(each))]
         if release in of_jars:  # a command with its own class path would run the installed jars
-            opened = (await node.remote.run("readlink /proc/[0-9]*/fd/*")).output.splitlines()
-            printed += [each for each in opened if each.endswith(".jar")]
+            # Only jars are printed, because the names of sockets and pipes differ between runs with one seed.
+            opened = await node.remote.run("find /proc/[0-9]*/fd -lname '*.jar' -printf '%l\\n' 2>/dev/null")
+            printed += opened.output.splitlines()
         if release and not any(path.startswith(places) for path in printed):
             raise UsageError(
                 f"{name} runs no program from {release}: name the folder that contains its program"
