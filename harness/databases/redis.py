@@ -37,6 +37,7 @@ class Redis(sunder.Database):
         primary, majority = nodes[0], len(nodes) // 2 + 1
         config = f"bind 0.0.0.0\nprotected-mode no\ndir {self.data}\nappendonly yes\nappendfsync always\nrepl-diskless-sync-delay 0\n"
         config += f"auto-aof-rewrite-min-size {self.rewrite_bytes}\nrepl-backlog-size {self.backlog_bytes}\n"
+        config += "stop-writes-on-bgsave-error no\n"  # or one failed snapshot stops writes for up to an hour
         sentinel = (
             f"protected-mode no\nsentinel monitor main {primary.address} {self.port} {majority}\n"
             "sentinel down-after-milliseconds main 1000\nsentinel failover-timeout main 2000\n"
