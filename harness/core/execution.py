@@ -45,11 +45,16 @@ class LateMistake(UsageError):
 
 
 def run(
-    test: Test, *, folder: Path | None = None, progress: Callable[[Progress], None] | None = None
+    test: Test,
+    *,
+    folder: Path | None = None,
+    progress: Callable[[Progress], None] | None = None,
+    keeps_evidence: bool = False,
 ) -> Result:
     """Runs a test and judges its history. If a folder is given, the history is written there during the run.
 
     If an error ends the run, the history so far is judged. A UsageError is raised only if that is not invalid.
+    The world's large files stay in the folder only if the run is invalid, or if it `keeps_evidence`.
     """
     if folder is None and is_followed(test):  # the judge reads the history from a file
         with scratch.folder("run") as temporary:
@@ -76,7 +81,7 @@ def run(
             mistake=str(problem) if isinstance(problem, UsageError) else "",
         )
     decision, history = followed[0] if followed else _judge(test, recorded, folder)
-    if folder is not None and decision.verdict is not Valid.INVALID:
+    if folder is not None and decision.verdict is not Valid.INVALID and not keeps_evidence:
         test.world.discard_evidence(folder)
     if decision.verdict is not Valid.INVALID:
         recorded = structs.replace(recorded, capture=b"")

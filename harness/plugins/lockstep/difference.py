@@ -53,7 +53,8 @@ def first_difference(run: Path, times: int, allowed: ResourceLimits, **own: Any)
         first = next(iter(test.world.find_evidence(source.folder)), None)
         for number in range(max(1, times) + (first is None)):
             (repeated := folder / str(number)).mkdir()
-            replaying.note_changed_inputs(source.environment, execution.run(test, folder=repeated))
+            result = execution.run(test, folder=repeated, keeps_evidence=True)
+            replaying.note_changed_inputs(source.environment, result)
             first = first or repeated / TRACE
             if lines := compare(first, repeated / TRACE):
                 for line in lines:

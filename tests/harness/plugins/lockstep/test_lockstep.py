@@ -344,6 +344,14 @@ def test_the_fixture_of_pytest_runs_a_class_that_no_plugin_defines(place: Path) 
     assert "1 passed" in done.stdout, done.stdout
 
 
+@pytest.mark.nightly
+def test_two_valid_runs_can_be_compared(place: Path) -> None:
+    sunder(f"{RUN} --time 1s --nemesis none", place)
+    assert "All 2 runs were equal" in sunder(
+        "first-difference runs/latest --plugin tiny_store.py --times 1", place
+    )
+
+
 @pytest.mark.slow
 def test_the_first_difference_between_two_runs_is_shown(failed: Path) -> None:
     words = "first-difference runs/latest --plugin tiny_store.py --times 1"
