@@ -73,8 +73,9 @@ def test_the_schedule_of_a_dense_run_gives_the_same_history(seed: int) -> None:
 
 def test_a_fault_costs_few_requests(history: History) -> None:
     usual = run_dense(dense=None, time="20s").history
-    costs = [len(each.client) / len(list_faults(each)) for each in (history, usual)]
-    assert costs[0] < costs[1] / 4
+    dense = [history, *(run_dense(seed=seed).history for seed in (2, 3))]  # seeds differ by a factor of two
+    *costs, usual_cost = (len(each.client) / len(list_faults(each)) for each in (*dense, usual))
+    assert sum(costs) / len(costs) < usual_cost / 4
 
 
 def test_faults_aim_at_the_leader_and_at_the_last_victim(history: History) -> None:
