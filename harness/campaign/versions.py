@@ -99,10 +99,8 @@ def find_build(run: Path, search: Search, **variables: str) -> Build:
     own = {key: text for key, text in withheld if (key, text) in search.own}
     tonight = {text for key, text in search.own if key == "options"}
     then = dict(withheld).get("options")
-    if then and [*map(without_release, tonight)] == [
-        without_release(then)
-    ]:  # the night tests another release
-        own["options"] = tonight.pop()
+    if then and [*map(without_release, tonight)] == [without_release(then)]:
+        own["options"] = tonight.pop()  # the night may test another release
     return Build(own=own, variables=variables)
 
 

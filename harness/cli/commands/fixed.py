@@ -105,9 +105,8 @@ def fixed(
         builds = Builds(source, source.folder, own, repository, search, stack, resume)
         new = builds.open(after)
         old = builds.open(before) if before else builds.find_original(is_replaced=after is None)
-        old.count_only(
-            find_worst(source.result.fingerprints, source.result.checks)
-        )  # others may have another cause
+        # A milder failure may have another cause.
+        old.count_only(find_worst(source.result.fingerprints, source.result.checks))
         new.world = old.world = own.get("world", "")
         new.tell = old.tell = lambda each, attempt: screen.note(f"{each.name}, {attempt}")
         if find_world(own.get("world", source.settings.world)).deterministic:
