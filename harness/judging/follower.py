@@ -69,8 +69,12 @@ class Follower:
         """Returns the first anomaly so far in one sentence, or ""."""
         if waits:
             self._ask("advance")
-        while self._pipe.poll():
-            self._receive()
+        if self._turn.acquire(blocking=False):  # otherwise, the next message may be another thread's answer
+            try:
+                while self._pipe.poll():
+                    self._receive()
+            finally:
+                self._turn.release()
         return self.anomaly
 
     def list_unsettled(self) -> list[str]:
