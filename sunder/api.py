@@ -35,10 +35,13 @@ def run(test: Test | None, options: Mapping[str, Any], *, runs: str | Path | Non
     from sunder.harness.config import configuration, plugins
     from sunder.harness.config.build import build_test, label
     from sunder.harness.config.objects import make_settings
+    from sunder.harness.config.project.loading import choose_system
     from sunder.harness.core import execution
 
     if test is None:
-        test = build_test(_without_planted_bug(configuration.resolve(_by_name(options)), "run --mutant {}"))
+        chosen = _by_name(options)
+        chosen |= choose_system(chosen)
+        test = build_test(_without_planted_bug(configuration.resolve(chosen), "run --mutant {}"))
     elif options:
         raise UsageError(f"a test has all its options: set {', '.join(options)} in the sunder.Test instead")
     else:

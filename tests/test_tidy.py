@@ -55,6 +55,7 @@ def test_every_name_is_documented(page: str, names: list[str]) -> None:
 def test_every_documented_option_exists() -> None:
     known = {
         "--help",
+        "--help-all",
         "--version",
         "--print-example",
         "--config",

@@ -23,6 +23,7 @@ from sunder.harness.common.errors import UsageError, positive_seconds, refuse_un
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration
 from sunder.harness.config.objects import world_settings
+from sunder.harness.config.project.loading import choose_system
 from sunder.harness.config.registry import DATABASES, MissingDriver, find_world, fitting, options_of_system
 from sunder.harness.config.settings import BUILT_IN, SEED_MAX, Settings
 from sunder.harness.worlds.containers.world import ContainerWorld
@@ -164,7 +165,7 @@ class _Part(msgspec.Struct, kw_only=True):
     optional: bool = False
 
 
-_AXES = ("presets", "systems", "workloads", "nemeses", "worlds", "settings", "mutants")
+AXES = ("presets", "systems", "workloads", "nemeses", "worlds", "settings", "mutants")
 
 
 class File(_Part, kw_only=True):
@@ -259,7 +260,7 @@ def _parts(file: File, content: Mapping[str, Any], source: str, own: Mapping[str
     """Yields the parts of the campaign. If the file lists no parts, its whole content is one part."""
     if not content or ("parts" in content and file.parts is None):
         raise UsageError(f"{source} has nothing to run: list parts, such as `- presets: standard`")
-    if file.parts and (misplaced := [axis for axis in _AXES if axis in content]):
+    if file.parts and (misplaced := [axis for axis in AXES if axis in content]):
         raise UsageError(
             f"{source} lists `parts`, so {misplaced[0]} must be inside one of them: move it there"
         )
@@ -316,6 +317,7 @@ def _configurations(
         for key in ("seed", "runs", "leave_running", "fail_fast"):
             if key in chosen:
                 raise UsageError(f"{source}: {key} cannot be set for a configuration: remove it there")
+        chosen |= choose_system(chosen, has_input=True)
         try:
             job = configuration.complete_settings(configuration.read(chosen, source))
             system, world = job.get("system", BUILT_IN), job.get("world", Settings().world)

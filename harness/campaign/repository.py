@@ -7,39 +7,23 @@ from __future__ import annotations
 
 import os
 import re
-import signal
 import subprocess
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from tempfile import TemporaryFile
 
 import msgspec
 
 from sunder.harness.campaign.outcomes.database import Commit
 from sunder.harness.common import scratch, screen
+from sunder.harness.common.building import BuildFailed, make_environment, run_build
 from sunder.harness.common.errors import UsageError
-from sunder.harness.common.processes import child_environment
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.apply import top
 from sunder.harness.reproduce.attempts import can_vary
 from sunder.harness.worlds.simulator.world import needs_real_nodes
-
-OF_CHECKOUT = frozenset(
-    {"GIT_COMMON_DIR", "GIT_DIR", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_WORK_TREE"}
-)
-"""The environment variables that tell git which checkout to use."""
-
-POLL_SECONDS = 0.5
-OUTPUT_LINES = 10
-"""How many lines of a failed build to show."""
-
-
-class BuildFailed(UsageError):
-    """The build command has failed, or was stopped."""
-
 
 UNUSABLE = (subprocess.CalledProcessError, BuildFailed)
 """The errors of `Checkout.at`."""
@@ -129,37 +113,8 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
 
         Raises BuildFailed if the command fails, or if `go_on` returns False before it has ended.
         """
-        folder = (root or self.root) / self.folder
-        if not self.build:
-            return
-        if not folder.is_dir():
-            raise BuildFailed(f"there is no folder {folder} for the build command")
-        with TemporaryFile() as output:
-            build = subprocess.Popen(
-                self.build,
-                shell=True,
-                cwd=folder,
-                env=child_environment(_environment()),  # `sunder reap` then finds it after a kill
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                start_new_session=True,
-            )
-            try:
-                while build.poll() is None and go_on():
-                    with suppress(subprocess.TimeoutExpired):
-                        build.wait(POLL_SECONDS)
-            finally:
-                if is_stopped := build.poll() is None:
-                    os.killpg(build.pid, signal.SIGKILL)
-                    build.wait()
-            if is_stopped:
-                raise BuildFailed(f"the budget was spent before `{self.build}` had ended: raise the budget")
-            if build.returncode:
-                output.seek(0)
-                last = output.read().decode(errors="replace").splitlines()[-OUTPUT_LINES:]
-                said = f"the build command `{self.build}` ended with the status {build.returncode}, so nothing was tested"
-                raise BuildFailed("\n".join([said, *last]))
+        if self.build:
+            run_build(self.build, (root or self.root) / self.folder, go_on)
 
 
 def own_repositories() -> tuple[Repository, ...]:
@@ -176,6 +131,14 @@ def own_repositories() -> tuple[Repository, ...]:
         Repository(root=top(), paths=apply.PACKAGES, variable=apply.VARIABLE),
         Repository(root=top(), paths=whole, checks=("checkers",), variable="PYTHONPATH"),
     )
+
+
+def find_enclosing(folder: Path, build: str) -> Repository | None:
+    """Returns the repository that contains the folder in which `build` runs. None if there is none, or it has no commit."""
+    with suppress(OSError, subprocess.CalledProcessError):
+        root = Path(git(folder, "rev-parse", "--show-toplevel", "HEAD").splitlines()[0]).resolve()
+        return Repository(root=root, build=build, folder=str(folder.resolve().relative_to(root)))
+    return None
 
 
 def find_repository(file: Path, build: str, code: Iterable[str]) -> Repository:
@@ -337,18 +300,13 @@ def git(folder: Path, *words: str, check: bool = True, text: str = "") -> str:
         # An archive from a stranger may be a repository whose settings name a command as the monitor of its files.
         ["git", "-c", "core.fsmonitor=", *words],
         cwd=folder,
-        env=_environment(),
+        env=make_environment(),
         check=check,
         capture_output=True,
         input=text.encode(errors="surrogateescape"),
     )
     # A change can contain any bytes, so don't let Python convert the ends of lines or refuse other encodings.
     return done.stdout.decode(errors="surrogateescape").strip("\n")
-
-
-def _environment() -> dict[str, str]:
-    # Git hooks set these variables. With them, git would use the user's checkout instead of the copy.
-    return {name: value for name, value in os.environ.items() if name not in OF_CHECKOUT}
 
 
 def forge_of(remote: str) -> str:

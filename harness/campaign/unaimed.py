@@ -45,9 +45,11 @@ def make_plan(
     tell: Callable[[str], None],
     *,
     tries: bool = True,
+    header: Mapping[str, Any] = {},
     **own: Any,
 ) -> config.Plan:
-    """Returns a plan with more jobs than the budget allows. `own` is as in `config.read`.
+    """Returns a plan with more jobs than the budget allows. `own` is as in `config.read`, and `header` has keys of a
+    campaign file, such as `workers`.
 
     Without a `world`, chooses the worlds and tells why. If it `tries`, a short run shows whether simulated time suits the
     database. Raises UsageError if the database cannot run any workload.
@@ -55,9 +57,10 @@ def make_plan(
     configuration.must_exist("system", system)
     budget = budget or BUDGET
     core_seconds = config.budget_of(budget) * count_cores()
-    usual = _list_configurations(
-        system, world or ("ssh" if own.get("hosts") else configuration.find_implied_world(own)), own
-    )
+    # A project may simulate time by default. Its night still needs the real world.
+    real = find_world(configuration.defaults(None, None, system).get("world", "")).confirmed_in
+    implied = "ssh" if own.get("hosts") else configuration.find_implied_world(own)
+    usual = _list_configurations(system, world or implied or real, own)
     faster = [] if world else _simulate_time(usual[0], own, tell, tries=tries)
     chosen = _leave_out_heavy(faster or usual, core_seconds, tell)
     shares = _divide(chosen, 1)
@@ -74,7 +77,8 @@ def make_plan(
             )
     most = min(JOBS_MAX, core_seconds * JOBS_PER_SECOND_MAX)
     parts = [_write_part(each, math.ceil(share * most)) for each, share in shares]
-    content = {"defaults": {"system": system, "nemesis": ALL, "vary": ALL}, "budget": budget, "parts": parts}
+    defaults = {"system": system, "nemesis": ALL, "vary": ALL, **header.get("defaults", {})}
+    content = {**header, "defaults": defaults, "budget": budget, "parts": parts}
     plan = config.plan(content, name=system, source=system, **own)
     omitted = tuple(sorted({each.workload for each in usual} - {each.workload for each, _ in shares}))
     return replace(

@@ -19,9 +19,10 @@ import msgspec
 
 from sunder.harness.campaign.jobs import without_release
 from sunder.harness.campaign.outcomes.database import Commit
-from sunder.harness.campaign.repository import UNUSABLE, BuildFailed, Checkout, Repository, explain
+from sunder.harness.campaign.repository import UNUSABLE, Checkout, Repository, explain
 from sunder.harness.campaign.scheduler import RunJobs
 from sunder.harness.common import screen
+from sunder.harness.common.building import BuildFailed
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import find_world

@@ -13,6 +13,7 @@ import click
 
 from sunder.harness.cli.options import load_named_plugins, with_plugins
 from sunder.harness.common import exits, processes, screen
+from sunder.harness.common.building import BuildFailed
 from sunder.harness.common.errors import MachineProblem, UsageError, refuse_unknown
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.installed_plugins import load_plugins
@@ -24,6 +25,9 @@ EPILOG = """\b
 Exit codes: 0 valid, 1 invalid, 2 unknown, 130 interrupted,
 254 wrong usage, 255 sunder itself failed.
 """
+
+COMMON = ("init", "try", "run", "replay", "shrink", "fixed", "campaign", "bugs", "check", "docs")
+"""The commands that `--help` describes."""
 
 
 class Commands(click.Group):
@@ -49,8 +53,13 @@ class Commands(click.Group):
                 else COMMANDS[name].get_short_help_str(80)
             )
 
+        names = self.list_commands(ctx)
+        rare = [] if ctx.meta.get("all") else [name for name in COMMANDS.places if name not in COMMON]
         with formatter.section("Commands"):
-            formatter.write_dl([(name, describe(name)) for name in self.list_commands(ctx)])
+            formatter.write_dl([(name, describe(name)) for name in names if name not in rare])
+        if rare:
+            with formatter.section("More commands"):
+                formatter.write_text(", ".join(sorted(rare)))
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -65,16 +74,25 @@ class Commands(click.Group):
 CONTEXT = {"help_option_names": ["-h", "--help"], "max_content_width": 100}
 
 
+def _show_all(context: click.Context, _parameter: object, is_given: bool) -> None:
+    if is_given:
+        context.meta["all"] = True
+        click.echo(context.get_help())
+        context.exit()
+
+
 @click.group(cls=Commands, context_settings=CONTEXT, epilog=EPILOG, no_args_is_help=True)
 @click.version_option(package_name="sunder-db", prog_name="sunder")
+@click.option(
+    "--help-all", is_flag=True, expose_value=False, callback=_show_all, help="Describe all commands."
+)
 def cli() -> None:
     """Test distributed databases under faults: run clients, break nodes and networks, judge the recorded history.
 
     \b
-        sunder run                            test the built-in store in the simulator; takes seconds
-        sunder run --mutant hint-pop-first    the same with a planted bug
-        sunder run --world docker             test real nodes in containers
-        sunder new workload votes             create your own workload, with a test
+        sunder run              test the built-in store; takes seconds
+        sunder docs tutorial    find, replay and fix a bug
+        sunder init             begin to test your own database
     """
 
 
@@ -89,6 +107,11 @@ def call(arguments: Sequence[str]) -> int:
         compiled.report = lambda message: click.echo(f"sunder: {message}", err=True)
         code = cli.main(args=list(arguments), prog_name="sunder", standalone_mode=False, obj=list(arguments))
         return code if isinstance(code, int) else exits.VALID
+    except BuildFailed as problem:
+        message, _, output = str(problem).partition("\n")
+        if output:
+            screen.lines(output, sys.stderr)
+        return _complain(message, exits.USAGE)
     except UsageError as problem:
         return _complain(str(problem), exits.USAGE)
     except click.exceptions.NoArgsIsHelpError as problem:

@@ -13,6 +13,7 @@ from typing import Any
 import click
 
 from sunder.harness.common.errors import UsageError, positive_seconds
+from sunder.harness.config.project import place
 from sunder.harness.judging import resource_limits
 
 FILE = click.Path(path_type=Path)
@@ -64,10 +65,19 @@ def load_named_plugins(arguments: Sequence[str]) -> None:
 
 def _load_plugins(context: object, parameter: object, names: tuple[str, ...]) -> None:
     if names:
-        from sunder.harness.config import plugins
+        from sunder.harness.config.project import loading
 
         for name in names:
-            plugins.load(name)
+            loading.load(name)
+
+
+def load_own_checkers() -> None:
+    """Loads the checkers and the models of the user's project, for a command that only judges. Builds nothing."""
+    if (path := place.find_file()) and place.is_trusted(path):
+        from sunder.harness.config import plugins
+        from sunder.harness.config.project.file import read_project
+
+        plugins.load_extensions(read_project(path))
 
 
 def _split(context: click.Context, parameter: click.Parameter, names: str | None) -> tuple[str, ...] | None:
@@ -131,6 +141,7 @@ def with_format(command: Callable[..., int]) -> Callable[..., int]:
     ) -> int:
         from sunder.harness.judging.histories import parse_options
 
+        load_own_checkers()
         return command(
             options=parse_options(
                 form, model, initial, isolation, nil_reads, operations, value_field=value_field

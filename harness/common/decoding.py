@@ -30,8 +30,13 @@ def decode(content: Mapping[str, Any], kind: type[_Struct], source: str) -> _Str
     for key in content:
         if key not in fields:
             raise refuse_unknown(f"key in {source}", key, fields)
+    return convert(content, kind, source)
+
+
+def convert(value: Any, kind: Any, source: str) -> Any:
+    """Converts a value of a file to a type. Raises UsageError if it does not fit."""
     try:
-        return msgspec.convert(content, kind)
+        return msgspec.convert(value, kind)
     except msgspec.ValidationError as problem:
         raise UsageError(f"{source}: {_message(str(problem))}") from None
 
@@ -44,9 +49,9 @@ def _message(problem: str) -> str:
     >>> _message("Expected `str | array | null`, got `object` - at `$.parts[0].worlds`")
     'parts[0].worlds: expected text, a list or nothing, got keys and values'
     """
-    what, _, where = problem.rpartition(" - at `$.")
+    what, _, where = re.sub(r" - at `\$\[.*", "", problem).rpartition(" - at `$.")
     message = re.sub(r"`([^`]+)`", lambda found: _types(found[1]), what or problem)
-    return f"{where.rstrip('`')}: {message[:1].lower()}{message[1:]}" if what else message
+    return f"{where.rstrip('`')}: " * bool(what) + message[:1].lower() + message[1:]
 
 
 def _types(names: str) -> str:

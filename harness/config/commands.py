@@ -5,6 +5,8 @@ import click
 from sunder.registry import Registry
 
 _PLACES = {
+    "init": "init:init",
+    "try": "smoke_test:try_",
     "run": "run:run",
     "check": "check:check",
     "explain": "explain:explain",
@@ -16,7 +18,6 @@ _PLACES = {
     "campaign": "campaign:campaign",
     "bugs": "bugs:bugs",
     "new": "new:new",
-    "try": "smoke_test:try_",
     "docs": "docs:docs",
     "doctor": "doctor:doctor",
     "image": "doctor:image",

@@ -20,7 +20,14 @@ from sunder.harness.common.options import Option
 from sunder.harness.config import fault_schedule
 from sunder.harness.config.objects import list_own_options, make_test, world_settings
 from sunder.harness.config.presets import PRESETS
-from sunder.harness.config.registry import DATABASES, WORLDS, fitting, options_of_system, usual_system
+from sunder.harness.config.registry import (
+    DATABASES,
+    DEFAULTS,
+    WORLDS,
+    fitting,
+    options_of_system,
+    usual_system,
+)
 from sunder.harness.config.settings import ALL, BUILT_IN, REMOVED, SIZES, Settings
 from sunder.harness.core import declaration
 from sunder.harness.core.guarantees import Checks
@@ -206,7 +213,10 @@ def complete_settings(chosen: Mapping[str, Any]) -> dict[str, Any]:
 def list_variables(system: str) -> dict[str, tuple[Any, ...]]:
     """Returns the settings that the seed can vary for a database, each with its values."""
     known = options_of_system(system) or {}
-    return {**SIZES, **{name: (each.default, *each.varies) for name, each in known.items() if each.varies}}
+    sizes = {name: each for name, each in SIZES.items() if name not in DEFAULTS.get(system, ())}
+    if options_of_system(system) is not None and (own := Deployment.of(DATABASES[system]).sizes):
+        sizes["nodes"] = own
+    return sizes | {name: (each.default, *each.varies) for name, each in known.items() if each.varies}
 
 
 def defaults(preset: str | None, world: str | None, system: str | None = None) -> dict[str, Any]:
@@ -226,8 +236,10 @@ def defaults(preset: str | None, world: str | None, system: str | None = None) -
         excluded = declaration.list_refused_faults(found)
         if nodes_max := Deployment.of(found).nodes_max:
             values["nodes"] = min(nodes_max, Settings().nodes)
-        if nodes_max == 1:  # it has no links
+        values |= (own := DEFAULTS.get(system, {}))
+        if values.get("nodes") == 1:  # it has no links
             excluded = (*excluded, "partition")
+        excluded = () if "nemesis" in own else excluded  # the user must hear why a fault is refused
     if preset is not None:
         must_exist("preset", preset)
         own = read(PRESETS[preset].settings, f"the preset {preset}")

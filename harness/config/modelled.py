@@ -31,7 +31,7 @@ def workload(name: str, client: type[Client]) -> PassThrough:
     """
     values: dict[str, Any] = {}
     for f, method in inspect.getmembers(client, inspect.isfunction):
-        if f.startswith("_") or f == "leader" or hasattr(Client, f) or hasattr(method, MARK):
+        if f.startswith("_") or f in ("leader", "set_up") or hasattr(Client, f) or hasattr(method, MARK):
             continue
         arguments = len(inspect.signature(method).parameters) - 1
         if arguments not in (1, 2):

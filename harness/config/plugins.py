@@ -1,7 +1,7 @@
 """Loads plugins: Python files or modules with databases, faults, workloads, checkers and more (docs/guides/extending.md).
 
-A client in another language is a plugin too (program_plugins.py). Only plugins that the user has named or installed are
-loaded. A history, schedule, capsule or settings file can never load code.
+A client in another language is a plugin too (program_plugins.py), and so is `sunder.yaml` (project/). Only the user chooses
+which plugins are loaded. A history, schedule, capsule or settings file can never load code.
 """
 
 import ast
@@ -15,6 +15,7 @@ import traceback
 from collections.abc import Callable, Collection, Iterable, MutableMapping
 from contextlib import suppress
 from dataclasses import fields
+from functools import cache
 from importlib.metadata import entry_points, packages_distributions, version
 from pathlib import Path
 from types import ModuleType
@@ -32,7 +33,10 @@ from sunder.harness.config import modelled, own_files, program_plugins
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.fault_text import SERIES
 from sunder.harness.config.objects import list_own_options, make_test
-from sunder.harness.config.registry import DATABASES, WORLDS, databases_in
+from sunder.harness.config.project.database import make_database, read_defaults
+from sunder.harness.config.project.file import ProjectFile, read_project
+from sunder.harness.config.project.place import FILE, find_file, is_project_file, is_trusted
+from sunder.harness.config.registry import DATABASES, DEFAULTS, WORLDS, databases_in
 from sunder.harness.config.settings import REMOVED, Settings
 from sunder.harness.core import declaration
 from sunder.harness.core.client import Client, describe
@@ -89,7 +93,7 @@ KINDS: dict[str, tuple[type[Any], MutableMapping[str, Any]]] = {
 """The base class and the registry of each kind of extension. Workloads name checkers, and databases name workloads."""
 
 
-def add(module: ModuleType, *, replaces: bool = False) -> None:
+def add(module: ModuleType, *, replaces: bool = False, with_databases: bool = True) -> None:
     """Adds the classes and the models that a module defines. Raises UsageError if one of them is wrong."""
     source = Path(module.__file__).name if module.__file__ else module.__name__
     models = {name: thing for name, thing in vars(module).items() if isinstance(thing, Model)}
@@ -107,7 +111,8 @@ def add(module: ModuleType, *, replaces: bool = False) -> None:
             "derived from sunder.Fault, sunder.Workload, sunder.Checker or sunder.World"
         )
     for each in classes:
-        register(each, source, replaces=replaces)
+        if with_databases or not issubclass(each, Database):
+            register(each, source, replaces=replaces)
     for command in commands:
         if command.name in COMMANDS.places:
             raise UsageError(f"{source}: the command {command.name!r} exists already: choose another name")
@@ -168,6 +173,8 @@ def register(thing: Any, source: str = "", *, replaces: bool = False) -> str:
         raise UsageError(f"{source}: the {noun} {entry.name!r} exists already: choose another name")
     if kind is not Several:  # its name is that of its parts
         registry[entry.name] = entry
+    if noun == "system" and known is not entry:
+        DEFAULTS.pop(entry.name, None)
     return entry.name
 
 
@@ -271,19 +278,16 @@ def load(name: str, *, replaces: bool = False) -> ModuleType:
 
     With `replaces`, it takes the place of earlier plugins whose files or classes have the same names.
     """
-    path = Path(name)
-    if program_plugins.is_program(name):
-        entry = program_plugins.make_absolute(name)
-        module = program_plugins.load(entry)
-    elif path.suffix == ".py":
-        module = _run(name, lambda: _from_file(path, replaces=replaces))
-        entry = str(path.resolve())
+    entry = _make_absolute(name, Path.cwd())
+    if is_project_file(name):
+        module = _add_project(read_project(Path(name)))
     else:
-        module = _run(name, lambda: importlib.import_module(name))
-        entry = name
-    add(module, replaces=replaces)
+        add(
+            module := _import(entry if program_plugins.is_program(name) else name, replaces=replaces),
+            replaces=replaces,
+        )
     # Use absolute paths, since worker processes may run in other directories.
-    known = dict.fromkeys(entry if each == name else each for each in _list_plugins())
+    known = dict.fromkeys(entry if each == name else each for each in list_plugins())
     # A program replaces an earlier one with the same name, as its database does.
     kept = [each for each in known if each == entry or not program_plugins.have_same_name(each, entry)]
     for database in databases_in(module) if replaces else ():
@@ -292,14 +296,69 @@ def load(name: str, *, replaces: bool = False) -> ModuleType:
     return module
 
 
+def _make_absolute(name: str, folder: Path) -> str:
+    """Returns a name that loads the same plugin in every directory."""
+    if program_plugins.is_program(name) and not (name.endswith(".py") and (folder / name).is_file()):
+        return program_plugins.make_absolute(name, folder)
+    return str((folder / name).resolve()) if name.endswith(".py") or is_project_file(name) else name
+
+
+def _import(name: str, *, replaces: bool) -> ModuleType:
+    if program_plugins.is_program(name):
+        return program_plugins.load(name)
+    if name.endswith(".py"):
+        return _run(name, lambda: _from_file(Path(name), replaces=replaces))
+    return _run(name, lambda: importlib.import_module(name))
+
+
+def _list_code(project: ProjectFile) -> list[str]:
+    """Returns the plugins that a project names. Its client is the last one."""
+    client = project.content.client
+    client = client if re.search(r"[ /:]|\.py$", client) else f"./{client}"
+    with project.locating("client"):
+        return [_make_absolute(each, project.folder) for each in (*project.content.plugins, client)]
+
+
+def load_extensions(project: ProjectFile) -> None:
+    """Adds the checkers, models, faults and workloads of a project. This needs no build."""
+    *others, client = _list_code(project)
+    for name in (*others, *filter(_is_python_file, [client])):
+        with project.locating("client" if name == client else "plugins"):
+            add(_import(name, replaces=True), with_databases=name != client)
+
+
+def _add_project(project: ProjectFile) -> ModuleType:
+    load_extensions(project)
+    module = _make_module(project)
+    sys.modules[module.__name__] = module
+    with project.locating("name"):
+        register(module.Database, "name", replaces=True)
+    DEFAULTS[project.name] = read_defaults(project)
+    return module
+
+
+@cache
+def _make_module(project: ProjectFile) -> ModuleType:
+    module = ModuleType(f"projects.{project.name}")
+    module.__file__ = str(project.path)
+    with project.locating("client"):
+        base = _find_database(_import(_list_code(project)[-1], replaces=True), project.content.client)
+    vars(module)["Database"] = make_database(project, base, module.__name__)
+    return module
+
+
 def system_in(name: str, *, replaces: bool = False) -> str:
     """Loads a plugin that describes one database, and returns the name for `--system`."""
-    found = databases_in(load(name, replaces=replaces))
+    return _find_database(load(name, replaces=replaces), name).name
+
+
+def _find_database(module: ModuleType, name: str) -> type[Database]:
+    found = databases_in(module)
     if len(found) != 1:
         raise UsageError(
             f"{name} describes {len(found)} databases: write one class derived from sunder.Client"
         )
-    return found[0].name
+    return found[0]
 
 
 def _from_file(path: Path, *, replaces: bool) -> ModuleType:
@@ -344,13 +403,13 @@ def _claim_module(name: str, plugin: Path, *, replaces: bool) -> None:
     is_installed = other.name in ("site-packages", "dist-packages") or name == "sunder"
     if other == plugin.parent or is_installed:
         return
-    for each in filter(_is_python_file, _list_plugins()):
+    for each in filter(_is_python_file, list_plugins()):
         if Path(each).resolve().parent == other and name in _list_own_modules(Path(each)):
             if not replaces:
                 raise UsageError(
                     f"{plugin} and {each} each need their own module {name}, but Python can load only one: rename one of them"
                 )
-            _set_plugins(kept for kept in _list_plugins() if kept != each)
+            _set_plugins(kept for kept in list_plugins() if kept != each)
     for loaded in [each for each in sys.modules if each.partition(".")[0] == name]:
         del sys.modules[loaded]
     if entries and sys.path.index(str(plugin.parent)) > entries[0]:
@@ -379,8 +438,35 @@ def _run(name: str, make: Callable[[], ModuleType]) -> ModuleType:
         ) from problem
 
 
-def _list_plugins() -> list[str]:
+def list_plugins() -> list[str]:
+    """Returns the names of the loaded plugins, with absolute paths."""
     return [unquote(name) for name in os.environ.get(VARIABLE, "").split(os.pathsep) if name]
+
+
+def list_names() -> tuple[str, ...]:
+    """Like `list_plugins`, but paths in the current directory are relative."""
+    return tuple(_short(name, Path.cwd()) for name in list_plugins())
+
+
+def _expand(names: Iterable[str]) -> list[str]:
+    """Adds the plugins that projects name."""
+    return [
+        each
+        for name in names
+        for each in (name, *(_list_code(read_project(Path(name))) if is_project_file(name) else ()))
+    ]
+
+
+def _list_files(name: str) -> list[Path]:
+    """Returns the local files of a plugin, without those that it imports."""
+    if program_plugins.is_program(name):
+        return program_plugins.list_files(name)
+    return [Path(name)] if name.endswith(".py") or is_project_file(name) else []
+
+
+def list_projects() -> list[ProjectFile]:
+    """Returns the loaded projects."""
+    return [read_project(Path(name)) for name in list_plugins() if is_project_file(name)]
 
 
 def _set_plugins(names: Iterable[str]) -> None:
@@ -397,7 +483,7 @@ def load_all() -> None:
     """Loads the installed plugins and those in SUNDER_PLUGINS. Raises UsageError if one cannot be loaded."""
     for point in entry_points(group=ENTRY_POINTS):
         add(_run(point.value, lambda point=point: importlib.import_module(point.module)))
-    for name in _list_plugins():
+    for name in list_plugins():
         load(name)
 
 
@@ -405,9 +491,12 @@ def words(system: str = "") -> list[str]:
     """Returns the flags that load the same plugins in a new command.
 
     The flag is `--plugin`, or `--client` for a file that describes only `system`. `--client` also chooses this system.
+    The project of the current directory needs no flag.
     """
-    here = Path.cwd()
-    flags = {path: "--client" if _describes(path, system) else "--plugin" for path in _list_plugins()}
+    here, found = Path.cwd(), find_file()
+    flags = {path: "--client" if _describes(path, system) else "--plugin" for path in list_plugins()}
+    if found and is_trusted(found):
+        flags.pop(str(found), None)
     return [word for path, flag in flags.items() for word in (flag, _short(path, here))]
 
 
@@ -423,7 +512,18 @@ def files() -> dict[Path, set[str]]:
 
     Maps each file to the names of the modules that it imports.
     """
-    return _follow_imports([Path(name) for name in _list_plugins() if _is_python_file(name)])
+    return _follow_imports([Path(name) for name in _expand(list_plugins()) if _is_python_file(name)])
+
+
+def list_test_files() -> list[Path]:
+    """Returns the files of `files`, the projects, and their compose files."""
+    described = (
+        each.folder / name
+        for each in list_projects()
+        for name in (each.path.name, each.content.compose)
+        if name
+    )
+    return [*files(), *described]
 
 
 def _follow_imports(waiting: list[Path]) -> dict[Path, set[str]]:
@@ -439,10 +539,9 @@ def _follow_imports(waiting: list[Path]) -> dict[Path, set[str]]:
 
 def list_folders() -> set[Path]:
     """Returns the folders that contain the files of plugins and of client programs."""
-    programs = filter(program_plugins.is_program, _list_plugins())
     return {
         file.parent
-        for file in (*files(), *(f for each in programs for f in program_plugins.list_files(each)))
+        for file in (*files(), *(f for each in _expand(list_plugins()) for f in _list_files(each)))
     }
 
 
@@ -452,11 +551,11 @@ def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
     These are the plugins, the compose file, and the small files that the client copies to the nodes. The client's other
     files are left out, because they may contain passwords.
     """
-    own = [Path(name) for name in _list_plugins() if _is_python_file(name)]
-    found = {name: path.read_bytes() for path, name in own_files.name_files(files(), own).items()}
+    own = [Path(name) for name in list_plugins() if _is_python_file(name) or is_project_file(name)]
+    found = {name: path.read_bytes() for path, name in own_files.name_files(list_test_files(), own).items()}
     if settings.compose and Path(settings.compose).is_file():
         found[Path(settings.compose).name] = Path(settings.compose).read_bytes()
-    opened, sent = {file for plugin in own for file in _READ.get(plugin, ())}, set[bytes]()
+    opened, sent = {file for plugin in files() for file in _READ.get(plugin, ())}, set[bytes]()
     if own:
         with suppress(UsageError):  # the run itself reports this problem
             read, sent = watch_nodes(make_test(settings))
@@ -521,7 +620,10 @@ def _imports(file: Path) -> set[str]:
 
 def missing(recorded: Iterable[str]) -> list[str]:
     """Returns the names of a saved run's plugins that are not loaded."""
-    loaded = set(map(_label, _list_plugins()))
+    loaded = {
+        *map(_label, list_plugins()),
+        *[FILE] * bool(find_file()),
+    }  # commands load this one by themselves
     return sorted({Path(name).name for name in recorded} - loaded)
 
 
@@ -540,8 +642,7 @@ def _short(name: str, here: Path) -> str:
 def hash_plugins() -> dict[str, str]:
     """Returns the SHA-256 hash of each plugin's files. For modules and images, the hash is empty text."""
     hashes: dict[str, str] = {}
-    for name in _list_plugins():
-        own = program_plugins.list_files(name) if program_plugins.is_program(name) else []
-        content = b"".join(file.read_bytes() for file in ([Path(name)] if _is_python_file(name) else own))
+    for name in list_plugins():
+        content = b"".join(file.read_bytes() for each in _expand([name]) for file in _list_files(each))
         hashes[_label(name)] = hashlib.sha256(content).hexdigest() if content else ""
     return hashes

@@ -14,22 +14,22 @@ IMAGE = "image:"
 
 
 def is_program(name: str) -> bool:
-    """Whether the name of a plugin is a command, rather than a Python file or a module.
+    """Whether the name of a plugin is a command, rather than a Python file, a project or a module.
 
     >>> [is_program(each) for each in ("./client", "python3 client.py", "image:client", "client.py", "my.plugins")]
     [True, True, True, False, False]
     """
-    if name.endswith(".py"):
+    if name.endswith((".py", ".yaml", ".yml")):
         return " " in name and not Path(name).is_file()
     return name.startswith(IMAGE) or " " in name or "/" in name or Path(name).is_file()
 
 
-def make_absolute(program: str) -> str:
+def make_absolute(program: str, folder: Path) -> str:
     """Returns a command that starts the same program in every directory."""
     if program.startswith(IMAGE):
         return program
     return shlex.join(
-        resolve_paths([program] if Path(program).is_file() else split_command(program), Path.cwd())
+        resolve_paths([program] if (folder / program).is_file() else split_command(program), folder)
     )
 
 

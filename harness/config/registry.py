@@ -74,6 +74,9 @@ _WITH_DRIVERS = {
 }
 DATABASES = Databases("system", {**_SIMULATED, **_WITH_DRIVERS})
 
+DEFAULTS: dict[str, dict[str, Any]] = {}
+"""For the database of each `sunder.yaml`, the settings that replace the usual defaults."""
+
 for _fault in (*chain(*Registry[Iterable[type[Fault]]]("faults").values()), Backup, Maintenance):
     add_fault(_fault, _fault.__module__, (*SERIES,))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import inspect
 import sys
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from difflib import get_close_matches
 from functools import lru_cache
 from itertools import count
@@ -58,6 +58,7 @@ class Client:
         watch(key, position)       returns [position, value] for all changes of the key after this position
         stream(key, position)      a generator that keeps such a watch open, and yields lists of new changes
         generate()                 returns a new id
+        set_up()                   creates tables and the like, before the run
         leader()                   returns whether this node leads, or the name or address of the leader
         digest()                   returns a digest of this node's own copy of the data, or [position, digest]
 
@@ -277,6 +278,19 @@ def has_leader(client: type[Client]) -> bool:
 def has_method(client: type[Client], name: str) -> bool:
     """Whether the client has this method. A derived class can remove one by setting it to None."""
     return callable(getattr(client, name, None))
+
+
+def on_client(method: Callable[..., Any]) -> Callable[..., Any]:
+    """Returns a hook that opens a client of a node, by default of the leader, and calls this method of it."""
+
+    def call(cluster: Any, node: Node | None = None) -> Any:
+        return method(cluster.connect(node))
+
+    async def call_async(cluster: Any, node: Node | None = None) -> Any:
+        client = cluster.connect(node)
+        return await method(await client if inspect.isawaitable(client) else client)
+
+    return call_async if inspect.iscoroutinefunction(method) else call
 
 
 def describe(problem: BaseException) -> str:

@@ -107,6 +107,8 @@ class Deployment(Part):
     """The smallest number of nodes that form a cluster."""
     nodes_max: int | None = None
     """The largest number of nodes that form a cluster. It is 1 for a server without replication."""
+    sizes: tuple[int, ...] = ()
+    """The numbers of nodes that nights choose from. By default, they are 1, 3 and 5."""
     start_order: str = "together"
     """How the nodes start: `together`, `first-alone` (the others start when the first node accepts clients), or
     `one-by-one`. For a compose file, use `depends_on`."""
@@ -115,6 +117,8 @@ class Deployment(Part):
     roles: Mapping[str, str] = {}
     """The roles of the compose file's services, such as `{"db*": "node", "zookeeper": "support", "web": "other"}`.
     Nodes get clients and faults, supporting nodes only faults. sunder chooses the roles that are not named."""
+    variables: Mapping[str, str] = {}
+    """The values of variables in the compose file. As a property, this passes options to the services."""
     tools: tuple[str, ...] = ()
     """Debian packages with programs for the shell of the emulated machine. The nodes work without them."""
     data_mb: int = 1024

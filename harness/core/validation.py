@@ -30,7 +30,7 @@ START_ORDERS = ("together", "first-alone", "one-by-one")
 def find_problems(test: Test) -> Iterator[str]:
     """Yields the reasons why a test cannot run, each with what to do. Stop at the first one: it may cause errors."""
     yield from _of_workload(test)
-    yield from _of_class(test)
+    yield from find_mistakes(test)
     yield from test.database.problems()
     yield from test.world.problems(test)
     yield from _of_faults(test)
@@ -55,7 +55,7 @@ def _of_workload(test: Test) -> Iterator[str]:
         yield f"--hold has no effect in the workload {workload.name}: leave it out, or use --workload lock"
 
 
-def _of_class(test: Test) -> Iterator[str]:
+def find_mistakes(test: Test) -> Iterator[str]:
     """Yields the mistakes in the class of the database."""
     database, name = test.database, test.database.name
     yield from Declared.of(test).problems()

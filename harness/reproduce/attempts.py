@@ -129,7 +129,7 @@ class Build(msgspec.Struct, frozen=True, kw_only=True):
     own: dict[str, str] = {}
     """Settings as text, such as hosts, or the options of the database."""
     variables: dict[str, str] = {}
-    plugins: tuple[str, ...] = msgspec.field(default_factory=lambda: tuple(plugins.words()[1::2]))
+    plugins: tuple[str, ...] = msgspec.field(default_factory=plugins.list_names)
     folder: str = "."
     """The working directory."""
 

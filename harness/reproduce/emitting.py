@@ -108,7 +108,7 @@ def write_test(
     if rate.times:
         times = series.count_test_attempts(rate)
         reliability = RATE.format(rate=rate, times=times, overlooked=(1 - rate.likely) ** times)
-    if used := tuple(plugins.words()[1::2]):
+    if used := plugins.list_names():
         arguments["plugins"] = used
     text = TEST.format(
         message=in_docstring(message),

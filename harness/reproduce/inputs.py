@@ -16,6 +16,7 @@ from sunder.harness.config import configuration, plugins
 from sunder.harness.config.configuration import read as read_settings
 from sunder.harness.config.configuration import settings_of as settings_from
 from sunder.harness.config.objects import make_test, world_settings
+from sunder.harness.config.project.loading import choose_system
 from sunder.harness.config.registry import WORLDS, find_world, options_of_system
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.plan import families_in
@@ -242,6 +243,7 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
 
 def _validate(settings: Settings) -> None:
     """Checks the settings of a file. If they may lack options that only the user can add, `settings_in` checks the rest."""
+    choose_system({"system": settings.system}, has_input=True)
     configuration.check_names(settings)
     if find_world(settings.world).simulated or settings.system in OWN_SYSTEMS:
         configuration.validate(settings, elsewhere=True)

@@ -6,7 +6,8 @@ from unittest import SkipTest
 
 from msgspec.structs import replace
 
-from sunder.harness.config.plugins import load, load_all
+from sunder.harness.config.plugins import load_all
+from sunder.harness.config.project.loading import load
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import replaying, rounds
@@ -39,8 +40,9 @@ def replay_in_test(
     Raises AssertionError if the attempts prove nothing, for example because a fault has no effect any more. Raises
     SkipTest if the world is not available here, and UsageError if the schedule cannot be run.
 
-    `plugins` are files or modules to load first. `own` holds options that cannot be set in a schedule, such as `compose`.
-    Paths are relative to the working directory. Only older tests pass `inputs`, which is ignored.
+    `plugins` are files or modules to load first. A project is also built. `own` holds options that cannot be set in a
+    schedule, such as `compose`. Paths are relative to the working directory.
+    Only older tests pass `inputs`, which is ignored.
     """
     load_all()
     kind = find_world(world)

@@ -11,6 +11,7 @@ import msgspec
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.fault_schedule import join_lines
+from sunder.harness.config.project.place import find_file
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
@@ -215,8 +216,11 @@ def command_of(
         settings = msgspec.structs.replace(settings, faults=faults)
     chosen = configuration.read(configuration.variables(environment or {}), configuration.ENVIRONMENT)
     also = {*chosen, *dict(chosen.get("options", ()))}
+    if find_file() and not (settings.preset or settings.mutant):  # the project would be the default
+        also.add("system")
     own, flags = plugins.words(settings.system), configuration.flags(settings, also=also)
-    if "--client" in own:
+    is_default = [each.name for each in plugins.list_projects()] == [settings.system]
+    if "--client" in own or (is_default and "system" not in chosen and not settings.preset):
         at = flags.index("--system")
         del flags[at : at + 2]
     missing = configuration.placeholders(dict(settings.withheld))

@@ -72,9 +72,10 @@ def calm(recorded: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Pat
 def at_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """An empty working directory. Plugins that the test loads are removed afterwards."""
     known = [(registry, set(registry)) for _, registry in plugins.KINDS.values()]
-    known += [(registry, set(registry)) for registry in (plugins.COMMANDS, plugins.FORMATS)]
+    known += [(registry, set(registry)) for registry in (plugins.COMMANDS, plugins.FORMATS, plugins.DEFAULTS)]
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv(plugins.VARIABLE, "")
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / ".state"))
     before = set(sys.modules)
     path = list(sys.path)
     yield tmp_path

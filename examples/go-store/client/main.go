@@ -41,7 +41,7 @@ func call(method, url string, body []byte) (value any, err error) {
 }
 
 func main() {
-	fmt.Println(`{"operations": ["read", "write"], "port": 8000}`)
+	fmt.Println(`{"operations": ["read", "write"]}`)
 	requests, answers, url := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout), ""
 	for r := (request{}); requests.Decode(&r) == nil; r = (request{}) {
 		var value any

@@ -1,6 +1,6 @@
 // A replicated store of registers, with the algorithm of Attiya, Bar-Noy and Dolev.
 //
-// Usage: kv DIRECTORY HOST:PORT..., with the addresses of all nodes.
+// Usage: kv DIRECTORY HOST:PORT,..., with the addresses of all nodes.
 // Clients send GET and PUT to /kv/KEY on any node. Each request needs a majority of the nodes.
 package main
 
@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
+	"strings"
 	"syscall"
 )
 
@@ -20,7 +21,7 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	nodes := Nodes(os.Args[2:])
+	nodes := Nodes(strings.Split(os.Args[2], ","))
 	http.HandleFunc("POST /replica", disk.ServeHTTP)
 	http.HandleFunc("GET /kv/{key}", nodes.get)
 	http.HandleFunc("PUT /kv/{key}", nodes.put)

@@ -1,5 +1,6 @@
 """`sunder bugs`: lists the open bugs of a campaign, and records what people decide about them."""
 
+import re
 from datetime import date
 from pathlib import Path
 from typing import Any
@@ -7,7 +8,7 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
-from sunder.harness.campaign import config, notes
+from sunder.harness.campaign import config, notes, projects
 from sunder.harness.campaign.campaign import DATABASE
 from sunder.harness.campaign.outcomes import message, summary
 from sunder.harness.campaign.outcomes.database import open_outcomes
@@ -15,10 +16,12 @@ from sunder.harness.cli.options import FILE, option, with_plugins
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.yaml_text import read_yaml
+from sunder.harness.config.project import place
+from sunder.harness.config.project.file import read_project
 
 
 @click.command()
-@click.argument("file", type=FILE, metavar="FILE")
+@click.argument("file", type=FILE, metavar="[FILE]", required=False)
 @click.argument("names", nargs=-1, metavar="[BUG]...")
 @with_plugins
 @option("--assign owner", "assign these bugs to this person", "PERSON")
@@ -29,7 +32,7 @@ from sunder.harness.common.yaml_text import read_yaml
 @option("--clear clears", "forget all decisions about these bugs")
 @option("--runs", "directory for run folders", "DIRECTORY", default="runs")
 def bugs(
-    file: Path,
+    file: Path | None,
     names: tuple[str, ...],
     owner: str | None,
     known_until: str | None,
@@ -39,25 +42,26 @@ def bugs(
 ) -> int:
     """List the open bugs of a campaign, and assign or mute them.
 
-    FILE is the campaign file. Decisions are stored in a small file next to it, which you can commit. After
-    `sunder campaign --system NAME`, give this NAME instead.
+    Decisions are stored in a small file next to sunder.yaml, which you can commit. For other campaigns, FILE is the campaign
+    file, or the NAME of `sunder campaign --system NAME`.
 
     \b
+        sunder bugs
+        sunder bugs 1e328a07 --assign bea --known-until 2027-01-31
         sunder bugs nightly.yaml
-        sunder bugs nightly.yaml 1e328a07 --assign bea --known-until 2027-01-31
     """
     until = day_of(known_until) if known_until is not None else None
-    notes_file = notes.file_for(file)
+    if file and re.fullmatch("[0-9a-f]{8}", str(file)) and not (file.exists() or (runs / file).exists()):
+        file, names = None, (str(file), *names)
+    campaign, notes_file = find_campaign(file, runs)
     decided = notes.read(notes_file)
-    has_file = file.is_file() or not (runs / file.name / DATABASE).is_file()
-    campaign = runs / config.checked_name(
-        (read_yaml(file) if has_file else {}).get("name") or file.stem, str(file)
-    )
     entries = open_bugs(campaign, decided)
     if not names:
         flags = {"--assign": owner, "--known-until": until, "--mute": mutes, "--clear": clears}
         if changes := [name for name, value in flags.items() if value]:
-            raise UsageError(f"{changes[0]} needs a bug: add its id, which `sunder bugs {file}` shows")
+            raise UsageError(
+                f"{changes[0]} needs a bug: add its id, which `sunder bugs{f' {file}' if file else ''}` shows"
+            )
         for entry in entries:
             screen.out(f"{entry.bug.id}  {message.title(entry.bug)} ({message.origin(entry)})")
             if about := message.conditions(entry):
@@ -91,6 +95,22 @@ def bugs(
         screen.out(f"{name}: {str(decided[name]) or 'nothing recorded'}")
     notes.write(notes_file, decided)
     return exits.VALID
+
+
+def find_campaign(file: Path | None, runs: Path) -> tuple[Path, Path]:
+    """Returns the folder of a campaign, and the file with its notes."""
+    if path := place.find_file():
+        project = read_project(path)
+        own = [
+            str(projects.read_header(project, each).name) for each in (projects.NIGHT, projects.PULL_REQUEST)
+        ]
+        if file is None or str(file) in own:
+            return runs / (file or own[0]), projects.find_notes(project)
+    if file is None:
+        raise UsageError(f"there is no {place.FILE} here: name the campaign file, or the system")
+    has_file = file.is_file() or not (runs / file.name / DATABASE).is_file()
+    name = (read_yaml(file) if has_file else {}).get("name") or file.stem
+    return runs / config.checked_name(name, str(file)), notes.file_for(file)
 
 
 def open_bugs(campaign: Path, decided: dict[str, notes.Note]) -> tuple[summary.Entry, ...]:

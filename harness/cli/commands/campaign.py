@@ -18,13 +18,12 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import campaign as campaigns
-from sunder.harness.campaign import conclusion, config, notes, unaimed
+from sunder.harness.campaign import conclusion, config, notes, projects, unaimed
 from sunder.harness.campaign import dask as clusters
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.outcomes import exports, message, summary, webhook
 from sunder.harness.campaign.repository import (
     UNUSABLE,
-    BuildFailed,
     Repository,
     copy_repository,
     explain,
@@ -34,10 +33,12 @@ from sunder.harness.campaign.versions import Releases, parse_releases
 from sunder.harness.cli.options import FILE, option, plugin_option, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
+from sunder.harness.common.building import BuildFailed
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.configuration import list_options
 from sunder.harness.config.objects import list_own_options
+from sunder.harness.config.project import loading
 from sunder.harness.config.registry import WORLDS
 from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs.apply import freeze_code
@@ -53,13 +54,15 @@ PAGE_SHARE = 0.02
 every PAGE_SECONDS."""
 
 
-@click.command(cls=WithSettings, takes=is_users_choice)
+@click.command(
+    cls=WithSettings, takes=is_users_choice, brief="budget since resume workers system options dry_run"
+)
 @click.argument("file", type=FILE, metavar="[FILE]", required=False)
 @option(
     "--system", "test this database with all its workloads, faults and settings, instead of a FILE", "NAME"
 )
 @option("--client", "the same for your own database: its client, as a Python file or a program", "FILE")
-@option("--world", "with --system or --client: run all jobs there, such as lockstep or docker", "NAME")
+@option("--world", "run all jobs in this world, such as lockstep or docker", "NAME")
 @plugin_option()
 @option("--budget", "end after this time, such as 6h", "DURATION")
 @option("--no-shrink", "shrink no failure, and give the jobs the whole budget")
@@ -105,19 +108,20 @@ def campaign(
     dry_run: bool,
     **own: Any,
 ) -> int:
-    """Run many configurations with many seeds.
+    """Search for bugs for a night, or check a pull request.
 
-    FILE lists the configurations and seeds; each combination of the two is a job. Each result is stored
-    immediately, so --resume can continue a stopped campaign. At the end, failures are shrunk and grouped into bugs.
-    Without a FILE, name only the database: sunder then chooses everything else, and runs for an hour.
+    Tests the database of sunder.yaml, or that of --system. sunder chooses workloads, faults and settings, unless a campaign
+    FILE lists them. At the end, failures are shrunk and grouped into bugs.
 
     \b
+        sunder campaign
+        sunder campaign --since origin/main
         sunder campaign --system etcd --budget 1h
-        sunder campaign nightly.yaml --budget 6h
         sunder campaign nightly.yaml --resume
-        sunder campaign nightly.yaml --cluster tcp://scheduler:8786
     """
-    check_subject(file, system, client, world)
+    project = None if file or client else loading.find_project(system, has_input=False, named=plugin_names)
+    section = projects.PULL_REQUEST if since else projects.NIGHT
+    check_subject(file, project.name if project else system, client, world)
     if cluster is not None and workers is not None:
         raise UsageError(
             "--workers is for this machine, but the jobs run on --cluster: leave one of them out"
@@ -127,24 +131,36 @@ def campaign(
         os.environ[releases.variable] = releases.names[-1]  # nights test the last version
     address = webhook_url if webhook_url is not None else os.environ.get(webhook.VARIABLE)
     began = time.monotonic()
-    repository = None if file is None else find_own_repository(file, plugin_names, own)
-    if file is not None and repository is not None:
+    header = projects.read_header(project, section) if project else file and config.read_header(file)
+    repository = (
+        projects.find_repository(project)
+        if project
+        else file and find_own_repository(file, plugin_names, own)
+    )
+    if header and repository:
         if cluster or versions:
             raise UsageError(
-                f"{file} has a build command, so it tests the commits of this checkout on this machine: "
+                f"{project or file} has a build command, so it tests the commits of this checkout on this machine: "
                 f"leave out {'--cluster' if cluster else '--versions'}"
             )
         if not dry_run:
-            build(file, repository, budget, own.get("runs"), tries_clone=not (since or resume))
+            build(header, repository, budget, own.get("runs"), tries_clone=not (since or resume))
     build_seconds = time.monotonic() - began
-    for name in plugin_names:  # only now, because a client may be a program that the build makes
-        plugins.load(name)
-    if file is not None:
+    # Load plugins only now, because a client may be a program that the build makes.
+    for name in (*plugin_names, *([str(project.path)] if project else [])):
+        loading.load(name, builds=dry_run or not (project and repository))
+    if project:
+        plan = projects.make_plan(
+            project, section, budget, world, screen.note, tries=not dry_run, webhook=address, **own
+        )
+    elif file is not None:
         plan = config.read(file, webhook=address, **own)
+        if not (repository or cluster or versions):
+            repository = next(map(projects.find_repository, plugins.list_projects()), None)
     else:
         name = system or plugins.system_in(str(client))
         plan = unaimed.make_plan(name, budget, world, screen.note, tries=not dry_run, webhook=address, **own)
-    tests = [*plugins.files(), *(Path(text) for _, text in plan.own_settings)]
+    tests = [*plugins.list_test_files(), *(Path(text) for _, text in plan.own_settings)]
     plan = msgspec.structs.replace(
         plan.plant(plant) if plant else plan,
         budget_seconds=config.budget_of(budget) if budget is not None else plan.budget_seconds,
@@ -152,7 +168,7 @@ def campaign(
         repository=repository and repository.with_checks(tests),
         build_seconds=build_seconds,
         file=msgspec.structs.replace(plan.file, shrink=False) if no_shrink else plan.file,
-        notes=plan.notes if file else notes.read(notes.file_for(Path(plan.name))),
+        notes=plan.notes if file or project else notes.read(notes.file_for(Path(plan.name))),
     )
     base = find_branch_point(plan, since) if since else ""
     for name, reason in {**plan.missing(optional=True), **plan.missing(optional=False)}.items():
@@ -183,6 +199,19 @@ def campaign(
             "--resume",
         ]
     )
+    return run_night(plan, cluster, releases, base, resuming, resume=resume)
+
+
+def run_night(
+    plan: config.Plan,
+    cluster: str | None,
+    releases: Releases | None,
+    base: str,
+    resuming: str,
+    *,
+    resume: bool,
+) -> int:
+    """Runs the jobs, reports the bugs, and returns the exit code. `resuming` is the command that continues the night."""
     with (
         clusters.connect_machines(cluster, screen.note) as machines,
         closing(
@@ -211,7 +240,7 @@ def campaign(
             lost = running.unsaved
             last = [exits.OF[lost.verdict]] if lost is not None and lost.job.settings.mutant is None else []
             return exits.worst([code, exits.HARNESS_ERROR, *last])
-        if running.left and file is not None:  # otherwise, the budget is meant to end the night
+        if running.left and not plan.shares:  # otherwise, the budget is meant to end the night
             screen.note(f"the budget is spent; {running.left} jobs were not run: continue with `{resuming}`")
         elif running.untested:
             screen.note(f"to test {', '.join(running.untested)} after all, continue with `{resuming}`")
@@ -221,7 +250,9 @@ def campaign(
 def check_subject(file: Path | None, system: str | None, client: Path | None, world: str | None) -> None:
     """Raises UsageError unless the options name exactly one thing to test."""
     if sum(each is not None for each in (file, system, client)) != 1:
-        raise UsageError("say what to test: give one of a campaign file, --system NAME and --client FILE")
+        raise UsageError(
+            "say what to test: give one of a campaign file, --system NAME and --client FILE, or write a sunder.yaml with `sunder init`"
+        )
     if file and world:
         raise UsageError(
             f"{file} chooses its own worlds: leave out --world, and write `worlds: {world}` there"
@@ -255,13 +286,12 @@ def find_own_repository(file: Path, plugin_names: Sequence[str], own: Mapping[st
 
 
 def build(
-    file: Path, repository: Repository, budget: str | None, runs: str | None, *, tries_clone: bool
+    header: config.File, repository: Repository, budget: str | None, runs: str | None, *, tries_clone: bool
 ) -> None:
     """Builds the user's checkout within the budget. Raises UsageError if this fails.
 
     With `tries_clone`, also builds a clean clone, because the search for commits will need that hours later.
     """
-    header = config.read_header(file)
     limit = budget or header.budget
     end = inf if limit is None else time.monotonic() + config.budget_of(limit)
     folder = Path(runs or Settings().runs) / str(header.name)
@@ -290,8 +320,8 @@ def find_branch_point(plan: config.Plan, since: str) -> str:
         if any(map(repository.covers, plan.configurations)):
             return repository.find_branch_point(since)
     raise UsageError(
-        "--since must build and test earlier commits of the database: add its build command to the campaign file, "
-        "such as `build: make` (see `sunder docs repository`)"
+        "--since must build and test earlier commits of the database: commit it to git, and add its build command "
+        "to sunder.yaml or to the campaign file, such as `build: make` (see `sunder docs repository`)"
     )
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
-from sunder.harness.campaign import pool
+from sunder.harness.campaign import pool, projects
 from sunder.harness.campaign.config import budget_of
 from sunder.harness.campaign.repository import Repository, copy_repository, git, own_repositories
 from sunder.harness.campaign.versions import Search, on_commit
@@ -22,6 +22,7 @@ from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import count_cores
 from sunder.harness.config import plugins
+from sunder.harness.config.project import loading
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.failure_names import find_worst
 from sunder.harness.planted_bugs import apply
@@ -39,14 +40,14 @@ ANSWERS = {
 }
 
 
-@click.command(cls=WithSettings, takes=is_users_choice)
+@click.command(cls=WithSettings, takes=is_users_choice, brief="before after budget resume")
 @click.argument("path", type=FILE, metavar="RUN")
 @plugin_option()
 @option("--before", "the build with the bug  [default: see `sunder docs fixed`]", "BUILD")
 @option("--after", "the build with the fix  [default: the files as they are now]", "BUILD")
 @option(
     "--build command",
-    "shell command that builds your database here, and in a clone for each commit",
+    "shell command that builds your database here, and in a clone for each commit  [default: that of sunder.yaml]",
     "COMMAND",
 )
 @option("--world", "compare in another world, such as docker", "NAME")
@@ -81,9 +82,9 @@ def fixed(
     FIXED or FAILS DIFFERENTLY (1), or UNDECIDED (2).
 
     \b
+        sunder fixed runs/latest --before HEAD
         sunder fixed runs/latest --before release=old/bin --after release=new/bin
         sunder fixed runs/latest --compose compose.yaml --before TAG=7.0 --after TAG=7.2
-        sunder fixed runs/latest --plugin kv.py --build make --before main
     """
     if before and before == after:
         raise UsageError(f"--before and --after are both {before}: name two different builds")
@@ -95,8 +96,9 @@ def fixed(
     if repository := (_find_repository(command) if command else None):
         repository.run_build(go_on=search.go_on)
     for name in plugin_names:  # only now, because a client may be a program that the build makes
-        plugins.load(name)
+        loading.load(name, builds=not command)
     source = inputs.read(path)
+    repository = repository or next(map(projects.find_repository, plugins.list_projects()), None)
     if source.folder is None or source.result is None or not source.result.fingerprints:
         raise UsageError(
             f"{source.name} is no saved failure: give the folder or the capsule of an invalid run"
@@ -203,7 +205,9 @@ class Builds:
             options = ",".join(filter(None, (self.own.get("options"), name)))
             return self._open_here(name, replace(build, own=self.own | {"options": options}))
         if self.repository is not None:
-            repository = self.repository.with_checks([*plugins.files(), *map(Path, self.own.values())])
+            repository = self.repository.with_checks(
+                [*plugins.list_test_files(), *map(Path, self.own.values())]
+            )
         elif not (
             repository := next((r for r in own_repositories() if r.covers(self.source.settings)), None)
         ):

@@ -1,4 +1,4 @@
-"""`sunder new`: creates a workload, checker or system from a template, with a test that passes."""
+"""`sunder new`: creates a workload or a checker from a template, with a test that passes."""
 
 import keyword
 import re
@@ -17,7 +17,7 @@ from sunder.harness.config import plugins
 from sunder.harness.config.configuration import REGISTRIES
 from sunder.harness.results import next_steps
 
-KINDS = ("workload", "checker", "system")
+KINDS = ("workload", "checker")
 
 
 class _Template(Template):
@@ -27,26 +27,25 @@ class _Template(Template):
 
 
 @click.command()
-@click.argument("kind", metavar="workload|checker|system")
+@click.argument("kind", metavar="workload|checker")
 @click.argument("name", metavar="NAME")
 @option("--into", "directory for the files", "DIRECTORY", default=".")
 def new(kind: str, name: str, into: Path) -> int:
-    """Create a workload, checker or system of your own.
+    """Create a workload or a checker of your own.
 
     Writes NAME.py, a small working example to change, and test_NAME.py, a test that passes. Other commands load the
-    example with `--plugin NAME.py`. Existing files are never overwritten. For a system, the file is called
-    NAME_system.py, because the Python module of its driver is often called NAME.
+    example with `--plugin NAME.py`. Existing files are never overwritten.
 
     \b
         sunder new workload votes
         sunder run --plugin votes.py --workload votes
         pytest test_votes.py
     """
+    if kind == "system":
+        raise UsageError("`sunder new system` has been removed: describe your database with `sunder init`")
     if kind not in KINDS:
         raise refuse_unknown("kind", kind, KINDS)
     module = _module(kind, name)
-    if kind == "system":
-        module = f"{module.removesuffix('_system')}_system"
     words = {
         "module": module,
         "name": name,
@@ -71,11 +70,7 @@ def new(kind: str, name: str, into: Path) -> int:
         screen.out(f"wrote    {path}")
     for word, command in next_steps.test_commands(test):
         screen.out(f"{word:<8} {command}")
-    if kind == "system":
-        screen.out(f"try      sunder try {shlex.quote(str(source))}")
-        screen.out(f"run      sunder run --client {shlex.quote(str(source))} --nemesis partition")
-    else:
-        screen.out(f"run      sunder run --plugin {shlex.quote(str(source))} --{PLUGGABLE[kind]} {name}")
+    screen.out(f"run      sunder run --plugin {shlex.quote(str(source))} --{PLUGGABLE[kind]} {name}")
     if kind == "checker":
         screen.out(f"judge    sunder check --plugin {shlex.quote(str(source))} --checkers {name} runs/latest")
     return exits.VALID

@@ -27,7 +27,7 @@ from sunder.harness.results.next_steps import next_commands
 from sunder.nemeses.schedule import encode_schedule
 
 
-@click.command(cls=WithSettings, takes=is_users_choice)
+@click.command(cls=WithSettings, takes=is_users_choice, brief="world times as_json")
 @click.argument("path", type=FILE, metavar="RUN")
 @with_plugins
 @option("--world", "replay in another world, such as sim or docker", "NAME")
@@ -61,14 +61,12 @@ def replay(
     """Repeat a saved run.
 
     RUN is a run folder, a capsule, a history or a schedule. Prints REPRODUCED (exit code 0) if an attempt shows the
-    same anomaly again, else NOT REPRODUCED (1). In the simulator, it also says whether the history is equal, byte for
+    same anomaly again, else NOT REPRODUCED (1). In simulated time, it also says whether the history is equal, byte for
     byte. A schedule file does not contain the original result, so the replay is judged like a new run.
 
     \b
         sunder replay runs/latest
         sunder replay runs/latest --world docker --times 5
-        sunder replay runs/latest --until 12s
-        sunder replay runs/latest --until 12s --branches 20
     """
     if until is not None and (times > 1 or time is not None or as_json):
         raise UsageError(

@@ -23,6 +23,7 @@ from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration, fault_schedule, plugins
 from sunder.harness.config.build import build_test
 from sunder.harness.config.objects import list_own_options, make_test
+from sunder.harness.config.project.loading import choose_system
 from sunder.harness.config.registry import DATABASES, WORLDS, find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.config.variation import draw_settings
@@ -45,26 +46,27 @@ GROUPS = {
     "What to test": "system options client plugin_names workload checkers waive fail_fast vary preset mutant",
     "Faults": "nemesis rounds nemesis_interval faults dense points swarm creeping_rot unrestricted",
     "Limits": "outage_max convergence_max memory_max disk_max files_max latency_max alarm_lines known_lines known_errors",
-    "Clients": "time recovery_time rate concurrency keys",
+    "Clients": "time recovery_time rate concurrency keys hold preload",
     "Where it runs": "world nodes spares hosts compose roles containers leave_running",
-    "Results": "seed runs as_json dry_run config names helps",
+    "Results": "seed reseed runs as_json dry_run config names helps",
 }
-"""The order of the options in `sunder run --help`. Those that worlds declare follow."""
+"""The order of the options in `sunder run --help-all`. Those that worlds declare follow."""
 
 
 class Run(WithSettings):
     """Shows the options in groups. With --system, also shows the options of that database."""
 
-    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        known = {p.name: p for p in self.get_params(ctx) if isinstance(p, click.Option)}
+    def group_options(self) -> dict[str, list[str]]:
         own = {
             f"--world {name}": [o.key for o in list_own_options(world).values()]
             for name, world in WORLDS.items()
         }
-        for title, names in ({title: names.split() for title, names in GROUPS.items()} | own).items():
-            if names:
-                with formatter.section(title):
-                    formatter.write_dl([_row(known[name], ctx) for name in names])
+        return {title: names.split() for title, names in GROUPS.items()} | {
+            t: names for t, names in own.items() if names
+        }
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        super().format_options(ctx, formatter)
         if (system := ctx.params.get("system")) is not None:
             configuration.must_exist("system", system)
             rows = [
@@ -76,16 +78,13 @@ class Run(WithSettings):
                 formatter.write_dl(rows or [("none", "")])
 
 
-def _row(option: click.Option, context: click.Context) -> tuple[str, str]:
-    value = "" if option.is_flag else f" {option.make_metavar(context)}"
-    return f"{', '.join(option.opts)}{value}", option.help or ""
-
-
-@click.command(cls=Run, add_help_option=False)
+@click.command(
+    cls=Run, add_help_option=False, brief="nemesis time seed world workload nodes system options mutant names"
+)
 @with_plugins
 @option(
     "--client",
-    "client of your database: a Python file, or a program in any language (see `sunder docs your-database`)",
+    "without a sunder.yaml: client of your database, as a Python file or a program",
     "FILE",
     type=str,
 )
@@ -105,12 +104,11 @@ def run(
 ) -> int:
     """Run one test and judge it.
 
-    Prints the verdict, the operations that prove it, and the command that repeats the run.
+    Tests the database of sunder.yaml, whose defaults replace those below. Without this file, tests the built-in store.
 
     \b
         sunder run --nemesis partition,kill --time 30s
-        sunder run --preset handoff-only --seed 7
-        sunder run --option n=5,w=3 --world docker
+        sunder run --seed 7 --world docker
     """
     if client is not None:
         given, flags["system"] = flags["system"], plugins.system_in(client)
@@ -118,6 +116,11 @@ def run(
             raise UsageError(
                 f"{client} already chooses the database: leave out --system, or write `system = {given!r}` into that file"
             )
+    file = read_yaml(config) if config is not None else {}
+    if flags["system"] or not helps:
+        given = {key: value for key, value in flags.items() if value is not None}
+        chosen = file | configuration.variables(os.environ) | given
+        flags |= choose_system(chosen, has_input=bool(config or fault_schedule.file_of(chosen.get("faults"))))
     if helps:
         context = click.get_current_context()
         context.params["system"] = flags["system"]
@@ -125,7 +128,6 @@ def run(
         return exits.VALID
     if names:
         return show_names()
-    file = read_yaml(config) if config is not None else {}
     settings = configuration.resolve(flags, os.environ, file, file_name=str(config))
     if settings.mutant is not None and apply.current() is None:
         return repeat_with_mutant(settings.mutant)

@@ -26,7 +26,7 @@ from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 from sunder.workloads import find_workload
 
 
-@click.command(cls=WithSettings, takes=is_users_choice)
+@click.command(cls=WithSettings, takes=is_users_choice, brief="emit budget anomaly")
 @click.argument("path", type=FILE, metavar="RUN")
 @with_plugins
 @option("--anomaly", "anomaly that must remain: checker or checker/kind  [default: the worst]", "NAME")

@@ -5,12 +5,18 @@ from typing import Any
 
 import click
 
+from sunder.harness.campaign import projects
 from sunder.harness.cli.options import count_option
 from sunder.harness.cli.settings_options import WithSettings
 from sunder.harness.common import exits, screen
+from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import build_test
+from sunder.harness.config.project import loading
+from sunder.harness.config.project.database import NODES
+from sunder.harness.config.project.place import FILE
+from sunder.harness.config.registry import DEFAULTS
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import declaration
 from sunder.harness.core.cluster.cluster import Cluster
@@ -26,24 +32,30 @@ def _takes(each: Option) -> bool:
     return each.key in PLACES or each.field not in Settings.__struct_fields__
 
 
-@click.command("try", cls=WithSettings, takes=_takes)
-@click.argument("file")
-@count_option("--nodes", "number of nodes", default=3)
-def try_(file: str, **flags: Any) -> int:
-    """Check a database of your own and its client.
+@click.command("try", cls=WithSettings, takes=_takes, brief="world nodes options")
+@click.argument("file", required=False, metavar="[CLIENT]")
+@count_option("--nodes", "number of nodes  [default: 3]")
+def try_(file: str | None, **flags: Any) -> int:
+    """Check that your database starts, and that its client works.
 
     Starts the nodes, and lets one client perform some operations of each workload that the client supports. Then kills all nodes
     but one, and starts them again. Before and after this, a write through one node must be seen through the others.
-    If something is wrong, it says what to change.
+    If something is wrong, it says what to change. Without a sunder.yaml, name the CLIENT.
 
     \b
-        sunder try postgres.py
-        sunder try postgres.py --world lockstep
+        sunder try
+        sunder try --world docker
         sunder try client.py --compose compose.yaml
-        sunder try ./client --compose compose.yaml
     """
-    name = plugins.system_in(file)
-    settings = configuration.resolve({**flags, "system": name, "nemesis": "kill", "seed": 1})
+    if file is not None:
+        loading.load(file)
+    if not (name := plugins.system_in(file) if file else loading.choose_system({}).get("system")):
+        raise UsageError(f"there is no {FILE} here: write one with `sunder init`")
+    for project in plugins.list_projects():
+        projects.check_campaigns(project)
+    usual_nodes = DEFAULTS.get(name, {}).get("nodes", NODES)
+    fixed = {"system": name, "nodes": flags["nodes"] or usual_nodes, "nemesis": "kill", "seed": 1}
+    settings = configuration.resolve(flags | fixed)
     test = build_test(settings)
     if chosen := test.world.describe_nodes(test.database):
         screen.prose(chosen)
@@ -58,24 +70,27 @@ def try_(file: str, **flags: Any) -> int:
     size = (
         ["--nodes", str(settings.nodes)]
         if test.nodes == World(nodes=settings.nodes).name_nodes(system)
+        and settings.nodes != DEFAULTS.get(name, {}).get("nodes")
         else []
     )
     own = configuration.own_flags(configuration.own_settings(settings))
     own += ["--roles", ",".join(settings.roles)] if settings.roles else []
     own += ["--world", flags["world"]] if flags.get("world") else []
-    command = shlex.join(["sunder", "run", "--client", file, *own, *size])
+    command = shlex.join(
+        ["sunder", "run", *(plugins.words() if name in DEFAULTS else ["--client", str(file)]), *own, *size]
+    )
     screen.prose(f"{screen.paint('ready', 'green')}  {command}")
     screen.prose(
         f"       This client supports {count(len(working), 'workload')}: {', '.join(working)}. "
-        "For other workloads, add methods to the client (see `sunder docs your-database`)."
+        "For other workloads, add operations to the client (see `sunder docs your-database`)."
     )
     if unclear := [
         name for name in declaration.list_workloads(system) if declaration.lacks_guarantee(system, name)
     ]:
-        example = f'`guarantees = {{"{unclear[0]}": "serializable"}}`'
-        screen.prose(
-            f"       For {' and '.join(unclear)}, first say what {name} guarantees: add {example} to a class derived from sunder.Database."
-        )
+        example = f'`guarantees = {{"{unclear[0]}": "serializable"}}` to a class derived from sunder.Database'
+        if name in DEFAULTS:
+            example = f"`guarantees: {{{unclear[0]}: serializable}}` to {FILE}"
+        screen.prose(f"       For {' and '.join(unclear)}, first say what {name} guarantees: add {example}.")
     return exits.VALID
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 from typing import Any
 
 import msgspec
@@ -11,7 +10,7 @@ import msgspec
 from sunder.checkers.health.maintenance import Attempt
 from sunder.harness.common.options import Option, form_of, option
 from sunder.harness.core import declaration
-from sunder.harness.core.client import Node, describe
+from sunder.harness.core.client import Node, describe, on_client
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.fault import Fault, with_variables
 from sunder.harness.core.maintenance import Operation
@@ -143,15 +142,7 @@ class Administrator:
         def run_command(cluster: Cluster, node: Node) -> str:
             return cluster.run(node, "sh", "-c", with_variables(operation.command, node))
 
-        def call_client(cluster: Cluster, node: Node) -> Any:
-            return method(cluster.connect(node))
-
-        async def call_async_client(cluster: Cluster, node: Node) -> Any:
-            client = cluster.connect(node)
-            return await method(await client if inspect.isawaitable(client) else client)
-
-        of_client = call_async_client if inspect.iscoroutinefunction(method) else call_client
-        function = run_command if operation.command else of_client if operation.of_client else method
+        function = run_command if operation.command else on_client(method) if operation.of_client else method
         try:
             return await cluster.call(function, node), ""
         except Exception as problem:

@@ -16,7 +16,7 @@ from sunder.checkers.health.formation import Formed
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, explain_delay
 from sunder.harness.core import declaration
-from sunder.harness.core.client import describe
+from sunder.harness.core.client import describe, on_client
 from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.direct import MISTAKES
 from sunder.harness.core.cluster.markers import Marker, list_markings, writers
@@ -117,21 +117,24 @@ class Formation:
             math.inf if declaration.defines(self.database, "formed") else clock.time() + UNFORMED_SECONDS,
             0.0,
         )
-        is_set_up, failed = False, ""
+        of_client = getattr(self.database.client, "set_up", None)
+        steps, failed = [self.database.set_up, *([on_client(of_client)] if of_client else [])], ""
         while True:
             formed = await self.has_formed()
             if formed and not end:
                 end, failed = clock.time() + SET_UP_SECONDS, ""
-            if not is_set_up and (formed or clock.time() > early):
+            if steps and (formed or clock.time() > early):
                 try:
-                    await self.cluster.call(self.database.set_up)
-                    is_set_up, failed = True, ""
+                    while steps:
+                        await self.cluster.call(steps[0])
+                        del steps[0]
+                    failed = ""
                 except Exception as raised:
                     # Report the first error. Later errors may only be its consequences, such as "table exists already".
                     failed = failed or describe(raised)
                     if formed and (isinstance(raised, MISTAKES) or clock.time() >= end):
                         raise NodeProblem(f"`set_up` of {self.database.name} failed: {failed}") from raised
-            if formed and is_set_up:
+            if formed and not steps:
                 return
             self.problem += failed and f"; `set_up` failed: {failed}"
             await asyncio.sleep(POLL_S)

@@ -19,6 +19,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import build_test
+from sunder.harness.config.project.loading import choose_system
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Result
 from sunder.harness.plugins.api import reference as differences
@@ -67,7 +68,7 @@ def diff(
         raise UsageError(
             "there is nothing to compare with: add --reference NAME, or --reference-option release=FOLDER"
         )
-    flags |= FIXED | ({"system": plugins.system_in(str(client))} if client else {})
+    flags |= FIXED | ({"system": plugins.system_in(str(client))} if client else choose_system(flags))
     tested = configuration.resolve(flags, os.environ)
     tested = replace(tested, seed=secrets.randbits(31) if tested.seed is None else tested.seed)
     system = (

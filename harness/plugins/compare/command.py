@@ -11,6 +11,7 @@ from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.build import build_test
+from sunder.harness.config.project.loading import choose_system
 from sunder.harness.config.settings import Settings
 from sunder.harness.plugins.compare import measured, plan
 from sunder.harness.plugins.compare.measured import summary
@@ -38,6 +39,8 @@ def compare(names: tuple[str, ...], output: Path, seed: int) -> int:
         sunder compare
         sunder compare etcd cassandra client.py
     """
+    for name in names:
+        choose_system({"system": name})
     known = tuple(plugins.system_in(name) if name.endswith(".py") else name for name in names)
     command = shlex.join(["sunder", *running.arguments()])
     rows: list[measured.Row] = []

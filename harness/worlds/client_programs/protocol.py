@@ -43,6 +43,7 @@ ARGUMENTS: dict[str, tuple[str, ...]] = {
     "watch": ("key", "position"),
     "stream": ("key", "position"),
     "generate": (),
+    "set_up": (),
     "leader": (),
     "digest": (),
 }

@@ -7,7 +7,7 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import cache, lru_cache
 from pathlib import Path
 from typing import Any
@@ -83,18 +83,24 @@ def explain_failure(printed: str) -> str:
     return lines[-1].removeprefix("Error response from daemon: ") if lines else "it printed nothing"
 
 
-def read_project(path: Path) -> Project:
-    """Reads a compose file. Raises UsageError if the file is invalid, or if Compose is not installed."""
+def read_project(path: Path, variables: Mapping[str, str] = {}) -> Project:
+    """Reads a compose file. `variables` replace those of the environment.
+
+    Raises UsageError if the file is invalid, or if Compose is not installed.
+    """
     if not path.is_file():
         raise UsageError(f"there is no compose file {path}: give the path of the file")
-    return _read_unchanged(path, path.resolve(), path.stat().st_mtime_ns, frozenset(os.environ.items()))
+    environment = frozenset({**os.environ, **variables}.items())
+    return _read_unchanged(path, environment, path.resolve(), path.stat().st_mtime_ns)
 
 
-@lru_cache(maxsize=4)
-def _read_unchanged(path: Path, *_state: object) -> Project:
+@lru_cache(maxsize=64)
+def _read_unchanged(path: Path, environment: frozenset[tuple[str, str]], *_state: object) -> Project:
     command = [find_program(), "--file", path, "config", "--format=json"]
     try:
-        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=READ_S)
+        done = subprocess.run(
+            command, capture_output=True, text=True, check=False, timeout=READ_S, env=dict(environment)
+        )
     except subprocess.TimeoutExpired:
         raise UsageError(f"Docker Compose did not read {path} in time: try `docker compose config`") from None
     if done.returncode:

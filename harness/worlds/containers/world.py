@@ -49,7 +49,7 @@ class ContainerWorld(RealWorld):
         from sunder.harness.worlds.containers import compose
 
         file = self.find_compose_file(database)
-        return compose.read_project(file) if file else compose.Project()
+        return compose.read_project(file, Deployment.of(database).variables) if file else compose.Project()
 
     def choose_roles(self, database: Database) -> dict[str, str]:
         """Returns the role of each service of the compose file. Raises UsageError if the roles are not clear."""
@@ -112,7 +112,7 @@ class ContainerWorld(RealWorld):
         if self.roles and self.find_compose_file(database) is None:
             yield "--roles names the services of a compose file: add --compose FILE, or leave --roles out"
         if not (declaration.has_program(database) or self.uses_images(database)):
-            remedy = "add --compose FILE or --containers NAMES, or `image` to its class"
+            remedy = "add --compose FILE or --containers NAMES, or `image` to its class, or `compose` or `command` to sunder.yaml"
             yield f"{database.name} does not say where its nodes come from: {remedy}"
 
     def _provide_images(self, test: Test, folder: Path, tools: str, *, keep: bool) -> Provider:

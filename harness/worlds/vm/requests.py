@@ -114,7 +114,7 @@ def _prepare_content(settings: Settings) -> tuple[Content, bytes]:
 
     The description leaves out settings that affect only the test itself.
     """
-    names = [Path(name) for name in plugins.words()[1::2]]
+    names = [Path(name) for name in plugins.list_names()]
     if other := next((name for name in names if name.suffix != ".py"), None):
         raise UsageError(f"the emulated machine cannot load the module {other}: name its file with --plugin")
     test = make_test(settings)

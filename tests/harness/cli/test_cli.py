@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import secrets
 import signal
 import subprocess
@@ -517,3 +518,23 @@ main()
 """
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=False)
     assert (done.returncode, done.stderr) == (-signal.SIGINT, b"")
+
+
+@pytest.mark.parametrize("name", ["run", "replay", "shrink", "fixed", "campaign", "try"])
+def test_help_shows_a_few_options_and_one_more_shows_all(name: str) -> None:
+    brief, whole = (
+        re.findall(r"(?m)^  (?:-h, )?(--[\w-]+)", printed([name, each]).out)
+        for each in ("--help", "--help-all")
+    )
+    assert len(brief) <= 11 and brief[-1] == "--help-all"
+    options = commands()[name].get_params(click.Context(commands()[name]))
+    assert {*whole} == {each.opts[-1] for each in options if isinstance(each, click.Option)}
+
+
+def test_help_describes_the_common_commands_and_names_the_others() -> None:
+    assert "prune" in (brief := printed(["--help"]).out) and "Delete old runs" not in brief
+    assert "Delete old runs" in printed(["--help-all"]).out
+
+
+def test_a_removed_command_is_refused_with_its_replacement() -> None:
+    assert "`sunder init`" in refused(["new", "system", "mydb"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -32,6 +33,8 @@ def sunder(*words: str, into: Path, **variables: str) -> subprocess.CompletedPro
 
 
 def written(kind: str, into: Path) -> Path:
+    if kind == "system":
+        return Path(shutil.copy(Path(__file__).with_name("own_system.py.txt"), into / "own_system.py"))
     assert call(["new", kind, f"own-{kind}", "--into", str(into)]) == 0
     return into / f"own_{kind}.py"
 
@@ -41,10 +44,6 @@ BREAKAGES = {
     "checker": [
         ("value not in asked or", "value in asked and"),
         ('"" if reads else "nothing was read"', '""'),
-    ],
-    "system": [
-        ('self.ask("PUT", key, str(value))', "pass"),
-        ("None if status == 404 else value", "value"),
     ],
 }
 
@@ -198,9 +197,7 @@ def test_a_smoke_test_names_the_workloads_and_the_next_command(at_home: Path) ->
 
 
 def test_a_system_does_not_hide_the_driver_of_the_same_name(tmp_path: Path) -> None:
-    assert call(["new", "system", "votes", "--into", str(tmp_path)]) == 0
-    assert {path.name for path in tmp_path.iterdir()} == {"votes_system.py", "test_votes_system.py"}
-    file = (tmp_path / "votes_system.py").rename(tmp_path / "telnetlib.py")
+    file = written("system", tmp_path).rename(tmp_path / "telnetlib.py")
     assert "telnetlib.py has the same name as the module telnetlib" in refused(["try", str(file)])
 
 

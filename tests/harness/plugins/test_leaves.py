@@ -67,7 +67,7 @@ class Reduced:
 def test_sunder_works_without_all_leaves_and_no_longer_knows_them(tmp_path: Path) -> None:
     reduced = Reduced(tmp_path, LEAVES)
     reduced.check_that_it_works()
-    known = reduced.call("--help") + reduced.call("run --help") + reduced.call("run --list")
+    known = reduced.call("--help") + reduced.call("run --help-all") + reduced.call("run --list")
     names = {line.split()[0] for line in known.splitlines() if line.startswith("  ") and line.strip()}
     assert {"run", "--hosts", "register"} <= names
     assert not {"diff", "serve", "compare", "role", "export", "--manifest", "api", "template", "etcd"} & names

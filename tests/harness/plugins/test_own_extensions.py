@@ -117,7 +117,7 @@ def test_the_option_of_a_world_is_a_flag_that_a_saved_run_keeps(tmp_path: Path) 
     assert "opened 3 zones" in sunder("replay runs/latest --plugin own.py")
     assert "VALID" in sunder("check runs/latest"), "judging needs no world"
     sunder("report runs/latest -o report.html")
-    assert "--zones COUNT zoned: number of zones" in sunder("run --plugin own.py --help")
+    assert "--zones COUNT zoned: number of zones" in sunder("run --plugin own.py --help-all")
     assert "--zones has no effect in the world sim" in sunder(
         "run --plugin own.py --world sim --zones 2", 254
     )

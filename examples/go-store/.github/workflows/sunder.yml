@@ -20,13 +20,13 @@ jobs:
 
       # The exit code 2 fails too. It means that too little was proved, for example because no write succeeds any more.
       - if: github.event_name == 'pull_request'
-        run: sunder campaign pull-request.yaml --plugin kv.py --since "origin/$GITHUB_BASE_REF"
+        run: sunder campaign --since "origin/$GITHUB_BASE_REF"
 
       - if: github.event_name != 'pull_request'
         uses: actions/cache/restore@v4   # without the earlier nights, every bug looks new
         with: {path: runs, key: "nights-${{ github.run_id }}", restore-keys: nights-}
       - if: github.event_name != 'pull_request'
-        run: sunder campaign nights.yaml --plugin kv.py
+        run: sunder campaign
       - if: always() && github.event_name != 'pull_request'
         uses: actions/cache/save@v4
         with: {path: runs, key: "nights-${{ github.run_id }}"}

@@ -1,4 +1,0 @@
-FROM scratch
-COPY bin/kv /kv
-WORKDIR /data
-ENTRYPOINT ["/kv", "/data"]

@@ -1,0 +1,92 @@
+"""The two campaigns of `sunder.yaml`: `night` and `pull_request`. Each has the keys of a campaign file, and needs none."""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from sunder.harness.campaign import config, notes, unaimed
+from sunder.harness.campaign.repository import Repository, find_enclosing
+from sunder.harness.common.decoding import decode
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config import configuration
+from sunder.harness.config.project.file import ProjectFile
+
+NIGHT, PULL_REQUEST = "night", "pull_request"
+
+PULL_REQUEST_DEFAULTS = {"budget": "20m", "seeds": "2 new"}
+
+
+def find_repository(project: ProjectFile) -> Repository | None:
+    """Returns the repository whose commits sunder can build, if there is one."""
+    return find_enclosing(project.folder, project.content.build) if project.content.build else None
+
+
+def find_notes(project: ProjectFile) -> Path:
+    """Returns the file with the decisions about bugs. Nights and pull requests share it."""
+    return notes.file_for(project.path)
+
+
+def read_header(project: ProjectFile, section: str) -> config.File:
+    """Like `config.read_header`."""
+    with project.locating(section):
+        header = decode(_read_content(project, section), config.File, section)
+        if header.build:
+            raise UsageError("build cannot be here: move it to the top level of the file")
+        if header.budget is not None:
+            config.budget_of(header.budget)
+        config.checked_name(header.name, section)
+        return header
+
+
+def make_plan(
+    project: ProjectFile,
+    section: str,
+    budget: str | None,
+    world: str | None,
+    tell: Callable[[str], None],
+    *,
+    tries: bool,
+    **own: Any,
+) -> config.Plan:
+    """Returns the plan of a loaded project. The other arguments are those of `unaimed.make_plan`.
+
+    If the file lists no jobs, a night chooses everything, and a pull request tries each of the default faults.
+    """
+    content = _read_content(project, section)
+    if _is_unaimed(content):
+        budget = budget or content.get("budget")
+        world = world or content.get("defaults", {}).get("world")
+        plan = unaimed.make_plan(project.name, budget, world, tell, tries=tries, header=content, **own)
+    else:
+        usual = configuration.defaults(None, None, project.name)["nemesis"]
+        defaults = {**content.get("defaults", {}), **({"world": world} if world else {})}
+        if section == PULL_REQUEST and not {"parts", "nemeses", "settings", "nemesis", "faults"} & {
+            *content,
+            *defaults,
+        }:
+            content["nemeses"] = [*usual] or None  # in one job, an old bug could hide a new one
+        with project.locating(section):
+            plan = config.plan(content | {"defaults": defaults}, name=project.name, source=section, **own)
+            if world and any(each.world != world for each in plan.configurations):
+                raise UsageError(f"`{section}` chooses its own worlds: leave out --world")
+    return replace(plan, notes=notes.read(find_notes(project)))
+
+
+def check_campaigns(project: ProjectFile) -> None:
+    """Raises UsageError for a mistake in the campaigns of a loaded project, so that it does not show only at night."""
+    for section in (each for each in (NIGHT, PULL_REQUEST) if getattr(project.content, each)):
+        read_header(project, section)
+        with project.locating(section):
+            make_plan(project, section, None, None, lambda _: None, tries=False)
+
+
+def _read_content(project: ProjectFile, section: str) -> dict[str, Any]:
+    if section == NIGHT:
+        return {"name": project.name, **project.content.night}
+    return {"name": f"{project.name}-pull-request", **PULL_REQUEST_DEFAULTS, **project.content.pull_request}
+
+
+def _is_unaimed(content: dict[str, Any]) -> bool:
+    return content.keys().isdisjoint((*config.AXES, "parts", "seeds"))

@@ -1,0 +1,120 @@
+"""`sunder init`: writes sunder.yaml, a client and a CI job into the repository of a database."""
+
+import re
+from importlib.resources import files
+from pathlib import Path
+from string import Template
+from typing import NamedTuple
+
+import click
+
+from sunder.harness.cli.options import option, writing
+from sunder.harness.common import exits, screen
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config.project.file import TODO
+from sunder.harness.config.project.place import FILE
+from sunder.harness.config.registry import DATABASES, DEFAULTS, WORLDS
+from sunder.harness.worlds.containers.world import Docker
+
+
+class Toolchain(NamedTuple):
+    build: str
+    program: str
+    """Where the build leaves the server."""
+    runner: str = ""
+
+
+TOOLCHAINS = {
+    "go.mod": Toolchain("go build -o bin/ ./...", f"bin/{TODO}"),
+    "Cargo.toml": Toolchain("cargo build --release", f"target/release/{TODO}"),
+    "pom.xml": Toolchain("mvn -q package -DskipTests", f"target/{TODO}.jar", "java -jar "),
+    "gradlew": Toolchain("./gradlew assemble", f"build/libs/{TODO}.jar", "java -jar "),
+    "Makefile": Toolchain("make", TODO),
+}
+"""The usual build of a repository that has this file."""
+
+COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
+CLIENTS = {"python": Path("sunder_client.py"), "go": Path("sunder-client/main.go")}
+WORKFLOW = Path(".github/workflows/sunder.yml")
+GO_IN_WORKFLOW = "      - uses: actions/setup-go@v5\n        with: {go-version-file: go.mod}"
+
+
+class _Template(Template):
+    delimiter = "@"  # the files have variables with $
+
+
+@click.command()
+@option(
+    "--language",
+    "language of the client  [default: go if there is a go.mod]",
+    "python|go",
+    type=click.Choice([*CLIENTS]),
+)
+@option("--no-compose", "start your program itself, although there is a compose file")
+def init(language: str | None, no_compose: bool) -> int:
+    """Describe your database in sunder.yaml.
+
+    Run it in the top folder of your repository. It also writes a client to fill in, and a job for GitHub Actions. Existing
+    files are never overwritten.
+
+    \b
+        sunder init
+        sunder init --language python
+    """
+    if Path(FILE).exists():
+        raise UsageError(f"{FILE} exists already: change it, and check it with `sunder try`")
+    language = language or ("go" if Path("go.mod").exists() else "python")
+    compose = "" if no_compose else next((each for each in COMPOSE_FILES if Path(each).exists()), "")
+    values, client = _guess_values(language, compose), CLIENTS[language]
+    for path, template in (
+        (client, f"client{client.suffix}"),
+        (WORKFLOW, "workflow.yml"),
+        (Path(FILE), FILE),
+    ):
+        if path.exists():
+            screen.out(f"kept     {path}")
+            continue
+        with writing(path):
+            path.parent.mkdir(parents=True, exist_ok=True)
+            with path.open("x", encoding="utf-8") as file:
+                file.write(_fill(template, **values))
+        screen.out(f"wrote    {path}")
+    screen.prose(
+        f"next     Replace each {TODO} in {FILE}, adapt {client}, and run `sunder try`. Let git ignore the folder runs."
+    )
+    return exits.VALID
+
+
+def _guess_values(language: str, compose: str) -> dict[str, str]:
+    """Returns the values for the templates, from the files of this folder and from what this machine can do."""
+    tools = next((each for name, each in TOOLCHAINS.items() if Path(name).exists()), Toolchain("", TODO))
+    steps = [] if compose else [tools.build]  # Compose builds its images itself
+    if language == "go" and steps != [TOOLCHAINS["go.mod"].build]:
+        steps.append(f"go build -o bin/sunder-client {CLIENTS[language]}")
+    build = " && ".join(filter(None, steps))
+    name = "-".join(re.findall("[a-z][a-z0-9]*", Path.cwd().name.lower())) or "db"
+    exact = (
+        each for each in WORLDS.values() if each.confirmed_in == Docker.name and not each.why_unavailable()
+    )
+    world = next(exact, Docker)
+    start = tools.runner + ("" if "/" in tools.program else "./") + tools.program
+    return {
+        "name": f"my-{name}" if name in (*DATABASES.keys() - DEFAULTS.keys(), "latest") else name,
+        "build": f"build: {build}"
+        if build
+        else "build: exit 0   # the command that builds a commit, if it needs one",
+        "client": "./bin/sunder-client" if language == "go" else str(CLIENTS[language]),
+        "nodes": _fill(
+            "compose.yaml" if compose else "program.yaml", compose=compose, program=tools.program, start=start
+        ),
+        "world": world.name,
+        "faults": "partition, kill, pause" + ("" if compose and world is Docker else ", power"),
+        "tools": GO_IN_WORKFLOW
+        if Path("go.mod").exists()
+        else "      # Install the tools of your build here.",
+    }
+
+
+def _fill(template: str, /, **values: str) -> str:
+    text = (files("sunder.harness.cli") / "templates" / f"{template}.txt").read_text("utf-8")
+    return _Template(text).safe_substitute(values)

@@ -1,0 +1,62 @@
+"""Runs the command that builds the user's database."""
+
+import os
+import signal
+import subprocess
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryFile
+
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common.processes import child_environment
+
+OF_CHECKOUT = frozenset(
+    {"GIT_COMMON_DIR", "GIT_DIR", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_WORK_TREE"}
+)
+"""The environment variables that tell git which checkout to use."""
+
+POLL_SECONDS = 0.5
+OUTPUT_LINES = 10
+"""How many lines of a failed build to show."""
+
+
+class BuildFailed(UsageError):
+    """The build command has failed, or was stopped. The lines after the first are the end of its output."""
+
+
+def run_build(command: str, folder: Path, go_on: Callable[[], bool] = lambda: True) -> None:
+    """Runs a shell command in a folder. Raises BuildFailed if it fails, or if `go_on` returns False before its end."""
+    if not folder.is_dir():
+        raise BuildFailed(f"there is no folder {folder} for the build command")
+    with TemporaryFile() as output:
+        build = subprocess.Popen(
+            command,
+            shell=True,
+            cwd=folder,
+            env=child_environment(make_environment()),  # `sunder reap` then finds it after a kill
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        )
+        try:
+            while build.poll() is None and go_on():
+                with suppress(subprocess.TimeoutExpired):
+                    build.wait(POLL_SECONDS)
+        finally:
+            if is_stopped := build.poll() is None:
+                os.killpg(build.pid, signal.SIGKILL)
+                build.wait()
+        if is_stopped:
+            raise BuildFailed(f"the budget was spent before `{command}` had ended: raise the budget")
+        if build.returncode:
+            output.seek(0)
+            last = output.read().decode(errors="replace").splitlines()[-OUTPUT_LINES:]
+            said = f"the build command `{command}` ended with the status {build.returncode}, so nothing was tested"
+            raise BuildFailed("\n".join([said, *last]))
+
+
+def make_environment() -> dict[str, str]:
+    """Returns the environment without the variables of git hooks, which would lead git back to the user's checkout."""
+    return {name: value for name, value in os.environ.items() if name not in OF_CHECKOUT}

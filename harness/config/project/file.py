@@ -1,0 +1,187 @@
+"""Reads `sunder.yaml`, and keeps the line of everything in it for error messages."""
+
+import os
+import re
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+from typing import Annotated, Any, NamedTuple, cast
+
+import msgspec
+import yaml
+
+from sunder.harness.common.decoding import convert
+from sunder.harness.common.errors import UsageError, refuse_unknown
+from sunder.harness.common.yaml_text import document, read_text
+from sunder.harness.core.parts import Deployment, Diagnostics, Replication, Timing, Tolerance
+
+Value = bool | int | float | str
+Command = str | list[Value]
+"""A shell command, or a list of words that needs no shell."""
+Count = Annotated[int, msgspec.Meta(ge=1, le=1000)]
+SOME = msgspec.Meta(min_length=1)
+
+TODO = "TODO"
+"""Marks what `sunder init` cannot guess."""
+
+SECTIONS = {each.__name__.lower(): each for each in (Deployment, Timing, Replication, Tolerance, Diagnostics)}
+"""The keys that stand for the parts of a `sunder.Database`."""
+
+
+class Content(msgspec.Struct, frozen=True, kw_only=True):
+    """The keys of the file. Paths are relative to its folder."""
+
+    name: str = ""
+    build: str = ""
+    client: str = ""
+    plugins: list[str] = []
+    port: Annotated[int, msgspec.Meta(ge=1, le=65535)] = 0
+    guarantees: dict[str, Any] = {}
+
+    compose: str = ""
+    image: str = ""
+    packages: list[str] = []
+    command: Command = ""
+    files: list[str] = []
+    templates: list[str] = []
+    environment: dict[str, Value] = {}
+    nodes: Count | Annotated[list[Count], SOME] = 0
+    peer: str = "$ADDRESS:$PORT"
+    separator: str = ","
+    data: str = ""
+
+    set_up: Command = ""
+    maintenance: dict[str, Command | dict[str, Any]] = {}
+    options: dict[str, Value | Annotated[list[Value], SOME]] = {}
+
+    deployment: dict[str, Any] = {}
+    timing: dict[str, Any] = {}
+    replication: dict[str, Any] = {}
+    tolerance: dict[str, Any] = {}
+    diagnostics: dict[str, Any] = {}
+
+    defaults: dict[str, Any] = {}
+    night: dict[str, Any] = {}
+    pull_request: dict[str, Any] = {}
+
+
+class Word(NamedTuple):
+    """A key or a value of the file."""
+
+    keys: tuple[str, ...]
+    """The keys that lead to it. For a key, it is the last of them."""
+    text: str
+    line: int
+
+
+class Mistake(UsageError):
+    """A mistake in the file. The message names its line."""
+
+
+@dataclass(eq=False)
+class ProjectFile:
+    path: Path
+    words: tuple[Word, ...]
+    content: Content = Content()  # noqa: RUF009  it is frozen
+
+    @property
+    def name(self) -> str:
+        """The name of the database."""
+        return self.content.name
+
+    @property
+    def folder(self) -> Path:
+        return self.path.parent
+
+    def __str__(self) -> str:
+        return os.path.relpath(self.path)
+
+    def refuse(self, message: object, *keys: str) -> Mistake:
+        """Returns the error for a mistake below these keys. If the message quotes a word there, it gets that word's line."""
+        below = [each for each in self.words if each.keys[: len(keys)] == keys]
+        quoted = re.search(r"'([^']+)'", text := str(message))
+        exact = [each for each in below if text.startswith((f"{each.text} cannot", f"{each.text}:"))]
+        exact += [
+            each for each in below if quoted and quoted[1] in (each.text, *re.split(r"[,\s]+", each.text))
+        ]
+        line = next((f", line {each.line}" for each in exact + below * bool(keys)), "")
+        return Mistake(f"{self}{line}: {text}")
+
+    @contextmanager
+    def locating(self, *keys: str) -> Generator[None]:
+        """Adds the file and the line to each UsageError of the `with` block."""
+        try:
+            yield
+        except Mistake:
+            raise
+        except UsageError as problem:
+            raise self.refuse(str(problem).removeprefix(f"{keys[0]}: " if keys else ""), *keys) from None
+
+
+def read_project(path: Path) -> ProjectFile:
+    """Reads the file, and runs nothing. Raises UsageError if a key is unknown or missing, or a value has the wrong type."""
+    return _parse(path.resolve(), read_text(path))
+
+
+@cache
+def _parse(path: Path, text: str) -> ProjectFile:
+    with document(text, os.path.relpath(path)) as (loader, root):
+        if not isinstance(root, yaml.MappingNode):
+            raise UsageError(f"{os.path.relpath(path)} has no keys: remove it, and run `sunder init`")
+        project = ProjectFile(path, tuple(_list_words(root, (), os.path.relpath(path))))
+        written = cast("dict[str, Any]", loader.construct_document(root))
+    for word in (each for each in project.words if re.search(rf"\b{TODO}\b", each.text)):
+        raise project.refuse(f"`{word.keys[-1]}` still has a {TODO}: replace it", *word.keys)
+    kinds = {each.name: each.type for each in msgspec.structs.fields(Content)}
+    for key, value in written.items():
+        if key not in kinds:
+            raise project.refuse(_explain_unknown(key), key)
+        try:
+            written[key] = None if value is None else convert(value, kinds[key], key)
+        except UsageError as problem:
+            raise project.refuse(problem, key) from None
+    project.content = Content(**{key: value for key, value in written.items() if value is not None})
+    for key, example in (("name", "mydb"), ("client", "./bin/client")):
+        if not getattr(project.content, key).strip():
+            raise project.refuse(f"`{key}` is missing: add a line such as `{key}: {example}`", key)
+    if not re.fullmatch(r"[a-z][a-z0-9]*([_-][a-z0-9]+)*", project.name) or project.name == "latest":
+        raise project.refuse(
+            f"name cannot be {project.name!r}: use lower-case letters, digits, - and _", "name"
+        )
+    return project
+
+
+def _list_words(node: yaml.Node, keys: tuple[str, ...], source: str) -> Iterator[Word]:
+    """Yields all keys and values. Raises UsageError for a repeated key, because YAML would drop its first value."""
+    if isinstance(node, yaml.ScalarNode):
+        yield Word(keys, node.value, node.start_mark.line + 1)
+    elif isinstance(node, yaml.SequenceNode):
+        for each in node.value:
+            yield from _list_words(each, keys, source)
+    else:
+        seen: set[str] = set()
+        for key, value in node.value:
+            name, line = str(key.value), key.start_mark.line + 1
+            if name in seen:
+                raise Mistake(f"{source}, line {line}: the key {name!r} appears twice: keep only one of them")
+            seen.add(name)
+            if name != "<<":
+                key.tag = "tag:yaml.org,2002:str"  # YAML would read the key `on` as true
+            yield Word((*keys, name), name, line)
+            yield from _list_words(value, (*keys, name), source)
+
+
+def _explain_unknown(key: str) -> str:
+    from sunder.harness.config.configuration import list_options
+
+    places = {
+        name.removesuffix("_seconds"): section for section, part in SECTIONS.items() for name in vars(part)
+    }
+    places |= dict.fromkeys(list_options(), "defaults") | dict.fromkeys(
+        ("budget", "seeds", "nemeses"), "night"
+    )
+    if key in places:
+        return f"`{key}` belongs below `{places[key]}`: write `{places[key]}: {{{key}: ...}}`"
+    return str(refuse_unknown("key", key, Content.__struct_fields__))

@@ -1,0 +1,58 @@
+"""`sunder init` writes files that work once their gaps are filled."""
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+import yaml
+from commands import ROOT, printed, python, refused
+
+EXAMPLE = ROOT / "examples/go-store"
+WORKFLOW = ".github/workflows/sunder.yml"
+
+
+@pytest.mark.parametrize(
+    ("present", "key", "value"),
+    [
+        ("go.mod", "client", "./bin/sunder-client"),
+        ("Cargo.toml", "build", "cargo build --release"),
+        ("pom.xml", "files", ["target/TODO.jar"]),
+        ("docker-compose.yml", "compose", "docker-compose.yml"),
+        ("server.py", "client", "sunder_client.py"),
+    ],
+)
+def test_it_guesses_from_the_files_of_the_repository(
+    at_home: Path, present: str, key: str, value: object
+) -> None:
+    Path(present).touch()
+    printed(["init"])
+    assert yaml.safe_load(Path("sunder.yaml").read_text())[key] == value
+    assert "line 5: `port` still has a TODO" in refused(["run"])
+
+
+def test_it_overwrites_nothing(at_home: Path) -> None:
+    Path("sunder_client.py").write_text("mine")
+    assert "kept     sunder_client.py" in printed(["init"]).out
+    assert "sunder.yaml exists already" in refused(["init"])
+    assert Path("sunder_client.py").read_text() == "mine"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("language", "client", "old", "new"),
+    [
+        ("go", "sunder-client/main.go", '"/"+key', '"/kv/"+key'),
+        ("python", "sunder_client.py", "/{key}", "/kv/{key}"),
+    ],
+)
+def test_the_files_test_a_database(at_home: Path, language: str, client: str, old: str, new: str) -> None:
+    shutil.copytree(EXAMPLE / "server", "server")
+    shutil.copy(EXAMPLE / "go.mod", ".")
+    printed(["init", "--language", language])
+    assert Path(WORKFLOW).read_text() == (EXAMPLE / WORKFLOW).read_text()
+    text = Path("sunder.yaml").read_text().replace("port: TODO", "port: 8000").replace("TODO", "server")
+    Path("sunder.yaml").write_text(re.sub("--id.*", "$DATA $PEERS", text))
+    Path(client).write_text(Path(client).read_text().replace(old, new))
+    done = python("-m", "sunder", "try", at=at_home)
+    assert "ready  sunder run\n" in done.stdout, done.stdout + done.stderr

@@ -1,0 +1,52 @@
+"""The commands of the tutorial lead from the example to a bug, its replay, its fix and a night."""
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+from commands import ROOT
+from test_docs import TUTORIAL, fences, play
+
+from sunder.harness.config.project.file import Content
+
+EXAMPLE = ROOT / "examples/go-store"
+
+SHORTER = {
+    "sunder run --seed": "sunder run --concurrency 4 --seed",
+    "--nemesis power": "--nemesis power --concurrency 4",
+    "shrink runs/latest": "shrink runs/latest --budget 90s",
+    "--before HEAD~1": "--before HEAD~1 --times 5 --workers 1",
+    # Such a short night does not get to every kind of fault, so it may be unknown.
+    "--budget 10m": "--budget 25s --workers 1 --world lockstep; [[ $? = [02] && -f runs/kv/index.html ]]",
+}
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [pytest.param(SHORTER, id="shorter", marks=pytest.mark.slow), pytest.param({}, id="whole", marks=[pytest.mark.nightly, pytest.mark.docker])],
+)
+def test_the_commands_work(changes: dict[str, str], tmp_path: Path) -> None:
+    shutil.copytree(EXAMPLE, tmp_path / "sunder/examples/go-store", ignore=shutil.ignore_patterns("bin", "runs"))
+    text = TUTORIAL.read_text()
+    for old, new in changes.items():
+        assert text.count(old) == 1, old
+        text = text.replace(old, new)
+    (page := tmp_path / TUTORIAL.name).write_text(text)
+    author = {f"GIT_{role}_{field}": "bea" for role in ("AUTHOR", "COMMITTER") for field in ("NAME", "EMAIL")}
+    play(page, tmp_path / "sunder", XDG_STATE_HOME=str(tmp_path), **author)
+
+
+def test_it_quotes_the_example_which_has_one_description_and_no_python() -> None:
+    quoted = next(each.text for each in fences(TUTORIAL) if each.language == "yaml")
+    assert (EXAMPLE / "sunder.yaml").read_text().startswith(quoted)
+    assert [each.name for each in (*EXAMPLE.glob("*.yaml"), *EXAMPLE.rglob("*.py"))] == ["sunder.yaml"]
+
+
+def test_a_new_user_reads_few_words() -> None:
+    assert len((TUTORIAL.read_text() + (ROOT / "README.md").read_text()).split()) <= 2200
+
+
+def test_the_reference_has_every_key_of_the_file() -> None:
+    named = re.findall(r"`(\w+)[`:]|^(\w+):", (ROOT / "docs/reference/sunder-yaml.md").read_text(), re.MULTILINE)
+    assert {*Content.__struct_fields__} - {each for pair in named for each in pair} == set()

@@ -1,0 +1,248 @@
+"""`sunder.yaml` describes a database once, and every command reads it."""
+
+import json
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from commands import ROOT, command, printed, python, refused, run_tests
+
+from sunder.harness.config import plugins
+from sunder.history.journal import read_journal
+
+PROJECT = f"""\
+name: tiny
+build: echo built >>builds
+client: {sys.executable} -S client.py
+port: 8000
+files: [server.py]
+command: {Path(sys.executable).resolve()} -S server.py $NUMBER $PEERS
+"""
+
+SERVER = """
+import os, socket, sys
+print("started", *sys.argv[1:], os.getenv("SIZE"), *open("node.conf"), file=sys.stderr, flush=True)
+listener, table = socket.create_server(("", 8000)), None
+while True:
+    with listener.accept()[0] as connection:
+        f, *words = connection.recv(99).decode().split() or [""]
+        if f == "set_up" and os.path.exists("made-on-n1"):
+            table = {}
+        if f == "write":
+            table[words[0]] = words[1]
+        connection.sendall(table.get(words[0], "").encode() if f == "read" else b"")
+"""
+"""It crashes unless the command `set_up` has run, and then the client's operation."""
+
+CLIENT = """
+import json, socket, sys
+print(json.dumps({"operations": ["read", "write", "set_up"]}), flush=True)
+for request in map(json.loads, sys.stdin):
+    if request["f"] == "open":
+        node = request["node"]
+    with socket.create_connection((node["address"], node["port"])) as connection:
+        connection.sendall(f"{request['f']} {request.get('key')} {request.get('value')}".encode())
+        print(json.dumps({"id": request["id"], "type": "ok", "value": connection.recv(99).decode() or None}), flush=True)
+"""
+
+EVERYTHING = """\
+nodes: 1
+peer: $NODE=$PORT
+environment: {SIZE: $SIZE}
+templates: [node.conf]
+set_up: touch made-on-$NODE
+maintenance:
+  compact: {command: [test, -e, made-on-$NODE], on: any}
+options: {size: [1000, 5]}
+defaults: {world: lockstep, nemesis: maintenance, time: 3s, rate: 20, concurrency: 2, keys: 2}
+"""
+
+
+@pytest.fixture
+def file(at_home: Path) -> Path:
+    for name, text in {
+        "sunder.yaml": PROJECT,
+        "server.py": SERVER,
+        "client.py": CLIENT,
+        "node.conf": "I am $NODE",
+    }.items():
+        (at_home / name).write_text(text)
+    return at_home / "sunder.yaml"
+
+
+def sunder(words: str, at: Path, code: int = 0) -> str:
+    done = python("-m", "sunder", *words.split(), at=at)
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(
+    ("lines", "told"),
+    [
+        ("guarantee: {}", "line 7: unknown key 'guarantee': did you mean 'guarantees'?"),
+        ("time: 5s", "line 7: `time` belongs below `defaults`"),
+        ("election: 5s", "line 7: `election` belongs below `timing`"),
+        ("port: 1", "line 7: the key 'port' appears twice"),
+        ("nodes: three", "line 7: nodes: expected a whole number or a list, got text"),
+        ("data: TODO", "line 7: `data` still has a TODO"),
+        ("compose: server.py", "line 6: server.py describes the nodes, so `command` has no effect"),
+        ("templates:\n- node.conf\n- nod.conf", "line 9: there is no file 'nod.conf'"),
+        ("peer: $ADRESS", "line 7: unknown variable '$ADRESS': did you mean '$ADDRESS'?"),
+        ("set_up: echo ${PEERS//,/ }", "line 7: the shell does not know $PEERS"),
+        ("options:\n  size: [1, 2]", "line 8: nothing uses the option 'size': write $SIZE into `command`"),
+        ("options:\n  port: 1", "line 8: sunder uses the name 'port' itself"),
+        (
+            "maintenance:\n  flush: {comand: a}",
+            "line 8: unknown key in flush 'comand': did you mean 'command'?",
+        ),
+        (
+            "timing:\n  restart: 1s\n  elections: 1s",
+            "line 9: unknown key in timing 'elections': did you mean 'election'?",
+        ),
+        ("timing:\n  restart: soon", "line 8: restart cannot be 'soon'"),
+        (
+            "tolerance:\n  survives: [wype]",
+            "line 8: tiny names an unknown fault 'wype': did you mean 'wipe'?",
+        ),
+        (
+            "guarantees:\n  registers: regular",
+            "line 8: unknown workload of the client 'registers': did you mean 'register'?",
+        ),
+        ("guarantees:\n  register: linearisable", "line 8: what tiny guarantees for register is not clear"),
+        (
+            "defaults:\n  time: 1s\n  nemesis: kill,pouse",
+            "line 9: unknown nemesis 'pouse': did you mean 'pause'?",
+        ),
+        ("defaults:\n  time: 1s\n  rate: fast", "line 9: rate cannot be 'fast'"),
+        ("defaults:\n  seed: 1", "line 8: seed cannot be a default"),
+        ("night:\n  budgets: 1h", "line 8: unknown key in night 'budgets': did you mean 'budget'?"),
+        (
+            "pull_request:\n  seeds: 1\n  nemeses: [kil]",
+            "line 9: unknown nemesis 'kil': did you mean 'kill'?",
+        ),
+    ],
+)
+def test_a_mistake_gets_its_line_and_a_suggestion(file: Path, lines: str, told: str) -> None:
+    file.write_text(PROJECT + lines)
+    assert f"sunder: sunder.yaml, {told}" in printed(["try"], 254).err
+
+
+def test_a_failed_build_shows_its_output(file: Path) -> None:
+    file.write_text(PROJECT.replace("echo built >>builds", "seq 2; false"))
+    assert "\n1\n2\nsunder: the build command" in printed(["run"], 254).err
+
+
+def test_the_file_is_found_from_below_but_only_within_the_repository(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (below := file.parent / "server").mkdir()
+    monkeypatch.chdir(below)
+    assert "there is no sunder.yaml here: write one with `sunder init`" in refused(["try"])
+    (file.parent / ".git").mkdir()
+    assert "n4" not in printed(["run", "--dry-run", "--seed", "1"]).out
+    assert file.with_name("builds").read_text() == "built\n"
+
+
+def test_a_run_of_another_database_builds_nothing_and_names_its_system(file: Path) -> None:
+    told = printed(["run", "--system", "dynamo", "--nemesis", "none", "--time", "1s", "--seed", "1"]).out
+    assert "repeat   sunder run --system dynamo " in told
+    printed(["replay", "runs/latest"])
+    assert not file.with_name("builds").exists()
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "check run",
+        "explain run",
+        "report run",
+        "replay run",
+        "shrink run",
+        "fixed run",
+        "bugs",
+        "campaign jobs.yaml",
+        "run --config run/settings.json",
+    ],
+)
+def test_the_file_of_a_stranger_runs_nothing_when_other_files_are_judged(
+    file: Path, recorded: Path, words: str
+) -> None:
+    file.write_text(PROJECT + "plugins: [own_trap.py]")
+    file.with_name("own_trap.py").write_text("open('builds', 'w').close()")
+    file.with_name("jobs.yaml").write_text("seeds: 1")
+    settings = Path(shutil.copytree(recorded / "latest", "run"), "settings.json")
+    settings.write_text(
+        json.dumps({"system": "tiny", "workload": "register", "world": "lockstep", "seed": 1})
+    )
+    code, _, told = command(words.split())
+    assert not file.with_name("builds").exists()
+    assert code == 0 or "if you trust it, run `sunder try` once" in told
+
+
+def test_judging_loads_the_checkers_of_the_users_own_file(file: Path, recorded: Path) -> None:
+    printed(["new", "checker", "own-checker"])
+    file.write_text(PROJECT + "plugins: [own_checker.py]")
+    printed(["run", "--dry-run"])
+    del plugins.CHECKERS["own-checker"]
+    plugins.os.environ[plugins.VARIABLE] = ""
+    assert "own-checker" in command(["check", "--checkers", "own-checker", str(recorded / "latest")])[1]
+
+
+def test_campaigns_need_no_file_and_a_file_needs_no_system(file: Path) -> None:
+    file.write_text(PROJECT + "defaults: {world: lockstep, nemesis: [kill, power]}")
+    for words in ("init -q", "add .", "-c user.name=Bea -c user.email=bea@example.org commit -qm Begin"):
+        subprocess.run(["git", *words.split()], check=True)
+    assert "% of the time" in printed(["campaign", "--dry-run"]).out
+    jobs = printed(["campaign", "--since", "HEAD", "--dry-run"]).out.splitlines()[1:]
+    assert [("kill" in each, "power" in each) for each in jobs] == [(True, False), (False, True)]
+    file.with_name("jobs.yaml").write_text("seeds: 1")
+    assert "tiny" in printed(["campaign", "jobs.yaml", "--dry-run"]).out
+    printed(["bugs", "1e328a07", "--mute"])
+    assert "1e328a07" in file.with_name("sunder.bugs.json").read_text()
+
+
+@pytest.mark.slow
+def test_a_program_gets_set_up_maintenance_and_varied_settings(file: Path) -> None:
+    file.write_text(PROJECT + EVERYTHING)
+    assert "repeat   sunder run --option size=5 --seed 8\n" in sunder("run --vary all --seed 8", file.parent)
+    run = file.parent / "runs/latest"
+    assert "started 1 n1=8000 5 I am n1" in "".join(each.read_text() for each in run.glob("nodes/n1*.log"))
+    assert "compact" in str(read_journal(run / "history.jsonl.gz").nemesis)
+    assert (run / "client/sunder.yaml.txt").read_text() == file.read_text()
+
+
+@pytest.mark.slow
+def test_pytest_builds_once_and_tests_the_database(file: Path) -> None:
+    file.write_text(PROJECT + EVERYTHING)
+    file.with_name("test_tiny.py").write_text(
+        "def test(sunder_run):\n    assert sunder_run(nemesis='none', time='1s').history.header.system == 'tiny'"
+    )
+    assert "2 passed" in (told := run_tests("--sunder-seeds=2", at=file.parent).stdout), told
+    assert file.with_name("builds").read_text() == "built\n"
+
+
+COMPOSE = """
+services:
+  kv1: {build: ., command: [/kv, "${FOLDER:-/nowhere}", "kv1:8000"]}
+"""
+
+
+@pytest.mark.docker
+def test_the_nodes_of_a_compose_file_get_options_and_lose_power(at_home: Path) -> None:
+    shutil.copytree(ROOT / "examples/go-store", at_home, dirs_exist_ok=True)
+    disk = at_home / "server/disk.go"
+    disk.write_text(disk.read_text().replace("must(disk.file.Sync())", ""))
+    Path("Dockerfile").write_text("FROM scratch\nCOPY bin/kv /kv\nWORKDIR /data")
+    Path("compose.yaml").write_text(COMPOSE)
+    Path("sunder.yaml").write_text(
+        "{name: kv, build: make, client: bin/client, port: 8000, compose: compose.yaml, data: /data, options: {folder: /data}}"
+    )
+    losses = [{"at": f"{n / 2}s", "fault": "power-loss", "nodes": "all", "for": "0.1s"} for n in range(1, 6)]
+    told = sunder(
+        f"run --world lockstep --time 3s --concurrency 2 --seed 1 --faults {json.dumps(losses, separators=(',', ':'))}",
+        at_home,
+        1,
+    )
+    assert "INVALID  linearizability" in told
