@@ -95,6 +95,82 @@ if TYPE_CHECKING:
     from sunder.workloads.workload import Declaration as Declaration
     from sunder.workloads.workload import Workload as Workload
 
+# The public API. docs/reference/api.md says what stays stable.
+__all__ = [
+    "CHECKERS",
+    "KEY",
+    "NAMESPACE",
+    "VALUE",
+    "Anomaly",
+    "Backups",
+    "Checker",
+    "Checks",
+    "Client",
+    "ClientProgram",
+    "Cluster",
+    "Compacted",
+    "Database",
+    "Declaration",
+    "Definite",
+    "Deployment",
+    "Diagnostics",
+    "Docker",
+    "Emulator",
+    "ExpectedExit",
+    "Fault",
+    "FaultScript",
+    "Format",
+    "Generator",
+    "History",
+    "Indefinite",
+    "Inspector",
+    "Kubernetes",
+    "Lockstep",
+    "Maintenance",
+    "Marking",
+    "Membership",
+    "Model",
+    "Node",
+    "Now",
+    "Op",
+    "Part",
+    "Participant",
+    "Position",
+    "RealWorld",
+    "Releases",
+    "Replication",
+    "Result",
+    "Scope",
+    "Siblings",
+    "Simulated",
+    "Simulator",
+    "Ssh",
+    "Test",
+    "Timing",
+    "Tolerance",
+    "UsageError",
+    "Valid",
+    "Verdict",
+    "Workload",
+    "World",
+    "always",
+    "botocore_operations",
+    "check",
+    "conclude",
+    "dependency_graph",
+    "earlier",
+    "keys",
+    "maintenance",
+    "operation",
+    "option",
+    "real_time_graph",
+    "replay",
+    "run",
+    "session_graph",
+    "sometimes",
+    "version_graph",
+]
+
 # In a checkout, `store` and the other parts are symbolic links in this folder. Import them from their real paths,
 # because git and the breakpoints of debuggers use those paths.
 if os.path.islink(os.path.join(__path__[0], "store")) or not os.path.isdir(
@@ -156,13 +232,14 @@ PUBLIC = {
     "workloads.markers": ("Marking",),
     "workloads.workload": ("Declaration", "Workload"),
 }
-"""The public names of each module. The shipped plugins add a few."""
+"""The modules that define the names in `__all__`. The shipped plugins provide a few more."""
 
 REMOVED = {
     "System": "sunder.Database",
     "Behavior": "sunder.Timing or sunder.Replication",
     "Administration": "sunder.Membership or sunder.Backups",
 }
+"""Former public names, each with its replacement."""
 
 
 def run(

@@ -56,7 +56,7 @@ def test_the_caller_can_say_what_registers_held_at_first() -> None:
     assert sunder.check(events, initial=None).verdict == "invalid"
 
 
-@pytest.mark.parametrize("name", [name for names in sunder.PUBLIC.values() for name in names])
+@pytest.mark.parametrize("name", sunder.__all__)
 def test_every_public_name_has_a_help_text(name: str) -> None:
     described = getattr(sunder, name)
     assert described.__doc__
@@ -93,11 +93,6 @@ def test_a_data_frame_is_judged_and_missing_values_become_none() -> None:
 def test_an_invalid_history_is_refused_with_one_sentence() -> None:
     with pytest.raises(sunder.UsageError, match="completes :read, which it has not invoked"):
         sunder.check(operations(1)[3:])
-
-
-def test_every_public_name_can_be_used() -> None:
-    for names in sunder.PUBLIC.values():
-        assert all(getattr(sunder, name) is not None for name in names)
 
 
 def test_importing_the_package_loads_nothing_heavy() -> None:

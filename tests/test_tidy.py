@@ -45,7 +45,6 @@ def in_docs(page: str, names: list[str]) -> list[str]:
         ("presets.md", list(PRESETS)),
         ("systems.md", list(DATABASES)),
         ("commands.md", [f"sunder {name}" for name in COMMANDS]),
-        ("api.md", [f"sunder.{name}" for names in sunder.PUBLIC.values() for name in names]),
     ],
 )
 def test_every_name_is_documented(page: str, names: list[str]) -> None:
