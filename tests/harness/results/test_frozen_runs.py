@@ -1,0 +1,48 @@
+"""Run folders that earlier versions wrote can still be judged, shown and replayed.
+
+Each archive in `frozen_runs/` is named after the version or commit that wrote it, and its verdict. Never rewrite one:
+if a test fails, make the code read the old format. Add a valid and an invalid run for each release:
+
+    sunder run --time 3s --rate 30 --nodes 3 --seed 1 --mutant lww-wall-clock    # valid: --workload register, no mutant
+    tar -C runs/latest --exclude report.html -cJf tests/harness/results/frozen_runs/0.1.0-invalid.tar.xz .
+"""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+from commands import printed, python
+
+import sunder
+
+ARCHIVES = sorted(Path(__file__).with_name("frozen_runs").iterdir())
+
+
+@pytest.fixture(params=ARCHIVES, ids=lambda archive: archive.name)
+def frozen(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    """An unpacked run folder, whose name is its verdict."""
+    folder = tmp_path / request.param.name.removesuffix(".tar.xz").rpartition("-")[2]
+    folder.mkdir()
+    subprocess.run(["tar", "-xf", request.param, "-C", folder], check=True)
+    return folder
+
+
+def test_an_old_history_keeps_its_verdict_with_and_without_its_folder(frozen: Path, tmp_path: Path) -> None:
+    assert sunder.check(frozen).verdict == frozen.name
+    history = (frozen / "history.jsonl.gz").rename(tmp_path / "history.jsonl.gz")
+    assert sunder.check(history).verdict == frozen.name
+
+
+def test_an_old_run_is_explained_and_gets_a_report(frozen: Path) -> None:
+    code, words = {"valid": (0, "no anomaly"), "invalid": (1, "set_full/lost")}[frozen.name]
+    assert words in printed(["explain", str(frozen)], code).out
+    printed(["report", str(frozen)])
+    assert (frozen / "report.html").is_file()
+
+
+@pytest.mark.slow
+def test_an_old_run_can_be_replayed(frozen: Path, tmp_path: Path) -> None:
+    done = python("-m", "sunder", "replay", frozen, at=tmp_path)  # a planted bug needs its own process
+    assert done.returncode == 0, done.stdout + done.stderr
