@@ -1,0 +1,25 @@
+# The checks that every commit must pass (docs/reference/tests.md).
+name: CI
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.event.pull_request.number || github.sha }}
+  cancel-in-progress: true
+
+jobs:
+  run:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 75 # a new machine first downloads everything, and builds the images
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # .ci/changes.py reads the log
+          persist-credentials: false
+      - run: .github/in-debian .ci/run
