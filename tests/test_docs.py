@@ -163,7 +163,7 @@ def test_every_exception_is_still_needed() -> None:
     assert set(NOT_HERE) == words - {"", "output"}
 
 
-@pytest.mark.parametrize("page", [*PAGES, ROOT / "ARCHITECTURE.md"], ids=lambda page: page.stem)
+@pytest.mark.parametrize("page", sorted({*PAGES, *ROOT.glob("*.md")}), ids=lambda page: page.stem)
 def test_every_link_leads_somewhere(page: Path) -> None:
     text = page.read_text("utf-8")
     links = re.findall(r"\]\(([^)\s#]*)(?:#([^)\s]*))?\)", text)
