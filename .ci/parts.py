@@ -163,6 +163,13 @@ NIGHT = (
         minutes_max=120,
     ),
     Part(
+        "tutorial",
+        "the tutorial at its full length",
+        Suite("nightly docker", path="tests/harness/cli/test_tutorial.py", options="-n 0"),
+        "image",
+        minutes_max=40,
+    ),
+    Part(
         "more-containers",
         "the long tests in containers",
         Suite("nightly docker", options="-n 3"),
@@ -175,14 +182,6 @@ NIGHT = (
         Suite("nightly docker alone", options="-n 0"),
         "image",
         minutes_max=30,
-    ),
-    Part(
-        "go-example",
-        "the tests of examples/go-store, as its README runs them",
-        (
-            'cp -r examples/go-store "${copy:=$(mktemp -d)}" && cd "$copy/go-store" && make && pytest -q && rm -r "$copy"',
-        ),
-        "compose image",
     ),
     Part(
         "benchmarks",
@@ -224,13 +223,14 @@ NIGHT = (
         "long-benchmarks",
         "the benchmarks that take a quarter of an hour or more",
         benchmarks(
+            "bench_first_bug.py",
             "bench_growth.py run",
             "bench_growth.py check",
             'bench_guilty_commit.py "$(mktemp -d "$CI_NIGHT/guilty-commit.XXX")"',
             "bench_pull_request.py",
             "bench_soak.py",
         ),
-        "compose image",
+        "compose image drivers",
         minutes_max=240,
     ),
     Part(

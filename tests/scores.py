@@ -1,4 +1,4 @@
-"""Measures which planted bugs the tests find, and updates the scores in README.md and docs/reference/mutants.md: `python tests/scores.py`.
+"""Measures which planted bugs the tests find, and updates the scores in docs/reference/mutants.md: `python tests/scores.py`.
 
 This takes some minutes. For each bug, runs the settings that should expose it until the right checker reports it.
 """
@@ -82,12 +82,12 @@ def table(scores: Sequence[Score]) -> str:
 
 
 def write(scores: Sequence[Score], folder: Path) -> None:
-    """Updates README.md and docs/reference/mutants.md in `folder`."""
-    for name, more in (("README.md", ""), ("docs/reference/mutants.md", f"\n\n{table(scores)}")):
-        page = folder / name
-        content = rf"\g<1>{headline(scores)}{more}\n\g<2>"
-        text = re.sub(r"(?s)(<!-- score -->\n).*?(<!-- end -->)", content, page.read_text("utf-8"))
-        page.write_text(text, "utf-8")
+    """Updates docs/reference/mutants.md in `folder`."""
+    page = folder / "docs/reference/mutants.md"
+    content = rf"\g<1>{headline(scores)}\n\n{table(scores)}\n\g<2>"
+    page.write_text(
+        re.sub(r"(?s)(<!-- score -->\n).*?(<!-- end -->)", content, page.read_text("utf-8")), "utf-8"
+    )
 
 
 if __name__ == "__main__":

@@ -29,6 +29,9 @@ PAGES = [
     *sorted(set(ROOT.glob("docs/*/*.md")) - set(ROOT.glob("docs/decisions/*"))),
 ]
 
+TUTORIAL = ROOT / "docs/start/tutorial.md"
+"""test_tutorial.py runs this page."""
+
 NOT_HERE = {
     "tests": "runs tests of the project, this one among them",
     "night": "takes as long as a night has, or a good part of it",
@@ -40,7 +43,7 @@ NOT_HERE = {
 }
 
 SHORT = {"SUNDER_TIME": "8s", "SUNDER_NEMESIS_INTERVAL": "1s"}
-"""Makes the runs of the README shorter. Those in docs/start/first-minute.md keep their length."""
+"""Makes the runs of the README shorter."""
 
 LONG = ("api-workload", "commands", "maintenance", "rare-branches", "reproducing")
 """The pages whose commands take more than ten seconds. They run at night."""
@@ -112,7 +115,7 @@ def play(page: Path, folder: Path, **variables: str) -> None:
         if fence.language != "sh" or fence.word:
             continue
         asked = commands(fence.text)
-        script = PREAMBLE + "".join(f"{command}ended\n" for command in asked)
+        script = PREAMBLE + "".join(f"{command}ended\n" for command in asked) + "pwd"
         run = subprocess.run(
             ["bash", "-c", here(script, ports)],
             cwd=folder,
@@ -123,6 +126,7 @@ def play(page: Path, folder: Path, **variables: str) -> None:
             check=False,
         )
         printed = run.stdout
+        folder = Path(printed.rpartition(">\n")[2].partition("\n")[0])  # the block may have changed it
         assert "Traceback" not in printed, f"{where}:\n{printed}"
         codes = [int(code) for code in ENDED.findall(printed)]
         assert codes == [code_of(command) for command in asked], f"{where}:\n{fence.text}\n{printed}"
@@ -142,6 +146,7 @@ def test_the_commands_of_the_readme_work(tmp_path: Path) -> None:
     [
         pytest.param(page, id=page.stem, marks=pytest.mark.nightly if page.stem in LONG else pytest.mark.slow)
         for page in pages()[1:]
+        if page != TUTORIAL
     ],
 )
 def test_every_command_in_the_docs_works(page: Path, tmp_path: Path) -> None:

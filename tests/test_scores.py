@@ -35,11 +35,10 @@ def test_the_table_marks_missed_bugs() -> None:
 
 def test_the_scores_replace_those_in_the_docs(tmp_path: Path) -> None:
     (tmp_path / "docs" / "reference").mkdir(parents=True)
-    for name in ("README.md", "docs/reference/mutants.md"):
-        shutil.copy(top() / name, tmp_path / name)
+    page = Path(shutil.copy(top() / "docs/reference/mutants.md", tmp_path / "docs/reference"))
     scores.write([MISSED], tmp_path)
-    assert "0 of 1 planted bugs found.\n<!-- end -->" in (tmp_path / "README.md").read_text()
-    assert "| `hint-pop-first` | not in 50 |" in (tmp_path / "docs" / "reference" / "mutants.md").read_text()
+    assert "0 of 1 planted bugs found.\n" in page.read_text()
+    assert "| `hint-pop-first` | not in 50 |" in page.read_text()
 
 
 @pytest.mark.slow

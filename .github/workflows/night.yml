@@ -31,9 +31,9 @@ jobs:
           - emulated
           - published-bugs
           - databases
+          - tutorial
           - more-containers
           - more-alone
-          - go-example
           - benchmarks
           - repeats
           - long-benchmarks

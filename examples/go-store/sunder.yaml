@@ -19,7 +19,7 @@ night: {budget: 2h}
 pull_request:   # a short run must not wait until the seed chooses the right faults
   seeds: 1 new
   shrink: false
-  defaults: {dense: false, concurrency: 3, time: 2s, rate: 40}
+  defaults: {concurrency: 3, time: 2s, rate: 40}
   settings:
     - keys: 1
       faults:

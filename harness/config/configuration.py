@@ -201,6 +201,9 @@ def complete_settings(chosen: Mapping[str, Any]) -> dict[str, Any]:
     if world := find_implied_world(chosen):
         chosen.setdefault("world", world)
     usual = defaults(*(chosen.get(key) for key in ("preset", "world", "system")))
+    workload = WORKLOADS.get(chosen.get("workload") or usual.get("workload", ""))
+    if any(map(chosen.get, ("faults", "rounds", "outage_max"))) or (workload and not workload.can_pause):
+        usual.pop("dense", None)  # a project's default must not rule out what the user asks for
     if chosen.get("vary") == (ALL,):  # what the user has chosen stays
         names = list_variables(chosen.get("system") or usual.get("system", BUILT_IN))
         free = tuple(
@@ -444,7 +447,7 @@ def flags(s: Settings, *, also: Iterable[str] = ()) -> list[str]:
         if o.key == "options":
             words += _flag(o, changed)
         elif o.key in always or value != usual.get(o):
-            words += _flag(o, value)
+            words += _flag(o, False if value is None and usual.get(o) is True else value)
     return words
 
 

@@ -13,16 +13,16 @@ import shutil
 import subprocess
 import sys
 import time
+from collections.abc import Mapping
 from pathlib import Path
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "go-store"
 
 CAMPAIGN = """
-build: make
 budget: 40m
 shrink: false
 workers: 4
-defaults: {system: program, workload: register, nodes: 1, time: 7s, rate: 15, concurrency: 2, keys: 5}
+defaults: {world: docker, nodes: 1, time: 7s, rate: 15, concurrency: 2, keys: 5}
 seeds: 3 new
 settings:
   - faults: [{at: 2s, fault: power-loss, nodes: all, for: 0.1s}]
@@ -32,15 +32,21 @@ settings:
 CLOCKS = "  - faults: [{at: 2s, fault: skew, offsets: {n1: -60s}, for: 4s}]\n"
 
 IN_COMPOSE = """
-build: make
 budget: 40m
 workers: 2
-defaults: {system: compose, workload: register, time: 7s, rate: 15, concurrency: 3, keys: 5}
+defaults: {time: 7s, rate: 15, concurrency: 3, keys: 5}
 seeds: 1 new
 settings:
   - faults: [{at: 2s, fault: skew, offsets: {kv1: -60s}, for: 4s}]
 """
 """The nodes come from the compose file, and the search starts from the shrunk run."""
+
+COMPOSE_FILES = {
+    "sunder.yaml": "{name: kv, build: make, client: bin/client, port: 8000, compose: compose.yaml}",
+    "Dockerfile": 'FROM scratch\nCOPY bin/kv /kv\nWORKDIR /data\nCMD ["/kv", "/data", "kv1:8000,kv2:8000,kv3:8000"]',
+    ".dockerignore": "runs",
+    "compose.yaml": "services: {kv1: {build: .}, kv2: {build: .}, kv3: {build: .}}",
+}
 
 NO_FSYNC = ("Write faster", "server/disk.go", "\t\tmust(disk.file.Sync())\n", "")
 WALL_CLOCK = (
@@ -53,10 +59,14 @@ WALL_CLOCK = (
 class Project:
     """A copy of the example in a new git repository."""
 
-    def __init__(self, folder: Path, campaign: str) -> None:
+    def __init__(self, folder: Path, campaign: str = "", files: Mapping[str, str] = {}) -> None:
+        """Without a `campaign`, it uses the example's check of pull requests."""
         self.folder = folder
+        self.words = ["short.yaml", "--plugin", "sunder.yaml"] if campaign else []
+        self.results = folder / "runs" / ("short" if campaign else "kv-pull-request")
         shutil.copytree(EXAMPLE, folder, ignore=shutil.ignore_patterns("bin", "runs", "__pycache__"))
-        (folder / "short.yaml").write_text(campaign)
+        for name, text in {"short.yaml": campaign, **files}.items():
+            (folder / name).write_text(text)
         self.git("init", "--quiet", "--initial-branch", "main")
         self.git("add", "--all")
         self.git("commit", "--quiet", "--message", "Begin")
@@ -84,9 +94,9 @@ class Project:
 
     def campaign(self, *words: str) -> tuple[int, list[str]]:
         """Returns the exit code, and for each bug its commit, `main` if it is inherited, or `?`."""
-        command = [sys.executable, "-m", "sunder", "campaign", "short.yaml", "--plugin", "kv.py", *words]
+        command = [sys.executable, "-m", "sunder", "campaign", *self.words, *words]
         code = subprocess.run(command, cwd=self.folder, check=False).returncode
-        night = self.folder / "runs/short/night.json"
+        night = self.results / "night.json"
         bugs = json.loads(night.read_text())["bugs"] if night.is_file() else []
         return code, [b["commit"]["id"] if b["commit"] else "main" if b["accepted"] else "?" for b in bugs]
 
@@ -101,7 +111,7 @@ def night(folder: Path, before: int) -> bool:
 
 
 def night_in_compose(folder: Path) -> bool:
-    project = Project(folder, IN_COMPOSE)
+    project = Project(folder, IN_COMPOSE, COMPOSE_FILES)
     _, guilty = (project.change(*change) for change in WALL_CLOCK)
     project.change_harmlessly(1)
     return project.campaign() == (1, [guilty])

@@ -14,7 +14,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import psutil
-from bench_guilty_commit import EXAMPLE, NO_FSYNC, Project
+from bench_guilty_commit import NO_FSYNC, Project
 
 CPU_SECONDS_MAX = 120
 
@@ -34,12 +34,12 @@ def measure_cpu() -> float:
 
 
 def play(scene: str, folder: Path) -> bool:
-    project = Project(folder, (EXAMPLE / "pull-request.yaml").read_text())
+    project = Project(folder)
     project.git("checkout", "--quiet", "-b", "feature")
     if scene == "harmless":
         project.change_harmlessly(1)
     wanted = (0, []) if scene == "harmless" else (1, [project.change(*BUGS[scene])])
-    began, junit = measure_cpu(), folder / "runs/short/junit.xml"
+    began, junit = measure_cpu(), project.results / "junit.xml"
     with ThreadPoolExecutor() as threads:
         check = threads.submit(project.campaign, "--since", "main", "--workers", "1")
         while not (junit.exists() or check.done()):

@@ -41,8 +41,6 @@ CONTROL = "etcd-3.7.5"
 """The current release. The last ones of 3.5 still have one of the 13 bugs."""
 CAMPAIGNS = {"etcd-3.5.2": 5, "etcd-3.5.5": 5, "etcd-3.5.17": 5, CONTROL: 6}
 
-BUILD = 'go mod init etcd; go get "go.etcd.io/etcd/$2/v3@v$1" && CGO_ENABLED=0 go build -o "$3" "go.etcd.io/etcd/$2/v3"'
-
 COST = "seconds"
 """The file that a campaign gets when it has ended, with its duration. `getrusage` reports about a sixth less for a busy core."""
 
@@ -117,10 +115,11 @@ def prepare(folder: Path) -> None:
     """Builds the missing releases, and freezes the class of the database."""
     for release in CAMPAIGNS:
         (place := folder / "releases" / release).mkdir(parents=True, exist_ok=True)
-        for module, program in (("server", "etcd"), ("etcdutl", "etcdutl")):
-            if not (place / program).exists():
-                words = ["sh", "-c", BUILD, "build", release.removeprefix("etcd-"), module, program]
-                subprocess.run(words, cwd=place, check=True)
+        if not (place / "etcdutl").exists():
+            subprocess.run(
+                [TOP / "examples/bugs/build-etcd", release.removeprefix("etcd-"), place.absolute()],
+                check=True,
+            )
     frozen, present = folder / "etcd.py", (TOP / "harness/databases/etcd.py").read_bytes()
     if frozen.exists() and frozen.read_bytes() != present:
         sys.exit(f"etcd's class differs from {frozen}, so this is another score: use another folder")
@@ -212,7 +211,7 @@ def find_campaigns(bug: Bug, runs: Iterable[Run]) -> Counter[str]:
 
 
 def describe_score(runs: Sequence[Run]) -> str:
-    """Returns the table of the README: the bugs that were found, and by how many campaigns."""
+    """Returns a headline, and a table of the bugs that were found, and by how many campaigns."""
     rows = [
         f"| {bug.link} | {bug.harm} | "
         + ", ".join(
@@ -261,7 +260,7 @@ def describe_rest(runs: Sequence[Run], totals: Mapping[str, Counter[str]]) -> st
 def write_pages(runs: Sequence[Run], totals: Mapping[str, Counter[str]], top: Path) -> None:
     score = describe_score(runs)
     for name, text in (
-        ("README.md", score),
+        ("README.md", score.partition("\n")[0]),
         ("docs/reference/score.md", f"{score}\n\n{describe_rest(runs, totals)}"),
     ):
         before, _, rest = (top / name).read_text("utf-8").partition("<!-- unaimed -->\n")

@@ -7,9 +7,10 @@ from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.config.project.file import Command, Content, Value
 from sunder.harness.core.client import Node
 from sunder.harness.core.database import Database
+from sunder.harness.worlds.nodes.program import FOLDER
 
 OF_NODE = ("NODE", "NUMBER", "ADDRESS", "PORT")
-OF_CLUSTER = ("DATA", "FIRST", "PEERS", "OTHERS")
+OF_CLUSTER = ("DATA", "FILES", "FIRST", "PEERS", "OTHERS")
 
 
 def list_options(content: Content, database: Database) -> dict[str, str]:
@@ -27,6 +28,7 @@ def list_variables(content: Content, database: Database, node: Node, nodes: Sequ
     peers = {each.name: substitute(content.peer, describe(each)) for each in nodes}
     return describe(node) | {
         "DATA": database.data,
+        "FILES": FOLDER,
         "FIRST": nodes[0].address,
         "PEERS": content.separator.join(peers.values()),
         "OTHERS": content.separator.join(peer for name, peer in peers.items() if name != node.name),

@@ -278,10 +278,8 @@ def test_the_missing_fsync_of_the_go_example_is_found_replayed_and_shrunk(tmp_pa
     place = Path(shutil.copytree(ROOT / "examples/go-store", tmp_path / "kv"))
     disk = place / "server/disk.go"
     disk.write_text(disk.read_text().replace("must(disk.file.Sync())", ""))
-    subprocess.run(["make", "-s"], cwd=place, check=True)
-    run, replay, shrink = re.findall(
-        r"(?m)^sunder (\w+ .*--plugin kv.py.*?) +#", (place / "README.md").read_text()
-    )
+    run, replay = "run --nemesis power --seed 1", "replay runs/latest"
+    shrink = "shrink runs/latest --emit test_loss.py"
     assert "a second run gave the same history" in sunder(run, place, 1)
     printed = sunder(replay, place, TMUX_PANE="%" * 99)
     assert "REPRODUCED  byte for byte" in printed and "changed since" not in printed
