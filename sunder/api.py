@@ -34,8 +34,8 @@ OWN_MODEL = "model"
 def run(test: Test | None, options: Mapping[str, Any], *, runs: str | Path | None, again: bool) -> Result:
     from sunder.harness.config import configuration, plugins
     from sunder.harness.config.build import build_test, label
+    from sunder.harness.config.loading import choose_system
     from sunder.harness.config.objects import make_settings
-    from sunder.harness.config.project.loading import choose_system
     from sunder.harness.core import execution
 
     if test is None:

@@ -22,8 +22,8 @@ from sunder.harness.common.decoding import decode
 from sunder.harness.common.errors import UsageError, positive_seconds, refuse_unknown
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration
+from sunder.harness.config.loading import choose_system
 from sunder.harness.config.objects import world_settings
-from sunder.harness.config.project.loading import choose_system
 from sunder.harness.config.registry import DATABASES, MissingDriver, find_world, fitting, options_of_system
 from sunder.harness.config.settings import BUILT_IN, SEED_MAX, Settings
 from sunder.harness.worlds.containers.world import ContainerWorld

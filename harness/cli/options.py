@@ -65,7 +65,7 @@ def load_named_plugins(arguments: Sequence[str]) -> None:
 
 def _load_plugins(context: object, parameter: object, names: tuple[str, ...]) -> None:
     if names:
-        from sunder.harness.config.project import loading
+        from sunder.harness.config import loading
 
         for name in names:
             loading.load(name)

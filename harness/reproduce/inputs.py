@@ -15,8 +15,8 @@ from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.configuration import read as read_settings
 from sunder.harness.config.configuration import settings_of as settings_from
+from sunder.harness.config.loading import choose_system
 from sunder.harness.config.objects import make_test, world_settings
-from sunder.harness.config.project.loading import choose_system
 from sunder.harness.config.registry import WORLDS, find_world, options_of_system
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.plan import families_in

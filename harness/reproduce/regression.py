@@ -6,8 +6,8 @@ from unittest import SkipTest
 
 from msgspec.structs import replace
 
+from sunder.harness.config.loading import load
 from sunder.harness.config.plugins import load_all
-from sunder.harness.config.project.loading import load
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import replaying, rounds

@@ -35,10 +35,9 @@ from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
 from sunder.harness.common.building import BuildFailed
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config import plugins
+from sunder.harness.config import loading, plugins
 from sunder.harness.config.configuration import list_options
 from sunder.harness.config.objects import list_own_options
-from sunder.harness.config.project import loading
 from sunder.harness.config.registry import WORLDS
 from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs.apply import freeze_code

@@ -21,8 +21,7 @@ from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import count_cores
-from sunder.harness.config import plugins
-from sunder.harness.config.project import loading
+from sunder.harness.config import loading, plugins
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.failure_names import find_worst
 from sunder.harness.planted_bugs import apply

@@ -22,8 +22,8 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration, fault_schedule, plugins
 from sunder.harness.config.build import build_test
+from sunder.harness.config.loading import choose_system
 from sunder.harness.config.objects import list_own_options, make_test
-from sunder.harness.config.project.loading import choose_system
 from sunder.harness.config.registry import DATABASES, WORLDS, find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.config.variation import draw_settings

@@ -11,9 +11,8 @@ from sunder.harness.cli.settings_options import WithSettings
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option
-from sunder.harness.config import configuration, plugins
+from sunder.harness.config import configuration, loading, plugins
 from sunder.harness.config.build import build_test
-from sunder.harness.config.project import loading
 from sunder.harness.config.project.database import NODES
 from sunder.harness.config.project.place import FILE
 from sunder.harness.config.registry import DEFAULTS

@@ -19,7 +19,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import build_test
-from sunder.harness.config.project.loading import choose_system
+from sunder.harness.config.loading import choose_system
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Result
 from sunder.harness.plugins.api import reference as differences

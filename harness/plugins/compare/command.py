@@ -11,7 +11,7 @@ from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.build import build_test
-from sunder.harness.config.project.loading import choose_system
+from sunder.harness.config.loading import choose_system
 from sunder.harness.config.settings import Settings
 from sunder.harness.plugins.compare import measured, plan
 from sunder.harness.plugins.compare.measured import summary
