@@ -22,7 +22,7 @@ from sunder.harness.core.client import Node
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import ELSEWHERE, Database
 from sunder.harness.core.maintenance import maintenance
-from sunder.harness.core.parts import Deployment, Part
+from sunder.harness.core.parts import Deployment
 from sunder.workloads import WORKLOADS
 
 NODES = 3
@@ -170,7 +170,7 @@ def _read_maintenance(project: ProjectFile) -> dict[str, Maintenance]:
     return found
 
 
-def _make_parts(project: ProjectFile) -> Iterator[tuple[str, Part]]:
+def _make_parts(project: ProjectFile) -> Iterator[tuple[str, Any]]:
     content = project.content
     for section, topic in SECTIONS.items():
         kinds = {name: each for name, each in get_type_hints(topic).items() if name not in ONLY_IN_PYTHON}

@@ -37,7 +37,7 @@ def number_objects() -> None:
 def _hashes_by_address(kind: Any) -> bool:
     if type not in type(kind).__mro__:  # `isinstance` would run the code of proxies
         return False
-    if vars(kind).get("_is_protocol"):  # it would then require the method, and reject every dict
+    if kind.__dict__.get("_is_protocol"):  # it would then require the method, and reject every dict
         return False
     has_own = any("__hash__" in vars(base) for base in kind.__mro__[:-1])
     return bool(kind.__weakrefoffset__) and not (has_own or issubclass(kind, type))
