@@ -4,7 +4,7 @@ A bug needs a few events in the right order, and nobody knows how far apart. So 
 election timeout, and each order of magnitude is equally likely. Some steps wait for an acknowledged write instead of a time.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from msgspec.structs import replace
 
@@ -76,9 +76,9 @@ class DenseStrikes(Strikes):
     ends_on_time = False
 
     def __init__(
-        self, weights: Mapping[str, int], scope: Scope, draw: Draw, *, election_ns: int, failover_ns: int
+        self, families: Collection[str], scope: Scope, draw: Draw, *, election_ns: int, failover_ns: int
     ) -> None:
-        super().__init__(weights, scope, draw, varied=True, in_rounds=True)
+        super().__init__(families, scope, draw, in_rounds=True)
         self._election_ns, self._failover_ns = election_ns, failover_ns
         self._delays_ns = election_ns // 20, 3 * election_ns
         self._lengths = choose(LENGTHS, draw, "lengths")
@@ -178,7 +178,7 @@ class DenseStrikes(Strikes):
         wait_ns = min(POINT_WAIT * self._election_ns, WAIT_NS_MAX)
         fault = replace(fault, wait_ns=wait_ns, during="" if is_first else "faults")
         # On real nodes, faults on clocks use ptrace too, and a process can have only one tracer.
-        if isinstance(fault, HoldAtPoint) and "clock" not in self._weights and self._is("lasts", 2):
+        if isinstance(fault, HoldAtPoint) and "clock" not in self._allowed and self._is("lasts", 2):
             hold_ns = min(self._span(LASTING_HOLD, "hold"), HOLD_NS_MAX)
             self._held_until_ns = max(self._held_until_ns, at_ns + hold_ns)
             return [TimedFault(0, replace(fault, hold_ns=hold_ns, lasting=True))]
@@ -247,7 +247,7 @@ class DenseStrikes(Strikes):
     def _list_away(self) -> list[str]:
         """Returns the families of this run that can take away any node, if a majority then remains."""
         nodes = self._scope.nodes
-        possible = (f for f in AWAY if f in self._weights and {*nodes} <= {*self._scope.of(f, self._part)})
+        possible = (f for f in AWAY if f in self._allowed and {*nodes} <= {*self._scope.of(f, self._part)})
         return [*possible] if len(nodes) >= series.STAGES_NODES_MIN else []
 
     def _take_away(self, node: str, target: str, *, alive: bool = False) -> Disruption:

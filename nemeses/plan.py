@@ -3,7 +3,7 @@
 The whole plan is made before the run starts, and depends only on the seed. `sunder run --dry-run` prints it.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 import msgspec
 
@@ -61,20 +61,6 @@ def parts(time_ns: int, interval_ns: int) -> list[tuple[int, int]]:
     return list(zip([0, *(end + QUIET_INTERVALS * interval_ns for end in ends[:-1])], ends, strict=True))
 
 
-WEIGHTS = (0, 1, 2, 4)
-
-
-def swarm(families: tuple[str, ...], draw: Draw) -> dict[str, int]:
-    """Chooses at random how often each family strikes in this run. Some families are left out, but never all.
-
-    Some bugs appear only in the absence of certain faults (Groce et al., "Swarm testing", ISSTA 2012).
-    """
-    weights = {f: WEIGHTS[draw("swarm", f) % len(WEIGHTS)] for f in families}
-    if families and not any(weights.values()):
-        weights[shuffle_items(families, draw, "swarm-only")[0]] = 1
-    return {f: weight for f, weight in weights.items() if weight}
-
-
 class Scope(msgspec.Struct, frozen=True, kw_only=True):
     """The nodes and keys that the faults of a run may hit."""
 
@@ -94,7 +80,7 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
     rejoins: bool = False
     """Whether a node can leave the cluster, and join it again with an empty disk."""
     keys: tuple[str, ...] = ()
-    """Keys whose home replicas a partition may cut off. Only `varied` plans use them."""
+    """Keys whose home replicas a partition may cut off. Only plans in rounds use them."""
     clients: int = 1
     """The number of clients, which are numbered from 0."""
     leader: bool = False
@@ -118,13 +104,12 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def scheme(
-    weights: Mapping[str, int],
+    families: Collection[str],
     scope: Scope,
     windows: list[tuple[int, int]],
     interval_ns: int,
     draw: Draw,
     *,
-    varied: bool = False,
     in_rounds: bool = False,
 ) -> list[TimedFault]:
     """Plans the faults of a run: a burst about every `interval_ns`.
@@ -133,13 +118,13 @@ def scheme(
 
     In a burst, one to three families strike shortly after one another, so that their faults overlap. A family strikes
     again only after its last fault was healed. At any time, at most one family affects processes and disks.
-    Membership changes are not undone. `varied` adds crash loops, and partitions around the home replicas of a key.
+    Membership changes are not undone.
 
     If the plan is `in_rounds`, each burst begins when the one before it is healed, and most of them end with a Settle.
-    Crashes are then often short, and often come in stages. It lasts longer than its parts if a family would
-    otherwise never strike.
+    Crashes are then often short, and often come in stages or loops. Some partitions cut off the home replicas of a key.
+    It lasts longer than its parts if a family would otherwise never strike.
     """
-    return plan_parts(Strikes(weights, scope, draw, varied=varied, in_rounds=in_rounds), windows, interval_ns)
+    return plan_parts(Strikes(families, scope, draw, in_rounds=in_rounds), windows, interval_ns)
 
 
 def plan_parts(strikes: "Strikes", windows: list[tuple[int, int]], interval_ns: int) -> list[TimedFault]:
@@ -207,16 +192,13 @@ class Strikes:
     ends_on_time = True
     """Whether the end of the run cuts the last round short."""
 
-    def __init__(
-        self, weights: Mapping[str, int], scope: Scope, draw: Draw, *, varied: bool, in_rounds: bool
-    ) -> None:
-        self._weights = dict(weights)
+    def __init__(self, families: Collection[str], scope: Scope, draw: Draw, *, in_rounds: bool) -> None:
+        self._allowed = tuple(families)
         self._scope = scope
         self._draw = draw
-        self._varied = varied or in_rounds
         self.in_rounds = in_rounds
         self._delays_ns = series.DELAYS_NS
-        self._struck = dict.fromkeys(weights, 0)
+        self._struck = dict.fromkeys(families, 0)
         self._burst: int = 0
         self.number: int = 0
 
@@ -261,7 +243,7 @@ class Strikes:
 
     def _list_families(self) -> list[str]:
         """Returns the families that have nodes to hit."""
-        return [f for f in self._weights if f == "membership" or self._scope.of(f, self._part)]
+        return [f for f in self._allowed if f == "membership" or self._scope.of(f, self._part)]
 
     def _is_family_owed(self) -> bool:
         return not all(self._struck[f] for f in self._list_families())
@@ -272,9 +254,8 @@ class Strikes:
         families = self._list_families()
         self._burst += 1
         burst = self._burst
-        # Families that have not struck yet come first. Then come the families that have struck least in relation to
-        # their weight. So every requested family strikes, even in a short run.
-        order = sorted(families, key=lambda f: (self._turn(f), draw("burst-order", burst, f), f))
+        # The families that have struck least come first. So every requested family strikes, even in a short run.
+        order = sorted(families, key=lambda f: (self._struck[f], draw("burst-order", burst, f), f))
         count = between(1, min(3, len(families)), draw, "burst-size", burst) if families else 0
         for name in order[:count]:
             start = at_ns + draw("burst-offset", burst, name) % (interval_ns // 4 + 1)
@@ -283,9 +264,6 @@ class Strikes:
             if start < min(self._end_ns, at_ns + interval_ns):
                 self._strike(name, start, interval_ns)
         return between(interval_ns * 3 // 4, interval_ns * 5 // 4, draw, "burst-gap", burst)
-
-    def _turn(self, name: str) -> tuple[bool, float]:
-        return self._struck[name] > 0, self._struck[name] / self._weights[name]
 
     def _strike(self, name: str, start: int, interval_ns: int) -> None:
         draw = self._draw
@@ -331,7 +309,7 @@ class Strikes:
         if not self._can_stagger(name) or len(nodes) < series.STAGES_NODES_MIN or draw("stages", number) % 4:
             return []
         lag_ns = between(interval_ns // 5, interval_ns, draw, "stages-lag", number)
-        first = Pause if "pause" in self._weights and draw("stages-pause", number) % 2 else CRASHES[name]
+        first = Pause if "pause" in self._allowed and draw("stages-pause", number) % 2 else CRASHES[name]
         return series.strike_in_stages(first, CRASHES[name], nodes, (lag_ns, hold_ns), draw, number)
 
     def _faults(self, name: str, hold_ns: int, interval_ns: int) -> list[TimedFault]:
@@ -350,7 +328,7 @@ class Strikes:
             )
             return [TimedFault(0, change)] if change is not None else []
         nodes = scope.of(name, self._part)
-        if (self._varied or name != "kill") and (
+        if (self.in_rounds or name != "kill") and (
             several := series.random_series(name, nodes, hold_ns, draw, number)
         ):
             return several
@@ -360,9 +338,9 @@ class Strikes:
             choose = FAMILY[name].choose
             assert choose is not None, name
             disruption = choose(nodes, draw, number)
-        if isinstance(disruption, KillAtPoint) and "power" in self._weights:
+        if isinstance(disruption, KillAtPoint) and "power" in self._allowed:
             disruption = add_power_loss(disruption, draw, number)
-        if self._varied and name == "partition" and scope.keys and draw("primaries", number) % 8 == 0:
+        if self.in_rounds and name == "partition" and scope.keys and draw("primaries", number) % 8 == 0:
             key = scope.keys[draw("primaries-key", number) % len(scope.keys)]
             disruption = Partition("primaries", partition.block_links("isolate", nodes, (primaries_of(key),)))
         if name not in DESTRUCTIVE and nodes in (scope.nodes, scope.nodes + scope.supporting):

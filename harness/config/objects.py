@@ -26,7 +26,6 @@ NUMBERS = (
     "time_seconds",
     "recovery_time_seconds",
     "rounds",
-    "swarm",
     "creeping_rot",
     "unrestricted",
     "rate",

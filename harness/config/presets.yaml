@@ -38,11 +38,11 @@ register-network:
   nemesis: network,partition
   nemesis_interval: 1
 
-swarm:
-  description: Each seed makes some faults frequent and others rare or absent. Includes crash loops and partitions around home replicas.
+many-faults:
+  description: Seven kinds of faults in rounds, with crash loops and partitions around home replicas.
+  rounds: 0
   nemesis: partition,kill,stop,pause,clock,network,power
   time: 20
-  swarm: true
 
 destroyed-in-turn:
   description: One node after another loses its disk. All replicas agree again before the next disk is lost. No acknowledged write may be lost.
@@ -116,9 +116,8 @@ deletes-lww:
   options: {mode: lww, reap_after: 0.3}
 
 membership:
-  description: Nodes join, leave and are replaced. Each seed combines this with other faults.
+  description: Nodes join, leave and are replaced, while other faults strike.
   nemesis: membership,partition,kill,network,clock
-  swarm: true
   keys: 40
   spares: 2
 

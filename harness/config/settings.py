@@ -23,6 +23,7 @@ SIZES: dict[str, tuple[float, ...]] = {
 
 REMOVED = {
     "pace": "faults now wait for clients by default, and `--rounds 1` keeps the planned times",
+    "swarm": "rounds have its crash loops, and `--nemesis all` lets the seed choose the kinds of faults",
     "windows": "long runs, and runs with `--fail-fast`, are judged while they last",
 }
 """The settings of earlier versions, each with what has replaced it. Saved runs may still contain them."""
@@ -72,9 +73,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         float, Help("how long nodes may repair each other before the final reads", low=1, high=86_400)
     ] = 30.0
     nemesis_interval_seconds: Annotated[float, Help("mean time between bursts of faults", low=1e-6)] = 5.0
-    swarm: Annotated[
-        bool, Help("let the seed choose which kinds of faults are frequent, and which are left out")
-    ] = False
     faults: Annotated[
         str | None,
         Help("inject exactly the faults in this YAML file (see `sunder docs faults`)", "FILE", by_file=True),

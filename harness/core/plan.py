@@ -11,7 +11,7 @@ from sunder.history.op import MAINTENANCE
 from sunder.nemeses.dense import DenseStrikes
 from sunder.nemeses.fault import DESTRUCTIVE, Action, Disruption, Replace, Rot
 from sunder.nemeses.maintenance import add_maintenance, choose_operations
-from sunder.nemeses.plan import Scope, budget, creeping, divide_into_rounds, parts, plan_parts, scheme, swarm
+from sunder.nemeses.plan import Scope, budget, creeping, divide_into_rounds, parts, plan_parts, scheme
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import FOLLOWER, nodes_in
 
@@ -60,16 +60,13 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
     in_parts = destructive and not test.unrestricted and Replication.of(database).converges
     windows = parts(test.time_ns, interval_ns) if in_parts else [(0, test.time_ns)]
     families = tuple(family for family in test.families if family != MAINTENANCE)
-    weights = swarm(families, Draws(test.seed)) if test.swarm else dict.fromkeys(families, 1)
     windows = [(max(begin, begin_ns), end) for begin, end in windows]
     if test.dense and test.has_own_rounds:
         failover_ns = test.recovery_ns * test.tests_failover
-        strikes = DenseStrikes(weights, scope, draw, election_ns=test.election_ns, failover_ns=failover_ns)
+        strikes = DenseStrikes(families, scope, draw, election_ns=test.election_ns, failover_ns=failover_ns)
         planned = plan_parts(strikes, windows, interval_ns)
     else:
-        planned = scheme(
-            weights, scope, windows, interval_ns, draw, varied=test.swarm, in_rounds=test.has_own_rounds
-        )
+        planned = scheme(families, scope, windows, interval_ns, draw, in_rounds=test.has_own_rounds)
     if MAINTENANCE in test.families:
         operations, end_ns = list_targets(test), test.time_ns
         if test.has_own_rounds and planned:
@@ -83,12 +80,6 @@ def list_targets(test: Test) -> dict[str, str]:
     """Returns the maintenance operations that are possible in a test, each with its target."""
     declared, has_followers = declaration.list_maintenance(test.database).items(), len(test.nodes) > 1
     return {name: each.target for name, each in declared if has_followers or each.target != FOLLOWER}
-
-
-def required_families(test: Test, planned: Iterable[TimedFault]) -> tuple[str, ...]:
-    """Returns the families of faults that must have an effect. A swarm leaves some of them out."""
-    striking = families_in([*planned, *(test.schedule.faults if test.schedule is not None else ())])
-    return tuple(name for name in test.families if name in striking or not test.swarm)
 
 
 def families_in(planned: Iterable[TimedFault]) -> set[str]:

@@ -25,7 +25,7 @@ from sunder.harness.core.keys import Keys
 from sunder.harness.core.logs.watch import AlarmWatch
 from sunder.harness.core.nemesis import Nemesis
 from sunder.harness.core.parts import Diagnostics, Replication
-from sunder.harness.core.plan import Seeds, list_seeds, plan_faults, required_families
+from sunder.harness.core.plan import Seeds, list_seeds, plan_faults
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import RunningWorld, Support
@@ -240,8 +240,7 @@ def open_session(
     """
     test, world = cluster.test, cluster.world
     draw, planned = Draws(test.seed), plan_faults(test)
-    families = required_families(test, planned)
-    supports = {family: find_support(cluster, family) for family in families}
+    supports = {family: find_support(cluster, family) for family in test.families}
     if test.schedule is None:
         implied = [family for family in test.needed_families if family not in test.families]
         _require_support(cluster, supports | {family: world.support(family) for family in implied})
@@ -266,11 +265,11 @@ def open_session(
         journal=journal,
         recorder=recorder,
         inspector=inspector,
-        nemesis=Nemesis(cluster, inspector, recorder, draw, planned, families, keys.name_now),
+        nemesis=Nemesis(cluster, inspector, recorder, draw, planned, test.families, keys.name_now),
         metrics=samples.Writer(folder / samples.FILE) if folder is not None else None,
         progress=progress,
         keys=keys,
-        alarms=AlarmWatch(cluster, families, recorder),
+        alarms=AlarmWatch(cluster, test.families, recorder),
         follower=follower,
     )
 

@@ -86,8 +86,6 @@ class Test:
     """Whether faults are short and overlap, and clients send their requests in bursts around them, as in a night."""
     points: Sequence[str] = ()
     """The points that faults at random points prefer, such as `wal.*`."""
-    swarm: bool = False
-    """Whether the seed chooses which kinds of faults are frequent, and which are left out."""
     creeping_rot: bool = False
     """Whether to damage the disks of all nodes one after another, and then restart all nodes."""
     unrestricted: bool = False

@@ -134,8 +134,8 @@ def _of_faults(test: Test) -> Iterator[str]:
         declaration.can_rejoin(database) or world.spares or world.nodes > MEMBERS_MIN
     ):
         yield f"membership needs a node that can join or leave: add --spares 1, or use more than {MEMBERS_MIN} nodes"
-    if test.script is not None and (test.swarm or test.creeping_rot):
-        yield "the schedule in `faults` sets the time of every fault: leave swarm and creeping-rot out"
+    if test.script is not None and test.creeping_rot:
+        yield "the schedule in `faults` sets the time of every fault: leave creeping-rot out"
     if test.dense and (test.rounds or not test.can_have_rounds):
         yield "--dense plans its own rounds: leave it out, or choose random faults with --rounds 0"
     if test.dense and (test.outage_max_seconds or is_long(test)):

@@ -28,9 +28,7 @@ def make_settings(preset: str, bug: str | None, seed: int, *, is_dense: bool) ->
 
     def add(*families: str) -> Settings:
         nemesis = [*dict.fromkeys([*usual.nemesis, *families])]
-        return resolve(
-            {**asked, "dense": True, "rounds": 0, "swarm": False, "nemesis": nemesis, "time": "80s"}
-        )
+        return resolve({**asked, "dense": True, "rounds": 0, "nemesis": nemesis, "time": "80s"})
 
     with suppress(UsageError):  # some workloads acknowledge a single copy
         return add("partition", "wipe" if seed % 2 else "power")

@@ -51,7 +51,6 @@ from sunder.nemeses.plan import (
     creeping,
     parts,
     scheme,
-    swarm,
 )
 from sunder.nemeses.target import is_late, nodes_in
 
@@ -300,11 +299,12 @@ def varied(seed: int, *families: str, time_s: int = 60) -> list[Action]:
     scope = Scope(nodes=FIVE, keys=("k0", "k1"))
     weights = dict.fromkeys(families, 1)
     return [
-        t.fault for t in scheme(weights, scope, [(0, time_s * SECOND)], 2 * SECOND, Draws(seed), varied=True)
+        t.fault
+        for t in scheme(weights, scope, [(0, time_s * SECOND)], 2 * SECOND, Draws(seed), in_rounds=True)
     ]
 
 
-def test_only_varied_plans_have_crash_loops_and_partitions_around_home_replicas() -> None:
+def test_only_plans_in_rounds_have_crash_loops_and_partitions_around_home_replicas() -> None:
     loops = aimed = 0
     for seed in range(5):
         faults = varied(seed, "kill", "partition")
@@ -317,21 +317,11 @@ def test_only_varied_plans_have_crash_loops_and_partitions_around_home_replicas(
 
 
 @given(st.integers(0, 2**32), st.sets(st.sampled_from(FAMILIES), min_size=1))
-def test_a_swarm_omits_some_families_and_all_others_strike(seed: int, chosen: set[str]) -> None:
-    families = tuple(sorted(chosen))
-    weights = swarm(families, Draws(seed))
-    assert weights
-    assert set(weights) <= set(families)
+def test_all_families_strike(seed: int, chosen: set[str]) -> None:
+    weights = dict.fromkeys(sorted(chosen), 1)
     events = scheme(weights, Scope(nodes=FIVE, spares=("x",)), [(0, 60 * SECOND)], 2 * SECOND, Draws(seed))
     struck = {e.fault.family for e in events if isinstance(e.fault, Disruption)}
     assert struck == set(weights)
-
-
-def test_swarms_favour_different_families() -> None:
-    drawn = [swarm(("kill", "pause", "clock"), Draws(seed)) for seed in range(300)]
-    assert len({frozenset(w) for w in drawn}) == 7  # every nonempty choice
-    heavy = [w for w in drawn if w.get("kill") == 4 and w.get("pause") == 1]
-    assert heavy
 
 
 @given(st.integers(0, 2**32))

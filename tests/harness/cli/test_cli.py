@@ -536,5 +536,6 @@ def test_help_describes_the_common_commands_and_names_the_others() -> None:
     assert "Delete old runs" in printed(["--help-all"]).out
 
 
-def test_a_removed_command_is_refused_with_its_replacement() -> None:
+def test_a_removed_command_or_option_is_refused_with_its_replacement() -> None:
     assert "`sunder init`" in refused(["new", "system", "mydb"])
+    assert "`--nemesis all`" in refused(["run", "--swarm"])

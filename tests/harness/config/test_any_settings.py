@@ -38,7 +38,6 @@ def drawn(number: int) -> dict[str, Any]:
         "nemesis_interval": r.choice(["500ms", "700ms", "1s", "2s"]),
         "keys": r.choice([1, 3, 8, 30, 100]),
         "rate": r.choice([30, 50, 100, 200, 300]),
-        "swarm": r.random() < 0.3,
         "rounds": (0, 0, 1, 3)[number % 4],
         "spares": r.choice([1, 2, 3]) if "membership" in families else 0,
         "seed": r.randrange(2**31),

@@ -225,7 +225,7 @@ def test_every_random_plan_can_be_written_and_read_back(seed: int, chosen: set[s
     nodes = (*FIVE, "n6", "n7")
     scope = Scope(nodes=FIVE, spares=("n6", "n7"), replaces=True, keys=("k1", "a b"))
     weights = dict.fromkeys(sorted(chosen), 1)
-    drawn = scheme(weights, scope, parts(20 * SECOND, 2 * SECOND), 2 * SECOND, Draws(seed), varied=True)
+    drawn = scheme(weights, scope, parts(20 * SECOND, 2 * SECOND), 2 * SECOND, Draws(seed), in_rounds=True)
     read = fault_schedule.plan_faults(
         fault_schedule.parse(fault_schedule.format_faults(drawn)), nodes, Draws(seed + 1)
     )
@@ -294,7 +294,7 @@ def test_a_schedule_can_be_saved_in_files_and_flags() -> None:
         ),
         ({"faults": "- {at: 1s, fault: kill, nodes: n9}"}, "unknown node 'n9'"),
         ({"faults": "- {at: 1s, fault: kill, nodes: n1}", "nemesis": "pause"}, "leave nemesis out"),
-        ({"faults": "- {at: 1s, fault: kill, nodes: n1}", "swarm": True}, "leave swarm"),
+        ({"faults": "- {at: 1s, fault: kill, nodes: n1}", "creeping_rot": True}, "leave creeping-rot"),
         (
             {"faults": "- {at: 1s, fault: wipe, nodes: n1}\n- {at: 2s, fault: wipe, nodes: n2}"},
             "line 2: too many nodes could lose acknowledged writes",

@@ -1,4 +1,4 @@
-"""Plans of faults: written schedules, swarms, and runs in which all nodes recover between two series of faults."""
+"""Plans of faults: written schedules, and runs in which all nodes recover between two series of faults."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from commands import ROOT
 import sunder
 from sunder import Result
 from sunder.checkers.verdict import Valid
-from sunder.harness.common.draws import Draws
 from sunder.harness.config import fault_schedule
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
@@ -21,7 +20,6 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.databases.dynamo.inspector import DynamoInspector
 from sunder.history.history import Operation
 from sunder.nemeses.fault import tag_of
-from sunder.nemeses.plan import swarm
 from sunder.nemeses.target import is_late, nodes_in
 
 DOCS = ROOT / "docs" / "reference"
@@ -189,16 +187,9 @@ def test_without_anti_entropy_only_one_node_is_destroyed() -> None:
     assert len(hit) == 1
 
 
-def test_a_swarm_requires_only_the_faults_that_it_chose() -> None:
-    asked = settings(swarm=True, nemesis="partition,kill,stop,pause,clock", time="20s", seed=1)
-    result = run_settings(asked)
-    assert set(result.history.header.families) == set(swarm(asked.nemesis, Draws(1))) < set(asked.nemesis)
-    assert result.verdict is Valid.VALID, result.message
-
-
-def test_a_swarm_aims_at_no_key_if_every_node_has_every_key() -> None:
-    few = settings(swarm=True, nemesis="partition", nodes=3, options={"n": 3}, time="200s")
-    many = settings(swarm=True, nemesis="partition", nodes=5, options={"n": 3}, time="200s")
+def test_a_partition_aims_at_no_key_if_every_node_has_every_key() -> None:
+    few = settings(rounds=0, nemesis="partition", nodes=3, options={"n": 3}, time="200s")
+    many = settings(rounds=0, nemesis="partition", nodes=5, options={"n": 3}, time="200s")
     assert not [e for e in faults_of(few, 5) if any(map(is_late, nodes_in(e.fault)))]
     assert [e for e in faults_of(many, 5) if any(map(is_late, nodes_in(e.fault)))]
 

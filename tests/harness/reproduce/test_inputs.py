@@ -10,17 +10,15 @@ from typing import Any
 
 import msgspec
 import pytest
-from building import faults_of
 from commands import printed, refused
 from saved_runs import schedule_text
 
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.build import run_settings
-from sunder.harness.config.configuration import resolve
 from sunder.harness.core import execution
 from sunder.harness.reproduce import inputs
 from sunder.history.journal import read_text
-from sunder.nemeses.fault import FAMILY_OF, Disruption
+from sunder.nemeses.fault import FAMILY_OF
 
 KILLED = {"time": 400_000_000, "fault": {"fault": "kill", "nodes": ["n1", "n2"]}, "order": 9_000}
 CUT_OFF = {
@@ -68,19 +66,6 @@ def test_a_file_of_another_format_version_is_refused(calm: Path, command: str, n
 @pytest.mark.parametrize("words", [["--times", "2"], ["--time", "5s"]], ids=lambda words: words[0])
 def test_options_without_effect_are_refused_with_until(calm: Path, words: list[str]) -> None:
     assert "--until does not repeat the whole run" in refused(["replay", str(calm), "--until", "1s", *words])
-
-
-@pytest.mark.slow
-def test_all_faults_of_a_replayed_swarm_are_healed() -> None:
-    """To repeat a run from containers, sunder tries several seeds in the simulator. Each of these runs must heal all
-    faults."""
-    settings = resolve({"preset": "swarm", "time": "4s", "seed": 2})
-    disruptions = [t for t in faults_of(settings, 2) if isinstance(t.fault, Disruption)]
-    first = run_settings(settings)
-    shapes = [msgspec.structs.replace(first.schedule, seed=seed) for seed in range(2, 6)]
-    drawn = {run_settings(settings, s).history.header.families for s in shapes}
-    assert disruptions
-    assert all(set(first.history.header.families) <= set(families) for families in drawn)
 
 
 def _invalid(*kinds: str) -> dict[str, Any]:
