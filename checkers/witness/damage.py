@@ -15,7 +15,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.faults import describe_point, description, name_of
+from sunder.checkers.health.faults import describe_point, description
 from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.registers.overwrites import WRITES, get_found_value
 from sunder.checkers.verdict import LOST, OPERATIONS_MAX, Anomaly, Checker, Valid, Verdict, reason_of
@@ -97,7 +97,7 @@ def explain_damage(history: History, verdict: Verdict, judge: Judge, original: V
     node = _differing_node(history, judge, anomalies[0])
     if node is None:  # the anomalies may have different causes, so the worst comes first
         anomalies.sort(key=lambda each: each.kind not in LOST)
-    anomalies[0] = _with_cause(history, anomalies[0], node)
+    anomalies[0] = _with_context(history, anomalies[0], node)
     # Some checkers begin their reason with a summary.
     summary = (
         original.reason.partition(original.anomalies[0].message)[0]
@@ -159,37 +159,33 @@ def _destroying_fault(history: History, nodes: set[str | None], begin: int, end:
     return None
 
 
-def _with_cause(history: History, anomaly: Anomaly, node: str | None) -> Anomaly:
+def _with_context(history: History, anomaly: Anomaly, node: str | None) -> Anomaly:
+    """Adds the node to the message, and a nearby fault to the witness. Only shrinking can show that a fault is the cause."""
     proof = [op for op in history.at(anomaly.proof) if op.process not in (NEMESIS, PROBE)]
     if not proof:
         return anomaly
-    begin, end, relation = proof[0].index, _visible_at(history, anomaly), "this followed"
+    begin, end = proof[0].index, _visible_at(history, anomaly)
     if node is not None:
         fault = _destroying_fault(history, {node}, -1, end)
+        relation = f"the latest fault of this kind on {node}"
+        anomaly = replace(anomaly, message=f"{anomaly.message}; only {node} gives wrong answers")
     elif anomaly.kind == "rolled-back" and (fault := _wrong_clock(history, proof[:-1])):
-        relation = "a clock may have ordered the writes wrongly, because of"
+        relation = "a clock was wrong during a write"
     elif anomaly.kind in LOST:
         # A write is most likely lost soon after it was made, on the node that acknowledged it.
         writes = [op for op in proof if not _informs(op)] or proof
         fault = _first_destroying_fault(history, writes[-1], end)
-        if end > history.phases.get("heal", NEVER):  # it is unknown when the write was lost
-            relation = f"the next fault of {writes[-1].node} after the write was"
+        relation = f"struck {writes[-1].node} during or after the write"
     else:
         fault = _destroying_fault(history, {op.node for op in proof}, begin, end)
-    said = [f"only {node} gives wrong answers"] if node else []
-    if fault is not None:
-        said.append(
-            f"{relation} `{name_of(fault)} {' '.join(_hit(fault))}` at {fault.invoke.time / 1e9:.1f} s"
-            + describe_point(fault)
-        )
-    anomaly = replace(anomaly, message="; ".join([anomaly.message, *said]))
+        relation = "struck during or between these operations"
     if fault is None or len(anomaly.witness) >= OPERATIONS_MAX or len(anomaly.why) != len(anomaly.witness):
         return anomaly
     without = anomaly.without or ("",) * len(anomaly.witness)
     rows = sorted(
         [
             *zip(anomaly.witness, anomaly.why, without, strict=True),
-            (fault.index, "the fault that may have caused this", ""),
+            (fault.index, relation + describe_point(fault), ""),
         ]
     )
     return replace(

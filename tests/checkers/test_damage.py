@@ -40,7 +40,8 @@ def judged(*parts: str) -> Verdict:
 def test_a_write_that_its_node_has_forgotten_after_a_kill_is_a_lost_write() -> None:
     verdict = judged(put("x", 1, "n1"), put("x", 2, "n1"), kill("n1"), get("x", 1, "n1"), put("x", 3, "n1"))
     assert verdict.reason.startswith("Lost write: get of x (event 7) returned 1, although the put of 2")
-    assert "this followed `kill n1`" in verdict.reason
+    assert "kill" not in verdict.reason
+    assert "struck n1 during or after the write" in verdict.anomalies[0].why
     assert [(each.kind, count) for each, count in verdict.by_kind()] == [("lost", 1)]
 
 
@@ -58,7 +59,8 @@ def test_the_headline_has_the_first_damage_and_the_node_that_differs() -> None:
         *(get(key, None if node == "n2" else 1, node) for key in keys[::-1] for node in ("n1", "n2", "n3")),
     )
     assert verdict.reason.startswith("Stale read: get of k29 ")
-    assert "only n2 gives wrong answers; this followed `kill n2`" in verdict.reason
+    assert "only n2 gives wrong answers (and" in verdict.reason
+    assert "the latest fault of this kind on n2" in verdict.anomalies[0].why
     assert verdict.reason.endswith("(and 29 more anomalies)")
 
 
@@ -118,4 +120,4 @@ def test_a_write_that_an_older_one_has_beaten_names_a_wrong_clock() -> None:
     )
     header = Header(system="toy", world="docker", guarantees={"lost_writes": "register"})
     [verdict] = check_all(parse(text, header), ["lost_writes"])
-    assert "a clock may have ordered the writes wrongly, because of `clock n1`" in verdict.reason
+    assert "a clock was wrong during a write" in verdict.anomalies[0].why
