@@ -411,11 +411,11 @@ def _too_little(phases: Shares, under_faults: Shares, *, faults: bool) -> str:
         return f"{_of(during)} succeeded while there were faults, {_LITTLE}"
     asked = sum(map(_total, under_faults.values()))
     if faults and not asked:
-        return "no operation succeeded while a fault was active, so nothing was tested"
+        return "no operation both began and succeeded while a fault was active, so nothing was tested"
     for f, seen in under_faults.items():
         often = _is_often(seen, asked)
         if often and _is_hardly_served(seen):
-            return f"{_of(seen, f)} succeeded while a fault was active, {_LITTLE}"
+            return f"{_of(seen, f)} both began and succeeded while a fault was active, {_LITTLE}"
         if often and seen["idle_share"] > IDLE_SHARE_MAX:
             idle = f"{seen['idle_share']:.0%} of the time with active faults"
             return f"hardly any {f} operation succeeded during {idle}, {_LITTLE}"

@@ -262,7 +262,7 @@ def test_a_late_fault_is_not_blamed_on_the_database() -> None:
         for time in ("0s", "1s")
     )
     assert "to inject, and it struck only after the clients had stopped: make the run longer" in late
-    assert "no operation succeeded while a fault was active" in punctual
+    assert "no operation both began and succeeded while a fault was active" in punctual
 
 
 def test_a_change_of_members_needs_the_word_of_the_database() -> None:
