@@ -28,7 +28,7 @@ class SiblingCounts(msgspec.Struct):
     replies: int = 0
     replies_with_siblings: int = 0
     siblings_max: int = 0
-    unresolved_keys: int = 0
+    keys_with_siblings: int = 0
     """The number of keys with several values at the end. This is an anomaly only if one of the values had been replaced."""
     truncated_anomalies: int = 0
     """The number of violations that are not reported, because the key's vector clock had lost entries."""
@@ -60,7 +60,7 @@ class Siblings(Checker):
             # If the final reads differ, a replica is only behind, and the checker `convergence` judges that.
             agreed = history.header.has_quorums or len({frozenset(r.ids) for r in graph.finals}) == 1
             if agreed and graph.final is not None and len(graph.final.value or ()) > 1:
-                counts.unresolved_keys += 1
+                counts.keys_with_siblings += 1
                 unresolved = _find_unresolved_siblings(graph, graph.final)
                 if unresolved and graph.key in owing and not graph.truncated:
                     waiting.append(f"key {graph.key} has an old sibling, but a hint for it was pending")

@@ -26,7 +26,7 @@ ROUNDS, MEMBERS = "rounds", "members"
 _SOURCES = {
     "acknowledged writes": ("lost_writes", "acknowledged"),
     "lost writes": ("lost_writes", "lost_total"),
-    "keys with siblings": ("siblings", "unresolved_keys"),
+    "keys with siblings": ("siblings", "keys_with_siblings"),
 }
 
 
@@ -43,7 +43,16 @@ def name_bucket(counted: str, seconds: float | None) -> str:
 
 
 def read_agreement(verdicts: Iterable[Verdict]) -> Agreement | None:
-    """Returns the convergence time. Returns None if the replicas were not compared, or if the checker did not run."""
+    """Returns the convergence time. Returns None if the replicas were not compared, or if the checker did not run.
+
+    Also returns None if an anomaly refutes that they agreed, because the comparison sees only a part of their state.
+    """
+    verdicts = [v for v in verdicts if v.checker in ("convergence", "digests")]
+    time, is_refuted = _read_time(verdicts), any(a.kind != "slow" for v in verdicts for a in v.anomalies)
+    return None if time and time.seconds is not None and is_refuted else time
+
+
+def _read_time(verdicts: Iterable[Verdict]) -> Agreement | None:
     evidence = next((v.evidence.get("agreement") for v in verdicts if v.checker == "convergence"), None)
     try:
         found = msgspec.convert(evidence, Agreement)
@@ -61,8 +70,8 @@ def read_agreement(verdicts: Iterable[Verdict]) -> Agreement | None:
 
 
 def read_measured_agreement(verdicts: Iterable[Verdict]) -> Agreement | None:
-    """Like `read_agreement`, but None if the replicas neither agreed nor differed at last, because some refuse reads."""
-    time = read_agreement(verdicts)
+    """Returns the time as measured. None if the replicas neither agreed nor differed at last, because some refuse reads."""
+    time = _read_time(verdicts)
     return time if time and (time.seconds is not None or time.curve[-1][1]) else None
 
 
