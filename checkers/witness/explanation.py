@@ -117,7 +117,8 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
             return f"{count} suspicious lines in the logs of {len(answer)} nodes"
         case "processes":
             own = sum(not each.get("cause") for each in answer["exits"])
-            return f"{own} exit{'s' * (own != 1)} that sunder did not cause"
+            # A node may also crash while sunder expects it to exit.
+            return f"{own} exit{'s' * (own != 1)} that sunder did not cause" if own else "exits and restarts"
         case "exchanged":
             return f"{answer}"
         case "agreement":
@@ -243,6 +244,8 @@ class WitnessText:
         )
 
     def result(self, op: Operation) -> str:
+        if self.anomaly.table and op.type == "ok":
+            return "answered"  # the table has the answers
         return result_text(op, self.anomaly.key, self.ids)
 
     def why(self, op: Operation) -> str:

@@ -1,11 +1,10 @@
-"""Assembles the report: first the verdict and its witness, then a timeline of the run, then all other sections."""
+"""Assembles the report: first the headline, the command and the witness, then all that explains them."""
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
-from sunder.checkers.health.agreement import Agreement
 from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
@@ -38,16 +37,7 @@ STYLES = ("base.css", "page.css", "why.css")
 SCRIPTS = ("copy.js", "common.js", "data.js", "stack.js", "panels.js", "metrics.js", "page.js")
 MARKS_MAX = 2_000
 FAULTS_MAX = 3
-
-HINT = "A hint is a copy that another node keeps for a node that is down"
-CAUSES = {
-    "hint-lost": f"hints were lost in this run. {HINT}",
-    "undelivered": f"some hints were not delivered in this run. {HINT}",
-    "ring-unsettled": "the nodes did not agree on which of them store which keys",
-}
-"""Kinds of anomaly that can cause the LOSSES, the most likely first."""
-LOSSES = ("too-few-copies", "vanished", "rolled-back", "lost")
-"""Kinds of anomaly that say that data is missing, but not why."""
+HEADLINE_MAX = 280
 
 
 def render(
@@ -72,14 +62,17 @@ def render(
         clues: What else may explain a red run.
     """
     environment = environment or {}
-    verdicts = order_checks(result.checks)
+    verdicts = sorted(order_checks(result.checks), key=_rank)
     shown = [(v, a) for v in verdicts for a in v.anomalies]
     run = RunData(history, [a for _, a in shown])
     began = environment.get("began_ns")
     lines = log_lines.read(logs, began if isinstance(began, int) else None, run.witness_times_ns)
     own = [pair for v in verdicts for pair in find_checker(v.checker).describe(v).items()]
+    worst = shown[0] if shown and shown[0][0].fails and result.verdict is Valid.INVALID else None
+    witness, measured = sections.witnesses(run, shown, _when(run, worst[1]) if worst else "")
     parts = {
-        "Witness": sections.witnesses(run, shown),
+        "Witness": witness,
+        "Summary": join(_summary(result, run, environment, steps), measured),
         "Why": why.render(run, [a for v, a in shown if v.fails], lines, clues or why.Clues()),
         "Timeline": _timeline(run, [a for _, a in shown], lines),
         "Faults": sections.faults(
@@ -88,14 +81,14 @@ def render(
             faults_not_injected(history),
             costs.cost_table(cost) if (cost := costs.read_costs(verdicts)) else None,
             join(
-                agreement.chart(time) if (time := _read_agreement(verdicts)) else None,
+                agreement.chart(time) if (time := tally.read_agreement(verdicts)) else None,
                 progress.chart(members) if (members := tally.read_progress(verdicts)) else None,
             ),
             run.shown_faults,
         ),
         **{title: titled_section(title, "", content) for title, content in own if content},
         "Obligations": sections.obligations(result.obligations),
-        "Checkers": sections.checkers(verdicts),
+        "Checkers": sections.checkers(verdicts, result.obligations),
         "Setup": sections.setup(history.header, environment),
     }
     links = (
@@ -116,7 +109,7 @@ def render(
         Markup(asset("definitions.svg")),
         el(
             "main",
-            _verdict(result, run, command, environment, steps),
+            _verdict(result, worst, _repeat(command, history.header.world, steps)),
             *parts.values(),
             el("p", made, class_="foot"),
         ),
@@ -131,24 +124,40 @@ def render(
     )
 
 
-def _read_agreement(verdicts: Sequence[Verdict]) -> Agreement | None:
-    """Returns the convergence time, unless the members' digests refute it. Reads see only a part of what a member has."""
-    time = tally.read_agreement(verdicts)
-    is_refuted = any(v.checker == "digests" and v.anomalies for v in verdicts)
-    return None if time and time.seconds is not None and is_refuted else time
+def _rank(v: Verdict) -> int:
+    """Crashes and lost data come first. Members that differ come next, because that lasts longer than a wrong answer."""
+    loses_data = v.loses and v.checker != "watch"  # a watch loses only notifications
+    if v.fails and (loses_data or find_checker(v.checker).finds in ("crash", "alarm", "loss")):
+        return 0
+    return 1 if v.fails and v.checker == "digests" else 2
 
 
-def _verdict(
-    result: Result, run: RunData, command: str, environment: Mapping[str, Any], steps: Sequence[Step]
-) -> Markup:
-    header = run.history.header
-    broken = [v for v in order_checks(result.checks) if v.fails and v.anomalies]
+def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, command: Markup) -> Markup:
+    """Says what broke and how to repeat it. The witness must fit below it on a phone, so all else is in the summary."""
     headline = result.message.removeprefix(f"{result.verdict}: ")
     names = [*(v.checker for v in result.checks), *(each.name for each in result.obligations)]
     checker = next((name for name in names if headline.startswith(f"{name}: ")), "")
     headline = headline.removeprefix(f"{checker}: ")
-    if result.verdict is Valid.INVALID and broken:
-        headline = _short(broken[0].anomalies[0])
+    claim = ""
+    if worst:
+        checker, headline = worst[0].checker, _short(worst[1])
+        claims = (each.claim for each in result.obligations if each.name == worst[1].obligation)
+        claim = next(claims, find_checker(checker).claim)
+    by = el("span", checker, class_="by") if checker else None
+    return el(
+        "section",
+        el("div", icon(result.verdict), result.verdict.replace("-", " "), by, class_="word"),
+        el("h1", format_message(_capital(headline)) or "No reason was given"),
+        el("p", el("b", "Broken guarantee: "), f"{claim}.") if claim else None,
+        command,
+        id="verdict",
+        class_=f"verdict tone-{result.verdict}",
+    )
+
+
+def _summary(result: Result, run: RunData, environment: Mapping[str, Any], steps: Sequence[Step]) -> Markup:
+    """Says what the run has tested, and what it leaves open."""
+    header, verdicts = run.history.header, order_checks(result.checks)
     # The summary shows no options for runs in the simulator, because sunder chooses many of them at random there.
     chosen = {} if header.simulated else mapping(header.config.get("options"))
     options = ", ".join(f"{name}={value}" for name, value in chosen.items())
@@ -156,7 +165,7 @@ def _verdict(
     about: dict[str, Content] = {
         "writes": tally.describe_writes(counted) or None,
         "siblings": tally.describe_siblings(counted) or None,
-        "replicas agreed": agreement.in_words(time) if (time := _read_agreement(result.checks)) else None,
+        "replicas agreed": agreement.in_words(time) if (time := tally.read_agreement(verdicts)) else None,
         "workload": header.workload or "—",
         "system": header.system,
         "options": options or None,
@@ -172,70 +181,25 @@ def _verdict(
         "down": costs.in_words(cost) if (cost := costs.read_costs(result.checks)) else None,
         "planted bug": header.config.get("mutant"),
     }
-    summaries = [v.evidence["summary"] for v in order_checks(result.checks) if "summary" in v.evidence]
-    return el(
-        "section",
-        el(
-            "div",
-            icon(result.verdict),
-            result.verdict.replace("-", " "),
-            el("span", checker, class_="by") if checker else None,
-            class_="word",
-        ),
-        el("h1", format_message(_capital(headline)) or "No reason was given"),
-        el("div", *_cause(run, result, broken), class_="cause")
-        if result.verdict is Valid.INVALID and broken
-        else None,
-        *(el("p", _capital(f"{summary}."), class_="lead") for summary in summaries),
-        *(
-            el("p", el("b", f"{word.capitalize()}: "), format_message(f"{text}."), class_="lead")
-            for word, text in coverage.list_unproved(
-                result.obligations, order_checks(result.checks), result.message
-            )
-        ),
-        _repeat(command, header.world, lacks_options=bool(options) and "--option" not in command),
-        facts(about),
-        el(
-            "ul",
-            *(el("li", sections.chip(v)) for v in order_checks(result.checks)),
-            class_="chips",
-            aria_label="Checkers",
-        ),
+    return titled_section(
+        "Summary",
+        "",
         *_notices(result, run, environment),
+        *(el("p", _capital(f"{v.evidence['summary']}.")) for v in verdicts if "summary" in v.evidence),
+        *(
+            el("p", el("b", f"{word.capitalize()}: "), format_message(f"{text}."))
+            for word, text in coverage.list_unproved(result.obligations, verdicts, result.message)
+        ),
+        facts(about),
         _next_steps(steps),
-        id="verdict",
-        class_=f"verdict tone-{result.verdict}",
     )
-
-
-def _cause(run: RunData, result: Result, broken: Sequence[Verdict]) -> Iterator[Markup]:
-    """Says which guarantee was broken, when, during which faults, and why if this is known. Also names one anomaly of
-    each other kind.
-
-    `broken` contains the verdicts of the checkers that found a broken guarantee.
-    """
-    if guarantee := find_checker(broken[0].checker).claim:
-        yield el("p", el("b", "Broken guarantee: "), f"{guarantee}.")
-    first = broken[0].anomalies[0]
-    if when := _when(run, first):
-        yield el("p", el("b", "When: "), f"{when}.")
-    kinds = {a.kind for v in order_checks(result.checks) for a in v.anomalies} if first.kind in LOSSES else ()
-    if cause := next((kind for kind in CAUSES if kind in kinds), ""):
-        yield el("p", el("b", "Likely cause: "), f"{CAUSES[cause]}.")
-    for verdict in broken:
-        for each, number in verdict.by_kind():
-            if each is first and number > 1:
-                yield el("p", el("b", "Number: "), f"{number:,} anomalies of this kind ({each.kind}).")
-            elif each is not first and each.kind != cause:
-                also = f"Also ({number:,}): " if number > 1 else "Also: "
-                yield el("p", el("b", also), format_message(f"{_short(each)}."))
 
 
 def _when(run: RunData, anomaly: Anomaly) -> str:
     """Says when an anomaly began, when it became visible, and which faults were active in between. Returns "" if no client took part."""
     proof = {o.index: o for o in run.proof(anomaly)}
     asked = [o for o in proof.values() if o.process not in (NEMESIS, PROBE)]
-    if not asked:
+    if not asked or run.last_ns < 1_000_000:  # some tools record no times
         return ""
     missed = [e for e in anomaly.edges if e.name == "missed" and {e.source, e.destination} <= proof.keys()]
     if missed:
@@ -251,8 +215,9 @@ def _when(run: RunData, anomaly: Anomaly) -> str:
     during = (
         f". Faults during that time: {join_items(faults, FAULTS_MAX)}" if faults else ". No fault was active"
     )
-    if all(o.index >= run.healed for o in proof.values()):
-        during = ""  # do not say that no fault was active, because an earlier fault may be the cause
+    # An earlier fault may be the cause, and another tool may not have recorded its faults.
+    if all(o.index >= run.healed for o in proof.values()) or not (run.faults or run.history.phases):
+        during = ""
     return f"{when}{seconds(_seen_ns(last))}{after}{during}"
 
 
@@ -263,9 +228,10 @@ def _seen_ns(o: Operation) -> int:
 
 def _short(anomaly: Anomaly) -> str:
     """Returns the message about an anomaly, but without details that its witness shows anyway."""
-    # The database's own words and its top frame name a crash, so they are no details.
-    said = anomaly.message if anomaly.trace else ": ".join(anomaly.message.split(": ")[:2])
-    return re.sub(r" \(events? [^)]*\)", "", said)
+    said = re.sub(r" \(events? [^)]*\)", "", anomaly.message)
+    if anomaly.trace:
+        said = re.sub(r" \(\S+:\d+ in .*\)$", "", said)
+    return said if len(said) <= HEADLINE_MAX else f"{said[:HEADLINE_MAX].rsplit(' ', 1)[0]} …"
 
 
 def _faults(run: RunData) -> str:
@@ -303,19 +269,15 @@ def _capital(text: str) -> str:
     return f"{first.capitalize()}{space}{rest}" if first.isalpha() and first.islower() else text
 
 
-def _repeat(command: str, world: str, *, lacks_options: bool) -> Markup:
+def _repeat(command: str, world: str, steps: Sequence[Step]) -> Markup:
+    """Shows the command that repeats the run. A history of another tool has none, so it gets the first of the `steps`."""
     if not command:
-        return Markup()
-    note = (
-        "This command repeats the run exactly: the same seed gives the same history."
-        if find_world(world).deterministic
-        else "This command repeats the same operations and faults. On real nodes the timing varies, so the outcome may differ."
+        return join(*(join(el("p", el("b", f"{s.purpose}:")), command_box(s.command)) for s in steps[:1]))
+    notes = ["fill in VALUE first"] * ("=VALUE" in command)
+    notes += ["timing varies, so the outcome may differ"] * (not find_world(world).deterministic)
+    return join(
+        el("p", el("b", "Repeat the run"), f" ({'; '.join(notes)}):" if notes else ":"), command_box(command)
     )
-    if "=VALUE" in command:
-        note += " Replace VALUE first. Paths and code are left out, because a stranger may have written them."
-    if lacks_options:
-        note = "To repeat the run, add its options (below) with --option. They are left out here, because a stranger may have written them."
-    return join(command_box(command), el("p", note, class_="repeat-note"))
 
 
 def _next_steps(steps: Sequence[Step]) -> Markup:

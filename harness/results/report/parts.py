@@ -59,8 +59,8 @@ def favicon(verdict: str) -> str:
     )
 
 
-def format_message(words: str) -> Markup:
-    """Converts a text to HTML. Parts between backticks are shown as code.
+def format_message(words: str, tag: str = "code") -> Markup:
+    """Converts a text to HTML. Parts between backticks are shown as code, or with another `tag`.
 
     >>> format_message("`put 1` is lost")
     '<code>put 1</code> is lost'
@@ -68,7 +68,7 @@ def format_message(words: str) -> Markup:
     parts = words.split("`")
     if len(parts) % 2 == 0:
         return join(words)
-    return join(*(el("code", part) if i % 2 else part for i, part in enumerate(parts)))
+    return join(*(el(tag, part) if i % 2 else part for i, part in enumerate(parts)))
 
 
 def table(

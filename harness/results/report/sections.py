@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -39,78 +40,113 @@ LOG_TEXT_MAX = 400
 FAULTS_SHOWN = 60
 TEXT_MAX = 20_000
 NOTICE_MAX = 8
-ANOMALIES_SHOWN = 6
+EXAMPLES = 3
+CALLS_BEFORE = 4
+"""So many calls are shown before the first wrong answer. Earlier ones are folded."""
 OPERATION_MAX = 160
 CYCLE = "Each arrow leads to a transaction that must have come later. The arrows form a circle, so no order is possible."
 
 
-def witnesses(run: RunData, shown: Sequence[tuple[Verdict, Anomaly]]) -> Markup:
-    """Shows all anomalies, the worst first. Anomalies that do not affect the verdict get a separate section."""
-    drawn = [(v.judged, _anomaly(i, v, a, run)) for i, (v, a) in enumerate(shown)]
-    judged = [anomaly for is_judged, anomaly in drawn if is_judged]
-    measured = [anomaly for is_judged, anomaly in drawn if not is_judged]
-    lead = "These few operations prove the error: they cannot all be correct."
-    if len(judged) > 1:
-        omitted = sum({v.checker: v.more for v, _ in shown if v.judged}.values())
-        number = f"{len(judged)} of {len(judged) + omitted:,}" if omitted else f"{len(judged)}"
-        lead = f"{number} anomalies, the worst first. Each consists of a few operations that cannot all be correct."
-    not_guaranteed = "These anomalies break no obligation that counts, so they do not affect the verdict."
-    return join(
-        _fold_anomalies("Witness", lead, judged),
-        _fold_anomalies("Measured anomalies", not_guaranteed, measured),
-    )
-
-
-def _fold_anomalies(title: str, lead: str, anomalies: Sequence[Markup]) -> Markup:
-    if not anomalies:
-        return Markup()
-    first, rest = anomalies[:ANOMALIES_SHOWN], anomalies[ANOMALIES_SHOWN:]
-    return titled_section(title, lead, *first, more(len(rest), *rest))
-
-
-def _anomaly(position: int, verdict: Verdict, anomaly: Anomaly, run: RunData) -> Markup:
-    name = f"a{position + 1}"
-    operations = run.witness(anomaly)
-    inside: list[Content] = [el("p", "This anomaly names no operations of the history.", class_="hint")]
-    if anomaly.table:
-        titles = [title.capitalize() or "When" for title in anomaly.table[0]]
-        inside = [
-            table(dict(zip(titles, row, strict=False)) for row in anomaly.table[1:]),
-            el("a", "Show it on the timeline", href=f"#timeline&anomaly={position + 1}"),
-        ]
-    elif operations:
-        teller = run.text(anomaly)
-        cycle = cycle_diagram.draw_cycle(anomaly, run.by_line, name)
-        diagram = cycle or join(
-            *(
-                witness_diagram.draw_witness(
-                    anomaly, run.by_line, run.shown_faults, name, teller.ids, compact=compact
-                )
-                for compact in (False, True)
-            )
+def witnesses(run: RunData, shown: Sequence[tuple[Verdict, Anomaly]], when: str) -> tuple[Markup, Markup]:
+    """Returns two sections: the anomalies that affect the verdict, and the others. `when` describes the first anomaly."""
+    numbered = [(number, v, a) for number, (v, a) in enumerate(shown, 1)]
+    judged = [each for each in numbered if each[1].judged]
+    witness = measured = Markup()
+    if judged:
+        number, _, first = judged[0]
+        total = len(judged) + sum({v.checker: v.more for _, v, _ in judged}.values())
+        proof = el("div", *_prove(number, first, run, when), class_="inside")
+        witness = el(
+            "section",
+            el("h2", "Witness ", el("span", "what proves it", class_="hint")),
+            el("div", proof, class_="anomaly", id=f"a{number}"),
+            el("h3", count(total - 1, "other anomaly", "other anomalies")) if judged[1:] else None,
+            _fold_anomalies(judged[1:], run),
+            id="witness",
         )
-        not_minimal = f"Some of these operations may not be needed for the proof: {anomaly.unproven}."
-        inside = [
-            el("pre", "\n".join(anomaly.trace), class_="block", tabindex=0) if anomaly.trace else None,
-            el("p", CYCLE, class_="hint") if cycle else None,
-            el(
-                "div", diagram, class_="scroll", tabindex=0, role="group", aria_label="Picture of the witness"
-            ),
-            None if cycle else _legend(anomaly),
-            _operations(teller, operations, name),
-            el("p", f"The {teller.homes_text()}.", class_="hint") if teller.homes else None,
-            el("p", not_minimal, class_="hint") if anomaly.unproven else None,
-            el("a", "Show it on the timeline", href=f"#timeline&anomaly={position + 1}"),
-        ]
-    kind = f"{verdict.checker} / {anomaly.kind}" + ("" if verdict.judged else " (measured only)")
-    summary = el("span", format_message(anomaly.message), class_="message"), el("span", kind, class_="kind")
-    return el(
-        "details",
-        el("summary", *summary),
-        el("div", *inside, class_="inside"),
-        class_="anomaly",
-        id=name,
-        open=verdict.judged and position == 0,
+    if others := [each for each in numbered if not each[1].judged]:
+        lead = "These anomalies break no obligation that counts, so they do not affect the verdict."
+        measured = titled_section("Measured anomalies", lead, _fold_anomalies(others, run))
+    return witness, measured
+
+
+def _fold_anomalies(numbered: Sequence[tuple[int, Verdict, Anomaly]], run: RunData) -> Markup:
+    """Lists the first anomaly of each kind, so that a frequent kind hides no other one. Folds the rest."""
+    examples, rest = list[Markup](), list[Markup]()
+    for number, verdict, anomaly in numbered:
+        times = next((times for each, times in verdict.by_kind() if each is anomaly), 0)
+        kind = f"{verdict.checker} / {anomaly.kind}" + f" ({times:,})" * (times > 1)
+        title = el("span", format_message(anomaly.message), class_="message"), el("span", kind, class_="kind")
+        proof = el("div", *_prove(number, anomaly, run), class_="inside")
+        (examples if times else rest).append(
+            el("details", el("summary", *title), proof, class_="anomaly", id=f"a{number}")
+        )
+    if not examples:
+        examples, rest = rest[:EXAMPLES], rest[EXAMPLES:]
+    return join(*examples, more(len(rest), *rest))
+
+
+def _prove(number: int, anomaly: Anomaly, run: RunData, when: str = "") -> Iterator[Markup]:
+    """Yields the witness of an anomaly: first in words, then as a picture."""
+    name, operations = f"a{number}", run.witness(anomaly)
+    if anomaly.trace:
+        yield el("pre", "\n".join(anomaly.trace), class_="block", tabindex=0)
+    if anomaly.table:
+        yield _calls(anomaly.table)
+    elif operations:
+        teller, cycle = run.text(anomaly), cycle_diagram.draw_cycle(anomaly, run.by_line, name)
+        diagrams = (
+            witness_diagram.draw_witness(
+                anomaly, run.by_line, run.shown_faults, name, teller.ids, compact=compact
+            )
+            for compact in (False, True)
+        )
+        yield _operations(teller, operations, name)
+        yield el(
+            "div",
+            cycle or join(*diagrams),
+            class_="scroll",
+            tabindex=0,
+            role="group",
+            aria_label="Picture of the witness",
+        )
+        yield el("p", CYCLE, class_="hint") if cycle else _legend(anomaly)
+        if teller.homes:
+            yield el("p", f"The {teller.homes_text()}.", class_="hint")
+        if anomaly.unproven:
+            yield el(
+                "p",
+                f"Some of these operations may not be needed for the proof: {anomaly.unproven}.",
+                class_="hint",
+            )
+    else:
+        yield el("p", "This anomaly names no operations of the history.", class_="hint")
+        return
+    if when:
+        yield el("p", f"When: {when}.", class_="hint")
+    yield el("a", "Show it on the timeline", href=f"#timeline&anomaly={number}")
+
+
+def _calls(rows: Sequence[Sequence[str]]) -> Markup:
+    """Lists the calls of `Anomaly.table`. A wrong answer begins with the part that differs, in backticks."""
+    lines: list[Markup] = []
+    for row in rows[1:]:
+        part, call, answer, other = (*row, "", "", "", "")[:4]
+        expected = join(el("br"), f"{''.join(rows[0][-1:])}: ", format_message(other, "mark"))
+        said = el(
+            "span",
+            "→ ",
+            format_message(answer, "mark"),
+            None if other == "the same" else expected,
+            class_="what",
+        )
+        lines.append(el("li", el("span", part, class_="hint"), el("span", call, class_="what"), said))
+    wrong = next((at for at, line in enumerate(lines) if "<mark>" in line), 0)
+    start = max(0, wrong - CALLS_BEFORE)
+    earlier = el("summary", count(start, "earlier call")), el("ol", *lines[:start], class_="story calls")
+    return join(
+        el("details", *earlier, class_="more") if start else None,
+        el("ol", *lines[start:], class_="story calls"),
     )
 
 
@@ -129,14 +165,14 @@ def _operations(teller: WitnessText, operations: Sequence[Operation], name: str)
         )
         why = teller.why(o) if o.index in teller.anomaly.witness else ""
         outcome = el("span", cut(f"→ {teller.result(o)}", OPERATION_MAX), class_="outcome")
-        when = el("span", f"{seconds(o.invoke.time)}, {took}, event {o.index}", class_="hint")
+        when = f"{client_name(o)}, {seconds(o.invoke.time)}"
         rows.append(
             el(
                 "li",
                 el("span", i, class_="n"),
-                el("span", _request(o, teller), el("br"), outcome, class_="what"),
-                el("span", client_name(o), el("br"), when, class_="where"),
-                el("span", why, class_="why"),
+                el("span", _request(o, teller), " ", outcome, class_="what"),
+                el("span", format_message(why), class_="why"),
+                el("span", when, el("span", f", {took}, event {o.index}"), class_="where"),
                 id=f"{name}-{i}",
             )
         )
@@ -156,7 +192,7 @@ def moment(run: RunData, anomaly: Anomaly, logs: Logs) -> Markup:
     """Shows what the nodes had stored when an anomaly happened. Shows nothing if the anomaly names no
     operations.
     """
-    if not run.witness(anomaly):
+    if anomaly.table or not run.witness(anomaly):
         return Markup()
     manager = find_world(run.history.header.world).orchestrator
     return join(_replicas(run, anomaly), *_untimed(logs), *_meanwhile(logs, run.witness(anomaly), manager))
@@ -323,31 +359,23 @@ def obligations(found: Sequence[Obligation]) -> Markup:
     return titled_section("Obligations", lead, table(rows, most=FAULTS_SHOWN, row_heads=True))
 
 
-def checkers(verdicts: Sequence[Verdict]) -> Markup:
+def checkers(verdicts: Sequence[Verdict], found: Sequence[Obligation]) -> Markup:
     """Shows the result and the evidence of every checker."""
-    lead = "Each checker tests one guarantee of the system. Click a checker to see its evidence."
+    lead = "Each checker decides some of the obligations. Click a checker to see its evidence."
     return titled_section(
-        "Checkers", lead if verdicts else "No checker has judged this history.", *map(_checker, verdicts)
+        "Checkers",
+        lead if verdicts else "No checker has judged this history.",
+        *(_checker(v, found) for v in verdicts),
     )
 
 
-def chip(v: Verdict) -> Markup:
-    """Returns a link to the result of a checker."""
-    outcome = str(v.valid).replace("-", " ") if v.judged else "measured only"
-    if v.fails and v.anomalies:
-        outcome += f", {count(len(v.anomalies) + v.more, 'anomaly', 'anomalies')}"
-    strong = " strong" if v.judged and v.valid is not Valid.VALID else ""
-    return el(
-        "a",
-        icon(tone(v)),
-        el("span", v.checker),
-        el("span", outcome, class_="outcome"),
-        href=f"#checker-{v.checker}",
-        class_=f"chip tone-{tone(v)}{strong}",
+def _checker(v: Verdict, found: Sequence[Obligation]) -> Markup:
+    # One word would contradict the table of obligations: the checker `availability` also decides `load`.
+    own = Counter(
+        each.status for each in found if each.checker == v.checker and v.valid is not Valid.HARNESS_ERROR
     )
-
-
-def _checker(v: Verdict) -> Markup:
+    outcome = ", ".join(f"{own[status]} {status}" for status in TONES if own[status])
+    outcome = outcome or (v.valid.replace("-", " ") if v.judged else "measured only")
     parts: list[Markup] = []
     if not v.judged:
         said = f"This checker decides no obligation, so its result ({v.valid}) does not affect the verdict."
@@ -360,7 +388,7 @@ def _checker(v: Verdict) -> Markup:
             "summary",
             icon(tone(v)),
             el("span", v.checker, class_="title"),
-            el("span", tone(v).replace("-", " "), class_="outcome"),
+            el("span", outcome, class_="outcome"),
             el("span", format_message(v.reason or find_checker(v.checker).claim), class_="reason"),
         ),
         el("div", *(parts or [el("p", "No evidence was recorded.", class_="hint")]), class_="inside"),

@@ -25,7 +25,7 @@ from sunder.history.op import NEMESIS, PROBE
 
 GUTTER = 118
 """The width of the column with the lane names. All sizes in this file are in pixels."""
-BAR, LANE, FAULT = 28, 58, 18
+BAR, LANE, FAULT = 28, 50, 18
 """The heights of a bar, of a lane, and of a row with faults."""
 STEP, WIDTH = 50, 1_150
 """The minimum distance between two events, and the minimum width of the diagram."""

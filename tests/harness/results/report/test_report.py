@@ -7,6 +7,7 @@ import hashlib
 import re
 from html.parser import HTMLParser
 from pathlib import Path
+from typing import Any
 
 import hostile
 import msgspec
@@ -14,8 +15,10 @@ import pytest
 import sample_runs
 from commands import python
 
-from sunder.checkers.verdict import Anomaly, Edge, Valid, Verdict
-from sunder.harness.judging.result import Result
+from sunder.checkers.obligations import decide
+from sunder.checkers.scope import Scope
+from sunder.checkers.verdict import Anomaly, Edge, Valid, Verdict, mark_met, mark_unmet
+from sunder.harness.judging.result import Result, build_result
 from sunder.harness.results.report.page import render
 from sunder.history.history import History
 from sunder.history.op import Header, Op
@@ -107,16 +110,17 @@ def test_the_verdict_comes_first_with_the_command_that_repeats_it(red: str) -> N
         text.index("invalid")
         < text.index("was acknowledged and is gone")
         < text.index("Broken guarantee: every acknowledged write is still there")
-        < text.index("When: ")
         < command
         < text.index("Witness", command)
+        < text.index("When: ")
+        < text.index("Summary", command)
         < text.index("Timeline", command)
     )
-    assert "lost_writes invalid, 2 anomalies" in text
+    assert "1 other anomaly" in text
     assert "resurrection measured only" in text
 
 
-def test_the_first_screen_says_when_a_write_was_lost_and_why() -> None:
+def test_the_witness_says_when_a_write_was_lost_and_guesses_no_cause() -> None:
     history = parse(
         """
         nemesis info phase safety
@@ -155,33 +159,29 @@ def test_the_first_screen_says_when_a_write_was_lost_and_why() -> None:
 
     def first_screen(anomaly: Anomaly) -> str:
         verdicts = [Verdict(checker="lost_writes", valid=Valid.INVALID, anomalies=(anomaly,)), hint]
-        return rendered(history, sample_runs.results(*verdicts)).text.partition(COMMAND)[0]
+        return rendered(history, sample_runs.results(*verdicts)).text.rpartition("Summary")[0]
 
     written, found = (f"{history.events[i].time / 1e9:.3f} s" for i in (put, read + 1))
     text = first_screen(lost)
     assert f"When: written at {written}; missing at {found}, after recovery." in text
     assert "Faults during that time: kill n2." in text
-    assert "Likely cause: hints were lost in this run." in text
-    assert "Also: " not in text
-    # The sentence about an overwritten value already gives the cause.
-    text = first_screen(msgspec.structs.replace(lost, kind="clobbered"))
-    assert "Likely cause: " not in text
-    assert "Also: Lost hint: of y." in text
+    assert "cause" not in text
+    assert "1 other anomaly Lost hint: of y" in text
     # If only operations after the heal prove the anomaly, any earlier fault may be the cause.
     text = first_screen(Anomaly(kind="phantom", key="x", message="nobody wrote 7", witness=(read,)))
     assert f"When: {found}, after recovery." in text
     assert "No fault was active" not in text
 
 
-def test_a_command_without_the_options_of_the_run_says_so(run: History) -> None:
+def test_only_a_command_with_a_placeholder_needs_to_be_completed(run: History) -> None:
     config = {**run.header.config, "options": {"reads": "stale"}}
     header = msgspec.structs.replace(run.header, world="docker", simulated=False, config=config)
     history = History(header, run.events)
-    note = "To repeat the run, add its options (below) with --option."
-    for command in (COMMAND, f"{COMMAND} --option reads=stale"):
+    for command in ("sunder replay run", "sunder replay run --option release=VALUE"):
         text = Page(render(history, sample_runs.results(), {}, title="run", command=command)).text
         assert "options reads=stale" in text
-        assert (note in text) == (command == COMMAND)
+        assert ("fill in VALUE" in text) == ("VALUE" in command)
+        assert "stranger" not in text
 
 
 @pytest.mark.parametrize(("verdict", "said"), [("valid", True), ("unknown", True), ("invalid", False)])
@@ -337,15 +337,51 @@ def test_a_witness_with_missing_operations_is_still_described() -> None:
     )
     lost = Verdict(checker="lost_writes", valid=Valid.INVALID, anomalies=(anomaly,))
     text = rendered(history, sample_runs.results(lost)).text
-    assert "something vanished" in text
+    assert "Something vanished" in text
     assert "This anomaly names no operations of the history." in text
 
 
 def test_long_lists_of_anomalies_and_faults_are_folded() -> None:
     run = sample_runs.history(seconds=300, rate=2)
-    anomalies = [Anomaly(kind="vanished", message=f"write {i} vanished") for i in range(20)]
+    anomalies = [Anomaly(kind="vanished", message=f"Write {i} vanished") for i in range(20)]
     lost = Verdict(checker="lost_writes", valid=Valid.INVALID, anomalies=tuple(anomalies))
     page = rendered(run, sample_runs.results(lost))
     assert all(a.message in page.text for a in anomalies)
-    assert page.text.count("14 more") == 2  # 14 of 20 anomalies and 14 of 74 faults are folded
+    assert "16 more" in page.text and "14 more" in page.text  # of 20 anomalies, and of 74 faults
     assert "74 of 74 faults verified" in page.text
+
+
+def broken(checker: str, kind: str, **more: Any) -> Verdict:
+    found = Anomaly(kind=kind, message=f"Found by {checker}")
+    return Verdict(checker=checker, valid=Valid.INVALID, anomalies=(found,), **more)
+
+
+@pytest.mark.parametrize(("other", "first"), [("watch", "digests"), ("set_full", "set_full")])
+def test_only_lost_data_comes_before_members_that_differ(other: str, first: str) -> None:
+    result = sample_runs.results(broken(other, "lost"), broken("digests", "diverged"))
+    assert f"Found by {first} Broken guarantee" in rendered(parse(""), result).text
+
+
+@pytest.mark.parametrize("kind", ["hint-lost", "diverged", "slow"])
+def test_replicas_are_not_said_to_agree_if_an_anomaly_refutes_it(kind: str) -> None:
+    time = {"seconds": 2, "differed_seconds": 1, "watched_seconds": 2, "unit": "keys", "curve": [[2, 0]]}
+    result = sample_runs.results(broken("convergence", kind, evidence={"agreement": time}))
+    assert ("replicas agreed within" in rendered(parse(""), result).text) == (kind == "slow")
+
+
+def test_a_checker_does_not_contradict_the_obligation_with_its_name() -> None:
+    proofs = mark_met("availability", "read", Scope(1, "reads")), mark_unmet("load", "too little")
+    verdict = Verdict(checker="availability", valid=Valid.UNKNOWN, reason="too little", proofs=proofs)
+    text = rendered(parse(""), build_result(decide((), [verdict]), parse(""))).text
+    assert "availability met" in text and "availability 1 open, 1 met" in text
+    assert "availability unknown" not in text
+
+
+def test_the_witness_of_a_crash_does_not_deny_the_exit() -> None:
+    history = parse('probe invoke processes\nprobe ok processes {"exits":[{"node":"n1","cause":"leave"}]}')
+    crash = Verdict(
+        checker="crashes",
+        valid=Valid.INVALID,
+        anomalies=(Anomaly(kind="crash", message="Crash", witness=(0,)),),
+    )
+    assert "processes → exits and restarts" in rendered(history, sample_runs.results(crash)).text

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -11,12 +13,14 @@ import sample_runs
 from browser import Seen, opened
 from contrast import faint_texts
 
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid
 from sunder.harness.judging.result import Result
 from sunder.harness.results.next_steps import Step
 from sunder.harness.results.report.page import render
 from sunder.history.history import History
 from sunder.history.op import Header, Op
+from sunder.history.text import parse
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
@@ -27,6 +31,7 @@ NODES_MAX = 6_000
 """The maximum number of elements in a page, even for a large run. More elements would make browsers slow."""
 
 LOOKS = "document.querySelector('[data-stack=run] .range').textContent"
+GOLDEN = Path(__file__).parents[3] / "checkers/golden"
 COMMAND = "sunder run --seed 7"
 
 
@@ -249,6 +254,34 @@ def test_the_page_fits_on_a_phone(red: Path, page: Page) -> None:
     witness = page.locator("#a1 .picture:visible").bounding_box()
     assert witness is not None
     assert witness["x"] + witness["width"] <= 390
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "durability/bad-the-put-asked-for-more",
+        "digests/bad-another-digest-at-the-same-position",
+        "crashes/bad-a-node-exits-after-a-partition",
+        "transactions/bad-long-fork",
+        "watch/bad-started-too-late",
+        "api/bad-two-additions-return-the-same-sum",
+    ],
+)
+def test_the_first_screen_has_the_headline_the_command_and_the_witness(
+    folder: Path, page: Page, name: str
+) -> None:
+    text = (GOLDEN / f"{name}.txt").read_text()
+    declared = {key: json.loads(value) for key, value in re.findall(r"# (guarantees|nodes): (.*)", text)}
+    history = parse(text, Header(**declared))
+    result = sample_runs.results(*check_all(history, [name.partition("/")[0]]))
+    command = COMMAND + " --option snapshot_count=5" * 20
+    drawn(page, written(folder / "first.html", render(history, result, {}, title="t", command=command)))
+    for width, height in ((1280, 800), (390, 844)):
+        page.set_viewport_size({"width": width, "height": height})
+        for part in ("h1", "#verdict .command", "#a1 .inside > .story"):
+            box = page.locator(part).bounding_box()
+            assert box is not None, part
+            assert box["x"] + box["width"] <= width and 0 < box["y"] <= height - box["height"], (part, width)
 
 
 def test_a_printed_page_has_charts_and_no_buttons(red: Path, page: Page) -> None:
