@@ -220,7 +220,7 @@ def is_unique(value: Any) -> bool:
 SHOWN_MAX = 120
 
 
-def show(value: Any) -> str:
+def show(value: Any, limit: int = SHOWN_MAX) -> str:
     """Returns an argument or an answer as short text.
 
     >>> show({"keys": ["<ns>k0", None], "lease": {"$earlier": "ID", "back": 0}})
@@ -230,14 +230,14 @@ def show(value: Any) -> str:
         case {"$earlier": name}:
             text = f"earlier {name}"
         case {"$bytes": content}:
-            text = f"b{show(content)}"
+            text = f"b{show(content, limit)}"
         case dict():
-            text = f"{{{', '.join(f'{name}: {show(each)}' for name, each in cast('dict[Any, Any]', value).items())}}}"
+            text = f"{{{', '.join(f'{name}: {show(each, limit)}' for name, each in cast('dict[Any, Any]', value).items())}}}"
         case list():
-            text = f"[{', '.join(map(show, cast('list[Any]', value)))}]"
+            text = f"[{', '.join(show(each, limit) for each in cast('list[Any]', value))}]"
         case _:
             text = msgspec.json.encode(value).decode().replace(NAMESPACE, "")
-    return text if len(text) <= SHOWN_MAX else f"{text[: SHOWN_MAX - 3]}..."
+    return text if len(text) <= limit else f"{text[: limit - 3]}..."
 
 
 class ApiGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):

@@ -3,9 +3,11 @@
 The method is that of Line-Up (Burckhardt et al., PLDI 2010). The history has the serial runs, so no database is needed.
 """
 
+import sys
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import combinations, combinations_with_replacement
+from os.path import commonprefix
 from typing import Any, NamedTuple
 
 import msgspec
@@ -20,6 +22,7 @@ from sunder.checkers.verdict import (
     Proof,
     Undecidable,
     Verdict,
+    and_more,
     anomaly,
     conclude,
     how_often,
@@ -36,6 +39,7 @@ from sunder.harness.plugins.api.cases import (
     REREAD,
     REREADS_MIN,
     SERIAL,
+    SHOWN_MAX,
     STEP,
     Answer,
     Answers,
@@ -55,7 +59,7 @@ from sunder.harness.plugins.api.variation import MISSING, RELATIVE, Leaf, Raised
 from sunder.history.history import History, Operation
 from sunder.history.op import Header, Process
 
-NAMES_MAX = 6
+NAMES_MAX, FIELDS_MAX, EXCERPT_MAX = 6, 3, 60
 
 
 class Tested(NamedTuple):
@@ -162,7 +166,7 @@ class Api(Checker):
                     accepted.leave_open(name, proposals, advice) if proposals else mark_met(name, met, scope)
                 )
         unpaired = [f"{a} beside {b}" for a, b in _list_pairs(declared) if not pairs[a, b]] if pairs else []
-        evidence = {
+        evidence: dict[str, Any] = {
             "cases": len(tested),
             "serial_runs": sum(
                 len(runs) for case in known.cases.values() for runs in known.list_runs(case).values()
@@ -174,6 +178,9 @@ class Api(Checker):
             "refused": _count_refusals(tested),
             "differences": {kind: count for kind, (count, _) in kinds.items()},
         }
+        if compared := sum(_is_compared(each.seen.case, known) for each in tested):
+            found = f"{len(kinds)} kind{'s' * (len(kinds) > 1)} of" if kinds else "no"
+            evidence["summary"] = f"{found} difference in {compared:,} case{'s' * (compared > 1)}"
         lost, unread = _list_lost_cases(history), sum(_is_unread(each.seen) for each in tested)
         exempt = [each for each in declared.accepted or () if each.endswith(accepted.EXEMPTIONS)]
         not_judged = [
@@ -237,9 +244,10 @@ def _explain(tested: Tested, nearest: Comparison, known: Specification) -> Anoma
     seen, leaf = tested.seen, nearest.differences[0]
     call, answers = seen.case.calls[leaf.call], seen.answers | (seen.later if nearest.is_later else {})
     place = f" in `{leaf.field[1].lstrip('.')}`" if leaf.field[1] else ""
-    contrast = f"returned {_show(leaf.first)}{place}, but the nearest serial order gives {_show(leaf.second)}"
+    mine, theirs = _contrast(leaf)
+    contrast = f"returned {mine}{place}, but the nearest serial order gives {theirs}"
     if known.variation.get_rule(leaf.field) in RELATIVE and type(leaf.first) is type(leaf.second):
-        contrast = f"returned {_show(leaf.first)}{place}, which does not fit the other answers"
+        contrast = f"returned {mine}{place}, which does not fit the other answers"
     steps = [(tested.op, "made the calls")]
     if nearest.is_later and tested.reread is not None:
         steps.append((tested.reread, "read again after the heal"))
@@ -308,7 +316,7 @@ def _find_kinds(tested: Sequence[Tested], known: Specification) -> dict[str, tup
             for i, answer in own.answers.items()
             if i == leaf.call or i < min(leaf.call, case.in_reads.start)
         }
-        contrast = f"returned {_show(leaf.first)}, but the reference {_show(leaf.second)}"
+        contrast = "returned {}, but the reference returned {}".format(*_contrast(leaf))
         message = f"{kind} ({how_often(counts[kind])}): {case.calls[leaf.call]} {contrast}"
         example = anomaly(
             "differs",
@@ -320,6 +328,10 @@ def _find_kinds(tested: Sequence[Tested], known: Specification) -> dict[str, tup
         table = _tabulate(case, needed, case.reference[0], [leaf], "of the reference")
         found[kind] = counts[kind], msgspec.structs.replace(example, table=table)
     return found
+
+
+def _is_compared(case: Case, known: Specification) -> bool:
+    return bool(case.reference and known.list_runs(case).get(case.reference[0].order))
 
 
 def _measure(case: Case, leaf: Leaf) -> int:
@@ -342,15 +354,42 @@ def _tabulate(
     rows: list[tuple[str, ...]] = [("", "call", "answer", f"answer {title}")]
     absent = [i for i in answers if i not in other.answers and i in case.in_burst]
     for i in sorted([*other.order, *absent], key=lambda i: i in case.in_reads):
-        is_wrong = any(leaf.call == i for leaf in differing)
+        wrong = [leaf for leaf in differing if leaf.call == i]
         is_left_out = i not in answers or (case.calls[i].seeks and not answers[i].is_sent)
-        if not is_left_out and (is_wrong or i not in case.in_reads):
+        if not is_left_out and (wrong or i not in case.in_reads):
             before = "then" if len(rows) > 1 else "first"
             part = "at once" if i in case.in_burst else reads if i in case.in_reads else before
-            theirs = _describe(other.answers.get(i)) if is_wrong or answers[i].type != "ok" else "the same"
-            cells = (part, f"{case.calls[i]} on {answers[i].node}", _describe(answers[i]), theirs)
+            mine = _describe(answers[i])
+            theirs = "the same" if answers[i].type == "ok" else _describe(other.answers.get(i))
+            if wrong:
+                mine, theirs = _mark(wrong, 0) + f" in {mine}" * bool(wrong[0].field[1]), _mark(wrong, 1)
+            cells = (part, f"{case.calls[i]} on {answers[i].node}", mine, theirs)
             rows.append(tuple(map(readable, cells)))
     return tuple(rows)
+
+
+def _mark(leaves: Sequence[Leaf], side: int) -> str:
+    """Returns the fields that differ in backticks, with their values in the first or the second answer."""
+    fields = (
+        f"{leaf.field[1].lstrip('.')}: {_contrast(leaf)[side]}".removeprefix(": ")
+        for leaf in leaves[:FIELDS_MAX]
+    )
+    return ", ".join(f"`{each}`" for each in fields) + and_more(len(leaves) - FIELDS_MAX)
+
+
+def _contrast(leaf: Leaf) -> list[str]:
+    """Returns both values as text. Long ones are cut around their first difference, but errors stay whole."""
+    values = leaf.first, leaf.second
+    texts = [_show(each, sys.maxsize) for each in values]
+    same = len(commonprefix(texts))  # noqa: RUF071  these are no paths
+    start = same - EXCERPT_MAX // 3 if same > EXCERPT_MAX // 2 and max(map(len, texts)) > EXCERPT_MAX else 0
+    end = start + EXCERPT_MAX
+    return [
+        text
+        if isinstance(value, Raised)
+        else "..." * bool(start) + text[start:end] + "..." * (len(text) > end)
+        for value, text in zip(values, texts, strict=True)
+    ]
 
 
 def _describe(answer: Answer | None) -> str:
@@ -363,13 +402,13 @@ def _describe(answer: Answer | None) -> str:
     }[answer.type]
 
 
-def _show(value: Any) -> str:
+def _show(value: Any, limit: int = SHOWN_MAX) -> str:
     return (
         "nothing"
         if value is MISSING
         else f"the error {value.error}"
         if isinstance(value, Raised)
-        else show(value)
+        else show(value, limit)
     )
 
 

@@ -94,6 +94,9 @@ def diff(
     except Interrupted:
         return exits.INTERRUPTED
     running.print_result(recording, result, as_json=False)
+    for verdict in result.checks:
+        if verdict.checker == "api" and (summary := verdict.evidence.get("summary")):
+            screen.out(f"found    {summary}")
     if kinds := differences.format_kinds(result):
         run_folder.write_file(recording.folder / differences.FILE, kinds)
         screen.out(

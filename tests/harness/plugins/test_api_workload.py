@@ -10,6 +10,9 @@ from commands import printed, python, refused
 
 import sunder
 from sunder.harness.config.registry import DATABASES
+from sunder.harness.results.report.page import render
+from sunder.history.op import Header
+from sunder.history.text import parse
 
 DATABASE = '''
 import asyncio, enum, itertools, json
@@ -304,6 +307,28 @@ def test_differences_from_a_reference_are_grouped_into_kinds_that_a_file_accepts
     for accepted, code in ((kinds[:1], 1), (kinds, 0)):
         (tmp_path / "accepted.yaml").write_text("\n".join(accepted))
         assert python(*words, "--accept", "accepted.yaml", at=tmp_path).returncode == code
+
+
+def report_comparison(own: str, other: str) -> str:
+    """Returns the report of one read, whose long answers end with these texts."""
+    mine, theirs = ({"0": {"value": {"pad": "p" * 200, "text": "x" * 200 + end}}} for end in (own, other))
+    case = {"reads": [{"method": "get"}], "reference": [{"answers": theirs}]}
+    values = case, mine, {"case": case, "runs": [{"answers": mine}]}
+    text = "0 invoke case {} key=c0\n0 ok case {} key=c0\nprobe invoke serial\nprobe ok serial {}"
+    header = Header(workload="api", guarantees={"api": {"methods": ["get"], "reads": ["get"]}})
+    history = parse(text.format(*(msgspec.json.encode(each).decode() for each in values)), header)
+    return render(history, sunder.check(history), {"n1": "+0.0 ready"}, title="diff", command="")
+
+
+def test_the_report_marks_where_long_answers_differ() -> None:
+    page = report_comparison("new", "old")
+    assert all(f"<mark>text: ...{'x' * 20}{end}&quot;</mark>" in page for end in ("new", "old"))
+    assert "Broken guarantee: </b>the reference answers the same" in page
+    assert "{&#x27;" not in page, "a raw dict"
+
+
+def test_a_comparison_without_a_difference_says_so() -> None:
+    assert "No difference in 1 case." in report_comparison("old", "old")
 
 
 def test_a_comparison_needs_a_reference() -> None:
