@@ -156,7 +156,7 @@ def write_summaries(
     with tolerating(plan.folder):
         for entry in night.entries:
             if entry.run and entry.jobs and entry.verdict is Valid.INVALID:
-                running.green_runs.annotate(plan.folder / entry.run)
+                running.green_runs.annotate(plan.folder / entry.run, entry.command)
             if entry.bug.run is not None:
                 pack_bug(plan.folder / entry.bug.run)
         files = {

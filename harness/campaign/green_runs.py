@@ -12,7 +12,7 @@ from sunder.harness.campaign.jobs import FinishedJob
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.results import run_folder, unusual
-from sunder.harness.results.recording import Recording, write_report
+from sunder.harness.results.recording import write_report
 from sunder.history import limits
 from sunder.history.history import Malformed
 from sunder.history.journal import read_journal
@@ -47,9 +47,10 @@ class GreenRuns(msgspec.Struct):
             known.update(done.templates)
             self.runs[system] = self.runs.get(system, 0) + 1
 
-    def annotate(self, folder: Path) -> None:
+    def annotate(self, folder: Path, command: str) -> None:
         """Saves what only this red run has in its folder, and puts it into its report. `unusual.read` returns it.
 
+        `command` repeats the run. The saved settings cannot give it, because their paths are not trusted.
         Does nothing if the system has no green run, or if the run is damaged or too long to load.
         """
         with suppress(UsageError, Malformed):
@@ -62,7 +63,4 @@ class GreenRuns(msgspec.Struct):
             history, logs = read_journal(file), run_folder.list_logs(folder)
             found = unusual.compare_with_green(history, logs, self.templates.get(system, ()), runs)
             run_folder.write_file(folder / run_files.UNUSUAL, msgspec.json.encode(found))
-            is_replay = bool(saved.environment.get("scheduled"))
-            write_report(
-                saved, history, logs, command=Recording(folder, saved.settings, {}, is_replay).command
-            )
+            write_report(saved, history, logs, command=command)

@@ -48,7 +48,7 @@ def state(s: Summary) -> str:
 
 def bugs(s: Summary) -> str:
     """Names the bugs to fix, each with the commit that introduced it."""
-    named = [f"{title(entry.bug)} ({origin(entry)})" for entry in s.red if not entry.unconfirmed]
+    named = [f"{distinct_title(entry.bug, s)} ({origin(entry)})" for entry in s.red if not entry.unconfirmed]
     return f"To fix: {join_items(named, NAMED_MAX)}." if named else ""
 
 
@@ -78,8 +78,7 @@ def rest(s: Summary) -> str:
     if s.waived:
         parts.append(f"waived: {', '.join(s.waived)}")
     if s.undecided:
-        label, reason = next(iter(s.undecided.items()))
-        example = f"{label}, {cut(reason, REASON_MAX).rstrip('.')}"
+        example = cut(next(iter(s.undecided.values())), REASON_MAX).rstrip(".")
         parts.append(f"{count(len(s.undecided), 'configuration')} stayed unknown ({example})")
     if s.unreached:
         parts.append(
@@ -105,6 +104,16 @@ def title(bug: Bug) -> str:
         words += f" after {' and '.join(bug.conditions.faults)}"
     words = cut(printable(words), TITLE_MAX)
     return f"{words[:1].upper()}{words[1:]}"
+
+
+def distinct_title(bug: Bug, s: Summary) -> str:
+    """Returns the title, with the id if another bug of the night has the same one. A commit is named anyway."""
+    is_shared = sum(title(each.bug) == title(bug) for each in s.entries) > 1
+    return (
+        f"{title(bug)}: {cut(printable(bug.id), 2 * TITLE_MAX)}"
+        if is_shared and not bug.commit
+        else title(bug)
+    )
 
 
 def origin(entry: Entry) -> str:
@@ -144,7 +153,7 @@ def markdown(s: Summary) -> str:
     lines = [f"# {literal(state(s))}", "", literal(" ".join(filter(None, (bugs(s), rest(s))))), ""]
     for entry in s.entries:
         about = literal(f"({origin(entry)}): {entry.bug.message}")
-        lines += [f"* **{literal(title(entry.bug))}** {about}", f"  {code(entry.command)}"]
+        lines += [f"* **{literal(distinct_title(entry.bug, s))}** {about}", f"  {code(entry.command)}"]
         lines += [f"  {literal(said)}"] if (said := conditions(entry)) else []
         if entry.may_be_several:
             lines.append(f"  It appears in {len(entry.shown)} configurations, so it may be several bugs.")

@@ -69,8 +69,8 @@ def write(folder: Path, s: Summary, outcomes: Outcomes, progress: str = "") -> N
             }
         ),
         el("p", "Running. ", progress, class_="note") if progress else None,
+        *(_bug(entry, message.distinct_title(entry.bug, s), folder) for entry in s.entries),
         _render_data(s),
-        *(_bug(entry, folder) for entry in s.entries),
         _render_coverage(s),
         _outages(s),
         _trend(nights, tallies, outcomes),
@@ -85,12 +85,13 @@ def file_of(night: int) -> str:
     return f"night-{night}.html"
 
 
-def _bug(entry: Entry, folder: Path) -> Markup:
+def _bug(entry: Entry, title: str, folder: Path) -> Markup:
     """Returns the part of the page about one bug."""
     bug = entry.bug
     said = bug.message.partition(": ")[2] or bug.message
     if not said[1:2].isdigit():  # a node keeps its name, such as n1
         said = said[:1].upper() + said[1:]
+    is_renamed = "/stale-read" in bug.id and bug.message.startswith("Lost write")
     links = [el("a", "Report", href=f"{quote(entry.run)}/{run_files.REPORT}")] if entry.run else []
     state = ", ".join(
         filter(None, ("new" if entry.new else "", "provisional" * entry.is_provisional, entry.decision))
@@ -104,7 +105,7 @@ def _bug(entry: Entry, folder: Path) -> Markup:
         ]
     return el(
         "section",
-        el("h2", message.title(bug), el("span", state, class_="state") if state else None),
+        el("h2", title, el("span", state, class_="state") if state else None),
         el("p", format_message(f"{said}.")),
         el("p", needs) if (needs := message.conditions(entry)) else None,
         facts(
@@ -113,15 +114,17 @@ def _bug(entry: Entry, folder: Path) -> Markup:
                 "First seen": f"night {entry.since.id}, {entry.since.started[:10]}",
                 "Smallest run": bug.events,
                 "Shows in": _to_jobs(f"{entry.jobs:,} of {count(entry.ran, 'job')}", f'bug:"{bug.id}"'),
-                "Id": "" if bug.commit else bug.id,
+                "Id": ""
+                if bug.commit
+                else bug.id + " (a stale read that lasts is a lost write)" * is_renamed,
             }
         ),
+        command_box(entry.command, "repeat the bug"),
+        el("p", *links) if links else None,
         _configurations(entry) if entry.may_be_several else None,
         list_unusual(lines, LINES_SHOWN)
         if entry.run and (lines := unusual.read(folder / entry.run))
         else None,
-        command_box(entry.command, "repeat the bug"),
-        el("p", *links) if links else None,
         _builds(entry) if entry.builds else None,
         class_=f"bug tone-{'valid' if entry.accepted else entry.verdict}",
     )
@@ -172,6 +175,10 @@ def _render_coverage(s: Summary) -> Markup:
                 **({"Not tested": s.untested.get(name, "")} if s.untested else {}),
             }
             for name, counts in s.systems.items()
+        ),
+        table(
+            ({"Stayed unknown": label, "Reason": why} for label, why in s.undecided.items()),
+            most=OPEN_JOBS_MAX,
         ),
         el("p", "Planted bugs found: ", Markup(join_items(_render_planted_bugs(s), 20)), ".")
         if s.planted

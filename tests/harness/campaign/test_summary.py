@@ -142,6 +142,39 @@ def test_a_bug_hides_no_obligation_that_no_job_proves(outcomes: Outcomes) -> Non
     assert not told(outcomes, night(outcomes, "aaa", failed, proving)).undecided
 
 
+def test_cards_have_distinct_titles_and_explain_an_id_of_another_kind(
+    outcomes: Outcomes, tmp_path: Path
+) -> None:
+    kinds = {
+        "digests/diverged": "Members differ",
+        "digests/other-position": "Members differ",
+        "linearizability/stale-read": "Lost write",
+    }
+    results = (
+        Result(
+            verdict=Valid.INVALID, message=f"invalid: {kind.split('/')[0]}: {said}: n1", fingerprints=(kind,)
+        )
+        for kind, said in kinds.items()
+    )
+    of = night(outcomes, "aaa", *(FinishedJob(job(seed), each) for seed, each in enumerate(results)))
+    pages.write(tmp_path, told(outcomes, of), outcomes)
+    page = (tmp_path / "index.html").read_text()
+    assert len({*re.findall("<h2>Members differ[^<]*", page)}) == 2
+    assert "stale-read (a stale read that lasts is a lost write)" in page
+
+
+def test_the_label_of_an_unknown_configuration_is_not_in_the_headline(
+    outcomes: Outcomes, tmp_path: Path
+) -> None:
+    s = told(
+        outcomes,
+        night(outcomes, "aaa", FinishedJob(job(1, nodes=7), Result(verdict=Valid.UNKNOWN, message="idle"))),
+    )
+    pages.write(tmp_path, s, outcomes)
+    assert "nodes=7" not in message.text(s)
+    assert "nodes=7" in (tmp_path / "index.html").read_text()
+
+
 def test_only_jobs_that_failed_because_of_the_machine_run_again(outcomes: Outcomes) -> None:
     mended = broken(1, "The harness failed: OSError: [Errno 28] No space left on device")
     of = night(outcomes, "aaa", mended, broken(2, "The worker crashed (exit code 3)."))

@@ -25,14 +25,17 @@ def _in_own_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ("more", "folder", "code"),
     [("", "night", 0), ("--plant lww-wall-clock --no-shrink", "night-with-lww-wall-clock", 1)],
 )
-def test_the_page_leads_with_writes_siblings_and_convergence_times(more: str, folder: str, code: int) -> None:
+def test_the_page_leads_with_bugs_writes_siblings_and_convergence_times(
+    more: str, folder: str, code: int
+) -> None:
     assert command(["campaign", "night.yaml", *more.split()])[0] == code
     tally = json.loads(Path("runs", folder, "night.json").read_text())["tallies"]["dynamo"]
     assert tally["acknowledged writes"] > 50 and bool(tally["lost writes"]) == bool(code)
     page = Path("runs", folder, "index.html").read_text()
     writes = page.index(f"{tally['acknowledged writes']} acknowledged, {tally['lost writes']} lost")
     assert (
-        writes
+        page.rfind('class="bug ')
+        < writes
         < page.index(" unresolved; ")
         < page.index("within which the replicas agreed")
         < page.index("What was tested")
