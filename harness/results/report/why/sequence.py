@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left, bisect_right
+from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
 
+from sunder.checkers.health import digests
 from sunder.checkers.verdict import Anomaly
 from sunder.checkers.witness.explanation import client_name
 from sunder.harness.common.capture import WRITE_BYTES_MAX, Event
@@ -89,7 +91,9 @@ class Story:
         self._accused = str(anomaly.key) if anomaly.key in run.history.header.nodes else ""
         self._faults = self._choose_faults([o for o in own if o.index in anomaly.context])
         self._suspects = self._faults[: 1 if self._writes else SUSPECTS_MAX]
-        self._moments = {t for o in own for t in (o.invoke.time, o.end_ns)} | {
+        acting = [o for o in own if o.f != digests.OBSERVATION]  # members differ before they are compared
+        self._is_comparison = bool(own and self._accused and not acting)
+        self._moments = {t for o in acting for t in (o.invoke.time, o.end_ns)} | {
             f.start_ns for f in self._suspects
         }
         self._spans = [(o.invoke.time, o.end_ns) for o in own]
@@ -178,7 +182,10 @@ class Story:
         for at, is_open in sorted((chosen | dict.fromkeys(new[:NEW_LINES_MAX], True)).items()):
             line = lines[at]
             kind = "unusual" if make_template(line.text) in unusual else "log"
-            yield Row(line.at_ns, kind, line.node, log_lines.flatten(line.text), is_open=is_open)
+            is_other = self._is_comparison and kind == "log" and line.node != self._accused
+            yield Row(
+                line.at_ns, kind, line.node, log_lines.flatten(line.text), is_open=is_open and not is_other
+            )
 
     def _list_events(self, events: Sequence[Event]) -> Iterator[Row]:
         nodes = self._run.history.header.nodes
@@ -316,11 +323,17 @@ class Story:
 
         The first number counts, because it is often the type of a message.
         """
-        seen = set[object]()
+        seen, files = set[object](), Counter[object]()
         for row in rows:
             if row.kind in ("witness", "fault", "heal"):
                 seen.clear()
-            if (
+            if row.kind in ("witness", "fault", "heal", "note"):
+                files.clear()
+            if row.is_open and row.kind == "disk" and not row.is_lost:
+                action = row.node, make_template(row.text.partition(": ")[0]), bool(self.key.search(row.text))
+                files[action] += 1
+                yield replace(row, is_open=files[action] <= FILE_EVENTS_MAX)
+            elif (
                 row.is_open
                 and row.kind in ("message", "late", "log", "unusual")
                 and not self.key.search(row.text)

@@ -131,6 +131,19 @@ def test_a_member_that_differs_is_shown_at_its_fault_and_offered_for_a_dump() ->
     assert "Last answer about n2" not in page
 
 
+def test_the_comparison_of_members_and_the_logs_of_other_members_open_nothing() -> None:
+    lines = [
+        Event(at_ms * MS, "log", node, "", b"tick\n")
+        for at_ms, node in ((999, "n1"), (999, "n2"), (9_099, "n2"))
+    ]
+    assert [row for row in list_open_rows(report_members(lines)) if "tick" in row] == ["n2 tick"]
+
+
+def test_a_value_that_reaches_many_similar_files_is_folded() -> None:
+    writes = [Event((9_000 + n) * MS, "write", "n1", f"snapshot.{n}", b"k7 41") for n in range(99)]
+    assert sum("snapshot" in row for row in list_open_rows(report(writes))) == 6
+
+
 def test_pages_that_change_during_a_hold_come_before_the_kill() -> None:
     def write(at_ms: int, node: str, index: int) -> Event:
         return Event(at_ms * MS, "write", node, "db", (b"index\0%c" % index).ljust(512, b"\0"))
@@ -239,6 +252,9 @@ def test_a_night_shows_why_without_further_steps(tmp_path: Path) -> None:
     for page in (card, file.read_text()):
         assert re.search(r"compared with 1 green run.*?<code>connection refused</code>", page)
     assert any(re.match(r"n\d → n\d \[", row) for row in list_open_rows(file.read_text()))
+
+    commands = [re.findall(r'"command"><code>(.*?)<', page)[0] for page in (card, file.read_text())]
+    assert commands[0] == commands[1]
 
     words = ["report", str(file.parent), "--pcap", str(tmp_path / "traffic.pcap")]
     printed(words)
