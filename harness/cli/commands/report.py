@@ -17,7 +17,7 @@ from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Result, build_result
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.results import run_folder
-from sunder.harness.results.recording import write_report
+from sunder.harness.results.recording import Recording, write_report
 from sunder.history.stream import find_windowed_header
 
 
@@ -121,7 +121,10 @@ def _of_run(path: Path, output: Path | None, judged: Result | None) -> Path:
             saved, result=judged or build_result(judge(history, saved.settings.checkers), history)
         )
     logs = run_folder.list_logs(saved.folder)
-    return write_report(saved, history, logs, command=run_folder.repeating(saved), file=output)
+    command = run_folder.repeating(saved)
+    if saved.environment.get("scheduled"):  # its seed would give another run
+        command = Recording(saved.folder, saved.settings, {}, is_replay=True).command
+    return write_report(saved, history, logs, command=command, file=output)
 
 
 def _of_history(path: Path, output: Path | None, options: FormatOptions, allowed: ResourceLimits) -> Path:

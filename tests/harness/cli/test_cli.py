@@ -343,6 +343,13 @@ def test_replay_of_an_unfinished_run_says_what_to_do() -> None:
     assert "run it again with `sunder run --seed 1`" in refused(["replay", str(LATEST)])
 
 
+def test_the_report_of_a_replay_repeats_the_schedule_and_not_the_seed() -> None:
+    call(["run", "--seed", "7"])
+    (LATEST / "environment.json").write_text('{"scheduled": true}')
+    printed(["report", str(LATEST)])
+    assert "<code>sunder run" not in (LATEST / "report.html").read_text()
+
+
 def test_a_report_can_be_rendered_again_from_the_run_folder() -> None:
     call(["run", "--seed", "7"])
     before = (LATEST / "report.html").read_bytes()
