@@ -1,4 +1,4 @@
-# The built-in Dynamo store in containers, under partitions, kills and clock skew (docs/guides/nightly.md).
+# The built-in Dynamo store in containers, under partitions, kills and clock skew (docs/reference/campaigns.md).
 #
 #   sunder campaign examples/dynamo-night.yaml
 #   sunder campaign examples/dynamo-night.yaml --plant lww-wall-clock --budget 3m --workers 1    # a red night

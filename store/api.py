@@ -3,7 +3,7 @@
 Clients use `GET`, `PUT` and `DELETE` on `/kv/{bucket}/{key}`. The parameters are `r`, `w`, `pr`, `pw`, `timeout_ms`,
 `returnbody` and `ttl_seconds`. A read returns the header `X-Causal-Context`. The client sends this header back with its
 next write. Several concurrent values are returned as status 300 with a JSON list. If too few replicas answer, the
-status is 503. A write may still take effect in this case. docs/reference/http.md has the details.
+status is 503. A write may still take effect in this case. docs/reference/store.md has the details.
 """
 
 from __future__ import annotations

@@ -71,8 +71,6 @@ def adapt(_: Sphinx, page: str, source: list[str]) -> None:
         source[0] += navigation()
     elif page == "docs/reference/api":
         source[0] = re.sub(r"^\* `sunder\..*", docstrings, source[0], flags=re.MULTILINE)
-    elif page == "CONTRIBUTING":
-        source[0] = f"---\norphan: true\n---\n{source[0]}"  # the navigation need not list it
     elif page.startswith("docs/decisions/") or page == "CHANGELOG":
         # In the navigation and the search, these pages would hide the pages for users.
         source[0] = f"---\norphan: true\nno-search: true\n---\n{source[0]}"

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus; load them with `rule_files`. `sunder docs monitoring` says what to do when an alert fires.
+# Alert rules for Prometheus; load them with `rule_files`. `sunder docs store` says what to do when an alert fires.
 groups:
   - name: dynamo
     rules:

@@ -76,7 +76,7 @@ def test_every_alert_compares_a_number_and_names_only_labels_that_it_keeps(rule:
 
 
 def test_every_metric_and_every_alert_is_documented() -> None:
-    text = (Path(__file__).parents[2] / "docs" / "reference" / "monitoring.md").read_text()
+    text = (Path(__file__).parents[2] / "docs" / "reference" / "store.md").read_text()
     names = [name for name in exported() if not name.endswith(("_sum", "_count"))]
     names += [rule["alert"] for rule in rules()]
     assert [name for name in names if not re.search(rf"`{name}[`{{]", text)] == []

@@ -320,7 +320,7 @@ def find_branch_point(plan: config.Plan, since: str) -> str:
             return repository.find_branch_point(since)
     raise UsageError(
         "--since must build and test earlier commits of the database: commit it to git, and add its build command "
-        "to sunder.yaml or to the campaign file, such as `build: make` (see `sunder docs repository`)"
+        "to sunder.yaml or to the campaign file, such as `build: make` (see `sunder docs nightly`)"
     )
 
 

@@ -1,4 +1,4 @@
-"""The client of the built-in store. It speaks the store's HTTP protocol (docs/reference/http.md)."""
+"""The client of the built-in store. It speaks the store's HTTP protocol (docs/reference/store.md)."""
 
 import re
 from functools import lru_cache
