@@ -11,7 +11,7 @@ timing: {election: 500ms}   # nodes wait so long for each other
 defaults:
   world: lockstep
   nemesis: [partition, kill, pause, power]
-  dense: true
+  dense: true   # short faults that overlap
   time: 10s
 
 night: {budget: 2h}

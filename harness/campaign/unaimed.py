@@ -76,7 +76,7 @@ def make_plan(
                 f"most jobs run {main.where}, and a tenth of the time goes to jobs {real.where}, for the real kernel and its TCP"
             )
     most = min(JOBS_MAX, core_seconds * JOBS_PER_SECOND_MAX)
-    parts = [_write_part(each, math.ceil(share * most)) for each, share in shares]
+    parts = [_write_part(each, math.ceil(share * most), header.get("defaults", {})) for each, share in shares]
     defaults = {"system": system, "nemesis": ALL, "vary": ALL, **header.get("defaults", {})}
     content = {**header, "defaults": defaults, "budget": budget, "parts": parts}
     plan = config.plan(content, name=system, source=system, **own)
@@ -154,16 +154,17 @@ def _divide(configurations: Sequence[Settings], share: float) -> list[tuple[Sett
     return [(each, share * WORKLOADS[each.workload].night_weight / total) for each in configurations]
 
 
-def _write_part(settings: Settings, seeds: int) -> dict[str, Any]:
-    """Returns a part of a campaign file."""
+def _write_part(settings: Settings, seeds: int, chosen: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns a part of a campaign file. The user's `chosen` settings stay."""
+    measures_outages = settings.outage_max_seconds or "outage_max" in chosen  # dense rounds cannot do that
     own = {
         "time": f"{_choose_length_seconds(settings):g}s",
-        "dense": WORKLOADS[settings.workload].can_pause or None,
+        "dense": (WORKLOADS[settings.workload].can_pause and not measures_outages) or None,
     }
     return {
         "workloads": settings.workload,
         "worlds": settings.world,
-        "defaults": own,
+        "defaults": {key: value for key, value in own.items() if key not in chosen},
         "seeds": f"{seeds} new",
     }
 

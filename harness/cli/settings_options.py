@@ -73,10 +73,8 @@ def is_users_choice(option: Option) -> bool:
 
 @cache
 def _make_option(each: Option) -> click.Option:
-    if isinstance(each.default, bool):
+    if isinstance(each.default, bool) or not each.metavar:
         return click.Option([f"--{each.name}/--no-{each.name}", each.key], help=each.help, default=None)
-    if not each.metavar:
-        return click.Option([f"--{each.name}", each.key], help=each.help, is_flag=True, default=None)
     more: dict[str, Any] = {"multiple": True, "callback": _join} if each.key == "options" else {}
     if each.form.is_repeated:
         more = {"multiple": True, "callback": _list}

@@ -202,7 +202,9 @@ def complete_settings(chosen: Mapping[str, Any]) -> dict[str, Any]:
         chosen.setdefault("world", world)
     usual = defaults(*(chosen.get(key) for key in ("preset", "world", "system")))
     workload = WORKLOADS.get(chosen.get("workload") or usual.get("workload", ""))
-    if any(map(chosen.get, ("faults", "rounds", "outage_max"))) or (workload and not workload.can_pause):
+    if any(map((usual | chosen).get, ("faults", "rounds", "outage_max"))) or (
+        workload and not workload.can_pause
+    ):
         usual.pop("dense", None)  # a project's default must not rule out what the user asks for
     if chosen.get("vary") == (ALL,):  # what the user has chosen stays
         names = list_variables(chosen.get("system") or usual.get("system", BUILT_IN))

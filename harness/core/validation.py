@@ -139,7 +139,7 @@ def _of_faults(test: Test) -> Iterator[str]:
     if test.dense and (test.rounds or not test.can_have_rounds):
         yield "--dense plans its own rounds: leave it out, or choose random faults with --rounds 0"
     if test.dense and (test.outage_max_seconds or is_long(test)):
-        yield "--dense sends few requests between its faults: leave it out of soaks, and of runs with --outage-max"
+        yield "--dense sends few requests between its faults: add --no-dense to soaks, and to runs with --outage-max"
     if test.creeping_rot and families != {"rot", "kill"}:
         yield "creeping-rot needs the faults rot and kill: add --nemesis rot,kill"
 

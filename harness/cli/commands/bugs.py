@@ -1,6 +1,5 @@
 """`sunder bugs`: lists the open bugs of a campaign, and records what people decide about them."""
 
-import re
 from datetime import date
 from pathlib import Path
 from typing import Any
@@ -51,8 +50,8 @@ def bugs(
         sunder bugs nightly.yaml
     """
     until = day_of(known_until) if known_until is not None else None
-    if file and re.fullmatch("[0-9a-f]{8}", str(file)) and not (file.exists() or (runs / file).exists()):
-        file, names = None, (str(file), *names)
+    if file and place.find_file() and not (file.suffix or file.is_file() or (runs / file).exists()):
+        file, names = None, (str(file), *names)  # it is the id of a bug
     campaign, notes_file = find_campaign(file, runs)
     decided = notes.read(notes_file)
     entries = open_bugs(campaign, decided)

@@ -83,7 +83,7 @@ def fixed(
     \b
         sunder fixed runs/latest --before HEAD
         sunder fixed runs/latest --before release=old/bin --after release=new/bin
-        sunder fixed runs/latest --compose compose.yaml --before TAG=7.0 --after TAG=7.2
+        sunder fixed runs/latest --before TAG=7.0 --after TAG=7.2
     """
     if before and before == after:
         raise UsageError(f"--before and --after are both {before}: name two different builds")

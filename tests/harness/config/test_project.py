@@ -199,8 +199,16 @@ def test_campaigns_need_no_file_and_a_file_needs_no_system(file: Path) -> None:
     assert [("kill" in each, "power" in each) for each in jobs] == [(True, False), (False, True)]
     file.with_name("jobs.yaml").write_text("seeds: 1")
     assert "tiny" in printed(["campaign", "jobs.yaml", "--dry-run"]).out
-    printed(["bugs", "1e328a07", "--mute"])
-    assert "1e328a07" in file.with_name("sunder.bugs.json").read_text()
+    printed(["bugs", "1e328a0", "--mute"])
+    assert "1e328a0" in file.with_name("sunder.bugs.json").read_text()
+
+
+@pytest.mark.parametrize(
+    "words", ["run --rounds 1", "run --outage-max 5s", "run --no-dense --rate max --world docker", "campaign"]
+)
+def test_dense_rounds_give_way_to_what_the_user_asks_for(file: Path, words: str) -> None:
+    file.write_text(PROJECT + "defaults: {world: lockstep, dense: true}\nnight: {defaults: {outage_max: 5s}}")
+    printed([*words.split(), "--dry-run"])
 
 
 @pytest.mark.slow
