@@ -2,12 +2,13 @@
 
 from collections.abc import Callable
 from pathlib import Path
+from subprocess import CalledProcessError
 from typing import Any
 
 from msgspec.structs import replace
 
 from sunder.harness.campaign import config, notes, unaimed
-from sunder.harness.campaign.repository import Repository, find_enclosing
+from sunder.harness.campaign.repository import Repository, git
 from sunder.harness.common.decoding import decode
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
@@ -20,7 +21,12 @@ PULL_REQUEST_DEFAULTS = {"budget": "20m", "seeds": "2 new"}
 
 def find_repository(project: ProjectFile) -> Repository | None:
     """Returns the repository whose commits sunder can build, if there is one."""
-    return find_enclosing(project.folder, project.content.build) if project.content.build else None
+    try:
+        root = Path(git(project.folder, "rev-parse", "--show-toplevel", "HEAD").splitlines()[0]).resolve()
+    except (OSError, CalledProcessError):
+        return None
+    file, build = project.path.relative_to(root), project.content.build
+    return Repository(root=root, build=build, folder=str(file.parent), project=str(file)) if build else None
 
 
 def find_notes(project: ProjectFile) -> Path:
@@ -56,6 +62,10 @@ def make_plan(
     """
     content = _read_content(project, section)
     if _is_unaimed(content):
+        if "workload" in content.get("defaults", {}):
+            raise project.refuse(
+                "this night chooses its workloads: list yours in `workloads`", section, "defaults", "workload"
+            )
         budget = budget or content.get("budget")
         world = world or content.get("defaults", {}).get("world")
         plan = unaimed.make_plan(project.name, budget, world, tell, tries=tries, header=content, **own)
@@ -71,6 +81,11 @@ def make_plan(
             plan = config.plan(content | {"defaults": defaults}, name=project.name, source=section, **own)
             if world and any(each.world != world for each in plan.configurations):
                 raise UsageError(f"`{section}` chooses its own worlds: leave out --world")
+    for other in {each.system for each in plan.configurations} - {project.name}:
+        raise project.refuse(
+            f"`{section}` would test {other}, and not {project.name}: remove its presets, mutants and systems",
+            section,
+        )
     return replace(plan, notes=notes.read(find_notes(project)))
 
 

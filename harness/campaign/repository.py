@@ -9,7 +9,7 @@ import os
 import re
 import subprocess
 from collections.abc import Callable, Generator, Iterable, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
@@ -18,6 +18,7 @@ from sunder.harness.campaign.outcomes.database import Commit
 from sunder.harness.common import scratch, screen
 from sunder.harness.common.building import BuildFailed, make_environment, run_build
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.project.file import read_project
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs import apply
@@ -41,6 +42,8 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
     """The shell command that builds the database. Empty for sunder's own store, which needs no build."""
     folder: str = "."
     """The folder in which `build` runs."""
+    project: str = ""
+    """The `sunder.yaml` that has the command, if any. Each commit is built as its own copy of this file says."""
     variable: str = ""
     """For sunder's own store: the environment variable that makes a new process use the code of a copy."""
 
@@ -113,8 +116,14 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
 
         Raises BuildFailed if the command fails, or if `go_on` returns False before it has ended.
         """
-        if self.build:
-            run_build(self.build, (root or self.root) / self.folder, go_on)
+        command, root = self.build, root or self.root
+        if self.project and (root / self.project).is_file():
+            try:
+                command = read_project(root / self.project).content.build
+            except UsageError as problem:
+                raise BuildFailed(str(problem)) from None
+        if command:
+            run_build(command, root / self.folder, go_on)
 
 
 def own_repositories() -> tuple[Repository, ...]:
@@ -131,14 +140,6 @@ def own_repositories() -> tuple[Repository, ...]:
         Repository(root=top(), paths=apply.PACKAGES, variable=apply.VARIABLE),
         Repository(root=top(), paths=whole, checks=("checkers",), variable="PYTHONPATH"),
     )
-
-
-def find_enclosing(folder: Path, build: str) -> Repository | None:
-    """Returns the repository that contains the folder in which `build` runs. None if there is none, or it has no commit."""
-    with suppress(OSError, subprocess.CalledProcessError):
-        root = Path(git(folder, "rev-parse", "--show-toplevel", "HEAD").splitlines()[0]).resolve()
-        return Repository(root=root, build=build, folder=str(folder.resolve().relative_to(root)))
-    return None
 
 
 def find_repository(file: Path, build: str, code: Iterable[str]) -> Repository:

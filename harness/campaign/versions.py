@@ -136,6 +136,7 @@ def on_commit(
             if search.go_on():
                 search.tell(f"building {name}")
                 with checkout.at(commit, without, search.go_on):
+                    Path(in_copy.folder).mkdir(parents=True, exist_ok=True)  # the commit may lack it
                     yield from _repeat(run, in_copy, numbers, search)
         except UNUSABLE as problem:
             if isinstance(problem, BuildFailed):

@@ -411,10 +411,11 @@ def values(s: Settings) -> dict[str, Any]:
 def written_options(s: Settings, also: Iterable[str] = ()) -> dict[str, Any]:
     """Returns the options of the system as users write them.
 
-    Leaves out options with default values, unless the preset changes them or `also` names them.
+    Leaves out options with default values, unless the preset or the project changes them, or `also` names them.
     """
     known = options_of_system(s.system) or {}
     combined = PRESETS[s.preset].settings.get("options", {}) if s.preset in PRESETS else ()
+    combined = (*combined, *dict(DEFAULTS.get(s.system, {}).get("options", ())))
     values = {name: known[name].default for name in (*combined, *also) if name in known} | dict(s.options)
     return {name: known[name].form.write(v) if name in known else v for name, v in sorted(values.items())}
 
@@ -440,7 +441,11 @@ def flags(s: Settings, *, also: Iterable[str] = ()) -> list[str]:
         always.add("workload")
     # The system is unknown if it comes from a plugin that is not loaded.
     known = s.system in DATABASES
-    usual = settings_of(defaults(s.preset, s.world, s.system if known else None))
+    unchanged = defaults(s.preset, s.world, s.system if known else None)
+    if s.system in DEFAULTS:  # its defaults may have options
+        unchanged["system"] = s.system
+        always.add("system")
+    usual = settings_of(unchanged)
     theirs = written_options(usual)
     changed = {n: v for n, v in written_options(s, always).items() if n in always or v != theirs.get(n)}
     words: list[str] = []

@@ -11,7 +11,7 @@ def load_plugins() -> None:
     if os.environ.get("SUNDER_PLUGINS") or _any_installed(tuple(sys.path)):
         from sunder.harness.config import plugins
 
-        plugins.load_all()
+        plugins.load_all(with_projects=False)  # a project needs its build first (loading.py)
 
 
 @cache

@@ -16,6 +16,9 @@ from sunder.harness.config.project.file import ProjectFile, read_project
 from sunder.harness.config.registry import DATABASES, DEFAULTS
 from sunder.harness.core.validation import find_mistakes
 
+_FOR_ONE_TEST: set[str] = set()
+"""The loaded projects that the user has not named for the whole process. The next test looks for its own."""
+
 
 def find_project(
     system: str | None = None, *, has_input: bool, named: Iterable[str] = ()
@@ -23,10 +26,12 @@ def find_project(
     """Returns the file that describes `system`, or any database if that is None. Runs nothing.
 
     `named` has plugins that are not loaded yet. `has_input` says that the command was given files, which may come from a
-    stranger. Raises UsageError if `sunder.yaml` may then come from there too.
+    stranger, or that it only shows something. Raises UsageError if `sunder.yaml` may then come from there too.
     """
     if system in DATABASES and system not in DEFAULTS:
         return None
+    if system is None and _FOR_ONE_TEST:
+        plugins.forget(_FOR_ONE_TEST - {str(place.find_file())})
     given = [Path(each) for each in (*plugins.list_plugins(), *named) if place.is_project_file(each)]
     for path in reversed(given or [*filter(None, [place.find_file()])]):
         if system not in (None, (project := read_project(path)).name):
@@ -49,18 +54,22 @@ def choose_system(chosen: Mapping[str, Any], *, has_input: bool = False) -> dict
         return {}
     if (project := find_project(system, has_input=has_input)) is None:
         return {}
-    if str(project.path) not in plugins.list_plugins():
-        load(str(project.path))
+    if str(project.path) not in plugins.list_plugins() or project.name not in DEFAULTS:
+        load(str(project.path), is_default=project.path != place.find_file())
     return {"system": project.name}
 
 
-def load(name: str, *, builds: bool = True) -> None:
-    """Loads a plugin that the user has named. Builds a project first, and checks it. Raises UsageError if this fails."""
+def load(name: str, *, builds: bool = True, is_default: bool = True) -> None:
+    """Loads a plugin that the user has named. Builds a project first, and checks it. Raises UsageError if this fails.
+
+    If a project `is_default`, all later tests of this process use it, unless they name a database.
+    """
     project = read_project(Path(name)) if place.is_project_file(name) else None
     if project and builds:
         _build_once(project)
     plugins.load(name)
     if project:
+        (_FOR_ONE_TEST.discard if is_default else _FOR_ONE_TEST.add)(str(project.path))
         _check(project)
 
 

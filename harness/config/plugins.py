@@ -303,9 +303,9 @@ def _make_absolute(name: str, folder: Path) -> str:
     return str((folder / name).resolve()) if name.endswith(".py") or is_project_file(name) else name
 
 
-def _import(name: str, *, replaces: bool) -> ModuleType:
+def _import(name: str, *, replaces: bool, folder: Path | None = None) -> ModuleType:
     if program_plugins.is_program(name):
-        return program_plugins.load(name)
+        return program_plugins.load(name, folder)
     if name.endswith(".py"):
         return _run(name, lambda: _from_file(Path(name), replaces=replaces))
     return _run(name, lambda: importlib.import_module(name))
@@ -342,7 +342,9 @@ def _make_module(project: ProjectFile) -> ModuleType:
     module = ModuleType(f"projects.{project.name}")
     module.__file__ = str(project.path)
     with project.locating("client"):
-        base = _find_database(_import(_list_code(project)[-1], replaces=True), project.content.client)
+        base = _find_database(
+            _import(_list_code(project)[-1], replaces=True, folder=project.folder), project.content.client
+        )
     vars(module)["Database"] = make_database(project, base, module.__name__)
     return module
 
@@ -479,12 +481,18 @@ def _is_python_file(name: str) -> bool:
     return name.endswith(".py") and not program_plugins.is_program(name)
 
 
-def load_all() -> None:
+def load_all(*, with_projects: bool = True) -> None:
     """Loads the installed plugins and those in SUNDER_PLUGINS. Raises UsageError if one cannot be loaded."""
     for point in entry_points(group=ENTRY_POINTS):
         add(_run(point.value, lambda point=point: importlib.import_module(point.module)))
     for name in list_plugins():
-        load(name)
+        if with_projects or not is_project_file(name):
+            load(name)
+
+
+def forget(names: Collection[str]) -> None:
+    """Keeps these plugins out of later runs and their processes."""
+    _set_plugins(each for each in list_plugins() if each not in names)
 
 
 def words(system: str = "") -> list[str]:

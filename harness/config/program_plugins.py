@@ -70,7 +70,7 @@ def have_same_name(plugin: str, other: str) -> bool:
 
 
 @cache
-def load(program: str) -> ModuleType:
+def load(program: str, folder: Path | None = None) -> ModuleType:
     """Returns a module with a client class for the program. Raises UsageError if it does not say what it can do."""
     module = ModuleType(f"client_programs.{name_database(program)}")
     module.__file__ = None
@@ -79,7 +79,7 @@ def load(program: str) -> ModuleType:
     own = (
         {"image": first.removeprefix(IMAGE), "command": rest}
         if first.startswith(IMAGE)
-        else {"command": program}
+        else {"command": program, "working_directory": folder}
     )
     described = {"__module__": module.__name__, "__doc__": f"The database of the client {label(program)}."}
     vars(module)["Client"] = type("Client", (ClientProgram,), own | described)

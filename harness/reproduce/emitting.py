@@ -12,6 +12,7 @@ import msgspec
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
+from sunder.harness.config.project.place import FILE, find_file
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.reproduce import replaying, series
@@ -109,7 +110,7 @@ def write_test(
         times = series.count_test_attempts(rate)
         reliability = RATE.format(rate=rate, times=times, overlooked=(1 - rate.likely) ** times)
     if used := plugins.list_names():
-        arguments["plugins"] = used
+        arguments["plugins"] = tuple(FILE if Path(each).resolve() == find_file() else each for each in used)
     text = TEST.format(
         message=in_docstring(message),
         world=in_docstring(find_world(source.settings.world).where),

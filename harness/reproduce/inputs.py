@@ -243,7 +243,6 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
 
 def _validate(settings: Settings) -> None:
     """Checks the settings of a file. If they may lack options that only the user can add, `settings_in` checks the rest."""
-    choose_system({"system": settings.system}, has_input=True)
     configuration.check_names(settings)
     if find_world(settings.world).simulated or settings.system in OWN_SYSTEMS:
         configuration.validate(settings, elsewhere=True)
@@ -279,6 +278,8 @@ def _run(run: run_folder.SavedRun) -> Input:
         raise UsageError(
             f"{run.folder} has no {run_files.HISTORY}: run the test again with `{run_folder.repeating(run)}`"
         )
+    if choose_system({"system": run.settings.system}, has_input=True):
+        run = run_folder.read_run(run.folder)  # only now are the options of its database known
     try:
         _validate(run.settings)
     except UsageError as problem:
@@ -355,6 +356,7 @@ def settings_of(schedule: Schedule) -> Settings:
             options = cast("dict[str, Any]", config["options"])
             config["options"] = {name: v for name, v in options.items() if "." not in name}
         about = {"world": schedule.world, "system": schedule.system, "seed": schedule.seed}
+        choose_system(about, has_input=True)
         settings = configuration.read_saved_settings({**config, **about}, source="its config")
         _validate(settings)
         if schedule.workload not in ("", settings.workload):

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from sunder.harness.config.loading import load
 from sunder.harness.config.plugins import load_all
+from sunder.harness.config.project.place import FILE, find_file
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import replaying, rounds
@@ -53,7 +54,7 @@ def replay_in_test(
     if reason := kind.why_unavailable():
         raise SkipTest(reason)
     for name in plugins:
-        load(name)
+        load(str(find_file() or name) if name == FILE else name, is_default=False)
     source = of_schedule(schedule, world)
     settings, source = settings_in(source, world, own), retune(source, own)
     run = replaying.prepare(

@@ -104,6 +104,7 @@ def find_campaign(file: Path | None, runs: Path) -> tuple[Path, Path]:
             str(projects.read_header(project, each).name) for each in (projects.NIGHT, projects.PULL_REQUEST)
         ]
         if file is None or str(file) in own:
+            runs = runs if (runs / (file or own[0])).is_dir() else Path(str(project)).parent / runs
             return runs / (file or own[0]), projects.find_notes(project)
     if file is None:
         raise UsageError(f"there is no {place.FILE} here: name the campaign file, or the system")

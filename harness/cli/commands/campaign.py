@@ -118,7 +118,7 @@ def campaign(
         sunder campaign --system etcd --budget 1h
         sunder campaign nightly.yaml --resume
     """
-    project = None if file or client else loading.find_project(system, has_input=False, named=plugin_names)
+    project = None if file or client else loading.find_project(system, has_input=dry_run, named=plugin_names)
     section = projects.PULL_REQUEST if since else projects.NIGHT
     check_subject(file, project.name if project else system, client, world)
     if cluster is not None and workers is not None:

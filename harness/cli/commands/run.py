@@ -120,7 +120,12 @@ def run(
     if flags["system"] or not helps:
         given = {key: value for key, value in flags.items() if value is not None}
         chosen = file | configuration.variables(os.environ) | given
-        flags |= choose_system(chosen, has_input=bool(config or fault_schedule.file_of(chosen.get("faults"))))
+        flags |= choose_system(
+            chosen,
+            has_input=bool(
+                dry_run or helps or names or config or fault_schedule.file_of(chosen.get("faults"))
+            ),
+        )
     if helps:
         context = click.get_current_context()
         context.params["system"] = flags["system"]
@@ -189,7 +194,7 @@ def announce(settings: Settings) -> None:
     test = make_test(settings)
     nodes = count(len(test.nodes) - settings.spares, "node")
     spare = f" and {settings.spares} spare" if settings.spares else ""
-    of = "" if settings.system == BUILT_IN else f" of {settings.system}"
+    of = " of the built-in store" if settings.system == BUILT_IN else f" of {settings.system}"
     screen.prose(
         f"{settings.title}: workload {settings.workload}; faults: {faults}; {nodes}{spare}{of}; "
         f"{settings.time_seconds:g} s in {settings.world}{mutant}; seed {settings.seed}",

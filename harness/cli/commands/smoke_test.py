@@ -1,5 +1,6 @@
 """`sunder try`: starts a database of your own, and tries every workload that its client supports."""
 
+import os
 import shlex
 from typing import Any
 
@@ -53,8 +54,11 @@ def try_(file: str | None, **flags: Any) -> int:
     for project in plugins.list_projects():
         projects.check_campaigns(project)
     usual_nodes = DEFAULTS.get(name, {}).get("nodes", NODES)
+    variables = {each.variable for each in configuration.list_options().values() if _takes(each)}
     fixed = {"system": name, "nodes": flags["nodes"] or usual_nodes, "nemesis": "kill", "seed": 1}
-    settings = configuration.resolve(flags | fixed)
+    settings = configuration.resolve(
+        flags | fixed, {name: each for name, each in os.environ.items() if name in variables}
+    )
     test = build_test(settings)
     if chosen := test.world.describe_nodes(test.database):
         screen.prose(chosen)

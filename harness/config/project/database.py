@@ -1,5 +1,6 @@
 """Makes a `sunder.Database` from `sunder.yaml`. Every mistake is refused with its line."""
 
+import os
 import re
 import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -131,6 +132,10 @@ def _make_options(project: ProjectFile, base: type[Database]) -> Iterator[tuple[
                 raise UsageError(f"an option cannot be called {name!r}: use lower-case letters, digits and _")
             if name.upper() in TAKEN or name in ELSEWHERE or hasattr(base, name):
                 raise UsageError(f"sunder uses the name {name!r} itself: choose another, such as my_{name}")
+            if project.content.compose and name.upper() in os.environ:
+                raise UsageError(
+                    f"this option would hide your variable {name.upper()}: unset it, and choose the option, as in {name}=VALUE"
+                )
             if any(type(each) is not type(default) for each in others):
                 raise UsageError(f"the values of {name} have different types: put all of them in quotes")
             yield name, option(f"the variable ${name.upper()}", default, varies=others)
@@ -217,6 +222,11 @@ def _check_nodes(project: ProjectFile, base: type[Database]) -> None:
                 raise project.refuse(
                     f"there is no file {name!r}: correct its path, or let `build` make it", key
                 )
+    for key in ("command", "environment", "files", "templates", "set_up"):
+        if getattr(content, key) and declaration.defines(base, method := key.replace("templates", "files")):
+            raise project.refuse(
+                f"`{key}` would replace the method `{method}` of {base.__name__}: remove one of them", key
+            )
     if not (content.port or base.port or base.client.port):
         raise project.refuse("`port` is missing: add the port for clients, as in `port: 8000`")
     if content.data and not content.data.startswith("/"):

@@ -26,6 +26,10 @@ SOME = msgspec.Meta(min_length=1)
 TODO = "TODO"
 """Marks what `sunder init` cannot guess."""
 
+TEXT = "tag:yaml.org,2002:str"
+FOR_NODES = ("command", "environment", "set_up", "maintenance", "options")
+"""The keys whose values reach the nodes as they are written."""
+
 SECTIONS = {each.__name__.lower(): each for each in (Deployment, Timing, Replication, Tolerance, Diagnostics)}
 """The keys that stand for the parts of a `sunder.Database`."""
 
@@ -156,6 +160,12 @@ def _parse(path: Path, text: str) -> ProjectFile:
 def _list_words(node: yaml.Node, keys: tuple[str, ...], source: str) -> Iterator[Word]:
     """Yields all keys and values. Raises UsageError for a repeated key, because YAML would drop its first value."""
     if isinstance(node, yaml.ScalarNode):
+        if (
+            keys[0] in FOR_NODES
+            and node.value
+            and not re.fullmatch(r"true|false|-?(0|[1-9]\d*)(\.\d*[1-9]|\.0)?", node.value)
+        ):
+            node.tag = TEXT  # YAML would change 3.10 to 3.1, 0755 to 493, and yes to true
         yield Word(keys, node.value, node.start_mark.line + 1)
     elif isinstance(node, yaml.SequenceNode):
         for each in node.value:
@@ -168,7 +178,7 @@ def _list_words(node: yaml.Node, keys: tuple[str, ...], source: str) -> Iterator
                 raise Mistake(f"{source}, line {line}: the key {name!r} appears twice: keep only one of them")
             seen.add(name)
             if name != "<<":
-                key.tag = "tag:yaml.org,2002:str"  # YAML would read the key `on` as true
+                key.tag = TEXT  # YAML would read the key `on` as true
             yield Word((*keys, name), name, line)
             yield from _list_words(value, (*keys, name), source)
 

@@ -68,7 +68,9 @@ def diff(
         raise UsageError(
             "there is nothing to compare with: add --reference NAME, or --reference-option release=FOLDER"
         )
-    flags |= FIXED | ({"system": plugins.system_in(str(client))} if client else choose_system(flags))
+    flags |= FIXED | (
+        {"system": plugins.system_in(str(client))} if client else choose_system(flags, has_input=True)
+    )
     tested = configuration.resolve(flags, os.environ)
     tested = replace(tested, seed=secrets.randbits(31) if tested.seed is None else tested.seed)
     system = (

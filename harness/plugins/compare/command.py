@@ -40,7 +40,7 @@ def compare(names: tuple[str, ...], output: Path, seed: int) -> int:
         sunder compare etcd cassandra client.py
     """
     for name in names:
-        choose_system({"system": name})
+        choose_system({"system": name}, has_input=True)
     known = tuple(plugins.system_in(name) if name.endswith(".py") else name for name in names)
     command = shlex.join(["sunder", *running.arguments()])
     rows: list[measured.Row] = []

@@ -47,6 +47,8 @@ class ClientProgram(ProcessClient):
     """The command that starts the program, without a shell. Without an image, paths are relative to the file with this class."""
     image: ClassVar[str] = ""
     """The Docker image of the program, which then runs in a container beside the nodes. `command` is optional."""
+    working_directory: ClassVar[Path | None] = None
+    """The folder in which a program without an image runs. By default, it is that of sunder's command."""
 
     definite = (protocol.Disconnected,)
     indefinite = (protocol.ClientError, ConnectionError)
@@ -77,7 +79,7 @@ class ClientProgram(ProcessClient):
             printed, errors = container.run_without_input(cls.image, cls._words)
             cls._hello = name, printed
         elif cls._words:
-            printed, errors = local.run_without_input(cls._words)
+            printed, errors = local.run_without_input(cls._words, cls.working_directory)
         else:
             raise UsageError(f"{cls.__name__} names no program: set `command` or `image`")
         if not printed:
@@ -94,7 +96,7 @@ class ClientProgram(ProcessClient):
             from sunder.harness.worlds.client_programs.container import ContainerPrograms
 
             return ContainerPrograms(cls.image, cls._words, surroundings)
-        return local.LocalPrograms(cls._words, surroundings)
+        return local.LocalPrograms(cls._words, cls.working_directory, surroundings)
 
 
 def list_hellos(base: type[ClientProgram] = ClientProgram) -> dict[str, str]:

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import threading
 from collections.abc import Sequence
+from pathlib import Path
 
 from sunder.harness.common import limits, processes
 from sunder.harness.common.errors import UsageError
@@ -22,10 +23,10 @@ from sunder.harness.worlds.nodes.client_processes import (
 )
 
 
-def run_without_input(command: Sequence[str]) -> tuple[str, str]:
+def run_without_input(command: Sequence[str], folder: Path | None) -> tuple[str, str]:
     """Returns the standard output and the standard error of a program. Raises UsageError if it cannot start."""
     try:
-        done = limits.output(START_S, command)
+        done = limits.output(START_S, command, cwd=folder)
     except OSError as problem:
         remedies = {
             errno.ENOENT: "build it first, or correct its path",
@@ -40,8 +41,9 @@ def run_without_input(command: Sequence[str]) -> tuple[str, str]:
 
 
 class LocalPrograms(Launcher):
-    def __init__(self, command: Sequence[str], surroundings: Surroundings) -> None:
+    def __init__(self, command: Sequence[str], folder: Path | None, surroundings: Surroundings) -> None:
         self._command = command
+        self._folder = folder
         self._surroundings = surroundings
         self._turn = threading.Lock()
         self._started: list[_Program] = []
@@ -55,6 +57,7 @@ class LocalPrograms(Launcher):
             # because it has its own process group.
             child = subprocess.Popen(
                 self._command,
+                cwd=self._folder,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,

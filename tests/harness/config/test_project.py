@@ -9,13 +9,17 @@ from pathlib import Path
 import pytest
 from commands import ROOT, command, printed, python, refused, run_tests
 
+from sunder.harness.campaign.projects import find_repository
+from sunder.harness.campaign.repository import copy_repository
 from sunder.harness.config import plugins
+from sunder.harness.config.project.file import read_project
+from sunder.harness.config.project.place import trust
 from sunder.history.journal import read_journal
 
 PROJECT = f"""\
 name: tiny
 build: echo built >>builds
-client: {sys.executable} -S client.py
+client: {sys.executable} -S -m client
 port: 8000
 files: [server.py]
 command: {Path(sys.executable).resolve()} -S server.py $NUMBER $PEERS
@@ -23,7 +27,7 @@ command: {Path(sys.executable).resolve()} -S server.py $NUMBER $PEERS
 
 SERVER = """
 import os, socket, sys
-print("started", *sys.argv[1:], os.getenv("SIZE"), *open("node.conf"), file=sys.stderr, flush=True)
+print("started", *sys.argv[1:], os.getenv("SIZE"), os.getenv("VERSION"), *open("node.conf"), file=sys.stderr, flush=True)
 listener, table = socket.create_server(("", 8000)), None
 while True:
     with listener.accept()[0] as connection:
@@ -50,12 +54,12 @@ for request in map(json.loads, sys.stdin):
 EVERYTHING = """\
 nodes: 1
 peer: $NODE=$PORT
-environment: {SIZE: $SIZE}
+environment: {SIZE: $SIZE, VERSION: 3.10}
 templates: [node.conf]
 set_up: touch made-on-$NODE
 maintenance:
   compact: {command: [test, -e, made-on-$NODE], on: any}
-options: {size: [1000, 5]}
+options: {size: [large, small]}
 defaults: {world: lockstep, nemesis: maintenance, time: 3s, rate: 20, concurrency: 2, keys: 2}
 """
 
@@ -69,7 +73,13 @@ def file(at_home: Path) -> Path:
         "node.conf": "I am $NODE",
     }.items():
         (at_home / name).write_text(text)
+    trust(at_home / "sunder.yaml")
     return at_home / "sunder.yaml"
+
+
+def commit() -> None:
+    for words in ("init -q", "add .", "-c user.name=Bea -c user.email=bea@example.org commit -qm Change"):
+        subprocess.run(["git", *words.split()], check=True)
 
 
 def sunder(words: str, at: Path, code: int = 0) -> str:
@@ -84,6 +94,7 @@ def sunder(words: str, at: Path, code: int = 0) -> str:
         ("guarantee: {}", "line 7: unknown key 'guarantee': did you mean 'guarantees'?"),
         ("time: 5s", "line 7: `time` belongs below `defaults`"),
         ("election: 5s", "line 7: `election` belongs below `timing`"),
+        ("night: {presets: register}", "line 7: `night` would test dynamo, and not tiny"),
         ("port: 1", "line 7: the key 'port' appears twice"),
         ("nodes: three", "line 7: nodes: expected a whole number or a list, got text"),
         ("data: TODO", "line 7: `data` still has a TODO"),
@@ -129,6 +140,29 @@ def test_a_mistake_gets_its_line_and_a_suggestion(file: Path, lines: str, told: 
     assert f"sunder: sunder.yaml, {told}" in printed(["try"], 254).err
 
 
+def test_each_commit_is_built_as_its_own_file_says(file: Path) -> None:
+    commit()
+    file.write_text(PROJECT.replace("echo built", "echo faster"))
+    repository = find_repository(read_project(file))
+    assert repository is not None
+    with copy_repository(repository) as checkout, checkout.at("HEAD"):
+        assert (checkout.copy / "builds").read_text() == "built\n"
+
+
+def test_a_file_that_the_environment_names_is_built_too(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(plugins.VARIABLE, file.name)
+    printed(["run", "--dry-run"])
+    assert file.with_name("builds").exists()
+
+
+def test_a_process_uses_the_file_of_its_present_folder(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    printed(["run", "--dry-run"])
+    (other := file.parent / "other").mkdir()
+    (other / file.name).write_text(PROJECT.replace("echo built >>builds", "exit 7"))
+    monkeypatch.chdir(other)
+    assert "ended with the status 7" in printed(["run"], 254).err
+
+
 def test_a_failed_build_shows_its_output(file: Path) -> None:
     file.write_text(PROJECT.replace("echo built >>builds", "seq 2; false"))
     assert "\n1\n2\nsunder: the build command" in printed(["run"], 254).err
@@ -162,6 +196,8 @@ def test_a_run_of_another_database_builds_nothing_and_names_its_system(file: Pat
         "shrink run",
         "fixed run",
         "bugs",
+        "campaign --dry-run",
+        "run --list",
         "campaign jobs.yaml",
         "run --config run/settings.json",
     ],
@@ -169,6 +205,7 @@ def test_a_run_of_another_database_builds_nothing_and_names_its_system(file: Pat
 def test_the_file_of_a_stranger_runs_nothing_when_other_files_are_judged(
     file: Path, recorded: Path, words: str
 ) -> None:
+    shutil.rmtree(".state")
     file.write_text(PROJECT + "plugins: [own_trap.py]")
     file.with_name("own_trap.py").write_text("open('builds', 'w').close()")
     file.with_name("jobs.yaml").write_text("seeds: 1")
@@ -184,16 +221,12 @@ def test_the_file_of_a_stranger_runs_nothing_when_other_files_are_judged(
 def test_judging_loads_the_checkers_of_the_users_own_file(file: Path, recorded: Path) -> None:
     printed(["new", "checker", "own-checker"])
     file.write_text(PROJECT + "plugins: [own_checker.py]")
-    printed(["run", "--dry-run"])
-    del plugins.CHECKERS["own-checker"]
-    plugins.os.environ[plugins.VARIABLE] = ""
     assert "own-checker" in command(["check", "--checkers", "own-checker", str(recorded / "latest")])[1]
 
 
 def test_campaigns_need_no_file_and_a_file_needs_no_system(file: Path) -> None:
     file.write_text(PROJECT + "defaults: {world: lockstep, nemesis: [kill, power]}")
-    for words in ("init -q", "add .", "-c user.name=Bea -c user.email=bea@example.org commit -qm Begin"):
-        subprocess.run(["git", *words.split()], check=True)
+    commit()
     assert "% of the time" in printed(["campaign", "--dry-run"]).out
     jobs = printed(["campaign", "--since", "HEAD", "--dry-run"]).out.splitlines()[1:]
     assert [("kill" in each, "power" in each) for each in jobs] == [(True, False), (False, True)]
@@ -214,16 +247,21 @@ def test_dense_rounds_give_way_to_what_the_user_asks_for(file: Path, words: str)
 @pytest.mark.slow
 def test_a_program_gets_set_up_maintenance_and_varied_settings(file: Path) -> None:
     file.write_text(PROJECT + EVERYTHING)
-    assert "repeat   sunder run --option size=5 --seed 8\n" in sunder("run --vary all --seed 8", file.parent)
+    assert "repeat   sunder run --option size=small --seed 8\n" in sunder(
+        "run --vary all --seed 8", file.parent
+    )
     run = file.parent / "runs/latest"
-    assert "started 1 n1=8000 5 I am n1" in "".join(each.read_text() for each in run.glob("nodes/n1*.log"))
-    assert "compact" in str(read_journal(run / "history.jsonl.gz").nemesis)
+    assert "started 1 n1=8000 small 3.10 I am n1" in "".join(
+        each.read_text() for each in run.glob("nodes/n1*.log")
+    )
+    assert "compact" in str(read_journal(run / "history.jsonl.gz").events)
     assert (run / "client/sunder.yaml.txt").read_text() == file.read_text()
+    assert "byte for byte" in sunder("replay runs/latest", file.parent)
 
 
 @pytest.mark.slow
 def test_pytest_builds_once_and_tests_the_database(file: Path) -> None:
-    file.write_text(PROJECT + EVERYTHING)
+    file.write_text(PROJECT + EVERYTHING.replace("keys: 2", "keys: 2, options: {size: small}"))
     file.with_name("test_tiny.py").write_text(
         "def test(sunder_run):\n    assert sunder_run(nemesis='none', time='1s').history.header.system == 'tiny'"
     )

@@ -228,7 +228,7 @@ import os, signal, sys, time
 from pathlib import Path
 from sunder.harness.worlds.client_programs.local import LocalPrograms
 from sunder.harness.worlds.nodes.client_processes import Surroundings, read_local_state
-launcher = LocalPrograms(sys.argv[1:], Surroundings(Path.cwd(), "", list))
+launcher = LocalPrograms(sys.argv[1:], None, Surroundings(Path.cwd(), "", list))
 running, paused = launcher.start(), launcher.start()
 os.killpg(paused.pid, signal.SIGSTOP)
 while read_local_state(paused.pid, os.getpid()) != "paused":
