@@ -103,8 +103,11 @@ def _select_rounds(schedule: Schedule, anomaly: Anomaly | None) -> Iterator[Sche
         begins = [end for end in reversed(ends) if end < first_ns]
         spans = [(begin_ns, end_ns) for begin_ns in (*begins[:1], *begins[2:3], 0)]
         # Often, the harm is done in the first round of the witness, and only the last read proves it.
-        first = [(spans[0][0], end) for end in ends if first_ns <= end < end_ns][:1]
-        for begin_ns, end_ns in (*first, *spans):
+        # Without the earlier rounds, another node may lead. So try that round with them too.
+        first = [
+            (begin_ns, end) for end in ends if first_ns <= end < end_ns for begin_ns in (spans[0][0], 0)
+        ][:2]
+        for begin_ns, end_ns in dict.fromkeys((*first, *spans)):
             gone = [each for each in schedule.events if each.time > end_ns or 0 < each.time <= begin_ns]
             if gone:
                 yield _shift(replace(without(schedule, gone), end=min(end_ns, schedule.end)), begin_ns)

@@ -167,7 +167,7 @@ def shrink(source: Input, settings: Settings, wanted: Failure, budget_s: float) 
     shrunk, rate = Shrunk(schedule=schedule, attempts=0), confidence.Rate()
     interrupted = False
     with screen.line() as show:
-        until = began + budget_s * (1 - CONFIRM_SHARE)
+        until = began + budget_s * (1 if find_world(settings.world).simulates_time else 1 - CONFIRM_SHARE)
         attempts = Attempts(source, settings, wanted, show, until)
         try:
             start = _failing_part(attempts, source, schedule, until)
@@ -227,6 +227,10 @@ def _parts(schedule: Schedule, anomaly: Anomaly | None, *, repeats: bool) -> Ite
         if disruptions := disruptions_of(schedule):
             yield part(schedule, mine, [min(disruptions, key=lambda f: abs(f.time - last))], anomaly)
         yield part(schedule, close, [], anomaly)  # a concurrent operation may have undone a write
+        if disruptions:
+            yield part(
+                schedule, [o for o in schedule.ops if o.key == anomaly.key] or mine, schedule.faults, anomaly
+            )
         yield schedule
         return
     # End the run after the anomaly, because later events cannot have caused it, and it is visible without final reads.

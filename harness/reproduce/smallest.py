@@ -20,6 +20,8 @@ from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
 
 NEEDS_SHARE = 0.2
 """Outside of nights, the share of the budget for finding what a failure needs. These runs still have all operations."""
+ROUNDS_SHARE = 0.5
+"""Finding the rounds may take more than that, because it makes all later attempts shorter."""
 
 
 def shrink(
@@ -73,7 +75,10 @@ def _shrink_in(
     if operations_seconds is not None if world.simulated else world.simulates_time:
         is_night, now = operations_seconds is not None, time.monotonic()
         settings, coarse = _find_needs(
-            settings, source, wanted[0], end if is_night else now + NEEDS_SHARE * (end - now)
+            settings,
+            source,
+            wanted[0],
+            *(end if is_night else now + each * (end - now) for each in (ROUNDS_SHARE, NEEDS_SHARE)),
         )
         if coarse.interrupted or (is_night and not coarse.knows_needs):
             return settings, coarse
@@ -98,17 +103,18 @@ def _shrink_in(
 
 
 def _find_needs(
-    settings: Settings, source: inputs.Input, wanted: Failure, end: float
+    settings: Settings, source: inputs.Input, wanted: Failure, rounds_end: float, end: float
 ) -> tuple[Settings, Shrunk]:
     """Removes rounds, kinds of faults, settings and nodes."""
     knows_needs = interrupted = False
     with screen.line() as show:
-        attempts = on_nodes.Attempts(source, settings, wanted, show, end)
+        attempts = on_nodes.Attempts(source, settings, wanted, show, rounds_end)
         # On real nodes, the search for a commit needs the same kind.
         attempts.takes_any_loss = find_world(settings.world).simulated
         search = needs.Search(attempts, settings, source.pace(settings.world))
         try:
             if search.keep_rounds(source.anomaly(wanted)):
+                attempts.until = end
                 search.remove_faults()
                 search.reset_settings(list_tuning(search.best))
                 knows_needs = True

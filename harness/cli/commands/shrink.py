@@ -25,6 +25,8 @@ from sunder.harness.results.wording import count
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 from sunder.workloads import find_workload
 
+LISTED_MAX = 40
+
 
 @click.command(cls=WithSettings, takes=is_users_choice, brief="emit budget anomaly")
 @click.argument("path", type=FILE, metavar="RUN")
@@ -53,7 +55,7 @@ def shrink(
 
     Removes operations and faults as long as the run fails in the same way. Then shows what would happen without each of
     the remaining events. RUN is a run folder, a capsule or a history. Runs on real nodes are shrunk in the simulator if
-    it shows the failure, else on real nodes. The exit code is 0, or 2 if the schedule does not fail again. Ctrl-C keeps
+    it shows the failure, else on real nodes. The exit code is 0, or 2 if no smaller schedule fails again. Ctrl-C keeps
     the smallest schedule so far.
 
     \b
@@ -90,6 +92,12 @@ def conclude(
     if shrunk.interrupted:
         screen.note("interrupted: this is the smallest schedule so far")
     total, left = len(source.schedule.events), shrunk.schedule.events
+    if len(left) == total and not shrunk.minimal and not (emit or shrunk.interrupted):
+        screen.prose(
+            f"{screen.paint('NOT SHRUNK', 'yellow')}  only the whole run has failed again, "
+            f"in {shrunk.attempts} executions: use a longer --budget"
+        )
+        return exits.UNKNOWN
     end = (
         "each of them is needed"
         if shrunk.minimal
@@ -99,10 +107,12 @@ def conclude(
         f"{screen.paint('SHRUNK', 'green')}  from {total} to {len(left)} operations and faults in {shrunk.attempts} executions; {end}"
     )
     instead = {id(n.event): n.instead for n in shrunk.needed}
-    for event in sorted(left, key=lambda e: (e.time, e.order)):
+    for event in sorted(left, key=lambda e: (e.time, e.order))[:LISTED_MAX]:
         screen.prose(f"    {event.time / 1e9:7.3f} s  {words(event, shrunk.schedule)}")
         if id(event) in instead:
             screen.prose(f"{'':15}without it {instead[id(event)]}")
+    if len(left) > LISTED_MAX:
+        screen.prose(f"    and {len(left) - LISTED_MAX} more")
     for name, value in read_tuning(shrunk.schedule).items():
         screen.prose(f"    with the option {name} = {value}")
     if settings.nodes < source.settings.nodes:
