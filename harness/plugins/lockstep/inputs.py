@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from xxhash import xxh3_64_hexdigest
 
 import sunder
+from sunder.harness.planted_bugs.apply import FROZEN
 from sunder.harness.plugins.lockstep.protocol import CONTROLLER, Blueprint, End
 
 PACKAGE = re.compile(r".*/(?:site-packages|dist-packages|sunder/site)/([^/.-]+)|.*/lib/(python[\d.]+)/")
@@ -26,7 +27,7 @@ IRRELEVANT = re.compile(
 OF_SESSION = re.compile(
     r"(_|(OLD)?PWD|SHLVL|(COLOR)?TERM|TERM_(PROGRAM|SESSION)\w*|COLUMNS|LINES|LS_COLORS|PS\d|TMUX(_PANE)?|STY)$"
     r"|(WINDOW(ID)?|(WAYLAND_)?DISPLAY|MAKE(FLAGS|LEVEL|_TERM\w+)|MFLAGS)$"
-    r"|(COV|DASK|DBUS|DOCKER|GNOME|KITTY|KONSOLE|MALLOC|PYTEST|SSH|VSCODE|XDG)_|PYTHON(?!PATH)|SUNDER_PARENT"
+    r"|(COV|DASK|DBUS|DOCKER|GNOME|KITTY|KONSOLE|MALLOC|PYTEST|SSH|VSCODE|XDG)_|PYTHON(?!PATH)|SUNDER_(PARENT|FROZEN)"
 )
 """Matches the variables that only describe a terminal, or how sunder was started."""
 
@@ -34,6 +35,13 @@ OF_SESSION = re.compile(
 def list_variables() -> dict[str, str]:
     """Returns the environment of hooks and clients. Even its size affects a run, because it moves objects in memory."""
     kept = {name: value for name, value in os.environ.items() if not OF_SESSION.match(name)}
+    # A night puts its copy of sunder on this path. The replay of a job has none.
+    paths = [
+        each
+        for each in kept.pop("PYTHONPATH", "").split(os.pathsep)
+        if each not in ("", os.environ.get(FROZEN))
+    ]
+    kept |= {"PYTHONPATH": os.pathsep.join(paths)} if paths else {}
     kept |= {"TMPDIR": "/run/tmp", "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1"}
     kept |= {f"{library}_NUM_THREADS": "1" for library in ("MKL", "OMP", "OPENBLAS")}
     return dict(sorted(kept.items()))
