@@ -93,7 +93,7 @@ def test_every_documented_option_exists() -> None:
         for page in pages
         for line in page.read_text().splitlines()
         if not line.lstrip().startswith(("pip ", "docker ", "apt-get ", "kubectl ", "git "))
-        and not re.search(r"\$(ADDRESS|NUMBER)", line)  # a command of the user's database
+        and not re.search(r"\$(ADDRESS|NUMBER|FIRST)", line)  # a command of the user's database
         for option in re.findall(r"(?<![\w-])--[a-z][a-z-]*[a-z]", line)
     }
     assert {(page, option) for page, option in named if option not in known} == set()

@@ -3,13 +3,14 @@
 import asyncio
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import cache, partial
 from itertools import islice
 
 from sunder.checkers.health.formation import Formed
 from sunder.checkers.running import check_all
-from sunder.harness.common.errors import UsageError
+from sunder.harness.common import screen
+from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.core import declaration
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.connection import DriverConnection
@@ -26,12 +27,33 @@ from sunder.nemeses.fault import Kill, Restart
 from sunder.workloads import WORKLOADS
 from sunder.workloads.workload import Options, Workload
 
+LOG_LINES = 12
+
 OPERATIONS = 40
 """The number of operations of each workload."""
 
 
 async def try_database(cluster: Cluster, tell: Tell) -> list[str]:
-    """Tests the database step by step. Returns its workloads if all steps passed."""
+    """Tests the database step by step. Returns its workloads if all steps passed, and otherwise shows the nodes' logs."""
+    try:
+        working = await _try_steps(cluster, tell)
+    except (UsageError, NodeProblem):
+        await _show_logs(cluster)
+        raise
+    if not working:
+        await _show_logs(cluster)
+    return working
+
+
+async def _show_logs(cluster: Cluster) -> None:
+    with suppress(NodeProblem, OSError, KeyError):  # the nodes may not exist yet
+        await cluster.world.copy_logs()
+        for node in cluster.world.nodes:
+            for line in cluster.world.output(node).text.splitlines()[-LOG_LINES:]:
+                screen.note(f"{node} | {line[:300]}")
+
+
+async def _try_steps(cluster: Cluster, tell: Tell) -> list[str]:
     world, system, began = cluster.world, cluster.database, time.monotonic()
     await world.start()
     _ok(tell, "all nodes are ready", began)

@@ -55,7 +55,7 @@ def explain_worst(
     Returns a list of lines. Leaves out what the `headline` already says.
     """
     unproved = [f"{word}: {text}" for word, text in coverage.list_unproved(obligations, verdicts, headline)]
-    return [*kinds_found(verdicts, headline), *_worst(verdicts, history, headline), *unproved]
+    return [*_worst(verdicts, history, headline), *kinds_found(verdicts, headline), *unproved]
 
 
 def kinds_found(verdicts: Sequence[Verdict], headline: str = "") -> Iterator[str]:

@@ -24,17 +24,21 @@ from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import ELSEWHERE, Database
 from sunder.harness.core.maintenance import maintenance
 from sunder.harness.core.parts import Deployment
+from sunder.harness.worlds.nodes.program import BEGUN
 from sunder.workloads import WORKLOADS
 
 NODES = 3
 """The number of nodes, if the file does not say it."""
 
-OF_ONE_NODE = ("image", "packages", "command", "files", "templates", "environment", "nodes")
+JOIN_ELECTIONS = 3
+"""Nodes wait this many election timeouts before they join, so that the first node can elect itself."""
+
+OF_ONE_NODE = ("image", "packages", "command", "files", "templates", "environment", "nodes", "join")
 """The keys that a compose file replaces."""
 
 ONLY_IN_PYTHON = ("database", "inspector", "variables", "sizes", "nodes_min", "nodes_max")
 NO_DEFAULTS = ("system", "preset", "mutant", "seed", "faults")
-TAKEN = (*OF_NODE, *OF_CLUSTER, "PATH", "HOME", "TEST", "RELEASE", "ARGUMENTS")
+TAKEN = (*OF_NODE, *OF_CLUSTER, "JOIN", "PATH", "HOME", "TEST", "RELEASE", "ARGUMENTS")
 """The variables that no option may have."""
 
 
@@ -96,6 +100,9 @@ def _describe_nodes(project: ProjectFile) -> dict[str, Any]:
     def command(database: Database, node: Node, nodes: Sequence[Node]) -> str | list[str]:
         values = list_variables(content, database, node, nodes)
         if isinstance(content.command, str):
+            values["JOIN"] = (
+                "" if node == nodes[0] else _join_once(substitute(content.join, values), database)
+            )
             return substitute(content.command.strip(), values)
         words = [substitute(each, values) for each in content.command]
         return words if database.image else shlex.join(words)
@@ -116,6 +123,11 @@ def _describe_nodes(project: ProjectFile) -> dict[str, Any]:
         "environment": content.environment and environment,
         "files": (content.files or content.templates) and files,
     }
+
+
+def _join_once(arguments: str, database: Database) -> str:
+    """Returns shell code that gives these arguments only to the first start of a node."""
+    return f"$([ -e {BEGUN} ] || {{ sleep {JOIN_ELECTIONS * database.test.election_ns / 1e9:g}; printf '%s ' {arguments}; }})"
 
 
 def _place_files(project: ProjectFile, entries: Sequence[str]) -> dict[str, Path]:
@@ -191,6 +203,7 @@ def _make_parts(project: ProjectFile) -> Iterator[tuple[str, Any]]:
                 )
         if topic is Deployment:
             members["variables"] = property(lambda part: variables.list_options(content, part.database))
+            members = ({"start_order": "first-alone"} if content.join else {}) | members
             members |= {"sizes": sizes} if (sizes := _list_sizes(content)) else {}
         yield f"_{section}", type(topic.__name__, (topic,), members)()
 
@@ -241,7 +254,8 @@ def _check_variables(project: ProjectFile) -> None:
     texts: list[tuple[tuple[str, ...], Command, Sequence[str]]] = [
         (("image",), content.image, options),
         (("peer",), content.peer, (*OF_NODE, *options)),
-        (("command",), content.command, everything),
+        (("command",), content.command, (*everything, *["JOIN"] * bool(content.join))),
+        (("join",), content.join, everything),
         (("set_up",), content.set_up, everything),
         *((("environment", name), str(each), everything) for name, each in content.environment.items()),
         *(
@@ -261,6 +275,11 @@ def _check_variables(project: ProjectFile) -> None:
                 raise UsageError(
                     "$DATA has no value: name the directory with a node's files, as in `data: /data`"
                 )
+    if content.join and ("JOIN" not in used or content.image or isinstance(content.command, list)):
+        raise project.refuse(
+            "`join` needs a `command` for bash, without an image: write $JOIN where the arguments belong",
+            "join",
+        )
     if content.compose:
         without_comments = re.sub(r"(?m)(^|\s)#.*|\$\$", "", read_text(project.folder / content.compose))
         used |= set(re.findall(r"\$\{?(\w+)", without_comments))

@@ -52,6 +52,7 @@ class Content(msgspec.Struct, frozen=True, kw_only=True):
     templates: list[str] = []
     environment: dict[str, Value] = {}
     nodes: Count | Annotated[list[Count], SOME] = 0
+    join: str = ""
     peer: str = "$ADDRESS:$PORT"
     separator: str = ","
     data: str = ""

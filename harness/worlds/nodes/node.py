@@ -24,7 +24,7 @@ from sunder.harness.worlds.nodes.callers import PRINT_TABLES, Callers, read_call
 from sunder.harness.worlds.nodes.children import Children
 from sunder.harness.worlds.nodes.listener import EPHEMERAL, TREE, Listener
 from sunder.harness.worlds.nodes.log_files import READ_BYTES_MAX, LogFiles
-from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, LOG, SDK_OUTPUT, VERSION, Program
+from sunder.harness.worlds.nodes.program import ASSERTIONS, BEGUN, FOLDER, LOG, SDK_OUTPUT, VERSION, Program
 from sunder.harness.worlds.nodes.remote import Remote, print_file, write_file
 from sunder.harness.worlds.nodes.start_order import StartOrder
 from sunder.harness.worlds.processes import Signal, describe_signal
@@ -57,8 +57,6 @@ EXIT = f"{FOLDER}/exit"
 ENDED = f"{FOLDER}/ended"
 """If a node runs several programs, this file has a line for each exit: the status and the name of the program."""
 
-BEGUN = f"{FOLDER}/begun"
-"""If a node runs several programs, this file exists once the run has begun."""
 
 COMMAND_EFFECT_NS = 5_000_000_000
 """The maximum time from the end of a user's command until an exit that it may have caused."""
@@ -513,7 +511,7 @@ class RunningNode:
         self.neighbours, self._learns_ports = neighbours, not self.program.port
 
     async def announce_run(self) -> None:
-        """Tells a command that runs several programs that the run begins."""
+        """Tells a command that looks for this file that the run begins."""
         if BEGUN in self.program.command:
             await self.remote.run(f": >{BEGUN}")
 

@@ -37,6 +37,9 @@ FOLDER = "/run/sunder"
 ASSERTIONS = f"{FOLDER}/assertions"
 """The folder for the output of the Antithesis SDK. Each process gets its own file, because the SDK empties it."""
 
+BEGUN = f"{FOLDER}/begun"
+"""If the command of a node names this file, it exists once the run has begun."""
+
 JARS = "/opt/jars"
 """The folder of the jars that the program needs, in sunder's own containers."""
 

@@ -18,9 +18,10 @@ from sunder.harness.core.declaration import DIRECTORY
 from sunder.harness.core.parts import Deployment, Diagnostics, Membership, Releases, Timing
 from sunder.harness.core.transport import build_request
 from sunder.harness.core.world import Unsupported
-from sunder.harness.worlds.nodes.node import BEGUN, ENDED, RunningNode, connection_problem
+from sunder.harness.worlds.nodes.node import ENDED, RunningNode, connection_problem
 from sunder.harness.worlds.nodes.program import (
     ASSERTIONS,
+    BEGUN,
     FOLDER,
     HOME,
     JARS,

@@ -14,6 +14,8 @@ from sunder.harness.campaign.repository import copy_repository
 from sunder.harness.config import plugins
 from sunder.harness.config.project.file import read_project
 from sunder.harness.config.project.place import trust
+from sunder.harness.planted_bugs.apply import freeze_code
+from sunder.harness.plugins.lockstep.inputs import list_variables
 from sunder.history.journal import read_journal
 
 PROJECT = f"""\
@@ -257,6 +259,44 @@ def test_a_program_gets_set_up_maintenance_and_varied_settings(file: Path) -> No
     assert "compact" in str(read_journal(run / "history.jsonl.gz").events)
     assert (run / "client/sunder.yaml.txt").read_text() == file.read_text()
     assert "byte for byte" in sunder("replay runs/latest", file.parent)
+
+
+@pytest.mark.slow
+def test_nodes_join_once_and_a_failed_try_shows_their_logs(file: Path) -> None:
+    """The nodes share nothing."""
+    file.write_text(
+        PROJECT.replace("$PEERS", "$JOIN")
+        + "join: -join $FIRST\n"
+        + EVERYTHING.replace("nodes: 1", "nodes: 2")
+    )
+    file.with_name("server.py").write_text(SERVER.replace("), None", "), {}"))
+    file.write_text(file.read_text() + "timing: {formation: 1s, election: 0.1s}")
+    told = sunder("try", file.parent, 254)
+    assert "n1 | started 1 large" in told and "n2 | started 2 -join 10.0.0.1 large" in told
+    kill = '[{"at":"0.1s","fault":"kill","nodes":"n2","for":"0.1s"}]'
+    python(
+        "-m",
+        "sunder",
+        "run",
+        "--waive",
+        "formation",
+        "--time",
+        "1s",
+        "--recovery-time",
+        "1s",
+        "--faults",
+        kill,
+        at=file.parent,
+    )
+    assert "started 2 large" in Path("runs/latest/nodes/n2.log").read_text()
+
+
+@pytest.mark.slow
+def test_a_run_of_a_night_has_the_inputs_of_its_replay() -> None:
+    """Even the size of the environment changes the run of a client program."""
+    before = list_variables()
+    with freeze_code(None):
+        assert list_variables() == before
 
 
 @pytest.mark.slow

@@ -29,8 +29,8 @@ from sunder.harness.worlds.nodes.callers import Callers
 from sunder.harness.worlds.nodes.children import Children, End
 from sunder.harness.worlds.nodes.listener import Elder, Listener, Server
 from sunder.harness.worlds.nodes.log_files import BYTES_MAX, LogFiles, lost_at
-from sunder.harness.worlds.nodes.node import BEGUN, EXIT, HEALTH_S, RunningNode, reason_in
-from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, SDK_OUTPUT, VERSION, Program
+from sunder.harness.worlds.nodes.node import EXIT, HEALTH_S, RunningNode, reason_in
+from sunder.harness.worlds.nodes.program import ASSERTIONS, BEGUN, FOLDER, SDK_OUTPUT, VERSION, Program
 from sunder.harness.worlds.nodes.remote import TIMEOUT_S, Remote, RemoteBroken
 from sunder.harness.worlds.processes import Signal
 
