@@ -319,10 +319,19 @@ class Cards:
 
     def store(self) -> None:
         """Finds a card for each failure that was not shrunk, and stores all cards."""
+        provisional: list[tuple[Bug, list[Finding]]] = []
         for searched, findings in self.unshrunk:
             findings.sort(key=lambda each: each.run is None)
             if left := [each for each in findings if not self._add_unshrunk(each, searched)]:
-                self._store_provisional(searched, left)
+                alike = (
+                    theirs for bug, theirs in provisional if self._is_same_loss(searched, left, bug, theirs)
+                )
+                if (members := next(alike, None)) is None:
+                    provisional.append((searched, left))
+                else:
+                    members += left
+        for bug, members in provisional:
+            self._store_provisional(bug, members)
         for name, members in sorted(self.members.items(), key=lambda item: -len(item[1])):
             self.outcomes.assign(self.night, bug := self.final[name], members)
             for old in filter(None, map(self.open.get, bug.fingerprints)):
@@ -331,6 +340,11 @@ class Cards:
                 had = old.conditions or _recover_conditions(self.folder / str(old.run))
                 if bug.conditions and (had is None or had.satisfy(bug.conditions)):
                     self.outcomes.merge(old, bug, self.night)  # the card has become final
+
+    def _is_same_loss(self, new: Bug, ours: Sequence[Finding], bug: Bug, theirs: Sequence[Finding]) -> bool:
+        """Whether a new card would show only lost data of jobs that the card of `bug` shows already."""
+        is_alike = name_symptom(new.failure) == name_symptom(bug.failure) and not (new.excused or bug.excused)
+        return is_alike and new.id not in self.open and {f.job for f in ours} <= {f.job for f in theirs}
 
     def _add_unshrunk(self, finding: Finding, searched: Bug) -> bool:
         """Gives a failure the card that fits its run best. Returns False if none fits."""

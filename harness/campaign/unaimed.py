@@ -26,6 +26,9 @@ DENSE_ELECTIONS, REAL_ELECTIONS = 80, 40
 """The length of a run in simulated and in real time, in election timeouts. A longer run spends less on its start, and a
 shorter one lets the night try more settings."""
 
+SHORT_BUDGET_SECONDS = 600
+"""With less than this, the jobs of real databases in simulated time are half as long, so that several fit."""
+
 REAL_SHARE, REAL_SEEDS_MIN = 0.1, 3
 """The share of the budget for jobs in real time, if the others simulate it. One seed alone often misses a fault."""
 REAL_SLOWDOWN = 2
@@ -76,7 +79,10 @@ def make_plan(
                 f"most jobs run {main.where}, and a tenth of the time goes to jobs {real.where}, for the real kernel and its TCP"
             )
     most = min(JOBS_MAX, core_seconds * JOBS_PER_SECOND_MAX)
-    parts = [_write_part(each, math.ceil(share * most), header.get("defaults", {})) for each, share in shares]
+    parts = [
+        _write_part(each, math.ceil(share * most), header.get("defaults", {}), budget)
+        for each, share in shares
+    ]
     defaults = {"system": system, "nemesis": ALL, "vary": ALL, **header.get("defaults", {})}
     content = {**header, "defaults": defaults, "budget": budget, "parts": parts}
     plan = config.plan(content, name=system, source=system, **own)
@@ -154,11 +160,15 @@ def _divide(configurations: Sequence[Settings], share: float) -> list[tuple[Sett
     return [(each, share * WORKLOADS[each.workload].night_weight / total) for each in configurations]
 
 
-def _write_part(settings: Settings, seeds: int, chosen: Mapping[str, Any]) -> dict[str, Any]:
+def _write_part(settings: Settings, seeds: int, chosen: Mapping[str, Any], budget: str) -> dict[str, Any]:
     """Returns a part of a campaign file. The user's `chosen` settings stay."""
     measures_outages = settings.outage_max_seconds or "outage_max" in chosen  # dense rounds cannot do that
+    world = find_world(settings.world)
+    is_short = (
+        world.simulates_time and not world.simulated and config.budget_of(budget) < SHORT_BUDGET_SECONDS
+    )
     own = {
-        "time": f"{_choose_length_seconds(settings):g}s",
+        "time": f"{_choose_length_seconds(settings) / (1 + is_short):g}s",
         "dense": (WORKLOADS[settings.workload].can_pause and not measures_outages) or None,
     }
     return {

@@ -113,6 +113,12 @@ def test_twenty_failures_of_one_bug_have_one_card() -> None:
     assert [*red(*shrunk, *[lost("clock power-loss segment=2")] * 18).values()] == [20]
 
 
+def test_two_kinds_of_loss_share_a_provisional_card_until_one_appears_alone() -> None:
+    both = ("kill", {LOST: None, (vanished := "lost_writes/vanished"): None})
+    assert red(both) == {LOST: 1}
+    assert red(both, ("pause", {vanished: None})) == {LOST: 1, vanished: 2}
+
+
 def test_a_failure_that_lacks_what_a_bug_needs_gets_a_provisional_card() -> None:
     found = night(lost("power-loss", "power-loss"), lost("clock kill"), lost("kill pause"))
     assert {e.bug.id: e.is_provisional for e in found.entries} == {POWER: False, LOST: True}
