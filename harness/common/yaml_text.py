@@ -43,6 +43,8 @@ def document(text: str, source: str) -> Generator[tuple[Any, yaml.Node | None]]:
         mark: Any = getattr(problem, "problem_mark", None)
         line = min(mark.line + 1, len(text.splitlines()) or 1) if mark is not None else 1
         reason = getattr(problem, "problem", None) or str(problem).splitlines()[0]
+        if reason.startswith("mapping values are not allowed"):
+            reason += " (if a value contains `: `, put it in quotes)"
         raise UsageError(f"{source}, line {line}: this is not valid YAML: {reason}") from None
     except (ValueError, OverflowError) as problem:  # a value is impossible, such as the date 2025-02-30
         raise UsageError(f"{source} contains an invalid value: {problem}") from None

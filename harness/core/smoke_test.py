@@ -1,6 +1,7 @@
 """The steps of `sunder try`: starts a database, and tries every workload that its client supports."""
 
 import asyncio
+import re
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
@@ -20,6 +21,7 @@ from sunder.harness.core.interpreter import OwnClient, Worker
 from sunder.harness.core.parts import Timing
 from sunder.harness.core.world import Tell
 from sunder.history import journal
+from sunder.history.alarms import CONTROL
 from sunder.history.generator import draws, sequence
 from sunder.history.op import UNCHANGED, Header
 from sunder.history.recorder import Recorder
@@ -49,7 +51,9 @@ async def _show_logs(cluster: Cluster) -> None:
     with suppress(NodeProblem, OSError, KeyError):  # the nodes may not exist yet
         await cluster.world.copy_logs()
         for node in cluster.world.nodes:
-            for line in cluster.world.output(node).text.splitlines()[-LOG_LINES:]:
+            lines = [each for each in cluster.world.output(node).text.splitlines() if CONTROL not in each]
+            # A repeated complaint must not hide its cause.
+            for line in [*{re.sub(r"\d+", "", each): each for each in lines}.values()][-LOG_LINES:]:
                 screen.note(f"{node} | {line[:300]}")
 
 
@@ -89,7 +93,9 @@ async def _try_steps(cluster: Cluster, tell: Tell) -> list[str]:
         else:
             working.append(name)
             _ok(tell, f"{name}: {', '.join(workload.methods)}", began)
-    if others := tuple(each for each in world.nodes if each != node):
+    if not cluster.test.families:
+        tell(True, "no node was killed, because your faults end no process")
+    elif others := tuple(each for each in world.nodes if each != node):
         for what, fault in (("killed", Kill(others)), ("serve again", Restart(others))):
             began = time.monotonic()
             evidence = await world.inject(fault)

@@ -16,8 +16,10 @@ import msgspec
 from sunder.checkers.verdict import LOST, Anomaly
 from sunder.harness.common import screen
 from sunder.harness.config.build import run_settings
+from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
+from sunder.harness.core.cluster.cluster import list_staying_clients
 from sunder.harness.judging.failure_names import signature
 from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce import confidence, rounds
@@ -199,15 +201,37 @@ def shrink(source: Input, settings: Settings, wanted: Failure, budget_s: float) 
 def _failing_part(attempts: Attempts, source: Input, schedule: Schedule, until: float) -> Schedule | None:
     """Returns a small part of the schedule that fails on its own, or None if no part failed before the time `until`."""
     repeats = attempts.is_deterministic
-    parts = list(_parts(schedule, source.anomaly(attempts.wanted), repeats=repeats))
+    anomaly = source.anomaly(attempts.wanted)
+    parts = [
+        *_on_same_node(source, attempts.settings, schedule, anomaly),
+        *_parts(schedule, anomaly, repeats=repeats),
+    ]
     turns = range(1 if repeats and not attempts.simulates_time else TURNS)
     for fewer in (variant(each, attempts.settings.world, turn) for turn in turns for each in parts):
         if attempts.count and time.monotonic() > until:
             break
-        attempts.doing = f"{len(fewer.events)} of {len(schedule.events)} operations and faults"
+        attempts.doing = f"no part has failed yet; trying {len(fewer.events)} of {len(schedule.events)} operations and faults"
         if attempts.once(fewer):
             return fewer
     return None
+
+
+def _on_same_node(
+    source: Input, settings: Settings, schedule: Schedule, anomaly: Anomaly | None
+) -> Iterator[Schedule]:
+    """Yields the witness and the faults before it, but a client that stays on its node gets the last answer.
+
+    Without its earlier operations, a client that follows the leader would never ask a replaced one.
+    """
+    staying = list_staying_clients(make_test(settings, schedule))
+    if not (staying and anomaly and (history := source.read_history())):
+        return
+    nodes = {op.index: op.node or "" for op in history.at(anomaly.proof)}
+    if len(mine := [o for o in schedule.ops if o.order in nodes]) == len(nodes) > 0:
+        fewer = part(schedule, mine, [f for f in schedule.faults if f.time <= mine[-1].time], anomaly)
+        *earlier, last = fewer.ops
+        last = msgspec.structs.replace(last, thread=staying.get(nodes[last.order], last.thread))
+        yield msgspec.structs.replace(fewer, ops=(*earlier, last), end=0)
 
 
 def _parts(schedule: Schedule, anomaly: Anomaly | None, *, repeats: bool) -> Iterator[Schedule]:

@@ -24,6 +24,8 @@ from sunder.harness.core.smoke_test import try_database
 from sunder.harness.core.world import World
 from sunder.harness.results.wording import count
 
+CRASHES = {"kill", "stop", "power", "point", "all"}
+
 PLACES = ("world", "compose", "roles", "containers", "options")
 """The settings that say where the database runs, and its options. The options of worlds are added."""
 
@@ -56,7 +58,13 @@ def try_(file: str | None, **flags: Any) -> int:
         projects.check_campaigns(project)
     usual_nodes = DEFAULTS.get(name, {}).get("nodes", NODES)
     variables = {each.variable for each in configuration.list_options().values() if _takes(each)}
-    fixed = {"system": name, "nodes": flags["nodes"] or usual_nodes, "nemesis": "kill", "seed": 1}
+    kills = not CRASHES.isdisjoint(configuration.defaults(None, None, name)["nemesis"])
+    fixed = {
+        "system": name,
+        "nodes": flags["nodes"] or usual_nodes,
+        "nemesis": "kill" if kills else "none",
+        "seed": 1,
+    }
     settings = configuration.resolve(
         flags | fixed, {name: each for name, each in os.environ.items() if name in variables}
     )

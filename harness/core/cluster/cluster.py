@@ -410,6 +410,12 @@ class Cluster:
         return await self.call(function, *arguments)
 
 
+def list_staying_clients(test: Test) -> dict[str, int]:
+    """If half of the clients follow the leader, returns for each node one that `Cluster.route` keeps there."""
+    numbers = range(len(test.nodes), test.concurrency) if test.database.client.follow_leader == "half" else ()
+    return dict(zip(test.nodes, numbers, strict=False))
+
+
 async def _is_late(node: NodeControl) -> bool:
     """Whether a node does not serve clients within LATE_S."""
     with suppress(TimeoutError, NodeProblem):
