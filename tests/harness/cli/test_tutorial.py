@@ -24,10 +24,15 @@ SHORTER = {
 
 @pytest.mark.parametrize(
     "changes",
-    [pytest.param(SHORTER, id="shorter", marks=pytest.mark.slow), pytest.param({}, id="whole", marks=[pytest.mark.nightly, pytest.mark.docker])],
+    [
+        pytest.param(SHORTER, id="shorter", marks=pytest.mark.slow),
+        pytest.param({}, id="whole", marks=[pytest.mark.nightly, pytest.mark.docker]),
+    ],
 )
 def test_the_commands_work(changes: dict[str, str], tmp_path: Path) -> None:
-    shutil.copytree(EXAMPLE, tmp_path / "sunder/examples/go-store", ignore=shutil.ignore_patterns("bin", "runs"))
+    shutil.copytree(
+        EXAMPLE, tmp_path / "sunder/examples/go-store", ignore=shutil.ignore_patterns("bin", "runs")
+    )
     text = TUTORIAL.read_text()
     for old, new in changes.items():
         assert text.count(old) == 1, old
@@ -48,5 +53,7 @@ def test_a_new_user_reads_few_words() -> None:
 
 
 def test_the_reference_has_every_key_of_the_file() -> None:
-    named = re.findall(r"`(\w+)[`:]|^(\w+):", (ROOT / "docs/reference/sunder-yaml.md").read_text(), re.MULTILINE)
+    named = re.findall(
+        r"`(\w+)[`:]|^(\w+):", (ROOT / "docs/reference/sunder-yaml.md").read_text(), re.MULTILINE
+    )
     assert {*Content.__struct_fields__} - {each for pair in named for each in pair} == set()

@@ -153,7 +153,8 @@ def test_transactions_of_a_race_first_run_at_the_same_time() -> None:
 def test_a_lost_write_is_repeated_with_the_operations_around_it() -> None:
     """A concurrent write may have overwritten it, even without a fault."""
     lost = Anomaly(kind="lost", key="k4", message="", witness=(20, 300))
-    _, around, whole = on_nodes._parts(schedule(), lost, repeats=False)
+    _, around, of_key, whole = on_nodes._parts(schedule(), lost, repeats=False)
+    assert {o.key for o in of_key.ops} == {"k4"} and len(of_key.faults) == len(whole.faults)
     assert ([o.order for o in around.ops], around.faults) == ([*range(10, 31)], ())
     assert whole == schedule()
 
