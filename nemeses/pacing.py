@@ -33,8 +33,11 @@ def order_schedule(schedule: Schedule, history: History) -> Schedule:
     to this schedule, nothing changes.
     """
     matching = match_schedule(schedule, history)
-    if matching is None:
-        return schedule
+    return schedule if matching is None else order_events(schedule, matching)
+
+
+def order_events(schedule: Schedule, matching: Matched) -> Schedule:
+    """Like `order_schedule`, for events that are already paired with their operations."""
     after = {id(event): tuple(sorted(orders)) for event, orders in _predecessors(matching)}
     return change_events(schedule, lambda event: {"after": after[id(event)]})
 

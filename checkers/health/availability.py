@@ -15,6 +15,7 @@ from typing import Any, cast
 from sunder.checkers.guarantees import LoadGuarantee, guarantee_of
 from sunder.checkers.health import errors, failover, recovery
 from sunder.checkers.health.faults import explain_lateness, family_of, find_strike
+from sunder.checkers.health.formation import list_standbys
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -207,18 +208,20 @@ def _explain_little_load(
 
 
 def _list_unjudged(history: History, absent: Iterable[str], silent: Iterable[str]) -> list[str]:
+    standbys = list_standbys(history)  # the checker `formation` names these
     return [
         *(f"the data of {node}, which did not serve clients again after the last fault" for node in absent),
         *(
             f"the data of {node}, which answered clients before, but none of the final reads"
             for node in silent
+            if node not in standbys
         ),
-        *_name_refusing_nodes(history),
+        *_name_refusing_nodes(history, standbys),
         *(f"keys that retire, because {op.value}" for op in history.select_observations(SAME_KEYS)),
     ]
 
 
-def _name_refusing_nodes(history: History) -> list[str]:
+def _name_refusing_nodes(history: History, standbys: tuple[str, ...]) -> list[str]:
     """Names the nodes through which one kind of operation never succeeded, such as `put` through read-only replicas."""
     if history.header.simulated:
         return []
@@ -229,7 +232,7 @@ def _name_refusing_nodes(history: History) -> list[str]:
     served = {(op.f, op.node) for op in history.client if op.type == "ok"}
     nodes: dict[str, list[str]] = {}
     for (f, node), count in sorted(asked.items()):
-        if count >= ASKED_MIN and (f, node) not in served:
+        if count >= ASKED_MIN and (f, node) not in served and node not in standbys:
             nodes.setdefault(f, []).append(str(node))
     return [f"{f} through {', '.join(each)}, because it never succeeded there" for f, each in nodes.items()]
 

@@ -132,12 +132,17 @@ class Formation(Checker):
         )
 
 
-def _standbys(history: History) -> str:
+def list_standbys(history: History) -> tuple[str, ...]:
+    """Returns the nodes that refused reads when the harness last tested the formation."""
     for op in history.select_observations(Formation.name)[-1:]:
         with suppress(msgspec.ValidationError):
-            if nodes := ", ".join(msgspec.convert(op.value, Formed).standbys):
-                return f"the data of {nodes}, which served no reads"
-    return ""
+            return msgspec.convert(op.value, Formed).standbys
+    return ()
+
+
+def _standbys(history: History) -> str:
+    nodes = ", ".join(list_standbys(history))
+    return nodes and f"the data of {nodes}, which served no reads at the end"
 
 
 def _bypassed(history: History) -> str:

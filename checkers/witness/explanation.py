@@ -62,6 +62,8 @@ def _request_text(op: Operation, format_ids: FormatIds) -> str:
         case "replica" | "hints" | "exchanged":
             about = {"replica": "data", "hints": "hints", "exchanged": "keys sent by anti-entropy"}
             return f"{about[op.f]} on {op.node}{_stage(op)}"
+        case _ if op.process == NEMESIS and isinstance(value, dict) and "nodes" in value:
+            return " ".join((op.f, *cast("list[str]", value["nodes"])))
         case _:
             plain = "" if value is None or isinstance(value, dict) else f" {value}"
             return f"{first}{op.f}{key}{plain}{_stage(op)}"

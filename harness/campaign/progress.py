@@ -47,6 +47,8 @@ class Tally:
             words.append(f"{rate:.1f} a second" if rate >= 1 else f"{rate * 60:.1f} a minute")
             if done < total:
                 words.append(f"{screen.duration(max(0.0, min((total - done) / rate, end - now)))} left")
+        elif end < inf:
+            words.append(f"{screen.duration(max(0.0, end - now))} left")
         for doing, jobs in (("running", running), ("shrinking", shrinking)):
             if jobs:
                 more = f" and {len(jobs) - 1} more" if len(jobs) > 1 else ""

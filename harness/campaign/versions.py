@@ -134,7 +134,9 @@ def on_commit(
     def make(numbers: Sequence[int]) -> Generator[Attempt]:
         try:
             if search.go_on():
-                search.tell(f"building {name}")
+                search.tell(
+                    f"building {name} for {len(numbers)} more attempts" if numbers[1:] else f"building {name}"
+                )
                 with checkout.at(commit, without, search.go_on):
                     Path(in_copy.folder).mkdir(parents=True, exist_ok=True)  # the commit may lack it
                     yield from _repeat(run, in_copy, numbers, search)

@@ -17,6 +17,7 @@ OF_CHECKOUT = frozenset(
 """The environment variables that tell git which checkout to use."""
 
 POLL_SECONDS = 0.5
+LINE_BYTES = 200
 OUTPUT_LINES = 10
 """How many lines of a failed build to show."""
 
@@ -25,8 +26,16 @@ class BuildFailed(UsageError):
     """The build command has failed, or was stopped. The lines after the first are the end of its output."""
 
 
-def run_build(command: str, folder: Path, go_on: Callable[[], bool] = lambda: True) -> None:
-    """Runs a shell command in a folder. Raises BuildFailed if it fails, or if `go_on` returns False before its end."""
+def run_build(
+    command: str,
+    folder: Path,
+    go_on: Callable[[], bool] = lambda: True,
+    show: Callable[[Callable[[], str]], None] = lambda _: None,
+) -> None:
+    """Runs a shell command in a folder. Raises BuildFailed if it fails, or if `go_on` returns False before its end.
+
+    `show` is a progress line. It gets the latest line of the output.
+    """
     if not folder.is_dir():
         raise BuildFailed(f"there is no folder {folder} for the build command")
     with TemporaryFile() as output:
@@ -44,6 +53,8 @@ def run_build(command: str, folder: Path, go_on: Callable[[], bool] = lambda: Tr
             while build.poll() is None and go_on():
                 with suppress(subprocess.TimeoutExpired):
                     build.wait(POLL_SECONDS)
+                    break
+                show(lambda: f"building: {_read_last_line(output.fileno()) or command}")
         finally:
             if is_stopped := build.poll() is None:
                 os.killpg(build.pid, signal.SIGKILL)
@@ -55,6 +66,11 @@ def run_build(command: str, folder: Path, go_on: Callable[[], bool] = lambda: Tr
             last = output.read().decode(errors="replace").splitlines()[-OUTPUT_LINES:]
             said = f"the build command `{command}` ended with the status {build.returncode}, so nothing was tested"
             raise BuildFailed("\n".join([said, *last]))
+
+
+def _read_last_line(file: int) -> str:
+    tail = os.pread(file, LINE_BYTES, max(0, os.fstat(file).st_size - LINE_BYTES))
+    return "".join(tail.decode(errors="replace").strip().splitlines()[-1:]).strip()
 
 
 def make_environment() -> dict[str, str]:

@@ -8,6 +8,7 @@ A candidate that fails mostly costs one run, and one that passes costs all its s
 probably still fails.
 """
 
+import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
@@ -39,6 +40,17 @@ class Search:
     attempts: Attempts
     settings: Settings
     best: Schedule
+
+    def keep_excerpt(self, excerpts: Sequence[Schedule], until: float) -> bool:
+        """Keeps the first of these schedules that fails. Each gets one attempt, and none after the time `until`."""
+        for each in excerpts:
+            if time.monotonic() > until:
+                break
+            self.attempts.doing = f"only the witness and the faults near it ({len(each.events)} events)"
+            if self.attempts.once(each):
+                self.best = each
+                return True
+        return False
 
     def keep_rounds(self, anomaly: Anomaly | None) -> bool:
         """Keeps only the rounds that lead to the anomaly. Returns False if not even the whole schedule fails again."""

@@ -19,10 +19,9 @@ from sunder.harness.config.build import run_settings
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.cluster.cluster import list_staying_clients
 from sunder.harness.judging.failure_names import signature
 from sunder.harness.judging.result import Failure, Result
-from sunder.harness.reproduce import confidence, rounds
+from sunder.harness.reproduce import confidence, excerpts, rounds
 from sunder.harness.reproduce.in_simulator import GONE, difference
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.replaying import aim
@@ -44,6 +43,12 @@ TURNS = 3
 
 DISRUPTIONS_MAX = 4
 """How many schedules with a single fault to try."""
+
+EXCERPTS_MAX = 5
+"""How many excerpts to try before larger parts of the schedule."""
+
+GAIN_MIN = 10
+"""In simulated time, a guess must remove this many events."""
 
 PAUSE_NS_MAX = 400_000_000
 """The maximum pause between events after `_shorten_pauses` has shortened a schedule. It is long enough to inject a fault."""
@@ -121,6 +126,15 @@ class Attempts:
         else:
             self.last = difference(result, self.wanted)
         return same
+
+    def list_excerpts(self, source: Input) -> list[Schedule]:
+        """Returns tiny schedules that may show the wanted failure of this run. Only simulated time can afford them."""
+        anomaly = source.anomaly(self.wanted)
+        if not (self.simulates_time and anomaly and (history := source.read_history())):
+            return []
+        return excerpts.list_excerpts(
+            make_test(self.settings, source.schedule), source.schedule, history, anomaly
+        )
 
     def find_failure(self, result: Result) -> Failure | None:
         """Returns the first failure of the wanted kind. The same faults may affect another key in each attempt."""
@@ -202,10 +216,10 @@ def _failing_part(attempts: Attempts, source: Input, schedule: Schedule, until: 
     """Returns a small part of the schedule that fails on its own, or None if no part failed before the time `until`."""
     repeats = attempts.is_deterministic
     anomaly = source.anomaly(attempts.wanted)
-    parts = [
-        *_on_same_node(source, attempts.settings, schedule, anomaly),
-        *_parts(schedule, anomaly, repeats=repeats),
-    ]
+    parts = [*_parts(schedule, anomaly, repeats=repeats, is_slow=repeats and not attempts.simulates_time)]
+    if attempts.simulates_time:  # the whole schedule fails again, so a guess must save many attempts
+        guesses = (*attempts.list_excerpts(source)[:EXCERPTS_MAX], *parts)
+        parts = [*(each for each in guesses if len(each.events) + GAIN_MIN <= len(schedule.events)), schedule]
     turns = range(1 if repeats and not attempts.simulates_time else TURNS)
     for fewer in (variant(each, attempts.settings.world, turn) for turn in turns for each in parts):
         if attempts.count and time.monotonic() > until:
@@ -216,29 +230,13 @@ def _failing_part(attempts: Attempts, source: Input, schedule: Schedule, until: 
     return None
 
 
-def _on_same_node(
-    source: Input, settings: Settings, schedule: Schedule, anomaly: Anomaly | None
+def _parts(
+    schedule: Schedule, anomaly: Anomaly | None, *, repeats: bool, is_slow: bool = False
 ) -> Iterator[Schedule]:
-    """Yields the witness and the faults before it, but a client that stays on its node gets the last answer.
-
-    Without its earlier operations, a client that follows the leader would never ask a replaced one.
-    """
-    staying = list_staying_clients(make_test(settings, schedule))
-    if not (staying and anomaly and (history := source.read_history())):
-        return
-    nodes = {op.index: op.node or "" for op in history.at(anomaly.proof)}
-    if len(mine := [o for o in schedule.ops if o.order in nodes]) == len(nodes) > 0:
-        fewer = part(schedule, mine, [f for f in schedule.faults if f.time <= mine[-1].time], anomaly)
-        *earlier, last = fewer.ops
-        last = msgspec.structs.replace(last, thread=staying.get(nodes[last.order], last.thread))
-        yield msgspec.structs.replace(fewer, ops=(*earlier, last), end=0)
-
-
-def _parts(schedule: Schedule, anomaly: Anomaly | None, *, repeats: bool) -> Iterator[Schedule]:
     """Yields parts of the schedule that may be enough to cause the anomaly, the smallest first.
 
     If the anomaly is visible without final reads, the `end` of all parts is 0, so that their runs skip the final reads.
-    `repeats` says whether a schedule always fails in the same way.
+    `repeats` says whether a schedule always fails in the same way. `is_slow` says that its pauses then cost time.
     """
     witness = set(anomaly.witness).difference(anomaly.context) if anomaly is not None else set[int]()
     mine = [o for o in schedule.ops if o.order in witness]
@@ -267,7 +265,7 @@ def _parts(schedule: Schedule, anomaly: Anomaly | None, *, repeats: bool) -> Ite
         yield pacing.change_events(together, lambda event: {"time": 0, "after": ()})
     # Try the operations with one fault at a time. If runs of the same schedule differ, try them without faults instead,
     # because `rounds` then repeats them many times in one run.
-    if repeats:
+    if is_slow:
         for disruption in [f for f in disruptions_of(schedule) if f.time <= last][
             : -DISRUPTIONS_MAX - 1 : -1
         ]:

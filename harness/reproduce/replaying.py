@@ -233,7 +233,9 @@ def note_changes(environment: Mapping[str, Any]) -> None:
         if recorded.get(name, digest) != digest:
             screen.note(f"{name} was changed since this run, so results may differ")
     if (revision := environment.get("revision")) is not None and revision != (now := surroundings.revision()):
-        screen.note(f"the run was made at revision {revision}, this is {now}: results may differ")
+        screen.note(
+            f"sunder was at revision {revision} for this run, and is at {now} now: results may differ"
+        )
 
 
 def note_changed_inputs(environment: Mapping[str, Any], result: Result) -> list[str]:

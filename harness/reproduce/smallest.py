@@ -18,10 +18,8 @@ from sunder.harness.reproduce.shrinking import BudgetSpent, Shrunk, list_tuning
 from sunder.harness.results.recording import Recording
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
 
-NEEDS_SHARE = 0.2
-"""Outside of nights, the share of the budget for finding what a failure needs. These runs still have all operations."""
-ROUNDS_SHARE = 0.5
-"""Finding the rounds may take more than that, because it makes all later attempts shorter."""
+EXCERPTS_SHARE, ROUNDS_SHARE, NEEDS_SHARE = 0.35, 0.6, 0.2
+"""Outside of nights, the shares of the budget after which these steps end. The first two make all later attempts shorter."""
 
 
 def shrink(
@@ -74,11 +72,13 @@ def _shrink_in(
     world, coarse = find_world(settings.world), Shrunk(schedule=source.schedule, attempts=0)
     if operations_seconds is not None if world.simulated else world.simulates_time:
         is_night, now = operations_seconds is not None, time.monotonic()
+        shares = EXCERPTS_SHARE, ROUNDS_SHARE, NEEDS_SHARE
         settings, coarse = _find_needs(
             settings,
             source,
             wanted[0],
-            *(end if is_night else now + each * (end - now) for each in (ROUNDS_SHARE, NEEDS_SHARE)),
+            # A night must learn what the failure needs while all operations are there. Its excerpts come later.
+            *((-inf, end, end) if is_night else (now + each * (end - now) for each in shares)),
         )
         if coarse.interrupted or (is_night and not coarse.knows_needs):
             return settings, coarse
@@ -103,7 +103,12 @@ def _shrink_in(
 
 
 def _find_needs(
-    settings: Settings, source: inputs.Input, wanted: Failure, rounds_end: float, end: float
+    settings: Settings,
+    source: inputs.Input,
+    wanted: Failure,
+    excerpts_end: float,
+    rounds_end: float,
+    end: float,
 ) -> tuple[Settings, Shrunk]:
     """Removes rounds, kinds of faults, settings and nodes."""
     knows_needs = interrupted = False
@@ -113,7 +118,8 @@ def _find_needs(
         attempts.takes_any_loss = find_world(settings.world).simulated
         search = needs.Search(attempts, settings, source.pace(settings.world))
         try:
-            if search.keep_rounds(source.anomaly(wanted)):
+            excerpts = attempts.list_excerpts(source) if excerpts_end > -inf else []
+            if search.keep_excerpt(excerpts, excerpts_end) or search.keep_rounds(source.anomaly(wanted)):
                 attempts.until = end
                 search.remove_faults()
                 search.reset_settings(list_tuning(search.best))

@@ -80,7 +80,8 @@ def describe_errors(verdicts: Sequence[Verdict], *, is_brief: bool) -> str:
     explained = sums.total() - sums[JUDGED] - sums[KNOWN] - sums[OPEN]
     known = f"{sums[KNOWN]:,} known, " if sums[KNOWN] else ""
     frequent = "; ".join(f"{error} ({count:,})" for error, count in errors.most_common(2))
-    return f"{sums[JUDGED]:,} judged, {explained:,} explained, {known}{sums[OPEN]:,} open; most often: {frequent}"
+    accounts = f"{sums[JUDGED]:,} refused or repeated, {explained:,} explained by faults or roles, {known}{sums[OPEN]:,} unexplained"
+    return f"{accounts}; most often: {frequent}"
 
 
 def _faults(history: History) -> str:

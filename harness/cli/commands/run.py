@@ -24,7 +24,7 @@ from sunder.harness.config import configuration, fault_schedule, plugins
 from sunder.harness.config.build import build_test
 from sunder.harness.config.loading import choose_system
 from sunder.harness.config.objects import list_own_options, make_test
-from sunder.harness.config.registry import DATABASES, WORLDS, find_world
+from sunder.harness.config.registry import DATABASES, DEFAULTS, WORLDS, find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.config.variation import draw_settings
 from sunder.harness.core import declaration
@@ -76,6 +76,14 @@ class Run(WithSettings):
             ]
             with formatter.section(f"Options of {system} (--option NAME=VALUE)"):
                 formatter.write_dl(rows or [("none", "")])
+
+
+SLOW_SECONDS, SLOW_PACE = 30, 4
+"""A run is slow if it needs SLOW_PACE real seconds for each of its own, and SLOW_SECONDS on top."""
+SLOW = (
+    "simulated time passes slowly, because it waits while nodes compute. To speed it up, use an optimised build, "
+    "log less, or avoid work such as loading certificates for each connection"
+)
 
 
 @click.command(
@@ -214,11 +222,11 @@ def announce(settings: Settings) -> None:
 def watch_run() -> Generator[Callable[[Progress], None]]:
     """Yields a callback for the runner that shows the progress in one line. Meanwhile, SIGTERM acts like Ctrl-C."""
     began: tuple[float, float] | None = None
-    anomaly = ""
+    anomaly, is_slow = "", False
     with processes.interruptible(), screen.line() as show:
 
         def report(progress: Progress) -> None:
-            nonlocal began, anomaly
+            nonlocal began, anomaly, is_slow
             if progress.anomaly != anomaly:
                 anomaly = progress.anomaly
                 screen.prose(
@@ -230,6 +238,8 @@ def watch_run() -> Generator[Callable[[Progress], None]]:
             began = began or (now, progress.seconds)
             passed = progress.seconds - began[1]
             pace = (now - began[0]) / passed if passed > 0 else None
+            if not is_slow and (is_slow := passed > 0 and now - began[0] > SLOW_SECONDS + SLOW_PACE * passed):
+                screen.note(SLOW)
             show(lambda: describe(progress, pace))
 
         yield report
@@ -241,21 +251,22 @@ def describe(p: Progress, pace: float | None = None) -> str:
     `pace` is the number of real seconds for each second of the run.
 
     >>> describe(Progress(phase="safety", seconds=20, total_seconds=60, ok=1500, fail=95, info=5, faults=("pause", "skew")), 0.15)
-    'safety   20 of 60 s, 6s left  1500 ok 95 fail 5 info  80 a second  faults: pause, skew'
+    'testing  20 of 60 s, 6s left  1500 ok 95 fail 5 info  80 a second  faults: pause, skew'
     >>> describe(Progress(phase="safety", seconds=102, total_seconds=60, ok=3060), 1.0)
-    'safety   102 of 60 s, 42s late  3060 ok 0 fail 0 info  30 a second'
+    'testing  102 s, finishing the round  3060 ok 0 fail 0 info  30 a second'
     >>> describe(Progress(phase="recovery", seconds=61.5, total_seconds=60, ok=4500))
     'recovery 62 s  4500 ok 0 fail 0 info'
     """
     done = p.ok + p.fail + p.info
-    words = [f"{p.phase:8} {p.seconds:.0f} s", f"{p.ok} ok {p.fail} fail {p.info} info"]
+    phase = "testing" if p.phase == "safety" else p.phase
+    words = [f"{phase:8} {p.seconds:.0f} s", f"{p.ok} ok {p.fail} fail {p.info} info"]
     if p.phase == "safety" and p.seconds > 0:
-        words[0] = f"{p.phase:8} {p.seconds:.0f} of {p.total_seconds:.0f} s"
         left = p.total_seconds - p.seconds
-        if left < -1:  # operations that the run must wait for take longer than planned
-            words[0] += f", {screen.duration(-left)} late"
-        elif pace is not None:
-            words[0] += f", {screen.duration(max(left, 0) * pace)} left"
+        if left < -1:
+            words[0] += ", finishing the round"
+        else:
+            words[0] = f"{phase:8} {p.seconds:.0f} of {p.total_seconds:.0f} s"
+            words[0] += "" if pace is None else f", {screen.duration(max(left, 0) * pace)} left"
         words.append(f"{done / p.seconds:.0f} a second")
     if p.anomaly:
         words.append("INVALID")
@@ -283,6 +294,8 @@ def print_result(recording: Recording, result: Result, *, as_json: bool) -> None
         screen.json(output.project(result, output.RUN, addresses=addresses, **more))
         return
     print_verdict(result)
+    if settings.system in DEFAULTS and "linearizability: Stale read" in result.message:
+        screen.prose("hint     if your database allows stale reads, weaken `guarantees` in sunder.yaml")
     if tested := coverage.in_words(history, result.obligations, result.checks):
         screen.prose(f"tested   {tested}")
         screen.prose(f"controls {coverage.describe_controls(history)}")

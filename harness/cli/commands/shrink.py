@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+from msgspec.structs import replace
 
 from sunder.harness.campaign.config import budget_of
 from sunder.harness.cli.commands import run as running
@@ -101,7 +102,7 @@ def conclude(
     end = (
         "each of them is needed"
         if shrunk.minimal
-        else "the search stopped early, so some of them may be unnecessary: use a longer --budget"
+        else "the search stopped early, so some of them may be unnecessary: shrink the new run to go on"
     )
     screen.prose(
         f"{screen.paint('SHRUNK', 'green')}  from {total} to {len(left)} operations and faults in {shrunk.attempts} executions; {end}"
@@ -117,7 +118,7 @@ def conclude(
         screen.prose(f"    with the option {name} = {value}")
     if settings.nodes < source.settings.nodes:
         screen.prose(f"    on {count(settings.nodes, 'node')} instead of {source.settings.nodes}")
-    running.print_verdict(last)
+    running.print_verdict(replace(last, obligations=()))  # such a small run leaves many of them open
     if not world.deterministic:
         repeated = (
             "" if shrunk.schedule.faults else "; each attempt repeats the operations many times, on new keys"

@@ -166,7 +166,7 @@ class Cluster:
             share, find = "none", self.service
         elif share == "half" and process.isdecimal():
             number = int(process) % test.concurrency
-            share = "none" if number // len(self.world.nodes) % 2 else "all"
+            share = "all" if follows_leader(test, number) else "none"
             node = self.world.nodes[number % len(self.world.nodes)]
         return node, (lambda _: find(node)) if share == "none" else self.choose_leader_node
 
@@ -410,10 +410,10 @@ class Cluster:
         return await self.call(function, *arguments)
 
 
-def list_staying_clients(test: Test) -> dict[str, int]:
-    """If half of the clients follow the leader, returns for each node one that `Cluster.route` keeps there."""
-    numbers = range(len(test.nodes), test.concurrency) if test.database.client.follow_leader == "half" else ()
-    return dict(zip(test.nodes, numbers, strict=False))
+def follows_leader(test: Test, thread: int) -> bool:
+    """Whether this client of the load uses the leader, instead of its own node."""
+    share = test.database.client.follow_leader
+    return share == "all" or (share == "half" and not thread // len(test.nodes) % 2)
 
 
 async def _is_late(node: NodeControl) -> bool:

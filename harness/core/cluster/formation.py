@@ -94,6 +94,11 @@ class Formation:
             with self.cluster.controls.timing("replication", asyncio.get_running_loop().time):
                 self.first = await self.prove()
 
+    def refuses_by_design(self, node: str) -> bool:
+        """Whether only one node served reads before the faults, and another node than this one leads now."""
+        first = self.first
+        return bool(first and first.standbys and len(first.saw) == 1) and self.cluster.follows(node)
+
     async def has_formed(self) -> bool:
         try:
             async with asyncio.timeout(Timing.of(self.database).restart_seconds):

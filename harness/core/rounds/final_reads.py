@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 
+from sunder.harness.core.cluster.formation import REFUSAL_S
 from sunder.harness.core.parts import Replication, Timing
 from sunder.harness.core.rounds.reads import READERS, read_keys
 from sunder.harness.core.session import Session
@@ -45,6 +46,7 @@ async def _read(session: Session, keys: Sequence[str], name: str, nodes: Sequenc
         session.open_client(f"{name}/{number}" if number else name, nodes, keeps_connection=False)
         for number in range(count)
     ]
-    return await read_keys(
-        session, clients, keys, {"final": True}, Timing.of(session.database).last_read_seconds
-    )
+    patience_seconds = Timing.of(session.database).last_read_seconds
+    if all(map(session.cluster.formation.refuses_by_design, nodes)):
+        patience_seconds = min(patience_seconds, REFUSAL_S)
+    return await read_keys(session, clients, keys, {"final": True}, patience_seconds)

@@ -1,0 +1,196 @@
+"""Guesses tiny schedules for a failure in simulated time: its witness, and the faults around it.
+
+Removing events from a run changes its elections. Another node then leads, or leads later, and the remaining events miss
+it. So an excerpt keeps the roles of the nodes instead of their names, and gives each election enough time. It is only a
+guess: it counts if its own run fails in the same way.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+
+from msgspec.structs import replace
+
+from sunder.checkers.health.formation import serving
+from sunder.checkers.verdict import Anomaly
+from sunder.harness.core.cluster.cluster import follows_leader
+from sunder.harness.core.test import Test
+from sunder.history.generator import NEMESIS_THREAD, NEVER
+from sunder.history.history import History, Operation
+from sunder.nemeses import pacing
+from sunder.nemeses.fault import REPLACED, Disruption, Rollback, Settle, is_instant, undo
+from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
+from sunder.nemeses.target import LEADER, nodes_in, resolve_targets
+
+SINGLE_FAULTS_MAX = 3
+"""How many faults to try alone."""
+
+ELECTIONS = 4
+"""The time for a failover, in election timeouts."""
+
+
+@dataclass(frozen=True)
+class _Span:
+    """A fault of the run, and the step that ended it. `heal` is None if it needs none, or if it lasted to the end."""
+
+    strike: TimedFault
+    heal: TimedFault | None
+    end_ns: int
+
+    @property
+    def victims(self) -> set[str]:
+        """The nodes that the fault names most often, such as the smaller side of a partition."""
+        named = nodes_in(self.strike.fault)
+        return {node for node in named if named.count(node) == max(map(named.count, named))}
+
+
+def list_excerpts(test: Test, schedule: Schedule, history: History, anomaly: Anomaly) -> list[Schedule]:
+    """Returns excerpts of a run, the most promising first. The anomaly names events by their `order` in the schedule."""
+    played = {
+        event.order: o
+        for queue in (pacing.match_schedule(schedule, history) or {}).values()
+        for event, o in queue
+    }
+    if not any(o.order in played and o.order in anomaly.proof for o in schedule.ops):
+        return []
+    as_played = pacing.change_events(schedule, lambda event: {"time": played[event.order].invoke.time})
+    run = _Run(test, as_played, played, anomaly, reads_everywhere=bool(serving(history)))
+    # If the first leader is unknown, or if it is guessed wrongly, one of the other rotations fits.
+    ways = [(0, True), (0, False), *((turn, True) for turn in range(1, len(schedule.nodes)))]
+    found = [run.cut(spans, turn, waits=waits) for turn, waits in ways for spans in run.choose_faults()]
+    return [each for place, each in enumerate(found) if each not in found[:place]]
+
+
+@dataclass
+class _Run:
+    test: Test
+    schedule: Schedule
+    played: Mapping[int, Operation]
+    """The operation of each event in the history, by its `order`."""
+    anomaly: Anomaly
+    reads_everywhere: bool
+    """Whether followers serve reads."""
+
+    def __post_init__(self) -> None:
+        self.witness = sorted((o for o in self.schedule.ops if o.order in self.anomaly.proof), key=_when)
+        self.spans = [*_find_spans(sorted(self.schedule.faults, key=_when))]
+        self.needs_final_reads = len(self.witness) < len(self.anomaly.proof)
+        self.end_ns = NEVER if self.needs_final_reads else max(map(self._completed_ns, self.witness))
+
+    def choose_faults(self) -> list[list[_Span]]:
+        """Returns the sets of faults to try: the likeliest alone, all that were near, others alone, and none."""
+        # The last operation reveals the harm. Mostly, the one before it has suffered it.
+        harmed = self.witness[-1] if self.needs_final_reads else self.witness[-2:][0]
+        settles = (f.time for f in self.schedule.faults if isinstance(f.fault, Settle))
+        round_end_ns = min((self.end_ns, *(ns for ns in settles if ns > harmed.time)))
+        named = [each for each in self.spans if each.strike.order in self.anomaly.context]
+        active = [each for o in (harmed, self.witness[-1]) for each in self.spans if self._affects(each, o)]
+        later = [each for each in self.spans if harmed.time < each.strike.time < round_end_ns]
+        near = [*{each.strike.order: each for each in (*named, *active, *later)}.values()]
+        singles = [[each] for each in near[:SINGLE_FAULTS_MAX]]
+        return [*singles[:1], near, *singles[1:], []]
+
+    def cut(self, spans: Sequence[_Span], turn: int, *, waits: bool) -> Schedule:
+        """Returns the witness with these faults. If `waits`, pauses fit the elections. Otherwise, they stay as they were."""
+        nodes = self._rotate(min((each.strike.time for each in spans), default=self.witness[-1].time), turn)
+        threads = self._assign_threads(spans, nodes)
+        faults = [f for each in spans for f in (each.strike, each.heal) if f and f.time <= self.end_ns]
+        events = sorted((*self.witness, *faults), key=_when)
+        times = self._space(events) if waits else [each.time - events[0].time for each in events]
+        matching: pacing.Matched = {}
+        for order, (old, time) in enumerate(zip(events, times, strict=True)):
+            if isinstance(old, TimedOp):
+                new = replace(old, time=time, order=order, thread=(thread := threads[old.thread]))
+            else:
+                fault = resolve_targets(old.fault, {name: (other,) for name, other in nodes.items()})
+                new, thread = TimedFault(time, fault, order, aim=old.aim), NEMESIS_THREAD
+            matching.setdefault(thread, []).append((new, self.played[old.order]))
+        moved = sorted((event for queue in matching.values() for event, _ in queue), key=_when)
+        excerpt = replace(
+            self.schedule,
+            ops=tuple(each for each in moved if isinstance(each, TimedOp)),
+            faults=tuple(each for each in moved if isinstance(each, TimedFault)),
+            keys=(self.anomaly.key,) if isinstance(self.anomaly.key, str) else self.schedule.keys,
+            end=(times[-1] + ELECTIONS * self.test.election_ns) * self.needs_final_reads,
+        )
+        return pacing.order_events(excerpt, matching)
+
+    def _completed_ns(self, op: TimedOp) -> int:
+        done = self.played[op.order].complete
+        return done.time if done else op.time
+
+    def _affects(self, span: _Span, op: TimedOp) -> bool:
+        """Whether the fault was active during the operation, or so shortly before it that nodes may not have noticed."""
+        return span.strike.time <= self._completed_ns(op) and op.time <= span.end_ns + self.test.election_ns
+
+    def _rotate(self, begin_ns: int, turn: int) -> dict[str, str]:
+        """Renames the nodes, so that the leader at this time becomes the first leader. The same seed elects that again."""
+        nodes = self.schedule.nodes
+        hit = ((each.strike.time, each.victims) for each in self.spans if each.strike.aim == LEADER)
+        served = (
+            (o.time, {self.played[o.order].node or ""})
+            for o in self.schedule.ops
+            if follows_leader(self.test, o.thread) and self.played[o.order].type == "ok"
+        )
+        seen = sorted((ns, min(names)) for ns, names in (*hit, *served) if len(names) == 1)
+        if leaders := [nodes.index(name) for ns, name in seen if ns <= begin_ns and name in nodes]:
+            turn += leaders[0] - leaders[-1]
+        if "membership" in self.test.families:  # spare nodes cannot take the roles of members
+            turn = 0
+        return {node: nodes[(place + turn) % len(nodes)] for place, node in enumerate(nodes)}
+
+    def _assign_threads(self, spans: Sequence[_Span], nodes: Mapping[str, str]) -> dict[int, int]:
+        """Maps each thread of the witness to one that follows the leader, or that stays on the node which it needs."""
+        names, free = self.schedule.nodes, [*range(self.schedule.concurrency)]
+        threads: dict[int, int] = {}
+        for op in reversed(self.witness):
+            if op.thread in threads:
+                continue
+            node = self.played[op.order].node or ""
+            is_own_read = op.f == self.test.workload.final_f and not follows_leader(self.test, op.thread)
+            stays = (is_own_read and self.reads_everywhere) or any(
+                node in each.victims and len(each.victims) < len(names) and self._affects(each, op)
+                for each in spans
+            )
+            following = [each for each in free if follows_leader(self.test, each)]
+            there = [t for t in free if t not in following and names[t % len(names)] == nodes.get(node)]
+            threads[op.thread] = [*(there + following if stays else following + there), *free][0]
+            free.remove(threads[op.thread])
+        return threads
+
+    def _space(self, events: Sequence[pacing.Event]) -> list[int]:
+        """Returns a time for each event. Short pauses stay. After a fault, a longer one has room for a failover."""
+        election_ns, times = self.test.election_ns, [0]
+        for before, event in pairwise(events):
+            pause_ns = event.time - before.time
+            if isinstance(before, TimedFault) and pause_ns >= election_ns // 2:
+                pause_ns = ELECTIONS * election_ns
+            times.append(times[-1] + min(pause_ns, ELECTIONS * election_ns))
+        return times
+
+
+def _find_spans(faults: Sequence[TimedFault]) -> Iterator[_Span]:
+    """Pairs each fault with a heal of its own. Leaves out rollbacks, because they need an earlier snapshot."""
+    for place, strike in enumerate(faults):
+        fault = strike.fault
+        if not isinstance(fault, Disruption) or isinstance(fault, Rollback):
+            continue
+        if is_instant(fault):
+            yield _Span(strike, None, strike.time)
+        elif end := next((each for each in faults[place + 1 :] if _ends(each, fault)), None):
+            yield _Span(strike, TimedFault(end.time, undo(fault), end.order), end.time)
+        else:
+            yield _Span(strike, None, NEVER)
+
+
+def _ends(step: TimedFault, fault: Disruption) -> bool:
+    if isinstance(step.fault, Disruption):
+        return step.fault.heal is fault.heal and fault.heal in REPLACED and not is_instant(step.fault)
+    healed = {*nodes_in(step.fault)}
+    is_its_heal = isinstance(step.fault, fault.heal) and not (healed and healed.isdisjoint(nodes_in(fault)))
+    return is_its_heal or isinstance(step.fault, Settle)
+
+
+def _when(event: pacing.Event) -> tuple[int, int, bool]:
+    """Sorts events by time. A heal comes before the fault that has replaced it."""
+    return event.time, event.order, isinstance(event, TimedFault) and isinstance(event.fault, Disruption)
