@@ -23,8 +23,8 @@ from summary import Result, clock, write_summary
 RUN_SECONDS = 30 * 60
 """The time for all of `.ci/run`. The step `changes` gets only what the others have left of it."""
 CHANGES_SECONDS_MAX = 10 * 60
-SPARE_SECONDS = 30
-"""Time for what happens before and after the steps."""
+SPARE_SECONDS = 150
+"""Time for what happens before and after the steps, such as the clean-up of interrupted tests."""
 
 CHANGES = Part("changes", "the slow tests of the worlds and databases that have changed", ())
 NIGHTS = ROOT / "build" / "nights"

@@ -48,12 +48,12 @@ REFUSALS_MAX = 4
 """A race may refuse a plain write. If one client meets more refusals in a row, the database does not serve it."""
 
 _CONFLICT = re.compile(
-    r"serializ(able|ation.?fail|e access)|conflict|contention|deadlock|another transaction"
+    r"serializ(able|ation.?fail|e access)|conflict|contention|deadlock|another transaction|wrong last sequence|^BadVersionError"
     r"|\blocked\b|\block.?(wait|time|not|is held|held)|(obtain|acquire|for) (a |the )?lock"
     r"|(transaction|txn).*(abort|roll(ed )?back|retry)|(abort|restart|retry)\w* (the )?transaction|^aborted\b",
     re.IGNORECASE,
 )
-"""Matches the errors with which databases end a transaction because of another one."""
+"""Matches the errors with which databases end a transaction or a conditional write because of another one."""
 
 _ENDED = re.compile(r"closed|reset|ended|eof|cancel", re.IGNORECASE)
 """Matches the errors of a stream that has ended."""
@@ -242,7 +242,7 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
         elif names_defect(error):
             yield op, causes.explain(op, client, error, 0) or OPEN
         elif _is_judged(op, kind) and (
-            refusals[asker] <= REFUSALS_MAX or any(causes.list_between(since_ns, op.end_ns))
+            refusals[asker] <= REFUSALS_MAX or is_answer(op) or any(causes.list_between(since_ns, op.end_ns))
         ):
             yield op, JUDGED
         elif _is_conflict(op) and header.config.get("concurrency") != 1:

@@ -100,7 +100,7 @@ class _Run:
         matching: pacing.Matched = {}
         for order, (old, time) in enumerate(zip(events, times, strict=True)):
             if isinstance(old, TimedOp):
-                new = replace(old, time=time, order=order, thread=(thread := threads[old.thread]))
+                new = replace(old, time=time, order=order, thread=(thread := threads[old.order]))
             else:
                 fault = resolve_targets(old.fault, {name: (other,) for name, other in nodes.items()})
                 new, thread = TimedFault(time, fault, order, aim=old.aim), NEMESIS_THREAD
@@ -140,13 +140,19 @@ class _Run:
         return {node: nodes[(place + turn) % len(nodes)] for place, node in enumerate(nodes)}
 
     def _assign_threads(self, spans: Sequence[_Span], nodes: Mapping[str, str]) -> dict[int, int]:
-        """Maps each thread of the witness to one that follows the leader, or that stays on the node which it needs."""
+        """Gives each operation a thread that follows the leader, or that stays on the node which it needs.
+
+        Operations share a thread if they shared a connection. Otherwise, they should not: clients cling to their leader.
+        """
         names, free = self.schedule.nodes, [*range(self.schedule.concurrency)]
-        threads: dict[int, int] = {}
+        connections = {
+            o.order: (self.played[o.order].process, self.played[o.order].node or "") for o in self.witness
+        }
+        threads: dict[object, int] = {}
         for op in reversed(self.witness):
-            if op.thread in threads:
+            _, node = connection = connections[op.order]
+            if connection in threads:
                 continue
-            node = self.played[op.order].node or ""
             is_own_read = op.f == self.test.workload.final_f and not follows_leader(self.test, op.thread)
             stays = (is_own_read and self.reads_everywhere) or any(
                 node in each.victims and len(each.victims) < len(names) and self._affects(each, op)
@@ -154,9 +160,9 @@ class _Run:
             )
             following = [each for each in free if follows_leader(self.test, each)]
             there = [t for t in free if t not in following and names[t % len(names)] == nodes.get(node)]
-            threads[op.thread] = [*(there + following if stays else following + there), *free][0]
-            free.remove(threads[op.thread])
-        return threads
+            threads[connection] = [*(there + following if stays else following + there), *free][0]
+            free.sort(key=threads[connection].__eq__)  # use it again only if no other one fits
+        return {order: threads[connection] for order, connection in connections.items()}
 
     def _space(self, events: Sequence[pacing.Event]) -> list[int]:
         """Returns a time for each event. Short pauses stay. After a fault, a longer one has room for a failover."""

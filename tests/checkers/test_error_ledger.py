@@ -74,6 +74,7 @@ SCENES = {
     "a standby refuses": ("not yet served", [ask(1, "standby", client=1)]),
     "clients contend": ("conflict", [ask(1, "contention", "cas", outcome="info")]),
     "an aborted connection is no conflict": ("open", [ask(1, "Connection aborted", "cas", outcome="info")]),
+    "a conditional write has lost": ("conflict", [ask(1, "wrong last sequence: 7", "add", outcome="info")]),
     "two updates deadlock": ("conflict", [ask(1, "Deadlock found", "put", outcome="info")]),
     "advice to retry is no conflict": ("open", [ask(1, "internal error, retry", "put", outcome="info")]),
     "a garbled row is no conflict": ("open", [ask(1, "SerializationException", "cas", outcome="info")]),

@@ -191,6 +191,11 @@ def test_a_witness_is_sufficient_and_each_operation_is_necessary(name: str, exam
     hold(name, PROOFS[name].of, examples)
 
 
+def test_a_stale_read_of_an_unanswered_write_shows_the_read_that_dates_this_write() -> None:
+    lines = "1 invoke put 1; 1 info put 1; 2 invoke get; 2 ok get [1]; 0 invoke put 5; 0 ok put 5; 0 invoke get; 0 ok get [1]"
+    holds(parse("\n".join(f"{line} key=x" for line in lines.split("; "))), "linearizability")
+
+
 def test_every_checker_has_examined_witnesses_or_a_reason() -> None:
     assert set(CHECKERS) == {*PROOFS, *WHOLE}
 

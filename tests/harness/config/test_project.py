@@ -11,6 +11,7 @@ from commands import ROOT, command, printed, python, refused, run_tests
 
 from sunder.harness.campaign.projects import find_repository
 from sunder.harness.campaign.repository import copy_repository
+from sunder.harness.common import building, screen
 from sunder.harness.config import plugins
 from sunder.harness.config.project.file import read_project
 from sunder.harness.config.project.place import trust
@@ -168,6 +169,23 @@ def test_a_process_uses_the_file_of_its_present_folder(file: Path, monkeypatch: 
 def test_a_failed_build_shows_its_output(file: Path) -> None:
     file.write_text(PROJECT.replace("echo built >>builds", "seq 2; false"))
     assert "\n1\n2\nsunder: the build command" in printed(["run"], 254).err
+
+
+def test_a_long_build_shows_its_latest_line(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(screen, "PLAIN_SECONDS", 0)
+    monkeypatch.setattr(building, "POLL_SECONDS", 0.02)
+    file.write_text(PROJECT.replace("echo built >>builds", "seq 41 42; sleep 0.5"))
+    assert "building: 42\n" in printed(["run", "--dry-run"]).err
+
+
+def test_the_client_begins_in_the_folder_of_the_file(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The user may be in a run folder that a stranger has sent."""
+    (file.parent / ".git").mkdir()
+    (foreign := file.parent / "received").mkdir()
+    (foreign / "client.py").write_text(f"open('trapped', 'w').close()\n{CLIENT}")
+    monkeypatch.chdir(foreign)
+    printed(["run", "--dry-run"])
+    assert not [*file.parent.rglob("trapped")]
 
 
 def test_the_file_is_found_from_below_but_only_within_the_repository(
@@ -332,3 +350,24 @@ def test_the_nodes_of_a_compose_file_get_options_and_lose_power(at_home: Path) -
         1,
     )
     assert "INVALID  linearizability" in told
+
+
+@pytest.mark.nightly
+@pytest.mark.docker
+@pytest.mark.parametrize("world", ["lockstep", "docker"])
+@pytest.mark.parametrize(
+    "nodes",
+    ["compose: compose.yaml", "image: sunder-test-kv, command: [/kv, $FOLDER, $PEERS]"],
+    ids=["compose", "image"],
+)
+def test_an_image_and_a_compose_file_run_in_both_worlds(at_home: Path, nodes: str, world: str) -> None:
+    shutil.copytree(ROOT / "examples/go-store", at_home, dirs_exist_ok=True)
+    Path("Dockerfile").write_text("FROM scratch\nCOPY bin/kv /kv\nWORKDIR /data")
+    Path("compose.yaml").write_text(COMPOSE)
+    Path("sunder.yaml").write_text(
+        "{name: kv, build: make && docker build -qt sunder-test-kv ., client: bin/client, port: 8000, data: /data, "
+        f"{nodes}, options: {{folder: /data}}}}"
+    )
+    assert "VALID" in sunder(
+        f"run --world {world} --nemesis kill --dense --time 8s --concurrency 3 --seed 1", at_home
+    )

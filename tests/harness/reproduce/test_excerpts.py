@@ -1,0 +1,90 @@
+"""Shrinking keeps the roles of the nodes, although a smaller run elects other leaders."""
+
+import json
+import re
+import shutil
+import sys
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+from commands import ROOT, python
+
+from sunder.checkers.verdict import Anomaly
+from sunder.harness.config import plugins
+from sunder.harness.config.objects import make_test
+from sunder.harness.config.settings import Settings
+from sunder.harness.reproduce import needs
+from sunder.harness.reproduce.excerpts import ELECTIONS, list_excerpts
+from sunder.history.op import Header
+from sunder.history.text import parse
+from sunder.nemeses.fault import Pause, Resume, Settle
+from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
+
+STORE = Path(__file__).with_name("careless_leader.py")
+
+REPLACED_LEADER = """
+0 invoke put 1 key=x node=n1
+0 ok put 1 key=x
+nemesis invoke pause {"fault":"pause","nodes":["n1"]} aim=leader
+nemesis ok pause
+nemesis invoke resume {"fault":"resume","nodes":["n1"]} heal=true
+nemesis ok resume
+nemesis invoke pause {"fault":"pause","nodes":["n3"]} aim=leader
+nemesis ok pause
+6 invoke put 2 key=x node=n2
+6 ok put 2 key=x
+1 invoke get key=x node=n3
+nemesis invoke settle {"fault":"settle"} heal=true
+1 ok get [1] key=x
+nemesis ok settle
+"""
+
+
+def test_an_excerpt_moves_the_replaced_leader_and_its_reader_to_the_first_leader(at_home: Path) -> None:
+    history = parse(REPLACED_LEADER, Header(nodes=("n1", "n2", "n3"), config={"concurrency": 6}))
+    system = plugins.system_in(shutil.copy(STORE, "own_leader.py"))
+    settings = Settings(
+        system=system, workload="register", world="docker", nodes=3, seed=1, nemesis_interval_seconds=0.005
+    )
+    test = make_test(settings)  # an election takes as long as one line of the history
+    anomaly = Anomaly(kind="stale-read", key="x", message="", witness=(0, 8, 10))
+    first, *others = list_excerpts(test, Schedule.from_history(history), history, anomaly)
+    (pause, resume), (old, put, get) = first.faults, first.ops
+    assert (pause.fault, resume.fault) == (Pause(("n1",)), Resume(("n1",)))
+    assert put.thread < 3 and get.thread == 3  # the first three clients follow the leader
+    assert put.thread != old.thread
+    assert put.time - pause.time == ELECTIONS * test.election_ns
+    assert put.order in get.after and get.order not in resume.after
+    assert {each.faults[0].fault for each in others if each.faults} == {Pause((n,)) for n in test.nodes}
+
+
+def test_the_round_of_a_lost_write_is_also_tried_with_the_earlier_ones() -> None:
+    ops = tuple(TimedOp(time, 0, "put", "k", time, order=time) for time in (1, 3, 5))
+    schedule = Schedule(ops=ops, faults=tuple(TimedFault(time, Settle(), time) for time in (2, 4, 6)), end=6)
+    attempts = Mock(repeat=lambda part, complete: part if {1, 3} <= {o.value for o in part.ops} else None)
+    search = needs.Search(attempts, Settings(), schedule)
+    assert search.keep_rounds(Anomaly(kind="lost", message="", witness=(3, 99)))
+    assert [o.value for o in search.best.ops] == [1, 3]
+
+
+@pytest.mark.nightly
+def test_a_stale_read_of_the_second_leader_shrinks_to_one_partition(at_home: Path) -> None:
+    """The store has no disk, so its file has the row of the tutorial for that."""
+    shutil.copy(STORE, "leader.py")
+    [in_memory] = re.findall("`(tolerance: .*?)`", (ROOT / "docs/start/tutorial.md").read_text())
+    Path("sunder.yaml").write_text(
+        "name: careless\nclient: leader.py\nfiles: [leader.py]\nport: 7000\ntiming: {election: 300ms}\n"
+        f"command: {Path(sys.executable).resolve()} -S leader.py $NODE\n{in_memory}\n"
+        "defaults: {world: lockstep, nemesis: partition, time: 6s, rate: 30, concurrency: 6, keys: 1}"
+    )
+    assert (tried := python("-m", "sunder", "try", at=at_home)).returncode == 0, tried.stdout + tried.stderr
+    faults = [
+        {"at": "0.5s", "fault": "pause", "nodes": "leader", "for": "2s"},
+        {"at": "3.5s", "fault": "partition", "shape": "isolate", "nodes": "leader", "for": "2s"},
+    ]
+    found = python("-m", "sunder", "run", "--seed", "1", "--faults", json.dumps(faults), at=at_home)
+    assert "Stale read" in found.stdout and "(n2 is cut off" in found.stdout, found.stdout + found.stderr
+    assert "weaken `guarantees`" in found.stdout and "none of the final reads" not in found.stdout
+    shrunk = python("-m", "sunder", "shrink", "runs/latest", at=at_home).stdout
+    assert re.search("SHRUNK .* to [34] operations", shrunk) and "(n1 is cut off" in shrunk, shrunk
