@@ -324,8 +324,17 @@ def _different_digests(measured: Measured, seconds: float, undecided: list[str])
             f"to find out whether they ever agree, raise --recovery-time above {seconds:g}s"
         )
         return []
-    message = f"Different digests: {look.what}, {time.differed_seconds:.1f} s after the heal"
-    return [anomaly("digests-differ", None, message, [(o, f"the digests of {o.node}") for o in look.proof])]
+    message = f"Different digests: {time.differed_seconds:.1f} s after the heal, {look.what}"
+    steps = [
+        (
+            o,
+            f"range {look.span} has the digest {o.value.get(look.span, 'of no data')} on {o.node}"
+            if look.span
+            else look.what,
+        )
+        for o in look.proof
+    ]
+    return [anomaly("digests-differ", None, message, steps)]
 
 
 def _endless_anti_entropy(history: History) -> list[Anomaly]:

@@ -90,11 +90,11 @@ def _explain(history: History, put: Operation, has: dict[str, bool], wanted: int
     message = f"Lost copy: `put {id}` to {put.key} (event {put.index}) was acknowledged with W={wanted}{measured}, but {where}"
     copies = "one copy" if wanted == 1 else f"{wanted} copies"
     steps: list[Step] = [
-        (put, f"acknowledged: W={wanted} needs {copies}; a hint on another node counts as one")
+        (put, f"acknowledged: W={wanted} needs {copies} on {', '.join(has)}, and no hint is left to deliver")
     ]
     for node, there in has.items():
-        newer = "" if id in quiet.holds(node, put.key) else "a newer value than "
-        shows = f"has {newer}{id}" if there else f"has neither {id} nor a newer value"
+        newer = "" if id in quiet.holds(node, put.key) else "a value that replaced "
+        shows = f"has {newer}{id}" if there else f"lacks {id}, and no value here has replaced it"
         steps.append((quiet.replicas[node], f"{node} {shows}"))
     hints: list[Step] = [
         (

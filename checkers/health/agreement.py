@@ -106,6 +106,8 @@ class Look(msgspec.Struct, frozen=True):
     differing: int
     what: str
     proof: tuple[Operation, ...]
+    span: str = ""
+    """The token range whose digests differ in the proof."""
 
 
 class Measured(msgspec.Struct, frozen=True):
@@ -267,7 +269,7 @@ def _compare(digests: dict[str | None, Operation], history: History) -> Look:
     span, ((odd, *_), *_, (usual, *_)) = next(iter(differing.items()))
     more = f" (and {len(differing) - 1} more)" if len(differing) > 1 else ""
     what = f"{odd.node} and {usual.node} still reported different digests of the token range {span}{more}"
-    return Look(min(odd.invoke.time, usual.invoke.time), len(differing), what, (odd, usual))
+    return Look(min(odd.invoke.time, usual.invoke.time), len(differing), what, (odd, usual), span)
 
 
 def _homes_of_ranges(history: History) -> dict[str, list[str]]:

@@ -232,7 +232,11 @@ def _name_refusing_nodes(history: History, standbys: tuple[str, ...]) -> list[st
     served = {(op.f, op.node) for op in history.client if op.type == "ok"}
     nodes: dict[str, list[str]] = {}
     for (f, node), count in sorted(asked.items()):
-        if count >= ASKED_MIN and (f, node) not in served and node not in standbys:
+        if (
+            count >= ASKED_MIN
+            and (f, node) not in served
+            and not (node in standbys and f in errors.PLAIN_READS)
+        ):
             nodes.setdefault(f, []).append(str(node))
     return [f"{f} through {', '.join(each)}, because it never succeeded there" for f, each in nodes.items()]
 

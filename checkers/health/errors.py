@@ -48,12 +48,15 @@ REFUSALS_MAX = 4
 """A race may refuse a plain write. If one client meets more refusals in a row, the database does not serve it."""
 
 _CONFLICT = re.compile(
-    r"serializ(able|ation.?fail|e access)|conflict|contention|deadlock|another transaction|wrong last sequence|^BadVersionError"
+    r"serializ(able|ation.?fail|e access)|conflict|contention|deadlock|another transaction"
     r"|\blocked\b|\block.?(wait|time|not|is held|held)|(obtain|acquire|for) (a |the )?lock"
     r"|(transaction|txn).*(abort|roll(ed )?back|retry)|(abort|restart|retry)\w* (the )?transaction|^aborted\b",
     re.IGNORECASE,
 )
-"""Matches the errors with which databases end a transaction or a conditional write because of another one."""
+"""Matches the errors with which databases end a transaction because of another one."""
+
+_OUTDATED = re.compile(r"wrong last sequence|^BadVersionError")
+"""Matches the errors of conditional writes. They lose a race only if another write of the key succeeds meanwhile."""
 
 _ENDED = re.compile(r"closed|reset|ended|eof|cancel", re.IGNORECASE)
 """Matches the errors of a stream that has ended."""
@@ -214,6 +217,8 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
     """For each client and kind of operation, when the last success began."""
     streams_ns: dict[tuple[Process, object], int] = {}
     """When each client has opened the stream of each key. It notices the end only after it has read all that came before."""
+    written = Counter[object]()
+    """The event at which the latest successful write of each key ends."""
     refusals, early = Counter[tuple[Process, str]](), list[tuple[Operation, tuple[Process, str]]]()
     for op in history.client:
         if op.parent is not None:
@@ -222,6 +227,8 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
         if op.type == "ok":
             served_ns[asker], refusals[asker] = op.invoke.time, 0
             serving.add((op.node, op.f))
+            if op.f in PLAIN_WRITES:
+                written[op.key] = max(written[op.key], op.end)
             if op.meta.get("opened"):
                 streams_ns[client, op.key] = op.invoke.time
             continue
@@ -230,7 +237,8 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
             streams_ns.setdefault((client, op.key), op.invoke.time)
         elif op.f == "watch" and _ENDED.search(error):
             since_ns = min(since_ns, streams_ns.pop((client, op.key), since_ns))
-        refusals[asker] += op.f in PLAIN_WRITES and not (is_answer(op) or _ROLE.search(error))
+        has_lost = _OUTDATED.search(error) and written[op.key] > op.index
+        refusals[asker] += op.f in PLAIN_WRITES and not (has_lost or is_answer(op) or _ROLE.search(error))
         if not history.weigh(op):
             continue
         if is_known(header, op):

@@ -142,7 +142,7 @@ def list_standbys(history: History) -> tuple[str, ...]:
 
 def _standbys(history: History) -> str:
     nodes = ", ".join(list_standbys(history))
-    return nodes and f"the data of {nodes}, which served no reads at the end"
+    return nodes and f"the final data of {nodes}, which refused reads as standbys"
 
 
 def _bypassed(history: History) -> str:

@@ -6,6 +6,7 @@ fencing token, a number that must be greater than all earlier tokens of the lock
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections import Counter
 from heapq import heappop, heappush
 from itertools import accumulate
@@ -128,6 +129,9 @@ def _holders(key: Any, ops: list[Operation], *, ordered: bool) -> list[Anomaly]:
     holder: Operation | None = None
     running: dict[str, list[tuple[int, int, int, Operation]]] = {"acquire": [], "release": []}
     took_effect: set[int] = set()
+    releases: dict[Process, list[Operation]] = {}
+    for op in (each for each in ops if each.f == "release"):
+        releases.setdefault(op.process, []).append(op)
 
     def next_running(f: str) -> Operation | None:
         """Returns the running acquire or release that ends first, and marks it as done. Returns None if none is running."""
@@ -149,6 +153,8 @@ def _holders(key: Any, ops: list[Operation], *, ordered: bool) -> list[Anomaly]:
             if op.f == "release":
                 if holder is None and next_running("acquire") is None:
                     message = f"client {op.process} released {_name_lock(key)}, although nobody held it"
+                    if found and found[-1].kind == "two-holders":
+                        message += " any more: the other one of its two holders had released it"
                     found.append(anomaly("not-held", key, message, [(op, "released the lock")]))
                 holder = None
                 continue
@@ -163,7 +169,12 @@ def _holders(key: Any, ops: list[Operation], *, ordered: bool) -> list[Anomaly]:
                     (holder, "acquired the lock, and had not released it yet"),
                     (op, "acquired it as well"),
                 ]
-                found.append(anomaly("two-holders", key, message, steps))
+                own = releases.get(holder.process, [])
+                at = bisect(own, holder.index, key=lambda each: each.index)
+                later = [
+                    (each, "began to release it only now") for each in own[at : at + 1] if each.index > op.end
+                ]
+                found.append(anomaly("two-holders", key, message, steps, context=later))
             holder = op
     return found
 
@@ -194,4 +205,4 @@ def _tokens(key: Any, ops: list[Operation]) -> list[Anomaly]:
 
 
 def _name_lock(key: Any) -> str:
-    return "the lock" if key is None else f"lock {key}"
+    return "the lock" if key is None else str(key) if str(key).startswith("lock") else f"lock {key}"

@@ -4,7 +4,7 @@ Two transactions insert one row each, after each checked that the other's row do
 succeed. See Jepsen's adya workload.
 """
 
-from itertools import combinations
+from itertools import combinations, permutations
 
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude
@@ -15,7 +15,7 @@ class WriteSkew(Checker):
     """Inserts with the same key form a pair. Only one insert of each pair may succeed."""
 
     name = "write_skew"
-    claim = "only one of two conflicting transactions succeeds"
+    claim = "transactions are serializable, so only one of two conflicting ones succeeds"
     guarantee = bool
     only_if_guaranteed = True
     first_anomaly = "by-write"
@@ -27,10 +27,16 @@ class WriteSkew(Checker):
             inserted = [op for op in ops if op.type == "ok"]
             if len(inserted) > 1:
                 message = (
-                    f"write skew: both rows of pair {key} were inserted, "
+                    f"write skew: both rows of {key} were inserted, "
                     "although each transaction had checked that the other row did not exist"
                 )
-                steps = [(op, f"inserted {op.invoke.value}") for op in inserted[:2]]
+                steps = [
+                    (
+                        op,
+                        f"one transaction: found no row {other.invoke.value}, inserted row {op.invoke.value}, committed",
+                    )
+                    for op, other in permutations(inserted[:2])
+                ]
                 found.append(anomaly("write-skew", key, message, steps))
         tested = sum(any(a.end > b.index for a, b in combinations(ops, 2)) for ops in pairs.values())
         evidence = {"pairs": len(pairs), "tested": tested}

@@ -17,11 +17,11 @@ OTHERS_SHOWN_MAX = 3
 
 EDGE_MEANING = {
     "superseded": "the later write replaced the earlier one, directly or through other writes",
-    "read-from": "the second operation returned the value that the first one wrote",
-    "observed": "the node held the value that the first operation wrote",
-    "missed": "the second operation began after the first one finished, but does not show the written value",
+    "read-from": "the read returned the value of the write",
+    "observed": "the node held the value of the write",
+    "missed": "the read began after the write had finished, but does not show its value",
     "session": "the same client did both, in this order",
-    "real-time": "the first operation finished before the second one began",
+    "real-time": "one operation had finished before the other began",
     "ww": "the second transaction wrote after the first one",
     "wr": "the second transaction read what the first one wrote",
     "rw": "the first transaction did not see what the second one wrote",
@@ -120,7 +120,9 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
         case "processes":
             own = sum(not each.get("cause") for each in answer["exits"])
             # A node may also crash while sunder expects it to exit.
-            return f"{own} exit{'s' * (own != 1)} that sunder did not cause" if own else "exits and restarts"
+            return f"{own} exit{'s' * (own != 1)} without a kill by sunder" if own else "exits and restarts"
+        case "digest":
+            return f"hashes of {len(answer)} token ranges"
         case "exchanged":
             return f"{answer}"
         case "agreement":

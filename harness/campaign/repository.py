@@ -18,6 +18,8 @@ from sunder.harness.campaign.outcomes.database import Commit
 from sunder.harness.common import scratch, screen
 from sunder.harness.common.building import BuildFailed, make_environment, run_build
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.yaml_text import read_text
+from sunder.harness.config.project.database import OF_ONE_NODE
 from sunder.harness.config.project.file import read_project
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import Settings
@@ -262,8 +264,26 @@ class Checkout:
         }
 
     def changes_only_checks(self, commit: str) -> bool:
+        """Whether the commit changes how the database is tested, but neither its code nor how its nodes start."""
         checks = (f":!{path}" for path in self.repository.checks)
-        return not self.git("diff", "--name-only", f"{commit}~1", commit, "--", *self.paths, *checks)
+        if self.git("diff", "--name-only", f"{commit}~1", commit, "--", *self.paths, *checks):
+            return False
+        return self._describe_nodes(f"{commit}~1") == self._describe_nodes(commit)
+
+    def _describe_nodes(self, commit: str) -> object:
+        """Returns what the commit's `sunder.yaml` and its compose file say about the nodes."""
+        if not (project := self.repository.project):
+            return None
+        self._check_out(commit, ())
+        try:
+            read = read_project(self.copy / project)
+            compose = read.content.compose and read_text(read.folder / read.content.compose)
+        except UsageError:
+            return None
+        return [
+            compose,
+            *(getattr(read.content, key) for key in ("build", "options", "set_up", *OF_ONE_NODE)),
+        ]
 
     def describe(self, commit: str) -> Commit:
         """Returns the author, date and subject of a commit."""

@@ -262,7 +262,7 @@ def _save(source: Input, settings: Settings, shrunk: Shrunk, folder: Path) -> No
     shutil.rmtree(folder, ignore_errors=True)  # an earlier command may have run out of time
     folder.mkdir()
     events = ", ".join(wording.count(n, kind) for kind, n in kinds(shrunk.schedule).items())
-    around = {**environment.describe(), "shrunk_from": source.name, EVENTS: events}
+    around = {**environment.describe(settings.system), "shrunk_from": source.name, EVENTS: events}
     recording = Recording(
         folder, msgspec.structs.replace(settings, seed=shrunk.result.seed), around, is_replay=True
     )

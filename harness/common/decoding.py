@@ -49,7 +49,8 @@ def _message(problem: str) -> str:
     >>> _message("Expected `str | array | null`, got `object` - at `$.parts[0].worlds`")
     'parts[0].worlds: expected text, a list or nothing, got keys and values'
     """
-    what, _, where = re.sub(r" - at `\$\[.*", "", problem).rpartition(" - at `$.")
+    problem = re.sub(r" - at `\$\[.*", "", problem)
+    what, _, where = problem.rpartition(" - at `$.")
     message = re.sub(r"`([^`]+)`", lambda found: _types(found[1]), what or problem)
     return f"{where.rstrip('`')}: " * bool(what) + message[:1].lower() + message[1:]
 

@@ -35,7 +35,7 @@ from sunder.harness.config.fault_text import SERIES
 from sunder.harness.config.objects import list_own_options, make_test
 from sunder.harness.config.project.database import make_database, read_defaults
 from sunder.harness.config.project.file import ProjectFile, read_project
-from sunder.harness.config.project.place import FILE, find_file, is_project_file, is_trusted
+from sunder.harness.config.project.place import CLIENT_FOLDER, FILE, find_file, is_project_file, is_trusted
 from sunder.harness.config.registry import DATABASES, DEFAULTS, WORLDS, databases_in
 from sunder.harness.config.settings import REMOVED, Settings
 from sunder.harness.core import declaration
@@ -524,14 +524,15 @@ def files() -> dict[Path, set[str]]:
 
 
 def list_test_files() -> list[Path]:
-    """Returns the files of `files`, the projects, and their compose files."""
+    """Returns the files of `files`, the projects, their compose files, and the source of their client programs."""
     described = (
         each.folder / name
         for each in list_projects()
         for name in (each.path.name, each.content.compose)
         if name
     )
-    return [*files(), *described]
+    sources = (file for each in list_projects() for file in sorted((each.folder / CLIENT_FOLDER).glob("*")))
+    return [*files(), *described, *sources]
 
 
 def _follow_imports(waiting: list[Path]) -> dict[Path, set[str]]:

@@ -31,10 +31,10 @@ ELECTIONS = 4
 
 @dataclass(frozen=True)
 class _Span:
-    """A fault of the run, and the step that ended it. `heal` is None if it needs none, or if it lasted to the end."""
+    """A fault of the run, and the steps that ended it. It has none if it is instant, or if it lasted to the end."""
 
     strike: TimedFault
-    heal: TimedFault | None
+    heals: tuple[TimedFault, ...]
     end_ns: int
 
     @property
@@ -94,8 +94,11 @@ class _Run:
         """Returns the witness with these faults. If `waits`, pauses fit the elections. Otherwise, they stay as they were."""
         nodes = self._rotate(min((each.strike.time for each in spans), default=self.witness[-1].time), turn)
         threads = self._assign_threads(spans, nodes)
-        faults = [f for each in spans for f in (each.strike, each.heal) if f and f.time <= self.end_ns]
-        events = sorted((*self.witness, *faults), key=_when)
+        faults = [f for each in spans for f in (each.strike, *each.heals) if f.time <= self.end_ns]
+        events = sorted(
+            (*self.witness, *{(f.order, type(f.fault), nodes_in(f.fault)): f for f in faults}.values()),
+            key=_when,
+        )
         times = self._space(events) if waits else [each.time - events[0].time for each in events]
         matching: pacing.Matched = {}
         for order, (old, time) in enumerate(zip(events, times, strict=True)):
@@ -103,7 +106,7 @@ class _Run:
                 new = replace(old, time=time, order=order, thread=(thread := threads[old.order]))
             else:
                 fault = resolve_targets(old.fault, {name: (other,) for name, other in nodes.items()})
-                new, thread = TimedFault(time, fault, order, aim=old.aim), NEMESIS_THREAD
+                new, thread = replace(old, time=time, order=order, fault=fault), NEMESIS_THREAD
             matching.setdefault(thread, []).append((new, self.played[old.order]))
         moved = sorted((event for queue in matching.values() for event, _ in queue), key=_when)
         excerpt = replace(
@@ -176,25 +179,30 @@ class _Run:
 
 
 def _find_spans(faults: Sequence[TimedFault]) -> Iterator[_Span]:
-    """Pairs each fault with a heal of its own. Leaves out rollbacks, because they need an earlier snapshot."""
+    """Pairs each fault with its heals. Leaves out rollbacks, because they need an earlier snapshot."""
     for place, strike in enumerate(faults):
         fault = strike.fault
-        if not isinstance(fault, Disruption) or isinstance(fault, Rollback):
-            continue
-        if is_instant(fault):
-            yield _Span(strike, None, strike.time)
-        elif end := next((each for each in faults[place + 1 :] if _ends(each, fault)), None):
-            yield _Span(strike, TimedFault(end.time, undo(fault), end.order), end.time)
-        else:
-            yield _Span(strike, None, NEVER)
+        if isinstance(fault, Disruption) and not isinstance(fault, Rollback):
+            heals = () if is_instant(fault) else tuple(_find_heals(fault, faults[place + 1 :]))
+            yield _Span(
+                strike, heals, heals[-1].time if heals else strike.time if is_instant(fault) else NEVER
+            )
 
 
-def _ends(step: TimedFault, fault: Disruption) -> bool:
-    if isinstance(step.fault, Disruption):
-        return step.fault.heal is fault.heal and fault.heal in REPLACED and not is_instant(step.fault)
-    healed = {*nodes_in(step.fault)}
-    is_its_heal = isinstance(step.fault, fault.heal) and not (healed and healed.isdisjoint(nodes_in(fault)))
-    return is_its_heal or isinstance(step.fault, Settle)
+def _find_heals(fault: Disruption, later: Sequence[TimedFault]) -> Iterator[TimedFault]:
+    """Yields the recorded heals. Makes one up if the end of the round or another fault has ended this fault."""
+    broken = {*nodes_in(fault)}
+    for step in later:
+        other = step.fault
+        replaces = isinstance(other, Disruption) and other.heal is fault.heal and not is_instant(other)
+        if isinstance(other, Settle) or (replaces and fault.heal in REPLACED):
+            yield TimedFault(step.time, undo(fault), step.order)
+            return
+        healed = {*nodes_in(other)}
+        if isinstance(other, fault.heal) and (healed & broken or not healed):
+            yield step
+            if not (healed and (broken := broken - healed)):
+                return
 
 
 def _when(event: pacing.Event) -> tuple[int, int, bool]:

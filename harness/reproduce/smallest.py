@@ -18,8 +18,8 @@ from sunder.harness.reproduce.shrinking import BudgetSpent, Shrunk, list_tuning
 from sunder.harness.results.recording import Recording
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
 
-EXCERPTS_SHARE, ROUNDS_SHARE, NEEDS_SHARE = 0.35, 0.6, 0.2
-"""Outside of nights, the shares of the budget after which these steps end. The first two make all later attempts shorter."""
+EXCERPTS_SHARE, ROUNDS_SHARE, NEEDS_SHARE = 0.35, 0.4, 0.2
+"""Outside of nights, the share of the remaining time for each step. The first two make all later attempts shorter."""
 
 
 def shrink(
@@ -71,15 +71,8 @@ def _shrink_in(
     """Shrinks a run in the world of these settings, until the time `end` on the monotonic clock."""
     world, coarse = find_world(settings.world), Shrunk(schedule=source.schedule, attempts=0)
     if operations_seconds is not None if world.simulated else world.simulates_time:
-        is_night, now = operations_seconds is not None, time.monotonic()
-        shares = EXCERPTS_SHARE, ROUNDS_SHARE, NEEDS_SHARE
-        settings, coarse = _find_needs(
-            settings,
-            source,
-            wanted[0],
-            # A night must learn what the failure needs while all operations are there. Its excerpts come later.
-            *((-inf, end, end) if is_night else (now + each * (end - now) for each in shares)),
-        )
+        is_night = operations_seconds is not None
+        settings, coarse = _find_needs(settings, source, wanted[0], end, is_night=is_night)
         if coarse.interrupted or (is_night and not coarse.knows_needs):
             return settings, coarse
     if coarse.result is not None:
@@ -103,24 +96,27 @@ def _shrink_in(
 
 
 def _find_needs(
-    settings: Settings,
-    source: inputs.Input,
-    wanted: Failure,
-    excerpts_end: float,
-    rounds_end: float,
-    end: float,
+    settings: Settings, source: inputs.Input, wanted: Failure, end: float, *, is_night: bool
 ) -> tuple[Settings, Shrunk]:
     """Removes rounds, kinds of faults, settings and nodes."""
+
+    def allot(share: float) -> float:
+        return end if is_night else time.monotonic() + share * (end - time.monotonic())
+
     knows_needs = interrupted = False
     with screen.line() as show:
-        attempts = on_nodes.Attempts(source, settings, wanted, show, rounds_end)
+        attempts = on_nodes.Attempts(source, settings, wanted, show, end)
         # On real nodes, the search for a commit needs the same kind.
         attempts.takes_any_loss = find_world(settings.world).simulated
         search = needs.Search(attempts, settings, source.pace(settings.world))
         try:
-            excerpts = attempts.list_excerpts(source) if excerpts_end > -inf else []
-            if search.keep_excerpt(excerpts, excerpts_end) or search.keep_rounds(source.anomaly(wanted)):
-                attempts.until = end
+            # A night must learn what the failure needs while all operations are there. Its excerpts come later.
+            is_small = not is_night and search.keep_excerpt(
+                attempts.list_excerpts(source), allot(EXCERPTS_SHARE)
+            )
+            attempts.until = allot(ROUNDS_SHARE)
+            if is_small or search.keep_rounds(source.anomaly(wanted)):
+                attempts.until = allot(NEEDS_SHARE)
                 search.remove_faults()
                 search.reset_settings(list_tuning(search.best))
                 knows_needs = True

@@ -7,11 +7,14 @@ import platform
 import subprocess
 from functools import cache
 from importlib.metadata import PackageNotFoundError, version
+from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from sunder.harness.config import plugins
+from sunder.harness.config.project.place import is_project_file
+from sunder.harness.config.registry import DEFAULTS
 from sunder.harness.planted_bugs.apply import PARTS, REVISION, current, top
 
 PACKAGES = ("sunder-db", "msgspec", "click", "uvloop", "httptools", "docker", "networkx")
@@ -49,7 +52,7 @@ def build() -> Build:
     )
 
 
-def describe() -> dict[str, Any]:
+def describe(system: str = "") -> dict[str, Any]:
     """Returns the environment as JSON values. Histories leave it out, so that equal seeds give equal histories."""
     variant = current()
     return {
@@ -62,7 +65,14 @@ def describe() -> dict[str, Any]:
         "revision": revision(),
         "mutant": {"name": variant.mutant, "digest": variant.digest} if variant else None,
         "plugins": plugins.hash_plugins(),
+        **_describe_project(system),
     }
+
+
+def _describe_project(system: str) -> dict[str, Any]:
+    """Returns the commit of the user's database, if a project describes it."""
+    files = [Path(each) for each in plugins.list_plugins() if is_project_file(each) and system in DEFAULTS]
+    return {"project": {"file": files[-1].name, "commit": _find_commit(files[-1].parent)}} if files else {}
 
 
 def versions() -> dict[str, str]:
@@ -82,10 +92,14 @@ def revision() -> str | None:
         return (top() / REVISION).read_text() or None
     if not (top() / ".git").exists():
         return versions().get("sunder-db")
+    return _find_commit(top())
+
+
+def _find_commit(folder: Path) -> str | None:
     try:
         done = subprocess.run(
             ["git", "describe", "--always", "--dirty", "--abbrev=12", "--exclude", "*"],
-            cwd=top(),
+            cwd=folder,
             capture_output=True,
             text=True,
             timeout=10,

@@ -79,7 +79,7 @@ class Recording:
         title = f"{settings.title}-{repeats}" if repeats else settings.title
         runs = Path(campaign or settings.runs)
         folder = create_folder(runs, title, settings.seed, now, latest=not campaign)
-        started = {**surroundings.describe(), "started": f"{now:%Y-%m-%dT%H:%M:%SZ}"}
+        started = {**surroundings.describe(settings.system), "started": f"{now:%Y-%m-%dT%H:%M:%SZ}"}
         variables: Mapping[str, str] = {} if campaign else os.environ  # campaigns ignore these variables
         copies, missing = plugins.copies(settings)
         started |= {"not_copied": missing} if missing else {}

@@ -74,7 +74,6 @@ SCENES = {
     "a standby refuses": ("not yet served", [ask(1, "standby", client=1)]),
     "clients contend": ("conflict", [ask(1, "contention", "cas", outcome="info")]),
     "an aborted connection is no conflict": ("open", [ask(1, "Connection aborted", "cas", outcome="info")]),
-    "a conditional write has lost": ("conflict", [ask(1, "wrong last sequence: 7", "add", outcome="info")]),
     "two updates deadlock": ("conflict", [ask(1, "Deadlock found", "put", outcome="info")]),
     "advice to retry is no conflict": ("open", [ask(1, "internal error, retry", "put", outcome="info")]),
     "a garbled row is no conflict": ("open", [ask(1, "SerializationException", "cas", outcome="info")]),
@@ -173,6 +172,15 @@ def test_a_series_of_refusals_needs_a_fault_or_a_role() -> None:
 
     assert book("status 500") == {"judged": 4, "open": 2}
     assert book("status 500", KILL) == book("read only") == {"judged": 6}
+
+
+def test_a_conditional_write_loses_a_race_only_to_a_rival() -> None:
+    def book(rival: list[Op]) -> dict[str, int]:
+        race = [*rival[:1], *ask(3, "wrong last sequence: 7", "put"), *rival[1:]]
+        return Ledger(tell(*[race] * 6, ask(3, UNCHANGED, "put"))).sum_accounts()
+
+    assert book(ask(3, f="put", client=1)) == {"judged": 7}
+    assert book([]) == {"judged": 5, "open": 2}
 
 
 def test_a_node_that_serves_must_read_every_key_in_the_end() -> None:

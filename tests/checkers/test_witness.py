@@ -47,10 +47,10 @@ def test_a_witness_is_shown_in_order_with_explanations() -> None:
         "          final state: neither 2 nor a newer value that replaced it; shows 1",
         "     2 -superseded-> 0  the later write replaced the earlier one, directly or through other writes",
         "     0 -session-> 4     the same client did both, in this order",
-        "     2 -read-from-> 4   the second operation returned the value that the first one wrote",
+        "     2 -read-from-> 4   the read returned the value of the write",
         "     0 -read-from-> 6",
-        "     2 -missed-> 6      the second operation began after the first one finished, but does not show the written value",
-        "     4 -real-time-> 6   the first operation finished before the second one began",
+        "     2 -missed-> 6      the read began after the write had finished, but does not show its value",
+        "     4 -real-time-> 6   one operation had finished before the other began",
     ]
 
 

@@ -12,7 +12,7 @@ from sunder.harness.cli.options import option, writing
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.project.file import TODO
-from sunder.harness.config.project.place import FILE
+from sunder.harness.config.project.place import CLIENT_FOLDER, FILE
 from sunder.harness.config.registry import DATABASES, DEFAULTS, WORLDS
 from sunder.harness.worlds.containers.world import Docker
 
@@ -34,7 +34,7 @@ TOOLCHAINS = {
 """The usual build of a repository that has this file."""
 
 COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
-CLIENTS = {"python": Path("sunder_client.py"), "go": Path("sunder-client/main.go")}
+CLIENTS = {"python": Path("sunder_client.py"), "go": Path(CLIENT_FOLDER, "main.go")}
 WORKFLOW = Path(".github/workflows/sunder.yml")
 GO_IN_WORKFLOW = "      - uses: actions/setup-go@v5\n        with: {go-version-file: go.mod}"
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple, cast
+from typing import Annotated, Any, NamedTuple, cast, get_origin
 
 import msgspec
 import yaml
@@ -143,6 +143,10 @@ def _parse(path: Path, text: str) -> ProjectFile:
     for key, value in written.items():
         if key not in kinds:
             raise project.refuse(_explain_unknown(key), key)
+        if isinstance(value, dict) and get_origin(kinds[key]) is dict:
+            for name, each in cast("dict[Any, Any]", value).items():
+                with project.locating(key, str(name)):
+                    convert({name: each}, kinds[key], str(name))
         try:
             written[key] = None if value is None else convert(value, kinds[key], key)
         except UsageError as problem:

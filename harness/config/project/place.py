@@ -9,6 +9,9 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
+CLIENT_FOLDER = "sunder-client"
+"""Has the source of a client program. Commits that are older than the test borrow its files."""
+
 FILE = "sunder.yaml"
 
 

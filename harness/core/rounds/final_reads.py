@@ -33,12 +33,22 @@ async def _read_through_every_node(session: Session, keys: Sequence[str]) -> lis
         return [*keys]
     absent = await world.absent()
     present = [node for node in world.nodes if node not in absent]
-    left = await asyncio.gather(*(_read(session, keys, f"{READER}-{node}", [node]) for node in present))
-    failed = {key for own in left for key in own}
+
+    async def read(node: str, keys: Sequence[str], *, is_brief: bool = False) -> list[str]:
+        return await _read(session, keys, f"{READER}-{node}", [node], is_brief=is_brief)
+
+    refusing = {*filter(session.cluster.formation.refuses_by_design, present)}
+    unread = await asyncio.gather(*(read(node, keys, is_brief=node in refusing) for node in present))
+    left = dict(zip(present, unread, strict=True))
+    if any(len(left[node]) < len(keys) for node in refusing):  # followers do serve, so the others may be slow
+        left |= {node: await read(node, left[node]) for node in sorted(refusing) if left[node]}
+    failed = {key for own in left.values() for key in own}
     return [key for key in keys if key in failed or not present]
 
 
-async def _read(session: Session, keys: Sequence[str], name: str, nodes: Sequence[str]) -> list[str]:
+async def _read(
+    session: Session, keys: Sequence[str], name: str, nodes: Sequence[str], *, is_brief: bool = False
+) -> list[str]:
     """Makes the final read of each key through one of these nodes. Returns the keys for which this failed."""
     count = 1 if session.test.world.deterministic else READERS
     # A final read may take a lock or move a position, so it has a connection of its own.
@@ -47,6 +57,6 @@ async def _read(session: Session, keys: Sequence[str], name: str, nodes: Sequenc
         for number in range(count)
     ]
     patience_seconds = Timing.of(session.database).last_read_seconds
-    if all(map(session.cluster.formation.refuses_by_design, nodes)):
+    if is_brief:
         patience_seconds = min(patience_seconds, REFUSAL_S)
     return await read_keys(session, clients, keys, {"final": True}, patience_seconds)

@@ -29,7 +29,7 @@ from sunder.harness.results.report.parts import (
 )
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import section as why
-from sunder.harness.results.wording import count, duration, join_items, mapping, plain, seconds
+from sunder.harness.results.wording import count, cut, duration, join_items, mapping, plain, seconds
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS, PROBE, Header
 
@@ -37,6 +37,7 @@ STYLES = ("base.css", "page.css", "why.css")
 SCRIPTS = ("copy.js", "common.js", "data.js", "stack.js", "panels.js", "metrics.js", "page.js")
 MARKS_MAX = 2_000
 FAULTS_MAX = 3
+SUBJECT_MAX = 30
 HEADLINE_MAX = 280
 
 
@@ -109,7 +110,12 @@ def render(
         Markup(asset("definitions.svg")),
         el(
             "main",
-            _verdict(result, worst, _repeat(command, history.header.world, steps)),
+            _verdict(
+                result,
+                worst,
+                _name_subject(history.header, environment),
+                _repeat(command, history.header.world, environment, steps),
+            ),
             *parts.values(),
             el("p", made, class_="foot"),
         ),
@@ -132,7 +138,7 @@ def _rank(v: Verdict) -> int:
     return 1 if v.fails and v.checker == "digests" else 2
 
 
-def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, command: Markup) -> Markup:
+def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, subject: str, command: Markup) -> Markup:
     """Says what broke and how to repeat it. The witness must fit below it on a phone, so all else is in the summary."""
     headline = result.message.removeprefix(f"{result.verdict}: ")
     names = [*(v.checker for v in result.checks), *(each.name for each in result.obligations)]
@@ -143,7 +149,7 @@ def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, command: Mar
         checker, headline = worst[0].checker, _short(worst[1])
         claims = (each.claim for each in result.obligations if each.name == worst[1].obligation)
         claim = next(claims, find_checker(checker).claim)
-    by = el("span", checker, class_="by") if checker else None
+    by = join(*(el("span", each, class_="by") for each in (checker, subject) if each))
     return el(
         "section",
         el("div", icon(result.verdict), result.verdict.replace("-", " "), by, class_="word"),
@@ -153,6 +159,16 @@ def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, command: Mar
         id="verdict",
         class_=f"verdict tone-{result.verdict}",
     )
+
+
+def _name_subject(header: Header, environment: Mapping[str, Any]) -> str:
+    """Says what was tested, as in `etcd-3.5.2, simulated time`."""
+    release = str(mapping(environment.get("software")).get(header.system, ""))
+    name = release if release.startswith(header.system) else f"{header.system} {release}".strip()
+    world = find_world(header.world)
+    notes = ["planted bug"] * bool(header.config.get("mutant"))
+    notes += ["simulated time"] * (world.simulated or world.simulates_time)
+    return ", ".join([cut(name, SUBJECT_MAX), *notes]) if environment else ""
 
 
 def _summary(result: Result, run: RunData, environment: Mapping[str, Any], steps: Sequence[Step]) -> Markup:
@@ -269,11 +285,14 @@ def _capital(text: str) -> str:
     return f"{first.capitalize()}{space}{rest}" if first.isalpha() and first.islower() else text
 
 
-def _repeat(command: str, world: str, steps: Sequence[Step]) -> Markup:
+def _repeat(command: str, world: str, environment: Mapping[str, Any], steps: Sequence[Step]) -> Markup:
     """Shows the command that repeats the run. A history of another tool has none, so it gets the first of the `steps`."""
     if not command:
         return join(*(join(el("p", el("b", f"{s.purpose}:")), command_box(s.command)) for s in steps[:1]))
     notes = ["fill in VALUE first"] * ("=VALUE" in command)
+    if project := mapping(environment.get("project")):
+        commit = str(project.get("commit") or "").replace("-dirty", " with uncommitted changes")
+        notes.append(f"in the folder of {project.get('file')}" + f", at commit {commit}" * bool(commit))
     notes += ["timing varies, so the outcome may differ"] * (not find_world(world).deterministic)
     return join(
         el("p", el("b", "Repeat the run"), f" ({'; '.join(notes)}):" if notes else ":"), command_box(command)

@@ -1,12 +1,17 @@
 """`sunder init` writes files that work once their gaps are filled."""
 
 import re
+import runpy
 import shutil
+from http.server import HTTPServer, SimpleHTTPRequestHandler
 from pathlib import Path
+from threading import Thread
 
 import pytest
 import yaml
 from commands import ROOT, printed, python, refused
+
+from sunder import Node
 
 EXAMPLE = ROOT / "examples/go-store"
 WORKFLOW = ".github/workflows/sunder.yml"
@@ -36,6 +41,23 @@ def test_it_overwrites_nothing(at_home: Path) -> None:
     assert "kept     sunder_client.py" in printed(["init"]).out
     assert "sunder.yaml exists already" in refused(["init"])
     assert Path("sunder_client.py").read_text() == "mine"
+
+
+def test_the_client_does_not_confirm_a_write_that_a_redirect_has_dropped(at_home: Path) -> None:
+    class Follower(SimpleHTTPRequestHandler):
+        def do_PUT(self) -> None:
+            self.rfile.read(1)
+            self.send_response(302)
+            self.send_header("Location", "/")
+            self.end_headers()
+
+    printed(["init"])
+    client = runpy.run_path("sunder_client.py")["Client"]()
+    with HTTPServer(("127.0.0.1", 0), Follower) as server:
+        Thread(target=lambda: [server.handle_request() for _ in range(2)], daemon=True).start()
+        client.open(Node("n1", "127.0.0.1", server.server_port))
+        with client.http, pytest.raises(RuntimeError, match="redirect"):
+            client.write("k", 1)
 
 
 @pytest.mark.slow

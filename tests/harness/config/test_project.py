@@ -100,6 +100,7 @@ def sunder(words: str, at: Path, code: int = 0) -> str:
         ("night: {presets: register}", "line 7: `night` would test dynamo, and not tiny"),
         ("port: 1", "line 7: the key 'port' appears twice"),
         ("nodes: three", "line 7: nodes: expected a whole number or a list, got text"),
+        ("environment:\n  A: 1\n  B: [2]", "line 9: B: expected"),
         ("data: TODO", "line 7: `data` still has a TODO"),
         ("compose: server.py", "line 6: server.py describes the nodes, so `command` has no effect"),
         ("templates:\n- node.conf\n- nod.conf", "line 9: there is no file 'nod.conf'"),
@@ -150,6 +151,28 @@ def test_each_commit_is_built_as_its_own_file_says(file: Path) -> None:
     assert repository is not None
     with copy_repository(repository) as checkout, checkout.at("HEAD"):
         assert (checkout.copy / "builds").read_text() == "built\n"
+
+
+@pytest.mark.parametrize(
+    ("line", "is_check"), [("environment: {SYNC: never}", False), ("defaults: {time: 1s}", True)]
+)
+def test_a_commit_can_be_guilty_by_changing_how_nodes_start(file: Path, line: str, is_check: bool) -> None:
+    commit()
+    file.write_text(PROJECT + line)
+    commit()
+    assert (repository := find_repository(read_project(file))) is not None
+    with copy_repository(repository.with_checks([file])) as checkout:
+        assert checkout.changes_only_checks(repository.find_commit("HEAD")) is is_check
+
+
+def test_an_old_commit_borrows_the_source_of_the_client(file: Path) -> None:
+    commit()
+    Path("sunder-client").mkdir()
+    Path("sunder-client/main.go").touch()
+    printed(["run", "--dry-run"])
+    assert (repository := find_repository(read_project(file))) is not None
+    with copy_repository(repository.with_checks(plugins.list_test_files())) as checkout, checkout.at("HEAD"):
+        assert (checkout.copy / "sunder-client/main.go").exists()
 
 
 def test_a_file_that_the_environment_names_is_built_too(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -267,6 +290,7 @@ def test_dense_rounds_give_way_to_what_the_user_asks_for(file: Path, words: str)
 @pytest.mark.slow
 def test_a_program_gets_set_up_maintenance_and_varied_settings(file: Path) -> None:
     file.write_text(PROJECT + EVERYTHING)
+    commit()
     assert "repeat   sunder run --option size=small --seed 8\n" in sunder(
         "run --vary all --seed 8", file.parent
     )
@@ -276,6 +300,7 @@ def test_a_program_gets_set_up_maintenance_and_varied_settings(file: Path) -> No
     )
     assert "compact" in str(read_journal(run / "history.jsonl.gz").events)
     assert (run / "client/sunder.yaml.txt").read_text() == file.read_text()
+    assert "in the folder of sunder.yaml, at commit " in (run / "report.html").read_text()
     assert "byte for byte" in sunder("replay runs/latest", file.parent)
 
 

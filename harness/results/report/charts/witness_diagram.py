@@ -269,9 +269,10 @@ class _Arrows:
 def _times(bars: Sequence[_Bar], y: float, right: float) -> Markup:
     """Draws the axis with the time at which each operation began."""
     parts: list[Markup] = [el("line", x1=GUTTER - 8, x2=right, y1=y, y2=y, class_="axis")]
-    free = 0.0
+    parts.append(el("text", "not to scale", x=GUTTER - 16, y=y + 17, class_="time", text_anchor="end"))
+    free, last = 0.0, ""
     for bar in sorted(bars, key=lambda bar: bar.left):
-        if bar.left >= free:
-            parts.append(el("text", seconds(bar.start_ns), x=bar.left, y=y + 17, class_="time"))
+        if bar.left >= free and seconds(bar.start_ns) != last:
+            parts.append(el("text", last := seconds(bar.start_ns), x=bar.left, y=y + 17, class_="time"))
             free = bar.left + 62
     return join(*parts)
