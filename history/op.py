@@ -122,6 +122,10 @@ class Op(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         """Returns the completion of this invocation. The recorder sets its time and index."""
         return Op(self.process, type, self.f, self.key, value, error, self.node, meta)
 
+    def through(self, node: str) -> Op:
+        """Fills in the node. A client that waits for a leader does not know it when the operation begins."""
+        return msgspec.structs.replace(self, node=node) if self.node == "" else self
+
 
 FORMAT = "sunder-history"
 VERSION = 1

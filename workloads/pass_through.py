@@ -73,7 +73,8 @@ class PassThroughInvoker:
         """Sends the operation with this value, and returns its completion."""
         self._connection.hold_ns = op.meta.get(HOLD, 0)
         try:
-            return op.complete_as("ok", await self._connection.perform(op.f, op.key, value))
+            answer = await self._connection.perform(op.f, op.key, value)
+            return op.complete_as("ok", answer).through(self._connection.node)
         except Definite as problem:
             return op.complete_as("fail", op.value, error=str(problem))
         except Indefinite as problem:

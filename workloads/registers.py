@@ -97,14 +97,15 @@ async def try_new_key(perform: Perform, guarantees: Mapping[str, Any], *, compar
     """Raises ValueError if the client misreports a key that was never written."""
     guaranteed = guarantees.get("linearizability")
     initial = cast("dict[str, Any]", guaranteed).get("initial") if isinstance(guaranteed, dict) else None
+    wanted = "no value (None, or null in JSON)" if initial is None else initial
     read = await perform(0, Ask("get", "new"))
     if read.type != "ok":
         raise ValueError(
-            f"`read` of a key that was never written failed, but should return {initial}: {read.error}"
+            f"`read` of a key that was never written failed, but should return {wanted}: {read.error}"
         )
     if read.value != [each for each in (initial,) if each is not None]:
         raise ValueError(
-            f"`read` of a key that was never written returned {next(iter(read.value), None)!r}, but should return {initial}. If all "
+            f"`read` of a key that was never written returned {next(iter(read.value), None)!r}, but should return {wanted}. If all "
             "keys begin with a value, add it to `guarantees`, such as {'register': {'initial': 0}}."
         )
     if compares and (await perform(0, Ask("cas", "new", (1, 2)))).type == "ok":

@@ -49,7 +49,7 @@ async def get(connection: Connection, op: Op, n: int) -> tuple[Op, Read]:
     except (Definite, Indefinite) as problem:
         return op.complete_as("fail", error=str(problem)), Read()
     read = Read(siblings, tuple(body.ids(siblings.values)))
-    return op.complete_as("ok", list(read.ids), **marks(siblings)), read
+    return op.complete_as("ok", list(read.ids), **marks(siblings)).through(connection.node), read
 
 
 async def write(
@@ -72,7 +72,7 @@ async def write(
         return op.complete_as("info", op.value, error=str(problem)), Read()
     read = Read(siblings, tuple(body.ids(siblings.values)))
     returned = {"returned": list(read.ids)} if siblings.shown else {}
-    return op.complete_as("ok", op.value, **returned, **marks(siblings)), read
+    return op.complete_as("ok", op.value, **returned, **marks(siblings)).through(connection.node), read
 
 
 class StoreInvoker:

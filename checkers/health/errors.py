@@ -17,6 +17,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from sunder.checkers.health.causes import Causes, is_transient, names_defect
+from sunder.checkers.health.formation import list_standbys
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Proof, and_more, how_often, mark_met, mark_unmet
@@ -212,7 +213,8 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
     """Yields each failed operation with its account."""
     causes, header = Causes(history), history.header
     unread = _find_unread_keys(history, causes)
-    serving: set[tuple[str | None, str]] = set()
+    serving: dict[tuple[str | None, str], int] = {}
+    """The event at which each node first served each kind of operation."""
     served_ns: dict[tuple[Process, str], int] = {}
     """For each client and kind of operation, when the last success began."""
     streams_ns: dict[tuple[Process, object], int] = {}
@@ -226,7 +228,7 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
         asker = client, kind = identify_client(header, op.process), kind_of(op) if op.f == "txn" else op.f
         if op.type == "ok":
             served_ns[asker], refusals[asker] = op.invoke.time, 0
-            serving.add((op.node, op.f))
+            serving.setdefault((op.node, op.f), op.index)
             if op.f in PLAIN_WRITES:
                 written[op.key] = max(written[op.key], op.end)
             if op.meta.get("opened"):
@@ -260,8 +262,15 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
         else:
             early.append((op, asker))
     for op, asker in early:  # a node may still be starting, or may have a role
-        is_standby = op.type == "fail" and (op.node, op.f) not in serving
-        yield op, UNSERVED if asker in served_ns or is_standby or _ROLE.search(error_of(op)) else OPEN
+        has_role = _has_role(history, op, serving.get((op.node, op.f), NEVER))
+        yield op, UNSERVED if asker in served_ns or has_role else OPEN
+
+
+def _has_role(history: History, op: Operation, served: int) -> bool:
+    """Whether its node's role explains a failure. `served` is the event at which it first served such an operation."""
+    if (op.type == "fail" and served == NEVER) or _ROLE.search(error_of(op)):
+        return True
+    return op.index < served and op.node in list_standbys(history, at_first=True)
 
 
 def _find_unread_keys(history: History, causes: Causes) -> set[tuple[str | None, object]]:

@@ -16,7 +16,7 @@ import msgspec
 
 from sunder.checkers.registry import find_checker
 from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import Checker, Proof, Verdict, conclude, mark_met, mark_unmet
+from sunder.checkers.verdict import Checker, Proof, Verdict, conclude, mark_met, mark_unmet, mark_untested
 from sunder.history.history import History, Operation
 
 ONLY_OPEN = "so it is only known that all nodes accepted connections"
@@ -132,9 +132,10 @@ class Formation(Checker):
         )
 
 
-def list_standbys(history: History) -> tuple[str, ...]:
-    """Returns the nodes that refused reads when the harness last tested the formation."""
-    for op in history.select_observations(Formation.name)[-1:]:
+def list_standbys(history: History, *, at_first: bool = False) -> tuple[str, ...]:
+    """Returns the nodes that refused reads when the harness last tested the formation, or before the first fault."""
+    looks = history.select_observations(Formation.name)
+    for op in looks[:1] if at_first else looks[-1:]:
         with suppress(msgspec.ValidationError):
             return msgspec.convert(op.value, Formed).standbys
     return ()
@@ -204,7 +205,7 @@ def _proof(history: History) -> Proof:
             "Check how the nodes find each other",
         )
     if len(formed.saw) == 1 and not _shows_standbys(history, formed, later):
-        return mark_unmet(
+        return mark_untested(  # another job of a night may have a failover
             name,
             f"only {formed.writer} ever served clients, so nothing shows that {', '.join(formed.standbys)} joined it. "
             "Let `leader` return the name of the leader on every node, or inject a fault that makes another node take over",

@@ -161,7 +161,8 @@ def client_name(op: Operation) -> str:
     if op.process == PROBE:
         return f"probe of {op.node}" if op.node else "probe"
     name = f"client {op.process}" if isinstance(op.process, int) else str(op.process)
-    return f"{name} via {op.node}" if op.node and op.process != NEMESIS else name
+    node = op.node or (op.complete and op.complete.node)
+    return f"{name} via {node}" if node and op.process != NEMESIS else name
 
 
 def _shared_keys(operations: Iterable[Operation]) -> set[Any]:

@@ -134,11 +134,10 @@ def on_commit(
     def make(numbers: Sequence[int]) -> Generator[Attempt]:
         try:
             if search.go_on():
-                search.tell(
-                    f"building {name} for {len(numbers)} more attempts" if numbers[1:] else f"building {name}"
-                )
+                search.tell(f"building {name}")
                 with checkout.at(commit, without, search.go_on):
                     Path(in_copy.folder).mkdir(parents=True, exist_ok=True)  # the commit may lack it
+                    search.tell(f"repeating the failure on {name}")
                     yield from _repeat(run, in_copy, numbers, search)
         except UNUSABLE as problem:
             if isinstance(problem, BuildFailed):

@@ -60,13 +60,16 @@ async def _show_logs(cluster: Cluster) -> None:
 async def _try_steps(cluster: Cluster, tell: Tell) -> list[str]:
     world, system, began = cluster.world, cluster.database, time.monotonic()
     await world.start()
-    _ok(tell, "all nodes are ready", began)
+    unread = "all nodes accept connections, but sunder has waited in vain for a read"
+    _ok(tell, unread if cluster.formation.was_unread else "all nodes are ready", began)
     if not _has_formed(tell, cluster.formation.first, began):
         return []
     if world.nodes[1:] and not (cluster.formation.first and cluster.formation.first.saw):
         tell(True, "clients connect; not checked whether the nodes share their data (if not, use --nodes 1)")
     if leader := cluster.leader_name:
         tell(True, f"{leader} leads")
+    if advice := _advise_on_roles(cluster):
+        screen.note(f"hint: {advice}")
     node = leader or world.nodes[0]  # other nodes may refuse writes
     working: list[str] = []
     suffix, wrong = cluster.suffix, False
@@ -107,6 +110,21 @@ async def _try_steps(cluster: Cluster, tell: Tell) -> list[str]:
         if not await _forms_again(tell, cluster, began):
             return []
     return [] if wrong else working
+
+
+def _advise_on_roles(cluster: Cluster) -> str:
+    """Says what the client lacks, if not all nodes serve it. Returns "" if it lacks nothing."""
+    formed = cluster.formation.first
+    if formed is None or not (formed.standbys or formed.read_only or formed.unmarked):
+        return ""
+    if cluster.client.follow_leader == "none":
+        return "if only the leader accepts requests, give the client `leader` and `follow_leader`"
+    if len(formed.saw) == 1 and not cluster.following:
+        return (
+            "let `leader` return the leader's name or address, also on followers. Otherwise, only a failover shows that "
+            "they have joined, and a run without one is unknown"
+        )
+    return ""
 
 
 async def _forms_again(tell: Tell, cluster: Cluster, began: float) -> bool:

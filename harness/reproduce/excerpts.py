@@ -61,6 +61,11 @@ def list_excerpts(test: Test, schedule: Schedule, history: History, anomaly: Ano
     return [each for place, each in enumerate(found) if each not in found[:place]]
 
 
+def group_faults(schedule: Schedule) -> list[tuple[TimedFault, ...]]:
+    """Returns each fault of a schedule with the heals that end it."""
+    return [(each.strike, *each.heals) for each in _find_spans(sorted(schedule.faults, key=_when))]
+
+
 @dataclass
 class _Run:
     test: Test

@@ -114,7 +114,7 @@ class Attempts:
         is set.
         """
         self.count += 1
-        self._show(lambda: f"attempt {self.count}: {self.doing}")
+        self._show(lambda: f"trying: {self.doing}")
         repeated = rounds.repeat_schedule(aim(schedule, self.settings.world), self.settings.world)
         complete |= self.simulates_time  # there, a lean run may have another timing than the regression test
         began = time.monotonic()
@@ -224,7 +224,7 @@ def _failing_part(attempts: Attempts, source: Input, schedule: Schedule, until: 
     for fewer in (variant(each, attempts.settings.world, turn) for turn in turns for each in parts):
         if attempts.count and time.monotonic() > until:
             break
-        attempts.doing = f"no part has failed yet; trying {len(fewer.events)} of {len(schedule.events)} operations and faults"
+        attempts.doing = f"{len(fewer.events)} of {len(schedule.events)} operations and faults"
         if attempts.once(fewer):
             return fewer
     return None
@@ -277,14 +277,15 @@ def _parts(
         yield schedule
 
 
-def _shorten_pauses(schedule: Schedule) -> Schedule:
+def _shorten_pauses(schedule: Schedule, pause_ns_max: int = PAUSE_NS_MAX) -> Schedule:
     """Shortens long pauses between events, so that attempts take less time."""
     times: dict[int, int] = {}
     before_ns = now_ns = 0
     for event in sorted(schedule.events, key=lambda e: (e.time, e.order)):
-        now_ns += min(event.time - before_ns, PAUSE_NS_MAX)
+        now_ns += min(event.time - before_ns, pause_ns_max)
         before_ns, times[event.order] = event.time, now_ns
-    return pacing.change_events(schedule, lambda event: {"time": times[event.order]})
+    sooner = pacing.change_events(schedule, lambda event: {"time": times[event.order]})
+    return msgspec.structs.replace(sooner, end=max(0, schedule.end - (before_ns - now_ns)))
 
 
 def _minimiser(attempts: Attempts, start: Schedule, total: int, until: float) -> Minimiser:
@@ -295,10 +296,17 @@ def _minimiser(attempts: Attempts, start: Schedule, total: int, until: float) ->
         for order, otherwise in attempts.proof(minimiser.best).items():
             if order not in remaining:
                 return Judged(False, otherwise)
-        left = max(0.0, until - time.monotonic())
-        attempts.doing = f"{len(candidate.events)} of {total} operations and faults (best: {len(minimiser.best.events)}); {left:.0f} s left"
+        attempts.doing = (
+            f"{len(candidate.events)} of {total} operations and faults (best: {len(minimiser.best.events)})"
+        )
         failed = attempts.repeat(candidate)
         return Judged(True, "as before", failed.seed) if failed else Judged(False, attempts.last)
 
     minimiser = Minimiser(start, judge, until=until)
+    if attempts.simulates_time:
+        failover_ns = excerpts.ELECTIONS * make_test(attempts.settings, start).election_ns
+        minimiser.groups, minimiser.hurry = (
+            excerpts.group_faults,
+            lambda each: _shorten_pauses(each, failover_ns),
+        )
     return minimiser

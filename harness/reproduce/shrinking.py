@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from math import inf
 from typing import Any
 
@@ -91,6 +92,10 @@ class Minimiser:
     """The keys on which the failure appeared, if they are known."""
     guesses: Iterable[Schedule] = ()
     """Small schedules to try first."""
+    groups: Callable[[Schedule], Sequence[Sequence[TimedFault]]] = lambda schedule: ()
+    """Returns faults to remove together before single ones, such as a kill and its restart."""
+    hurry: Callable[[Schedule], Schedule] = lambda schedule: schedule
+    """Returns the schedule with shorter pauses."""
     until: float = inf
     """No execution starts after this time on the monotonic clock."""
     tell: Callable[[Minimiser, str], None] = lambda minimiser, step: None
@@ -167,6 +172,11 @@ class Minimiser:
         self._sooner()
         # Remove operations before faults: fewer operations make the following runs faster.
         self._ddmin(lambda s: s.ops, "an operation")
+        _fewer(
+            lambda: self.groups(self.best),
+            lambda gone: self._try(without(self.best, chain(*gone)), "a fault"),
+        )
+        self._try(self.hurry(self.best), "long pauses")
 
     def _cut(self) -> None:
         """Removes as many events as possible from the end of the schedule."""

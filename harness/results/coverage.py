@@ -50,6 +50,8 @@ def in_words(history: History, obligations: Sequence[Obligation], verdicts: Sequ
         return ""
     counts = Counter(each.status for each in obligations)
     met = f"{counts[Status.MET]} of {len(obligations)} obligations met"
+    if broken := [each.name for each in obligations if each.status is Status.BROKEN]:
+        met += f" (broken: {', '.join(broken)})"
     try:
         return "; ".join(filter(None, (met, _faults(history), _load(history, verdicts))))
     except Malformed:

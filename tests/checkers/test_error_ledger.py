@@ -183,6 +183,13 @@ def test_a_conditional_write_loses_a_race_only_to_a_rival() -> None:
     assert book([]) == {"judged": 5, "open": 2}
 
 
+def test_a_standby_may_refuse_until_it_has_served() -> None:
+    formed = {"writer": "n1", "saw": ["n1"], "standbys": ["n2", "n3"]}
+    refusal, takeover = ask(1, "status 500", client=1), pair(1, 2, "get", node="n2")
+    assert Ledger(tell(refusal, takeover, formed=formed)).sum_accounts() == {"not yet served": 1}
+    assert Ledger(tell(takeover, refusal, formed=formed)).sum_accounts() == {"open": 1}
+
+
 def test_a_node_that_serves_must_read_every_key_in_the_end() -> None:
     def read(node: str, key: str, outcome: str = "ok") -> list[Op]:
         return pair(5, f"reader-{node}", "get", outcome, key=key, node=node)

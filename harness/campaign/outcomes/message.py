@@ -78,11 +78,11 @@ def rest(s: Summary) -> str:
     if s.waived:
         parts.append(f"waived: {', '.join(s.waived)}")
     if s.undecided:
-        example = cut(next(iter(s.undecided.values())), REASON_MAX).rstrip(".")
+        example = cut(next(iter(s.undecided.values())).partition(". ")[0], REASON_MAX).rstrip(".")
         parts.append(f"{count(len(s.undecided), 'configuration')} stayed unknown ({example})")
     if s.unreached:
         parts.append(
-            f"never reached: {join_items([name.replace(':', '', 1) for name in s.unreached], NAMED_MAX)}"
+            f"never reached, or without effect: {join_items([name.replace(':', '', 1) for name in s.unreached], NAMED_MAX)}"
         )
     if s.is_masked and not s.red:
         parts.append("bugs of the main branch may hide new ones, so fix them first")
@@ -114,6 +114,11 @@ def distinct_title(bug: Bug, s: Summary) -> str:
         if is_shared and not bug.commit
         else title(bug)
     )
+
+
+def example(bug: Bug) -> str:
+    """Returns what one run of the bug has shown, in one line."""
+    return cut(printable(bug.message), TEXT_MAX)
 
 
 def origin(entry: Entry) -> str:

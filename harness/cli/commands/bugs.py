@@ -63,6 +63,7 @@ def bugs(
             )
         for entry in entries:
             screen.out(f"{entry.bug.id}  {message.title(entry.bug)} ({message.origin(entry)})")
+            screen.out(f"  {message.example(entry.bug)}")
             if about := message.conditions(entry):
                 screen.out(f"  {about}")
             screen.out(f"  {entry.command}")

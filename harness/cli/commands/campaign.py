@@ -412,6 +412,7 @@ def conclude(
     screen.prose(f"{screen.verdict(night.verdict)}  {message.text(night)}")
     for entry in night.entries[:LISTED_MAX]:
         screen.out(f"    {message.title(entry.bug)} ({message.origin(entry)})")
+        screen.prose(f"      {message.example(entry.bug)}")
         if about := message.conditions(entry):
             screen.out(f"      {about}")
         screen.out(f"      {entry.command}")

@@ -110,6 +110,9 @@ def fixed(
         old.count_only(find_worst(source.result.fingerprints, source.result.checks))
         new.world = old.world = own.get("world", "")
         new.tell = old.tell = lambda each, attempt: screen.note(f"{each.name}, {attempt}")
+        screen.note(
+            f"making at least {times} attempts on each build, for at most {screen.duration(budget_of(budget))}"
+        )
         if find_world(own.get("world", source.settings.world)).deterministic:
             new.extend([ORIGINAL])
         answer, message = _decide(old, new, times, screen.note if as_json else screen.prose, search.go_on)
@@ -124,7 +127,9 @@ def fixed(
         screen.prose(f"before   {old}")
         screen.prose(f"after    {new}")
         if certainty:
-            screen.prose(f"rarer    with a certainty of {min(floor(certainty * 1e4), 9999) / 1e4:.2%}")
+            screen.prose(
+                f"rarer    the failure has become rarer, with a certainty of {min(floor(certainty * 1e4), 9999) / 1e4:.2%}"
+            )
     return ANSWERS[answer][1]
 
 

@@ -1,6 +1,7 @@
 """`sunder init`: writes sunder.yaml, a client and a CI job into the repository of a database."""
 
 import re
+import shlex
 from importlib.resources import files
 from pathlib import Path
 from string import Template
@@ -80,7 +81,8 @@ def init(language: str | None, no_compose: bool) -> int:
                 file.write(_fill(template, **values))
         screen.out(f"wrote    {path}")
     screen.prose(
-        f"next     Replace each {TODO} in {FILE}, adapt {client}, and run `sunder try`. Let git ignore the folder runs."
+        f"next     Replace each {TODO} in {FILE}, adapt {client}, and run `sunder try`. "
+        "Let git ignore the folder runs, and what the build makes."
     )
     return exits.VALID
 
@@ -91,6 +93,9 @@ def _guess_values(language: str, compose: str) -> dict[str, str]:
     steps = [] if compose else [tools.build]  # Compose builds its images itself
     if language == "go" and steps != [TOOLCHAINS["go.mod"].build]:
         steps.append(f"go build -o bin/sunder-client {CLIENTS[language]}")
+    if not compose and Path("go.mod").exists():  # `./...` leaves out nested modules
+        modules = sorted(each.parent for each in Path().glob("cmd/*/go.mod"))
+        steps += [f"(cd {shlex.quote(str(each))} && go build -o ../../bin/)" for each in modules]
     build = " && ".join(filter(None, steps))
     name = "-".join(re.findall("[a-z][a-z0-9]*", Path.cwd().name.lower())) or "db"
     exact = (

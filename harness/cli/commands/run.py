@@ -78,11 +78,11 @@ class Run(WithSettings):
                 formatter.write_dl(rows or [("none", "")])
 
 
-SLOW_SECONDS, SLOW_PACE = 30, 4
+SLOW_SECONDS, SLOW_PACE = 20, 3
 """A run is slow if it needs SLOW_PACE real seconds for each of its own, and SLOW_SECONDS on top."""
 SLOW = (
     "simulated time passes slowly, because it waits while nodes compute. To speed it up, use an optimised build, "
-    "log less, or avoid work such as loading certificates for each connection"
+    "log less, and avoid loops that never sleep"
 )
 
 
@@ -251,21 +251,22 @@ def describe(p: Progress, pace: float | None = None) -> str:
     `pace` is the number of real seconds for each second of the run.
 
     >>> describe(Progress(phase="safety", seconds=20, total_seconds=60, ok=1500, fail=95, info=5, faults=("pause", "skew")), 0.15)
-    'testing  20 of 60 s, 6s left  1500 ok 95 fail 5 info  80 a second  faults: pause, skew'
+    'testing  33%, 6s left  1500 ok 95 fail 5 info  80 a second  faults: pause, skew'
     >>> describe(Progress(phase="safety", seconds=102, total_seconds=60, ok=3060), 1.0)
-    'testing  102 s, finishing the round  3060 ok 0 fail 0 info  30 a second'
+    'testing  the last round goes on  3060 ok 0 fail 0 info  30 a second'
     >>> describe(Progress(phase="recovery", seconds=61.5, total_seconds=60, ok=4500))
-    'recovery 62 s  4500 ok 0 fail 0 info'
+    'recovery  4500 ok 0 fail 0 info'
     """
     done = p.ok + p.fail + p.info
     phase = "testing" if p.phase == "safety" else p.phase
-    words = [f"{phase:8} {p.seconds:.0f} s", f"{p.ok} ok {p.fail} fail {p.info} info"]
+    words = [f"{phase:8}", f"{p.ok} ok {p.fail} fail {p.info} info"]
     if p.phase == "safety" and p.seconds > 0:
         left = p.total_seconds - p.seconds
         if left < -1:
-            words[0] += ", finishing the round"
+            words[0] += " the last round goes on"
         else:
-            words[0] = f"{phase:8} {p.seconds:.0f} of {p.total_seconds:.0f} s"
+            # The plan's clock stands still at times, so its seconds would contradict those of the witness.
+            words[0] += f" {p.seconds / max(p.seconds, p.total_seconds):.0%}"
             words[0] += "" if pace is None else f", {screen.duration(max(left, 0) * pace)} left"
         words.append(f"{done / p.seconds:.0f} a second")
     if p.anomaly:
@@ -340,7 +341,7 @@ def print_result(recording: Recording, result: Result, *, as_json: bool) -> None
                 f"compare  {dict(next_steps.next_commands(folder, settings))['replay'].replace('replay', command, 1)}"
             )
     if find_world(settings.world).simulates_time:
-        screen.out(f"times    {SIMULATED_TIME}")
+        screen.out(f"times    {SIMULATED_TIME}; long faults and recoveries come on top of --time")
     screen.out(f"report   {report}" if report.is_file() else f"folder   {folder}")
     screen.out(f"repeat   {recording.command}")
     if result.verdict is Valid.INVALID:

@@ -64,6 +64,8 @@ class Formation:
     cluster: Cluster
     first: Formed | None = None
     """What showed before the run that the nodes share their data. None until then, or if clients do not test this."""
+    was_unread: bool = False
+    """Whether no node answered a read within FIRST_READ_S."""
     problem: str = ""
     """The reason why the cluster has not formed yet. Empty if the reason is not known."""
 
@@ -149,13 +151,15 @@ class Formation:
         client = self.cluster.client
         if not hasattr(client, "read") or self.cluster.test.workload.has_model:
             return
-        with suppress(TimeoutError):
+        try:
             async with asyncio.timeout(FIRST_READ_S):
                 for node in cycle(self.cluster.nodes):
                     async with aclosing(self.cluster.connection_to(lambda _, node=node: node)) as connection:
                         if await connection.answers():
                             return
                     await asyncio.sleep(POLL_S)
+        except TimeoutError:
+            self.was_unread = True
 
     async def _check_properties(self) -> None:
         """Calls the properties once, so that mistakes in their code end the run before it begins."""

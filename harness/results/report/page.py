@@ -190,7 +190,8 @@ def _summary(result: Result, run: RunData, environment: Mapping[str, Any], steps
         "seed": result.seed,
         "nodes": _nodes(header),
         "duration": duration(run.last_ns) if len(run.history) else "—",
-        "operations": f"{run.timeline.tally().total:,}",
+        "operations": f"{run.timeline.tally().total:,}"
+        + ", with sunder's own reads" * ("final" in run.history.phases),
         "faults": _faults(run),
         "tested": coverage.in_words(run.history, result.obligations, result.checks),
         "controls": coverage.describe_controls(run.history),

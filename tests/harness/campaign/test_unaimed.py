@@ -333,7 +333,7 @@ def test_a_night_is_not_green_before_it_has_reached_every_fault(file: Path, tmp_
     settings = "{system: tiny, nemesis: all, vary: segment, nodes: 1, time: 30s, rate: 30}"
     (tmp_path / "short.yaml").write_text(f"defaults: {settings}\nseeds: 1\n")
     ended = python("-m", "sunder", "campaign", "short.yaml", "--plugin", file, at=tmp_path)
-    assert (ended.returncode, "never reached: fault" in ended.stdout) == (2, True), (
+    assert (ended.returncode, "or without effect: fault" in ended.stdout) == (2, True), (
         ended.stdout + ended.stderr
     )
     night = json.loads((tmp_path / "runs/short/night.json").read_text())

@@ -112,12 +112,12 @@ class Store(sunder.Database):
         (
             REGISTERS.replace("get(key)", "get(key, '')"),
             "register",
-            "never written returned '', but should return None",
+            "never written returned '', but should return no value",
         ),
         (
             REGISTERS.replace(".get(key)", "[key]"),
             "register",
-            "never written failed, but should return None: KeyError",
+            "never written failed, but should return no value (None, or null in JSON): KeyError",
         ),
         (REGISTERS.replace("return False", "return"), "cas-register", "did not hold `old` succeeded"),
         (REGISTERS + GUARANTEES, "set", "add never succeeded: `cas` with `old` = None must store"),

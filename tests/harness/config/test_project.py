@@ -160,7 +160,8 @@ def test_a_commit_can_be_guilty_by_changing_how_nodes_start(file: Path, line: st
     commit()
     file.write_text(PROJECT + line)
     commit()
-    assert (repository := find_repository(read_project(file))) is not None
+    repository = find_repository(read_project(file))
+    assert repository is not None
     with copy_repository(repository.with_checks([file])) as checkout:
         assert checkout.changes_only_checks(repository.find_commit("HEAD")) is is_check
 
@@ -170,7 +171,8 @@ def test_an_old_commit_borrows_the_source_of_the_client(file: Path) -> None:
     Path("sunder-client").mkdir()
     Path("sunder-client/main.go").touch()
     printed(["run", "--dry-run"])
-    assert (repository := find_repository(read_project(file))) is not None
+    repository = find_repository(read_project(file))
+    assert repository is not None
     with copy_repository(repository.with_checks(plugins.list_test_files())) as checkout, checkout.at("HEAD"):
         assert (checkout.copy / "sunder-client/main.go").exists()
 
