@@ -117,7 +117,7 @@ class Store(sunder.Database):
         (
             REGISTERS.replace(".get(key)", "[key]"),
             "register",
-            "never written failed, but should return no value (None, or null in JSON): KeyError",
+            "never written failed, but should return no value .*: KeyError",
         ),
         (REGISTERS.replace("return False", "return"), "cas-register", "did not hold `old` succeeded"),
         (REGISTERS + GUARANTEES, "set", "add never succeeded: `cas` with `old` = None must store"),
