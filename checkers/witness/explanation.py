@@ -122,7 +122,7 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
             # A node may also crash while sunder expects it to exit.
             return f"{own} exit{'s' * (own != 1)} without a kill by sunder" if own else "exits and restarts"
         case "digest":
-            return f"hashes of {len(answer)} token ranges"
+            return "a hash of each token range"
         case "exchanged":
             return f"{answer}"
         case "agreement":

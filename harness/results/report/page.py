@@ -291,6 +291,8 @@ def _repeat(command: str, world: str, environment: Mapping[str, Any], steps: Seq
     if not command:
         return join(*(join(el("p", el("b", f"{s.purpose}:")), command_box(s.command)) for s in steps[:1]))
     notes = ["fill in VALUE first"] * ("=VALUE" in command)
+    if command.count("=VALUE") == 1 and "release=VALUE" in command and (software := _software(environment)):
+        notes = [f"VALUE is your folder with {cut(software.split()[-1], SUBJECT_MAX)}"]
     if project := mapping(environment.get("project")):
         commit = str(project.get("commit") or "").replace("-dirty", " with uncommitted changes")
         notes.append(f"in the folder of {project.get('file')}" + f", at commit {commit}" * bool(commit))
