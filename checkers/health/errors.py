@@ -126,7 +126,8 @@ class Ledger:
         op, count = self.first[entry], self.counts[entry]
         advice = next(
             (text for sign, text in ADVICE.items() if sign in entry.error),
-            "Read the logs of that time. If a correct database may give this error, name it with --known-error",
+            "Read the logs of that time. If a correct database may give this error, name it with --known-error WORDS. "
+            "If it means that nothing has changed, let the client report a failure (`sunder.Definite`)",
         )
         return mark_unmet(
             OBLIGATION,

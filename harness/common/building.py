@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -38,6 +39,7 @@ def run_build(
     """
     if not folder.is_dir():
         raise BuildFailed(f"there is no folder {folder} for the build command")
+    began = time.monotonic()
     with TemporaryFile() as output:
         build = subprocess.Popen(
             command,
@@ -54,7 +56,11 @@ def run_build(
                 with suppress(subprocess.TimeoutExpired):
                     build.wait(POLL_SECONDS)
                     break
-                show(lambda: f"building: {_read_last_line(output.fileno()) or command}")
+                show(
+                    lambda: (
+                        f"building: {_read_last_line(output.fileno()) or command} ({time.monotonic() - began:.0f} s)"
+                    )
+                )
         finally:
             if is_stopped := build.poll() is None:
                 os.killpg(build.pid, signal.SIGKILL)

@@ -15,3 +15,5 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     faults: tuple[str, ...] = ()
     anomaly: str = ""
     """In a run that is judged while it lasts, the first anomaly so far."""
+    alarm: str = ""
+    """An alarm in a log. Nothing has judged it yet."""

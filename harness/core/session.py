@@ -128,6 +128,7 @@ class Session:
                 total_seconds=self.test.time_seconds,
                 faults=tuple(self.nemesis.standing),
                 anomaly=self.follower.anomaly if self.follower else "",
+                alarm=self.alarms.first,
                 **self.recorder.counts,
             )
             self.progress(progress)

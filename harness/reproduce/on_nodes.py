@@ -114,7 +114,13 @@ class Attempts:
         is set.
         """
         self.count += 1
-        self._show(lambda: f"trying: {self.doing}")
+        self._show(
+            lambda: (
+                f"trying seed {schedule.seed}: {self.doing}"
+                if self.simulates_time
+                else f"attempt {self.count}: {self.doing}"
+            )
+        )
         repeated = rounds.repeat_schedule(aim(schedule, self.settings.world), self.settings.world)
         complete |= self.simulates_time  # there, a lean run may have another timing than the regression test
         began = time.monotonic()

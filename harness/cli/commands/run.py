@@ -78,11 +78,13 @@ class Run(WithSettings):
                 formatter.write_dl(rows or [("none", "")])
 
 
+ALARM_MAX = 200
+STOP = "Ctrl-C ends the run, and judges it so far"
 SLOW_SECONDS, SLOW_PACE = 20, 3
 """A run is slow if it needs SLOW_PACE real seconds for each of its own, and SLOW_SECONDS on top."""
 SLOW = (
     "simulated time passes slowly, because it waits while nodes compute. To speed it up, use an optimised build, "
-    "log less, and avoid loops that never sleep"
+    f"log less, and avoid loops that never sleep. {STOP}"
 )
 
 
@@ -222,11 +224,13 @@ def announce(settings: Settings) -> None:
 def watch_run() -> Generator[Callable[[Progress], None]]:
     """Yields a callback for the runner that shows the progress in one line. Meanwhile, SIGTERM acts like Ctrl-C."""
     began: tuple[float, float] | None = None
-    anomaly, is_slow = "", False
+    anomaly, alarm, is_slow = "", "", False
     with processes.interruptible(), screen.line() as show:
 
         def report(progress: Progress) -> None:
-            nonlocal began, anomaly, is_slow
+            nonlocal began, anomaly, alarm, is_slow
+            if not alarm and (alarm := progress.alarm):
+                screen.note(f"{alarm[:ALARM_MAX]} (not judged yet; {STOP})")
             if progress.anomaly != anomaly:
                 anomaly = progress.anomaly
                 screen.prose(

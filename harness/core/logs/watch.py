@@ -52,6 +52,14 @@ class AlarmWatch:
         self.has_news = False
         """Whether the logs were scanned since the caller has reset this."""
 
+    @property
+    def first(self) -> str:
+        """One of the alarms so far, in words, or "". The checkers may still excuse it."""
+        found = (
+            (node, each) for node, own in self._matches.items() for each in own.values() if each.is_alarm
+        )
+        return next((f"{node} logged: {each.text}" for node, each in found), "")
+
     async def follow(self) -> None:
         """Looks regularly, until this task is cancelled."""
         took_ns = 0

@@ -87,6 +87,10 @@ def record(
             answer, end, job = _ask(world, test, exchange, hear, dump=dump)
         except BaseException:
             save_history()
+            if folder is not None:
+                with suppress(OSError):  # the controller has copied the logs only if they had an alarm
+                    logs = exchange / "shared" / messages.RUN / run_files.NODES
+                    shutil.copytree(logs, folder / run_files.NODES, dirs_exist_ok=True)
             raise
         is_saved = save_history()
         if folder is not None:

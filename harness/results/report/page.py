@@ -225,7 +225,7 @@ def _when(run: RunData, anomaly: Anomaly) -> str:
         when = f"written at {seconds(put.invoke.time)}; missing at "
     else:
         last = max(proof.values(), key=_seen_ns)
-        began = f"the first operation began at {seconds(asked[0].invoke.time)}; the contradiction became visible at "
+        began = f"the proof begins at {seconds(asked[0].invoke.time)}; the contradiction became visible at "
         when = began if len(proof) > 1 else ""
     after = ", after recovery" if last.index >= run.healed else ""
     faults = [f.label for f in fault_spans.during(run.faults, [*proof.values()], run.healed)]

@@ -200,7 +200,7 @@ def test_a_long_build_shows_its_latest_line(file: Path, monkeypatch: pytest.Monk
     monkeypatch.setattr(screen, "PLAIN_SECONDS", 0)
     monkeypatch.setattr(building, "POLL_SECONDS", 0.02)
     file.write_text(PROJECT.replace("echo built >>builds", "seq 41 42; sleep 0.5"))
-    assert "building: 42\n" in printed(["run", "--dry-run"]).err
+    assert "building: 42 (" in printed(["run", "--dry-run"]).err
 
 
 def test_the_client_begins_in_the_folder_of_the_file(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -269,7 +269,7 @@ class _Arrows:
 def _times(bars: Sequence[_Bar], y: float, right: float) -> Markup:
     """Draws the axis with the time at which each operation began."""
     parts: list[Markup] = [el("line", x1=GUTTER - 8, x2=right, y1=y, y2=y, class_="axis")]
-    parts.append(el("text", "not to scale", x=GUTTER - 16, y=y + 17, class_="lane-name"))
+    parts.append(el("text", "not to scale", x=GUTTER - 16, y=y + 17, class_="lane-name time"))
     free, last = 0.0, ""
     for bar in sorted(bars, key=lambda bar: bar.left):
         if bar.left >= free and seconds(bar.start_ns) != last:

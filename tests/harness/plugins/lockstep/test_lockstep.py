@@ -428,6 +428,23 @@ def test_no_process_outlives_a_killed_sunder(place: Path) -> None:
 
 
 @pytest.mark.slow
+def test_an_alarm_is_shown_at_once_and_an_interrupt_keeps_its_log(place: Path) -> None:
+    panic = "(sleep 3; python3 -Sc 'import threading as t; t.Thread(target=lambda: 1/0).start()') & :"
+    words = [*shlex.split(f"{RUN} --time 5m --nemesis none --option"), f"before={panic}"]
+    with subprocess.Popen(
+        [sys.executable, "-m", "sunder", *words],
+        cwd=place,
+        env=environment(),
+        stderr=subprocess.PIPE,
+        text=True,
+    ) as run:
+        assert any("not judged yet; Ctrl-C" in line for line in run.stderr or ())
+        run.terminate()
+        run.communicate()
+    assert "ZeroDivisionError" in "".join(each.read_text() for each in place.glob("runs/latest/nodes/*.log"))
+
+
+@pytest.mark.slow
 def test_the_doctor_says_how_to_get_user_namespaces(tmp_path: Path) -> None:
     assert "user namespaces, overlays and ptrace work" in sunder("doctor --world lockstep", tmp_path)
     forbidden = (
