@@ -154,7 +154,7 @@ def _holders(key: Any, ops: list[Operation], *, ordered: bool) -> list[Anomaly]:
                 if holder is None and next_running("acquire") is None:
                     message = f"client {op.process} released {_name_lock(key)}, although nobody held it"
                     if found and found[-1].kind == "two-holders":
-                        message += " any more: the other one of its two holders had released it"
+                        message += " by then; this follows from its two holders before"
                     found.append(anomaly("not-held", key, message, [(op, "released the lock")]))
                 holder = None
                 continue

@@ -317,7 +317,7 @@ def stale_read(register: Register, read: Call, *, regular: bool) -> Anomaly | No
     if any(c.end > other.start for c in writes):  # only the first read shows that this write came earlier
         steps += [(c.op, _effect(c.op)) for c in calls if c.end == over]
     writers = [(c.op, _effect(c.op)) for c in calls if c.what.writes == _get_value_after(other)]
-    return anomaly("stale-read", register.key, message, steps, context=writers[:1])
+    return anomaly("stale-read", register.key, message, steps, context=writers[:1] * other.what.reads_only)
 
 
 def _get_value_after(call: Call) -> Any:

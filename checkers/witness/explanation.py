@@ -120,7 +120,7 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
         case "processes":
             own = sum(not each.get("cause") for each in answer["exits"])
             # A node may also crash while sunder expects it to exit.
-            return f"{own} exit{'s' * (own != 1)} without a kill by sunder" if own else "exits and restarts"
+            return f"{own} exit{'s' * (own != 1)} in all, apart from kills" if own else "exits and restarts"
         case "digest":
             return "a hash of each token range"
         case "exchanged":
@@ -257,7 +257,7 @@ class WitnessText:
         """Returns the role of the operation in the witness."""
         at = self.anomaly.witness.index(op.index)
         why = self.anomaly.why[at] if at < len(self.anomaly.why) else ""
-        return f"{why} (context, not part of the proof)" if op.index in self.anomaly.context else why
+        return f"{why} (context)" if op.index in self.anomaly.context else why
 
 
 def _table_lines(table: Sequence[Sequence[str]]) -> list[str]:

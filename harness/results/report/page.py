@@ -163,7 +163,9 @@ def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, subject: str
 
 def _name_subject(header: Header, environment: Mapping[str, Any]) -> str:
     """Says what was tested, as in `etcd-3.5.2, simulated time`."""
-    release = str(mapping(environment.get("software")).get(header.system, ""))
+    software = mapping(environment.get("software"))
+    release = next((str(version) for name, version in software.items() if header.system in name), "")
+    release = re.sub(r"^\d+:|^sha256:.*", "", release)  # Debian's epoch, or the digest of an image
     name = release if release.startswith(header.system) else f"{header.system} {release}".strip()
     world = find_world(header.world)
     notes = ["planted bug"] * bool(header.config.get("mutant"))
