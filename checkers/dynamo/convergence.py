@@ -334,6 +334,8 @@ def _different_digests(measured: Measured, seconds: float, undecided: list[str])
         )
         for o in look.proof
     ]
+    limit = f"the faults ended at {look.at_ns / 1e9 - time.differed_seconds:.1f} s, and replicas had {seconds:g} s to agree"
+    steps += [(o, limit) for o in look.proof[-1:]]
     return [anomaly("digests-differ", None, message, steps)]
 
 

@@ -113,7 +113,7 @@ def _load(history: History, verdicts: Sequence[Verdict]) -> str:
         rested_ns = sum(op.end_ns - op.invoke.time for op in settles if not _has_clients(history, op))
         seconds = max(0.001, (history.event(history.phases["heal"]).time - rested_ns) / 1e9)
     limits = (f"; one core, because {op.value}" for op in history.select_observations(SHARED_PROCESS)[:1])
-    return f"{_number(sent / seconds)} operations a second sent ({planned}{''.join(limits)})"
+    return f"{_number(sent / seconds)} operations a second sent during the load ({planned}{''.join(limits)})"
 
 
 def _has_clients(history: History, step: Operation) -> bool:

@@ -114,7 +114,7 @@ def render(
                 result,
                 worst,
                 _name_subject(history.header, environment),
-                _repeat(command, history.header.world, environment, steps),
+                _repeat(command, history.header, environment, steps),
             ),
             *parts.values(),
             el("p", made, class_="foot"),
@@ -288,17 +288,20 @@ def _capital(text: str) -> str:
     return f"{first.capitalize()}{space}{rest}" if first.isalpha() and first.islower() else text
 
 
-def _repeat(command: str, world: str, environment: Mapping[str, Any], steps: Sequence[Step]) -> Markup:
+def _repeat(command: str, header: Header, environment: Mapping[str, Any], steps: Sequence[Step]) -> Markup:
     """Shows the command that repeats the run. A history of another tool has none, so it gets the first of the `steps`."""
     if not command:
         return join(*(join(el("p", el("b", f"{s.purpose}:")), command_box(s.command)) for s in steps[:1]))
     notes = ["fill in VALUE first"] * ("=VALUE" in command)
     if command.count("=VALUE") == 1 and "release=VALUE" in command and (software := _software(environment)):
-        notes = [f"VALUE is your folder with {cut(software.split()[-1], SUBJECT_MAX)}"]
+        notes = [f"VALUE is your folder with the programs of {cut(software.split()[-1], SUBJECT_MAX)}"]
     if project := mapping(environment.get("project")):
         commit = str(project.get("commit") or "").replace("-dirty", " with uncommitted changes")
-        notes.append(f"in the folder of {project.get('file')}" + f", at commit {commit}" * bool(commit))
-    notes += ["timing varies, so the outcome may differ"] * (not find_world(world).deterministic)
+        notes.append(
+            f"in your checkout of {header.system}, which has {project.get('file')}"
+            + f", at commit {commit}" * bool(commit)
+        )
+    notes += ["timing varies, so the outcome may differ"] * (not find_world(header.world).deterministic)
     return join(
         el("p", el("b", "Repeat the run"), f" ({'; '.join(notes)}):" if notes else ":"), command_box(command)
     )

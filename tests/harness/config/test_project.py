@@ -302,7 +302,7 @@ def test_a_program_gets_set_up_maintenance_and_varied_settings(file: Path) -> No
     )
     assert "compact" in str(read_journal(run / "history.jsonl.gz").events)
     assert (run / "client/sunder.yaml.txt").read_text() == file.read_text()
-    assert "in the folder of sunder.yaml, at commit " in (run / "report.html").read_text()
+    assert "in your checkout of tiny, which has sunder.yaml, at commit " in (run / "report.html").read_text()
     assert "byte for byte" in sunder("replay runs/latest", file.parent)
 
 
