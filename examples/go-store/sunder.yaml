@@ -14,6 +14,9 @@ defaults:
   dense: true   # short faults that overlap
   time: 10s
 
+tolerance:   # a node exits on purpose if it cannot write
+  expected_exits: [{fault: disk-full, log: no space left}]
+
 night: {budget: 2h}
 
 pull_request:   # a short run must not wait until the seed chooses the right faults

@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from commands import ROOT
+from commands import ROOT, python
 from test_docs import TUTORIAL, fences, play
 
 from sunder.harness.config.project.file import Content
@@ -40,6 +40,15 @@ def test_the_commands_work(changes: dict[str, str], tmp_path: Path) -> None:
     (page := tmp_path / TUTORIAL.name).write_text(text)
     author = {f"GIT_{role}_{field}": "bea" for role in ("AUTHOR", "COMMITTER") for field in ("NAME", "EMAIL")}
     play(page, tmp_path / "sunder", XDG_STATE_HOME=str(tmp_path), **author)
+
+
+@pytest.mark.nightly
+def test_the_example_may_exit_when_its_disk_is_full(tmp_path: Path) -> None:
+    """Otherwise, the first night of the tutorial is red."""
+    place = Path(shutil.copytree(EXAMPLE, tmp_path / "kv", ignore=shutil.ignore_patterns("bin", "runs")))
+    fault = "- {at: 0.2s, fault: fill-disk, nodes: n2, for: 3s}"
+    done = python("-m", "sunder", "run", "--time", "4s", "--seed", "1", "--faults", fault, at=place)
+    assert done.returncode == 0 and "an exit of n2, expected" in done.stdout, done.stdout + done.stderr
 
 
 def test_it_quotes_the_example_which_has_one_description_and_no_python() -> None:

@@ -72,7 +72,7 @@ def test_the_round_of_a_lost_write_is_also_tried_with_the_earlier_ones() -> None
 def test_a_stale_read_of_the_second_leader_shrinks_to_one_partition(at_home: Path) -> None:
     """The store has no disk, so its file has the row of the tutorial for that."""
     shutil.copy(STORE, "leader.py")
-    [in_memory] = re.findall("`(tolerance: .*?)`", (ROOT / "docs/start/tutorial.md").read_text())
+    [in_memory] = re.findall("`(tolerance: .excluded.*?)`", (ROOT / "docs/start/tutorial.md").read_text())
     Path("sunder.yaml").write_text(
         "name: careless\nclient: leader.py\nfiles: [leader.py]\nport: 7000\ntiming: {election: 300ms}\n"
         f"command: {Path(sys.executable).resolve()} -S leader.py $NODE\n{in_memory}\n"
