@@ -87,4 +87,4 @@ def test_a_stale_read_of_the_second_leader_shrinks_to_one_partition(at_home: Pat
     assert "Stale read" in found.stdout and "(n2 is cut off" in found.stdout, found.stdout + found.stderr
     assert "weaken `guarantees`" in found.stdout and "none of the final reads" not in found.stdout
     shrunk = python("-m", "sunder", "shrink", "runs/latest", at=at_home).stdout
-    assert re.search("SHRUNK .* to [34] operations", shrunk) and "(n1 is cut off" in shrunk, shrunk
+    assert re.search("SHRUNK .* to [34] operations", shrunk) and "via n1  get of" in shrunk, shrunk
