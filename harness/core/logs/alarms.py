@@ -6,7 +6,7 @@ causes one.
 """
 
 import re
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, cast
@@ -173,18 +173,21 @@ def scan(
     matches, left_out, controls = list[Match](), 0, Counter[str]()
     for path, file in {"": output, **output.files}.items():
         log = _Log(file, began_ns, strict, declared)
-        found, more = _scan(log, expected, exits if file.is_stderr else ())
+        found, more = _scan(log, expected, exits, is_stderr=file.is_stderr)
         matches += [msgspec.structs.replace(each, file=path) for each in found]
         left_out += more
         controls[path] = log.controls
     return Findings(matches, left_out, controls)
 
 
-def _scan(log: "_Log", expected: Sequence[str], exits: Sequence[Exit]) -> tuple[list[Match], int]:
+def _scan(
+    log: "_Log", expected: Sequence[str], exits: Sequence[Exit], *, is_stderr: bool
+) -> tuple[list[Match], int]:
     last = [
         report
         for each in exits
-        if (report := log.last_before(each) if each.cause in ("", *EARLY) else log.uncaught(each))
+        if is_stderr
+        and (report := log.last_before(each) if each.cause in ("", *EARLY) else log.uncaught(each))
     ]
     fatal = {report.first for report in last if TRACEBACK in report.lines[0]}
     counts = Counter[str]()
@@ -198,7 +201,7 @@ def _scan(log: "_Log", expected: Sequence[str], exits: Sequence[Exit]) -> tuple[
             matches.append(log.match(report))
     # Disk errors are left out of this number, because a full disk causes thousands of them.
     left_out = sum(max(0, n - MATCHES_MAX) for kind, n in counts.items() if kind not in (*_EXAMPLES, "disk"))
-    named = log.containing(expected, {each.line for each in matches if each.is_alarm})
+    named = log.containing(expected, {each.line for each in matches if each.is_alarm}, exits)
     return [*matches, *named, *map(log.match, last[:MATCHES_MAX])], left_out
 
 
@@ -432,10 +435,14 @@ class _Log:
             kind = "traceback" if self._strict else "thread" if is_dead else "exception"
         return _Report(kind, text or lines[0], lines, first, end)
 
+    def _count_lines_before(self, ended: Exit) -> int:
+        """Counts the lines that may precede an exit. In simulated time, the last words have the very time of the exit."""
+        later = (each for each in self._output.times if each.earliest_ns >= ended.at_ns < each.latest_ns)
+        return next((each.line for each in later), len(self._lines))
+
     def last_before(self, ended: Exit) -> _Report | None:
         """Returns the end of the log at an exit. If it ends with a stack trace, returns its exception."""
-        times = self._output.times
-        end = next((each.line for each in times if each.earliest_ns >= ended.at_ns), len(self._lines))
+        end = self._count_lines_before(ended)
         if ended.program:  # it was started again, and the other programs went on
             notice = f"{ended.program} ended with status "
             end = next((i for i in reversed(range(end)) if self._lines[i].startswith(notice)), end)
@@ -485,16 +492,18 @@ class _Log:
             else None
         )
 
-    def containing(self, texts: Iterable[str], alarms: set[int]) -> Iterator[Match]:
-        """Yields the lines that contain one of these texts: those in `alarms`, and one for each text and second."""
+    def containing(self, texts: Iterable[str], alarms: set[int], exits: Sequence[Exit]) -> Iterator[Match]:
+        """Yields the lines with one of these texts: those in `alarms`, the last before each exit, and one a second."""
         for text in dict.fromkeys(texts):
             wanted, seen = text.lower(), set[int | None]()
-            for number, line in enumerate(self._lines):
-                if wanted in line.lower():
-                    at_ns, between_ns = self._time(number)
-                    if (second := between_ns and between_ns[1] // 10**9) not in seen or number + 1 in alarms:
-                        seen.add(second)
-                        yield Match(number + 1, "expected", text, at_ns, between_ns)
+            numbers = [number for number, line in enumerate(self._lines) if wanted in line.lower()]
+            places = (bisect_left(numbers, self._count_lines_before(each)) for each in exits if numbers)
+            needed = alarms | {numbers[place - 1] + 1 for place in places if place}
+            for number in numbers:
+                at_ns, between_ns = self._time(number)
+                if (second := between_ns and between_ns[1] // 10**9) not in seen or number + 1 in needed:
+                    seen.add(second)
+                    yield Match(number + 1, "expected", text, at_ns, between_ns)
 
     def match(self, report: _Report) -> Match:
         at_ns, between_ns = self._time(report.first)

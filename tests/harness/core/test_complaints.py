@@ -400,3 +400,18 @@ def test_a_panic_that_is_logged_again_is_one_alarm(panic: str, further: list[str
     lines += [f"panic: {panic} [recovered]", "\tpanic: job failed", "", "goroutine 7 [running]:", "main.f()"]
     found = [each.text for each in scan("\n".join([*lines, "\t/src/main.go:3 +0x1d"]))]
     assert found == ["cannot save: no space", *further]
+
+
+def test_two_exits_within_a_second_each_keep_their_last_words() -> None:
+    """In simulated time, these words have the time of the exit."""
+    log = Output(
+        "disk full\nready\ndisk full\nready", [Written(line, line + 1, line + 1) for line in range(4)]
+    )
+    exits = [Exit(node="n1", how="exit status 1", running_ns=ns - 1, at_ns=ns) for ns in (1, 3)]
+    found = alarms.scan(log, expected=["full"], exits=exits).matches
+    assert {(each.kind, each.line) for each in found} == {
+        ("expected", 1),
+        ("last", 1),
+        ("expected", 3),
+        ("last", 3),
+    }
