@@ -56,6 +56,8 @@ _CONFLICT = re.compile(
 )
 """Matches the errors with which databases end a transaction because of another one."""
 
+_UNANSWERED = re.compile(r"time.?out|timed out|no answer|deadline", re.IGNORECASE)
+
 _OUTDATED = re.compile(r"wrong last sequence|^BadVersionError")
 """Matches the errors of conditional writes. They lose a race only if another write of the key succeeds meanwhile."""
 
@@ -271,7 +273,8 @@ def _has_role(history: History, op: Operation, served: int) -> bool:
     """Whether its node's role explains a failure. `served` is the event at which it first served such an operation."""
     if (op.type == "fail" and served == NEVER) or _ROLE.search(error_of(op)):
         return True
-    return op.index < served and op.node in list_standbys(history, at_first=True)
+    is_refusal = not _UNANSWERED.search(error_of(op))
+    return is_refusal and op.index < served and op.node in list_standbys(history, at_first=True)
 
 
 def _find_unread_keys(history: History, causes: Causes) -> set[tuple[str | None, object]]:

@@ -187,6 +187,8 @@ def test_a_standby_may_refuse_until_it_has_served() -> None:
     formed = {"writer": "n1", "saw": ["n1"], "standbys": ["n2", "n3"]}
     refusal, takeover = ask(1, "status 500", client=1), pair(1, 2, "get", node="n2")
     assert Ledger(tell(refusal, takeover, formed=formed)).sum_accounts() == {"not yet served": 1}
+    hang = ask(1, "ReadTimeout", "put", client=1, outcome="info")
+    assert Ledger(tell(hang, formed=formed)).sum_accounts() == {"open": 1}
     assert Ledger(tell(takeover, refusal, formed=formed)).sum_accounts() == {"open": 1}
 
 
