@@ -226,14 +226,17 @@ def _mark_if_judged(verdict: Verdict, found: Sequence[Obligation], *, failed: bo
 
 
 def _importance(verdict: Verdict) -> tuple[bool, ...]:
-    """Crashes and alarms come first, because other anomalies are often their consequences. Lost data comes next."""
+    """Crashes and alarms come first, because other anomalies are often their consequences. Lost data comes next,
+    and then members that differ, because both last longer than a wrong answer.
+    """
     found = find_checker(verdict.checker).finds if verdict.fails else ""
     return (
         verdict.checker != HARNESS,
         found != "crash",
         found != "alarm",
-        not (verdict.fails and verdict.loses),
+        not (verdict.fails and verdict.loses and found != "delivery"),
         found != "loss",
+        found != "divergence",
     )
 
 

@@ -195,8 +195,9 @@ class Checker:
     """Its kinds of anomaly, worst first."""
     subject: ClassVar[Literal["answers", "replicas", "run"]] = "answers"
     """What it judges: the answers that clients got, the replicas after the heal, or the nodes and faults of any run."""
-    finds: ClassVar[Literal["crash", "alarm", "loss", "outage", ""]] = ""
-    """What its anomalies mean. Crashes are reported first, then alarms and losses. An outage after a crash is no further bug."""
+    finds: ClassVar[Literal["crash", "alarm", "loss", "divergence", "delivery", "outage", ""]] = ""
+    """What its anomalies mean. Crashes are reported first, then alarms, losses and divergence. A wrong delivery loses no data.
+    An outage after a crash is no further bug."""
 
     # When it counts
     guarantee: ClassVar[Any] = None

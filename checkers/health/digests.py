@@ -116,6 +116,7 @@ class Digests(Checker):
     name = "digests"
     claim = "all members report the same digest of their data whenever the clients rest"
     subject = "run"
+    finds = "divergence"
     guarantee = bool | DigestsGuarantee
     needs_recovery = True
     rank = ("diverged", "other-position", LOOP)

@@ -77,6 +77,7 @@ class WatchAnswer:
 class Watch(Checker):
     name = "watch"
     claim = "a watch delivers every change, once and in order"
+    finds = "delivery"
     guarantee = bool
     levels = ("linearizable",)
     only_if_guaranteed = True

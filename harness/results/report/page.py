@@ -63,7 +63,7 @@ def render(
         clues: What else may explain a red run.
     """
     environment = environment or {}
-    verdicts = sorted(order_checks(result.checks), key=_rank)
+    verdicts = order_checks(result.checks)
     shown = [(v, a) for v in verdicts for a in v.anomalies]
     run = RunData(history, [a for _, a in shown])
     began = environment.get("began_ns")
@@ -128,14 +128,6 @@ def render(
         styles=STYLES,
         scripts=SCRIPTS,
     )
-
-
-def _rank(v: Verdict) -> int:
-    """Crashes and lost data come first. Members that differ come next, because that lasts longer than a wrong answer."""
-    loses_data = v.loses and v.checker != "watch"  # a watch loses only notifications
-    if v.fails and (loses_data or find_checker(v.checker).finds in ("crash", "alarm", "loss")):
-        return 0
-    return 1 if v.fails and v.checker == "digests" else 2
 
 
 def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, subject: str, command: Markup) -> Markup:

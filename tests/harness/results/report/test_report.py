@@ -358,7 +358,8 @@ def broken(checker: str, kind: str, **more: Any) -> Verdict:
 
 @pytest.mark.parametrize(("other", "first"), [("watch", "digests"), ("set_full", "set_full")])
 def test_only_lost_data_comes_before_members_that_differ(other: str, first: str) -> None:
-    result = sample_runs.results(broken(other, "lost"), broken("digests", "diverged"))
+    result = build_result(decide((), [broken(other, "lost"), broken("digests", "diverged")]), parse(""))
+    assert result.message.startswith(f"invalid: {first}: ")
     assert f"Found by {first} Broken guarantee" in rendered(parse(""), result).text
 
 
