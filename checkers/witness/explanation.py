@@ -118,9 +118,7 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
             count = sum(len(matches) for matches in answer.values())
             return f"{count} suspicious lines in the logs of {len(answer)} nodes"
         case "processes":
-            own = sum(not each.get("cause") for each in answer["exits"])
-            # A node may also crash while sunder expects it to exit.
-            return f"{own} exit{'s' * (own != 1)} in all, apart from kills" if own else "exits and restarts"
+            return "exits and restarts"
         case "digest":
             return "a hash of each token range"
         case "exchanged":

@@ -119,9 +119,9 @@ def describe_siblings(tally: Tally) -> str:
     """Says how many siblings should have been resolved, and how many are rightly left. Returns "" if nobody looked.
 
     >>> describe_siblings({"keys with siblings": 4, "unresolved siblings": 0})
-    '0 unresolved; 4 keys ended with several values'
+    '0 left unresolved by mistake; 4 keys ended with several values'
     """
     if "keys with siblings" not in tally:
         return ""
     left = count(tally["keys with siblings"], "key")
-    return f"{tally.get('unresolved siblings', 0):,} unresolved; {left} ended with several values"
+    return f"{tally.get('unresolved siblings', 0):,} left unresolved by mistake; {left} ended with several values"

@@ -165,7 +165,7 @@ def _operations(teller: WitnessText, operations: Sequence[Operation], name: str)
         )
         why = teller.why(o) if o.index in teller.anomaly.witness else ""
         outcome = el("span", cut(f"→ {teller.result(o)}", OPERATION_MAX), class_="outcome")
-        when = f"{client_name(o)}, {seconds(o.invoke.time)}"
+        when = f"{client_name(o)}, {'requested at ' * (o.process == NEMESIS)}{seconds(o.invoke.time)}"
         rows.append(
             el(
                 "li",

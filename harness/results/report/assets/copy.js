@@ -1,4 +1,11 @@
-// Copy buttons: each copies the command next to it.
+// Commands: each wraps between its words, and has a button that copies it.
+
+for (const command of document.querySelectorAll(".command code")) {
+  // Browsers would also wrap after each hyphen of an option.
+  const parts = command.textContent.split(/([^\s,]+,?)/);
+  const wrap = (word) => Object.assign(document.createElement("span"), { textContent: word });
+  command.replaceChildren(...parts.map((part, at) => (at % 2 ? wrap(part) : part)));
+}
 
 for (const button of document.querySelectorAll(".copy")) {
   button.hidden = false;

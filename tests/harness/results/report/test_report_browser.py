@@ -284,6 +284,18 @@ def test_the_first_screen_has_the_headline_the_command_and_the_witness(
             assert box["x"] + box["width"] <= width and 0 < box["y"] <= height - box["height"], (part, width)
 
 
+def test_a_command_wraps_only_between_its_words(folder: Path, page: Page) -> None:
+    command = "sunder run" + " --nemesis-interval 1s" * 9
+    report = render(sample_runs.history(), sample_runs.results(), {}, title="t", command=command)
+    drawn(page, written(folder / "wraps.html", report))
+    page.set_viewport_size({"width": 390, "height": 844})
+    code = page.locator("#verdict .command code")
+    heights = code.locator("span").evaluate_all(
+        "all => all.map((word) => word.getBoundingClientRect().height)"
+    )
+    assert code.inner_text() == command and len({*map(round, heights)}) == 1
+
+
 def test_a_printed_page_has_charts_and_no_buttons(red: Path, page: Page) -> None:
     drawn(page, red)
     page.evaluate("dispatchEvent(new Event('beforeprint'))")
