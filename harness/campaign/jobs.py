@@ -68,9 +68,21 @@ def _names(s: Settings) -> tuple[str, str]:
     for word in configuration.flags(s, also=() if s.preset else ("workload",)):
         if word.startswith("--"):
             label.append(word[2:])
+        elif label[-1] == "faults":
+            label[-1] += f"={_name_faults(word)}"
         else:
             label[-1] += f"={' '.join(word.split())}"
     return digest, " ".join(label)
+
+
+def _name_faults(text: str) -> str:
+    """Returns a short name for a list of faults. Its hash tells lists with the same kinds of faults apart.
+
+    >>> _name_faults("[{at: 1s, fault: kill}, {at: 2s, fault: power-loss}, {at: 3s, fault: kill}]")
+    'kill,power-loss#f971a0'
+    """
+    kinds = dict.fromkeys(re.findall(r"""\bfault["']?: *["']?([\w-]+)""", text))
+    return f"{','.join(kinds)}#{hashlib.sha256(text.encode()).hexdigest()[:6]}"
 
 
 class FinishedJob(msgspec.Struct, frozen=True, omit_defaults=True):

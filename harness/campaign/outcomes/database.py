@@ -397,7 +397,7 @@ class Outcomes:
             row = (job.digest, job.label, s.system, s.world, mutant, msgspec.json.encode(kept).decode())
             [self._configurations[s]] = self.connection.execute(
                 "INSERT INTO configuration (digest, label, system, world, mutant, settings) VALUES (?, ?, ?, ?, ?, ?)"
-                " ON CONFLICT DO UPDATE SET label = label RETURNING id",
+                " ON CONFLICT DO UPDATE SET label = excluded.label RETURNING id",
                 row,
             ).fetchone()
         return self._configurations[s]
