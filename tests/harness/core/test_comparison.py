@@ -235,3 +235,22 @@ def test_a_write_gets_the_context_of_its_read_and_may_replace_only_these_values(
     lost, siblings = check_all(history, ["lost_writes", "siblings"])
     assert history.client[-1].value == ([3] if clobbers else [2, 3])
     assert [each.kind for each in (*lost.anomalies, *siblings.anomalies)] == ["clobbered"] * clobbers
+
+
+@pytest.mark.parametrize(("serving_from", "read"), [({}, {"n1"}), ({"n2": 0, "n3": 4}, {"n1", "n2", "n3"})])
+def test_final_reads_wait_for_a_standby_only_if_another_one_serves(
+    serving_from: dict[str, float], read: set[str]
+) -> None:
+    world = VirtualWorld()
+
+    def answer(node: str) -> Any:
+        serves = node == "n1" or world.now_ns() >= serving_from.get(node, 1e9) * 1e9
+        return 7 if serves else ConnectionRefusedError()
+
+    database = type("Replicated", (Formed,), {"client": type("Toy", (Client,), {"answer": answer})})()
+    session = open_session(open_cluster(database, world, schedule=Schedule(keys=("x",))))
+    session.cluster.formation.refuses_by_design = lambda node: node != "n1"
+    world.run(read_final_state(session, ""))
+    done = read_journal(session.journal.bytes()).operations
+    assert {o.invoke.node for o in done if (o.f, o.type) == ("get", "ok")} == read
+    assert world.now_ns() < 6e9 < sunder.Timing.of(database).last_read_seconds * 1e9
