@@ -225,16 +225,9 @@ def _check_nodes(project: ProjectFile, base: type[Database]) -> None:
         raise project.refuse(
             f"{content.compose} describes the nodes, so `{key}` has no effect: remove one of them", key
         )
-    for key, names in (
-        ("compose", [content.compose]),
-        ("files", content.files),
-        ("templates", content.templates),
-    ):
-        for name in (each.partition(":")[0] for each in names):
-            if not (project.folder / name).exists():
-                raise project.refuse(
-                    f"there is no file {name!r}: correct its path, or let `build` make it", key
-                )
+    for name, key in project.list_sources().items():
+        if not (project.folder / name).exists():
+            raise project.refuse(f"there is no file {name!r}: correct its path, or let `build` make it", key)
     for key in ("command", "environment", "files", "templates", "set_up"):
         if getattr(content, key) and declaration.defines(base, method := key.replace("templates", "files")):
             raise project.refuse(

@@ -103,6 +103,12 @@ class ProjectFile:
     def __str__(self) -> str:
         return os.path.relpath(self.path)
 
+    def list_sources(self) -> dict[str, str]:
+        """Maps the local files that describe or fill the nodes, as the user wrote them, to the keys that name them."""
+        content = self.content
+        entries = {"compose": [content.compose], "files": content.files, "templates": content.templates}
+        return {each.partition(":")[0]: key for key, named in entries.items() for each in named if each}
+
     def refuse(self, message: object, *keys: str) -> Mistake:
         """Returns the error for a mistake below these keys. If the message quotes a word there, it gets that word's line."""
         below = [each for each in self.words if each.keys[: len(keys)] == keys]

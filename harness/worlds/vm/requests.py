@@ -115,8 +115,8 @@ def _prepare_content(settings: Settings) -> tuple[Content, bytes]:
     The description leaves out settings that affect only the test itself.
     """
     names = [Path(name) for name in plugins.list_names()]
-    if other := next((name for name in names if name.suffix != ".py"), None):
-        raise UsageError(f"the emulated machine cannot load the module {other}: name its file with --plugin")
+    for other in plugins.list_modules():
+        raise UsageError(f"the emulated machine cannot load the module {other}: name its file instead")
     test = make_test(settings)
     system, world = test.database, test.world
     assert isinstance(world, ContainerWorld), world
@@ -132,6 +132,11 @@ def _prepare_content(settings: Settings) -> tuple[Content, bytes]:
     mounted |= {
         name if Path(name).is_absolute() else _place(Path(name)): Path(name)
         for name in Releases.of(system).release_folders
+    }
+    mounted |= {
+        name if Path(name).is_absolute() else _place(each.folder / name): each.folder / name
+        for each in plugins.list_projects()
+        for name in (each.path.name, *each.list_sources())
     }
     content = Content(
         (*system.packages, *Deployment.of(system).tools),

@@ -463,7 +463,7 @@ def test_the_doctor_says_how_to_get_user_namespaces(tmp_path: Path) -> None:
 @needs_compose
 def test_the_race_of_a_compose_project_is_found(tmp_path: Path) -> None:
     place = Path(shutil.copytree(ROOT / "examples/lost-update", tmp_path / "example"))
-    words = "run --client client.py --compose compose.yaml --world lockstep --nemesis none --time 0.5s --rate 400 --keys 1 --seed 1"
+    words = "run --time 0.5s --rate 400 --keys 1 --seed 1"
     assert "Counter too low" in sunder(words, place, 1, PYTHON=node_image())
 
 

@@ -36,6 +36,7 @@ from sunder.harness.cli.main import call
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import build_test, run_settings
+from sunder.harness.config.loading import choose_system
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import runner
@@ -199,6 +200,24 @@ class Client(sunder.Client):
     with tarfile.open(fileobj=io.BytesIO(start.archives[0])) as tar:
         assert tar.getnames() == ["root/own_part.py", "root/own_served.py", "root/server.txt"]
     assert start.plugins == ["/root/own_served.py"]
+
+
+def test_a_project_loads_from_the_files_that_the_machine_gets(
+    monkeypatch: pytest.MonkeyPatch, at_home: Path
+) -> None:
+    requests = answering(monkeypatch, "none")
+    shutil.copy(EXAMPLE / "client.py", "own_counters.py")
+    for name in ("server", "node.conf", "secret"):
+        Path(name).write_text("$NODE")
+    Path("sunder.yaml").write_text(
+        "{name: counters, client: own_counters.py, command: ./server, files: [server], templates: ['node.conf:conf']}"
+    )
+    call(["run", "--world", "vm"])
+    start = msgspec.msgpack.decode(requests[0][0], type=emulated.Start)
+    for archive in start.archives:
+        subprocess.run(["tar", "-xz"], input=archive, check=True)
+    assert start.plugins == ["/root/sunder.yaml"] and not Path("root/secret").exists()
+    assert plugins.system_in("root/sunder.yaml") == "counters"
 
 
 def test_the_machine_gets_the_release_of_a_database(monkeypatch: pytest.MonkeyPatch, at_home: Path) -> None:
@@ -453,10 +472,8 @@ def test_a_program_in_containers_repeats_its_run_exactly(
     assert doctor.emulator_problem() == ""
     monkeypatch.setenv("PYTHON", node_image())  # its usual base would be pulled
     shutil.copytree(EXAMPLE, at_home, dirs_exist_ok=True)
-    (at_home / "client.py").rename("own_client.py")
     chosen = {
-        "system": plugins.system_in("own_client.py"),
-        "compose": "compose.yaml",
+        **choose_system({}),
         "world": "vm",
         "nemesis": "kill",
         "nemesis-interval": "1s",

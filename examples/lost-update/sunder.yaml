@@ -1,0 +1,5 @@
+name: counters
+client: client.py
+compose: compose.yaml
+
+defaults: {world: lockstep, nemesis: none}
