@@ -1,0 +1,41 @@
+"""Commands that get nowhere say so, and say what to do."""
+
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+import sunder
+from sunder.harness.cli.commands import run
+from sunder.harness.cli.main import call
+from sunder.harness.common import exits
+from sunder.harness.core.progress import Progress
+from sunder.harness.reproduce import smallest
+from sunder.harness.reproduce.shrinking import Shrunk
+
+
+@pytest.mark.parametrize(("pace", "hints"), [(2, 0), (10, 1)])
+def test_a_slow_run_gets_one_hint(
+    pace: int, hints: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(run, "time", clock := Mock())
+    with run.watch_run() as report:
+        for seconds in range(30):
+            clock.monotonic.return_value = pace * seconds
+            report(Progress(phase="safety", seconds=seconds, total_seconds=30))
+    assert capsys.readouterr().err.count("passes slowly") == hints
+
+
+@pytest.mark.usefixtures("at_home")
+def test_a_run_that_kept_its_size_is_not_called_shrunk(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    faults = "- {at: 1s, fault: partition, between: [[n1], [n2, n3, n4, n5]]}"
+    result = sunder.run(time="2s", seed=1, faults=faults, convergence_max="1ms", runs="runs")
+
+    def give_up(source: Any, *_: Any) -> Any:
+        return source.settings, Shrunk(schedule=source.schedule, attempts=3, result=result)
+
+    monkeypatch.setattr(smallest, "shrink", give_up)
+    assert call(["shrink", str(result.folder)]) == exits.UNKNOWN
+    assert "NOT SHRUNK" in capsys.readouterr().out
