@@ -14,7 +14,7 @@ from sunder.checkers.health.maintenance import group_attempts
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.options import Phrase
 from sunder.harness.config.objects import make_test
-from sunder.harness.config.registry import options_of_system
+from sunder.harness.config.registry import find_world, options_of_system
 from sunder.harness.config.settings import ALL, SIZES, Settings
 from sunder.harness.config.variation import list_choices, list_families
 from sunder.harness.core.plan import list_targets
@@ -40,6 +40,26 @@ REQUIRED = (FAULT, OPERATION)
 PREFERRED_MAX = 12
 """A job prefers this many of the points that all nights have struck least."""
 
+FILLING_JOBS = range(8, 48)
+"""These jobs of a night add a missing fault. Later ones do not, so that a fault without any effect cannot spoil them all."""
+
+
+def add_missing_fault(settings: Settings, database: Path) -> Settings:
+    """Returns the settings with a family that this night has not reached yet, if the seed is to choose the faults.
+
+    Chance alone often leaves one out of a short night, which is then unknown. The simulator has enough jobs anyway.
+    """
+    if ALL not in settings.nemesis or find_world(settings.world).simulated or not database.is_file():
+        return settings
+    tonight = "WHERE night = (SELECT max(id) FROM night)"
+    [[jobs]] = _query(database, f"SELECT count(*) FROM result {tonight}")
+    if jobs not in FILLING_JOBS:
+        return settings
+    never = {name for [name] in _query(database, f"SELECT name FROM situation {tonight} AND NOT reached")}
+    missing = [each for each in list_families(settings) if f"{FAULT}: {each}" in never]
+    chosen = sorted(missing, key=Draws(settings.seed or 0, "missing"))[:1]
+    return replace(settings, nemesis=tuple(dict.fromkeys([*chosen, *settings.nemesis])))
+
 
 def prefer_new_points(settings: Settings, database: Path) -> Settings:
     """Returns the settings with points that earlier jobs of the campaign have seen, and have struck least."""
@@ -48,15 +68,16 @@ def prefer_new_points(settings: Settings, database: Path) -> Settings:
     question = (
         "SELECT name, total(reached) FROM situation WHERE name LIKE ? AND length(name) < 200 GROUP BY name"
     )
-    with closing(
-        sqlite3.connect(f"{database.absolute().as_uri()}?mode=ro", uri=True, timeout=60)
-    ) as connection:
-        strikes = {
-            split_name(str(name))[1]: count for name, count in connection.execute(question, [f"{POINT}: _%"])
-        }
+    strikes = {split_name(str(name))[1]: count for name, count in _query(database, question, f"{POINT}: _%")}
     draw = Draws(settings.seed or 0, "points")
     order = sorted(strikes, key=lambda name: draw(name) * (1 + strikes[name]) ** 2)
     return replace(settings, points=tuple(map(Phrase, order[:PREFERRED_MAX])) or None)
+
+
+def _query(database: Path, question: str, *values: str) -> list[Any]:
+    address = f"{database.absolute().as_uri()}?mode=ro"
+    with closing(sqlite3.connect(address, uri=True, timeout=60)) as connection:
+        return connection.execute(question, values).fetchall()
 
 
 def list_situations(asked: Settings, drawn: Settings, result: Result) -> dict[str, int]:

@@ -18,7 +18,13 @@ import msgspec
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.jobs import DATABASE, FinishedJob, Job, fail_job
-from sunder.harness.campaign.reach import list_gaps, list_proved, list_situations, prefer_new_points
+from sunder.harness.campaign.reach import (
+    add_missing_fault,
+    list_gaps,
+    list_proved,
+    list_situations,
+    prefer_new_points,
+)
 from sunder.harness.campaign.small_runs import Order
 from sunder.harness.common.child import serve_parent
 from sunder.harness.common.errors import UsageError
@@ -106,9 +112,11 @@ def work(
     began = time.monotonic()
     recording: Recording | None = None
     try:
-        settings = draw_settings(settings)
-        if request.runs is not None and request.settings.vary:
-            settings = prefer_new_points(settings, Path(request.runs, DATABASE))
+        if request.runs is not None and settings.vary:
+            database = Path(request.runs, DATABASE)
+            settings = prefer_new_points(draw_settings(add_missing_fault(settings, database)), database)
+        else:
+            settings = draw_settings(settings)
         if request.runs is not None and not find_world(settings.world).simulated:
             recording = Recording.begin(settings, campaign=request.runs)
         result: Result = execute(settings, folder=recording and recording.folder)

@@ -16,10 +16,14 @@ from commands import ROOT, printed, python, refused
 
 import sunder
 from sunder.harness.campaign import conclusion, unaimed
+from sunder.harness.campaign.jobs import DATABASE, FinishedJob, Job
 from sunder.harness.campaign.outcomes import message
 from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.campaign.queue import Queue
+from sunder.harness.campaign.worker import Request, work
+from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
+from sunder.harness.config.settings import Settings
 from sunder.history.history import History, Operation
 from sunder.history.journal import read_journal
 
@@ -403,6 +407,30 @@ def test_the_next_night_in_lockstep_prefers_the_points_that_were_struck_least(pl
         json.loads(each.read_text()) for each in sorted(place.glob("runs/night/tiny-*/2*/settings.json"))
     )
     assert known and not first.get("points") and {*second["points"][: len(known)]} <= known
+
+
+@pytest.mark.parametrize(
+    ("world", "jobs", "adds"),
+    [("lockstep", 7, False), ("lockstep", 8, True), ("lockstep", 48, False), ("sim", 8, False)],
+)
+def test_jobs_add_a_fault_that_the_night_has_not_reached(
+    tmp_path: Path, world: str, jobs: int, adds: bool
+) -> None:
+    def choose(seed: int) -> Settings:
+        return resolve({"world": world, "nemesis": "all", "vary": "keys", "seed": seed})
+
+    passed = sunder.Result(verdict=sunder.Valid.VALID, message="")
+    with closing(Outcomes(tmp_path / DATABASE)) as outcomes:
+        for reached in (1, 0):  # the first night proves nothing for the second
+            night = outcomes.begin("2026-01-01", None, jobs)
+            for seed in range(jobs):
+                outcomes.record(
+                    night, FinishedJob(Job(choose(seed)), passed, situations={"fault: throttle": reached})
+                )
+    execute = Mock(side_effect=RuntimeError)
+    for seed in range(5):
+        work(Request(settings=choose(seed), runs=str(tmp_path)), execute)
+    assert (sum("throttle" in each.args[0].nemesis for each in execute.call_args_list) == 5) == adds
 
 
 @pytest.mark.nightly
