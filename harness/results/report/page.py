@@ -36,7 +36,7 @@ from sunder.history.op import NEMESIS, PROBE, Header
 STYLES = ("base.css", "page.css", "why.css")
 SCRIPTS = ("copy.js", "common.js", "data.js", "stack.js", "panels.js", "metrics.js", "page.js")
 MARKS_MAX = 2_000
-FAULTS_MAX = 3
+FAULTS_MAX = PLUGINS_MAX = 3
 SUBJECT_MAX = 30
 HEADLINE_MAX = 280
 
@@ -293,6 +293,11 @@ def _repeat(command: str, header: Header, environment: Mapping[str, Any], steps:
             f"in your checkout of {header.system}, which has {project.get('file')}"
             + f", at commit {commit}" * bool(commit)
         )
+    loaded = f"{project.get('file')} {' '.join(re.findall('--(?:plugin|client) .*', command))}"
+    if absent := [
+        cut(name, SUBJECT_MAX) for name in mapping(environment.get("plugins")) if name not in loaded
+    ]:
+        notes.append(f"add --plugin with your copy of {join_items(absent, PLUGINS_MAX)}")
     notes += ["timing varies, so the outcome may differ"] * (not find_world(header.world).deterministic)
     return join(
         el("p", el("b", "Repeat the run"), f" ({'; '.join(notes)}):" if notes else ":"), command_box(command)

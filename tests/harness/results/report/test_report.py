@@ -386,3 +386,14 @@ def test_the_witness_of_a_crash_does_not_deny_the_exit() -> None:
         anomalies=(Anomaly(kind="crash", message="Crash", witness=(0,)),),
     )
     assert "processes → exits and restarts" in rendered(history, sample_runs.results(crash)).text
+
+
+@pytest.mark.parametrize(
+    "flags", ["--system votes", "--client db/votes.py", "--plugin votes.py --system votes"]
+)
+def test_a_command_that_lacks_a_plugin_of_its_run_says_so(flags: str) -> None:
+    used = {"plugins": {"votes.py": "1f", "sunder.yaml": "2e"}, "project": {"file": "sunder.yaml"}}
+    page = render(
+        parse(""), sample_runs.results(), {}, title="t", command=f"sunder run {flags}", environment=used
+    )
+    assert re.findall(r"with your copy of ([^);]*)", page) == ["votes.py"] * (".py" not in flags)
