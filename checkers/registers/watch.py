@@ -433,7 +433,8 @@ def _missing(
     for change in covered[begin:end]:
         if change.place in delivered:
             continue
-        steps = [(known[change.place][1], "shows the change"), (answer.op, "does not deliver it")]
+        shown = known[change.place][1], f"shows that {change.key} changed at position {change.position}"
+        steps = [shown, (answer.op, "does not deliver it")]
         if change.position in positions:
             message = (
                 f"{_name_change(change)} is missing, although other changes of its transaction were delivered"
