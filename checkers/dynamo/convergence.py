@@ -99,7 +99,9 @@ class Convergence(Checker):
             seconds for seconds in (guarantee.digests_seconds, guarantee.seconds_max) if seconds is not None
         ]
         if waits and measured is not None and measured.agreement.seconds is None:
-            found += _different_digests(measured, min(waits), undecided)
+            found += _different_digests(
+                measured, min(waits), undecided, keys_differ=bool(counts.keys_diverged or doubts)
+            )
         elif guarantee.seconds_max is not None:
             found += _too_slow(times or [*filter(None, [measured])], undecided)
         if guarantee.comes_to_rest:
@@ -314,7 +316,9 @@ def _unsettled_ring(history: History) -> list[Anomaly]:
     return [anomaly("ring-unsettled", None, message, [(last, "all nodes were running and connected")])]
 
 
-def _different_digests(measured: Measured, seconds: float, undecided: list[str]) -> list[Anomaly]:
+def _different_digests(
+    measured: Measured, seconds: float, undecided: list[str], *, keys_differ: bool
+) -> list[Anomaly]:
     """Judges a recovery during which the nodes' digests never agreed. They had `seconds` to do so."""
     time, look = measured.agreement, measured.last_difference
     assert look is not None, measured
@@ -334,7 +338,9 @@ def _different_digests(measured: Measured, seconds: float, undecided: list[str])
         )
         for o in look.proof
     ]
-    limit = f"the faults ended at {look.at_ns / 1e9 - time.differed_seconds:.1f} s, and replicas had {seconds:g} s to agree"
+    healed = look.at_ns / 1e9 - time.differed_seconds
+    limit = f"the faults ended at {healed:.2f} s, so the deadline to agree was at {healed + seconds:.2f} s"
+    limit += "; sunder found no key whose values differ" * (not keys_differ)
     steps += [(o, limit) for o in look.proof[-1:]]
     return [anomaly("digests-differ", None, message, steps)]
 

@@ -152,9 +152,9 @@ def _holders(key: Any, ops: list[Operation], *, ordered: bool) -> list[Anomaly]:
             took_effect.add(op.index)
             if op.f == "release":
                 if holder is None and next_running("acquire") is None:
-                    message = f"client {op.process} released {_name_lock(key)}, although nobody held it"
-                    if found and found[-1].kind == "two-holders":
-                        message += " by then; this follows from its two holders before"
+                    was_shared = found and found[-1].kind == "two-holders"
+                    why = "it had been released already" if was_shared else "nobody held it"
+                    message = f"client {op.process} released {_name_lock(key)}, although {why}"
                     found.append(anomaly("not-held", key, message, [(op, "released the lock")]))
                 holder = None
                 continue

@@ -33,7 +33,8 @@ class WriteSkew(Checker):
                 steps = [
                     (
                         op,
-                        f"one transaction: found no row {other.invoke.value}, inserted row {op.invoke.value}, committed",
+                        f"one transaction, declared as serializable: found no row {other.invoke.value}, "
+                        f"inserted row {op.invoke.value}, committed",
                     )
                     for op, other in permutations(inserted[:2])
                 ]

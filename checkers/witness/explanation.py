@@ -54,7 +54,10 @@ def _request_text(op: Operation, format_ids: FormatIds) -> str:
             return f"{first}{op.f}{of}"
         case "watch":
             keys = key or f" all keys that begin with {op.invoke.meta.get('prefix')!r}"
-            return f"watch{keys} after {'now' if value is None else f'position {value}'}"
+            start = (
+                "from now" if value is None else f"after position {value}" if value else "from the beginning"
+            )
+            return f"watch{keys} {start}"
         case "remove":
             return f"remove {value} from{key}"
         case "cas":
@@ -120,7 +123,7 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
         case "processes":
             return "exits and restarts"
         case "digest":
-            return "a hash of each token range"
+            return "a hash of the data in each token range"
         case "exchanged":
             return f"{answer}"
         case "agreement":
@@ -134,7 +137,12 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
         case "dequeue" | "drain" | "generate" | "poll" | "balances" | "answer":
             return _plain(answer)
         case "watch":
-            return ids(f"{change[2]} at {change[0]}" for change in answer or ())
+            changes = ids(f"{change[2]} at {change[0]}" for change in answer) if answer else "no changes"
+            return (
+                f"{changes}; complete up to position {op.meta['until']}" if op.meta.get("until") else changes
+            )
+        case "put" | "cas" | "delete" if "revision" in done.meta:
+            return f"ok, at position {done.meta['revision']}"
         case "acquire" | "send" if answer is not None:
             return f"{'token' if op.f == 'acquire' else 'offset'} {answer}"
         case _ if op.process not in (NEMESIS, PROBE) and answer not in (None, op.invoke.value):

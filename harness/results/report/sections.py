@@ -172,7 +172,7 @@ def _operations(teller: WitnessText, operations: Sequence[Operation], name: str)
                 el("span", i, class_="n"),
                 el("span", _request(o, teller), " ", outcome, class_="what"),
                 el("span", format_message(why), class_="why"),
-                el("span", when, el("span", f", {took}, event {o.index}"), class_="where"),
+                el("span", f"{when}, {took}", el("span", f", event {o.index}"), class_="where"),
                 id=f"{name}-{i}",
             )
         )
