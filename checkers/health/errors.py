@@ -12,7 +12,7 @@ A failed read shows nothing, so it can hide any wrong answer. The obligation `er
 
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -222,8 +222,7 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
     """For each client and kind of operation, when the last success began."""
     streams_ns: dict[tuple[Process, object], int] = {}
     """When each client has opened the stream of each key. It notices the end only after it has read all that came before."""
-    written = Counter[object]()
-    """The event at which the latest successful write of each key ends."""
+    losers = _find_lost_races(history)
     refusals, early = Counter[tuple[Process, str]](), list[tuple[Operation, tuple[Process, str]]]()
     for op in history.client:
         if op.parent is not None:
@@ -232,8 +231,6 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
         if op.type == "ok":
             served_ns[asker], refusals[asker] = op.invoke.time, 0
             serving.setdefault((op.node, op.f), op.index)
-            if op.f in PLAIN_WRITES:
-                written[op.key] = max(written[op.key], op.end)
             if op.meta.get("opened"):
                 streams_ns[client, op.key] = op.invoke.time
             continue
@@ -242,7 +239,7 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
             streams_ns.setdefault((client, op.key), op.invoke.time)
         elif op.f == "watch" and _ENDED.search(error):
             since_ns = min(since_ns, streams_ns.pop((client, op.key), since_ns))
-        has_lost = _OUTDATED.search(error) and written[op.key] > op.index
+        has_lost = op.index in losers
         refusals[asker] += op.f in PLAIN_WRITES and not (has_lost or is_answer(op) or _ROLE.search(error))
         if not history.weigh(op):
             continue
@@ -258,23 +255,44 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
             refusals[asker] <= REFUSALS_MAX or is_answer(op) or any(causes.list_between(since_ns, op.end_ns))
         ):
             yield op, JUDGED
-        elif _is_conflict(op) and header.config.get("concurrency") != 1:
+        elif has_lost or (_is_conflict(op) and header.config.get("concurrency") != 1):
             yield op, CONFLICT
         elif (cause := causes.explain(op, client, error, since_ns)) or asker in served_ns:
             yield op, cause or OPEN
         else:
             early.append((op, asker))
     for op, asker in early:  # a node may still be starting, or may have a role
-        has_role = _has_role(history, op, serving.get((op.node, op.f), NEVER))
-        yield op, UNSERVED if asker in served_ns or has_role else OPEN
+        yield op, UNSERVED if asker in served_ns or _has_role(history, op, serving) else OPEN
 
 
-def _has_role(history: History, op: Operation, served: int) -> bool:
-    """Whether its node's role explains a failure. `served` is the event at which it first served such an operation."""
-    if (op.type == "fail" and served == NEVER) or _ROLE.search(error_of(op)):
+def _has_role(history: History, op: Operation, serving: Mapping[tuple[str | None, str], int]) -> bool:
+    """Whether its node's role explains a failure. A standby is one only until it serves anything."""
+    error = error_of(op)
+    if (op.type == "fail" and (op.node, op.f) not in serving) or _ROLE.search(error):
         return True
-    is_refusal = not _UNANSWERED.search(error_of(op))
-    return is_refusal and op.index < served and op.node in list_standbys(history, at_first=True)
+    has_served = any(node == op.node and index < op.index for (node, _), index in serving.items())
+    is_refusal = not (_UNANSWERED.search(error) or _ENDED.search(error))
+    return is_refusal and not has_served and op.node in list_standbys(history, at_first=True)
+
+
+def _find_lost_races(history: History) -> set[int]:
+    """Returns the events of the conditional writes that failed while another write of their key succeeded."""
+    lost, written = set[int](), Counter[object]()
+    waiting: dict[object, list[Operation]] = {}
+    for op in (each for each in history.client if each.f in PLAIN_WRITES):
+        if op.type == "ok":
+            written[op.key] = max(written[op.key], op.end)
+            lost.update(
+                each.index
+                for each in waiting.pop(op.key, ())
+                if each.complete and each.complete.index > op.index
+            )
+        elif _OUTDATED.search(error_of(op)):
+            if written[op.key] > op.index:
+                lost.add(op.index)
+            else:
+                waiting.setdefault(op.key, []).append(op)
+    return lost
 
 
 def _find_unread_keys(history: History, causes: Causes) -> set[tuple[str | None, object]]:

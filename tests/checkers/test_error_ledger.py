@@ -183,12 +183,20 @@ def test_a_conditional_write_loses_a_race_only_to_a_rival() -> None:
     assert book([]) == {"judged": 5, "open": 2}
 
 
+def test_a_rival_may_begin_later_but_not_after_the_failure() -> None:
+    begin, end = ask(3, "wrong last sequence: 7", "put", outcome="info")
+    rival, served = ask(3, f="put", client=1), ask(1, f="put")
+    assert Ledger(tell(served, [begin, *rival, end])).sum_accounts() == {"conflict": 1}
+    assert Ledger(tell(served, [begin, end, *rival])).sum_accounts() == {"open": 1}
+
+
 def test_a_standby_may_refuse_until_it_has_served() -> None:
     formed = {"writer": "n1", "saw": ["n1"], "standbys": ["n2", "n3"]}
     refusal, takeover = ask(1, "status 500", client=1), pair(1, 2, "get", node="n2")
     assert Ledger(tell(refusal, takeover, formed=formed)).sum_accounts() == {"not yet served": 1}
-    hang = ask(1, "ReadTimeout", "put", client=1, outcome="info")
-    assert Ledger(tell(hang, formed=formed)).sum_accounts() == {"open": 1}
+    for before, error in (([], "ReadTimeout"), ([], "EOF"), (takeover, "status 500")):
+        write = ask(2, error, "put", client=1, outcome="info")
+        assert Ledger(tell(before, write, formed=formed)).sum_accounts() == {"open": 1}
     assert Ledger(tell(takeover, refusal, formed=formed)).sum_accounts() == {"open": 1}
 
 
