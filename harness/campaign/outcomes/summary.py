@@ -34,7 +34,7 @@ from sunder.harness.campaign.outcomes.database import (
 from sunder.harness.common import exits
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
-from sunder.harness.config.registry import DATABASES
+from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.guarantees import Checks
 from sunder.harness.judging.failure_names import LOST_WRITE, is_alarm, is_loss, lasting_kind
@@ -447,12 +447,12 @@ def repeat_command(row: Row, chosen: Mapping[str, Settings]) -> str:
 
 
 def replay_command(folder: Path, row: Row, chosen: Mapping[str, Settings]) -> str:
-    """Returns the command that replays a red job with drawn settings, and "" for other jobs.
+    """Returns the command that replays a job with drawn settings and a run folder, and "" for other jobs.
 
-    Its seed is not enough, because the campaign in `folder` has also given it points to prefer.
+    Its seed is not enough, because the campaign in `folder` has also given it points and faults.
     """
     if (
-        row.verdict is Valid.INVALID
+        (row.verdict is Valid.INVALID or not find_world(row.world).simulated)
         and row.settings.get("vary")
         and row.folder
         and _is_folder_in(folder, run_name(row.folder))

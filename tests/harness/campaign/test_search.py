@@ -13,11 +13,12 @@ from unittest.mock import Mock
 
 import pytest
 from commands import ROOT, printed, python, refused
+from msgspec.structs import replace
 
 import sunder
 from sunder.harness.campaign import conclusion, unaimed
 from sunder.harness.campaign.jobs import DATABASE, FinishedJob, Job
-from sunder.harness.campaign.outcomes import message
+from sunder.harness.campaign.outcomes import message, summary
 from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.worker import Request, work
@@ -406,6 +407,9 @@ def test_the_next_night_in_lockstep_prefers_the_points_that_were_struck_least(pl
     first, second = (
         json.loads(each.read_text()) for each in sorted(place.glob("runs/night/tiny-*/2*/settings.json"))
     )
+    with closing(Outcomes(place / "runs/night" / DATABASE)) as outcomes:
+        green = replace(outcomes.select("night = 2")[0], verdict=sunder.Valid.VALID)
+    assert summary.replay_command(place / "runs/night", green, {}).startswith("sunder replay ")
     assert known and not first.get("points") and {*second["points"][: len(known)]} <= known
 
 
