@@ -21,6 +21,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_text
 from sunder.harness.config.project.database import OF_ONE_NODE
 from sunder.harness.config.project.file import read_project
+from sunder.harness.config.project.place import CLIENT_FOLDER
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs import apply
@@ -210,11 +211,10 @@ class Checkout:
         try:
             self._check_out(commit, without)
             # A commit may be older than the test. It then gets the files of the test as they are today.
-            for name in self.repository.checks:
-                if (today := self.repository.root / name).is_file() and not (self.copy / name).exists():
-                    (self.copy / name).parent.mkdir(parents=True, exist_ok=True)
-                    (self.copy / name).write_bytes(today.read_bytes())
-                    lent.append(self.copy / name)
+            for name in self._list_missing_checks():
+                (self.copy / name).parent.mkdir(parents=True, exist_ok=True)
+                (self.copy / name).write_bytes((self.repository.root / name).read_bytes())
+                lent.append(self.copy / name)
             self.has_built = True
             self.repository.run_build(self.copy, go_on)
             yield
@@ -222,6 +222,18 @@ class Checkout:
             for path in lent:
                 path.unlink(missing_ok=True)
             self.git("reset", "--quiet", "--hard")
+
+    def _list_missing_checks(self) -> list[str]:
+        """A commit with its own client program needs no file of today's. The mix might not compile."""
+        client = Path(self.repository.project).parent / CLIENT_FOLDER
+        has_client = self.git("ls-files", "--", str(client))
+        return [
+            name
+            for name in self.repository.checks
+            if (self.repository.root / name).is_file()
+            and not (self.copy / name).exists()
+            and not (has_client and Path(name).is_relative_to(client))
+        ]
 
     def hash_code(self, commit: str, without: Sequence[str]) -> str:
         """Returns a hash of the files that `at` would check out, or "" if it cannot do that."""
@@ -268,6 +280,10 @@ class Checkout:
         checks = (f":!{path}" for path in self.repository.checks)
         if self.git("diff", "--name-only", f"{commit}~1", commit, "--", *self.paths, *checks):
             return False
+        if not self.git(
+            "diff", "--name-only", "--diff-filter=a", f"{commit}~1", commit, "--", *self.repository.checks
+        ):
+            return True  # it only adds the test
         return self._describe_nodes(f"{commit}~1") == self._describe_nodes(commit)
 
     def _describe_nodes(self, commit: str) -> object:

@@ -530,14 +530,15 @@ def files() -> dict[Path, set[str]]:
 
 def list_test_files() -> list[Path]:
     """Returns the files of `files`, the projects, their compose files, and the source of their client programs."""
-    described = (
-        each.folder / name
-        for each in list_projects()
-        for name in (each.path.name, each.content.compose)
-        if name
+    sources = (file for each in list_projects() for file in sorted((each.folder / CLIENT_FOLDER).rglob("*")))
+    return [*_list_descriptions(), *sources]
+
+
+def _list_descriptions() -> list[Path]:
+    named = (
+        (each.folder, name) for each in list_projects() for name in (each.path.name, each.content.compose)
     )
-    sources = (file for each in list_projects() for file in sorted((each.folder / CLIENT_FOLDER).glob("*")))
-    return [*files(), *described, *sources]
+    return [*files(), *(folder / name for folder, name in named if name)]
 
 
 def _follow_imports(waiting: list[Path]) -> dict[Path, set[str]]:
@@ -566,7 +567,9 @@ def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
     files are left out, because they may contain passwords.
     """
     own = [Path(name) for name in list_plugins() if _is_python_file(name) or is_project_file(name)]
-    found = {name: path.read_bytes() for path, name in own_files.name_files(list_test_files(), own).items()}
+    found = {
+        name: path.read_bytes() for path, name in own_files.name_files(_list_descriptions(), own).items()
+    }
     if settings.compose and Path(settings.compose).is_file():
         found[Path(settings.compose).name] = Path(settings.compose).read_bytes()
     opened, sent = {file for plugin in files() for file in _READ.get(plugin, ())}, set[bytes]()

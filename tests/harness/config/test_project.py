@@ -13,6 +13,7 @@ from sunder.harness.campaign.projects import find_repository
 from sunder.harness.campaign.repository import copy_repository
 from sunder.harness.common import building, screen
 from sunder.harness.config import plugins
+from sunder.harness.config.configuration import resolve
 from sunder.harness.config.project.file import read_project
 from sunder.harness.config.project.place import trust
 from sunder.harness.planted_bugs.apply import freeze_code
@@ -166,15 +167,37 @@ def test_a_commit_can_be_guilty_by_changing_how_nodes_start(file: Path, line: st
         assert checkout.changes_only_checks(repository.find_commit("HEAD")) is is_check
 
 
-def test_an_old_commit_borrows_the_source_of_the_client(file: Path) -> None:
+def test_the_commit_that_adds_the_test_is_not_guilty(file: Path) -> None:
+    file.unlink()
     commit()
-    Path("sunder-client").mkdir()
-    Path("sunder-client/main.go").touch()
+    file.write_text(PROJECT)
+    commit()
+    repository = find_repository(read_project(file))
+    assert repository is not None
+    with copy_repository(repository.with_checks([file])) as checkout:
+        assert checkout.changes_only_checks(repository.find_commit("HEAD"))
+
+
+@pytest.mark.parametrize("has_client", [False, True])
+def test_an_old_commit_borrows_the_source_of_the_client_if_it_has_none(file: Path, has_client: bool) -> None:
+    Path("sunder-client/wire").mkdir(parents=True)
+    if has_client:
+        Path("sunder-client/main.go").touch()
+    commit()
+    Path("sunder-client/wire/http.go").touch()
     printed(["run", "--dry-run"])
     repository = find_repository(read_project(file))
     assert repository is not None
     with copy_repository(repository.with_checks(plugins.list_test_files())) as checkout, checkout.at("HEAD"):
-        assert (checkout.copy / "sunder-client/main.go").exists()
+        assert (checkout.copy / "sunder-client/wire/http.go").exists() is not has_client
+
+
+@pytest.mark.usefixtures("file")
+def test_a_run_keeps_no_file_from_the_folder_of_the_client() -> None:
+    Path("sunder-client").mkdir()
+    Path("sunder-client/.env").write_text("PASSWORD=1")
+    printed(["run", "--dry-run"])
+    assert plugins.copies(resolve({"system": "tiny"}))[0].keys() == {"sunder.yaml", "server.py"}
 
 
 def test_a_file_that_the_environment_names_is_built_too(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
