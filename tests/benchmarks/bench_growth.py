@@ -58,7 +58,7 @@ def main() -> None:
     with TemporaryDirectory() as code, TemporaryDirectory() as folder:
         before, now = checked_out(BEFORE, code), Revision(ROOT)
         for revision in before, now:
-            revision.cpu_ms("run --time 5s --seed 1", folder)  # compiles the code
+            revision.cpu_ms("run --time 5s --nemesis none --seed 1", folder)  # compiles the code
         if what == "run":
             compare_runs(before, now, folder)
         else:
