@@ -70,6 +70,8 @@ class Written(msgspec.Struct, frozen=True):
     """The version of the coordinator's ring."""
     at_home: bool
     """Whether W home replicas had the write themselves, without hints."""
+    seen_ns: dict[str, int]
+    """When a check first saw the write on each node."""
 
 
 class Invariants:
@@ -142,12 +144,13 @@ class Invariants:
         query = write.request.query
         w, pw = (int(query.get(quorum) or setting(node, key, quorum)) for quorum in ("w", "pw"))
         value = [v for v in record.versions if not v.deleted and v.body == write.request.body]
-        at_home = True
+        at_home, seen_ns = True, dict[str, int]()
         for group in find_home_replicas(node, key):
             have: list[str] = []
             for home in self._copies.put_synced_first(group, key):
                 if len(have) < max(w, pw) and self._copies.has(home, key, record):
                     have.append(home)
+                    seen_ns[home] = self._now_ns()
             if len(have) < pw and not node.ring.version and not self._is_excused(name):
                 self._report_broken("unsafe-write", name, key, value, f"{_only(have)} (PW={pw})")
             if len(have) >= w:
@@ -162,7 +165,7 @@ class Invariants:
         later = [each for each in self._written.get(key, ()) if missing(node, key, record, each.record)]
         self._written[key] = [
             *later,
-            Written(record, w, self._now_ns(), node.ring.state.replaced, node.ring.version, at_home),
+            Written(record, w, self._now_ns(), node.ring.state.replaced, node.ring.version, at_home, seen_ns),
         ]
 
     def _check_read(self, name: str, read: invariants.Answered) -> None:
@@ -203,9 +206,7 @@ class Invariants:
         any_, primaries = quorums
         # Fallback nodes without a copy cannot know whether the key exists. So they count for reads only if some node in
         # reach had a copy all the time.
-        began_ns = self._now_ns() - timeout_ms * 1_000_000
-        old = [written.record for written in self._written.get(key, ()) if written.at_ns < began_ns]
-        known = any(self._copies.holds(other, key, record) for record in old for other in reached)
+        known = self._has_held(reached, key, self._now_ns() - timeout_ms * 1_000_000)
         counted = reached if config.sloppy and config.hinted_handoff and (known or not reads) else at_home
         if len(counted) < any_ or len(at_home) < primaries:
             return
@@ -213,6 +214,19 @@ class Invariants:
         allowed = NEEDLESS_MAX + self._succeeded // SUCCESSES_PER_FAILURE
         if self._needless > allowed and not self._reported["needless-failures"]:
             self._report_broken("needless-failures", name, None, (), f"{self._needless} requests")
+
+    def _has_held(self, nodes: Collection[str], key: bytes, since_ns: int) -> bool:
+        """Whether one of the nodes has a write of the key, and was seen with it before this time.
+
+        The time of the write does not show that, because a partition may have delayed the copy.
+        """
+        seen_ns = [
+            written.seen_ns.setdefault(node, self._now_ns())
+            for written in self._written.get(key, ())
+            for node in nodes
+            if self._copies.holds(node, key, written.record)
+        ]
+        return any(each < since_ns for each in seen_ns)
 
     # Copies that a node gives up
 

@@ -165,3 +165,19 @@ def test_a_value_that_is_only_not_synced_is_not_called_missing() -> None:
 
     [broken] = reported(delete_hint_early)
     assert broken.why.endswith("has not synced it to its disk yet")
+
+
+@pytest.mark.parametrize(("again_ns", "kinds"), [(0, []), (2_000_000_000, ["needless-failures"])])
+def test_a_read_may_fail_if_the_only_copy_in_reach_has_just_arrived(again_ns: int, kinds: list[str]) -> None:
+    async def deliver_late(s: Scene) -> None:
+        late, *others = await s.homes("y")
+        links = {link for a in others for b in s.nodes.keys() - others for link in ((a, b), (b, a))}
+        await s.world.inject(Partition("halves", tuple(sorted(links)), "drop"))
+        assert (await s.ask(others[0], "PUT", "/kv/b/y", b'{"id":6}')).status == 204
+        await s.world.sleep(5_000_000_000)
+        s.nodes[late].replica.join(b"b/y", s.nodes[others[0]].replica.load(b"b/y"))
+        for wait_ns in (100_000_000, again_ns):
+            await s.world.sleep(wait_ns)
+            invariant(s, invariants.Failed(b"b/y", request("GET")), late, times=NEEDLESS_MAX + 1)
+
+    assert [broken.kind for broken in reported(deliver_late)] == kinds
