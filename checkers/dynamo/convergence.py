@@ -340,7 +340,9 @@ def _different_digests(
     ]
     healed = look.at_ns / 1e9 - time.differed_seconds
     limit = f"the faults ended at {healed:.2f} s, so the deadline to agree was at {healed + seconds:.2f} s"
-    limit += "; sunder found no key whose values differ" * (not keys_differ)
+    limit += "; the values that sunder compared agree, so only the digests are known to differ" * (
+        not keys_differ
+    )
     steps += [(o, limit) for o in look.proof[-1:]]
     return [anomaly("digests-differ", None, message, steps)]
 

@@ -123,7 +123,7 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
         case "processes":
             return "exits and restarts"
         case "digest":
-            return "a hash of the data in each token range"
+            return "a hash of each token range"
         case "exchanged":
             return f"{answer}"
         case "agreement":

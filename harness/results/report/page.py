@@ -226,6 +226,13 @@ def _when(run: RunData, anomaly: Anomaly) -> str:
     during = (
         f". Faults during that time: {join_items(faults, FAULTS_MAX)}" if faults else ". No fault was active"
     )
+    ended = [
+        (f.healed_ns, f.label)
+        for f in run.faults
+        if f.injected and f.healed_ns and f.healed_ns <= asked[0].invoke.time
+    ]
+    if ended and not faults:
+        during += f"; the last one had ended at {seconds(max(ended)[0])}: {max(ended)[1]}"
     # An earlier fault may be the cause, and another tool may not have recorded its faults.
     if all(o.index >= run.healed for o in proof.values()) or not (run.faults or run.history.phases):
         during = ""

@@ -138,7 +138,7 @@ def brief(o: Operation, key: Any, say: FormatIds) -> str:
         return cut(str(transaction.read_transaction(o)), LABEL_MAX)
     if o.process == NEMESIS:
         asked = cut(fault_text.label(o), LABEL_MAX)
-    elif o.invoke.value is None and o.type == "ok":
+    elif (o.invoke.value is None or o.f == "watch") and o.type == "ok":
         return f"{o.f} → {cut(result_text(o, key, say), LABEL_MAX)}"
     else:
         asked = o.f if o.invoke.value is None else f"{o.f} {plain(o.invoke.value, LABEL_MAX - 8)}"
