@@ -36,7 +36,7 @@ def test_the_page_leads_with_bugs_writes_siblings_and_convergence_times(
     assert (
         page.rfind('class="bug ')
         < writes
-        < page.index(" unresolved; ")
+        < page.index(" left unresolved by mistake; ")
         < page.index("within which the replicas agreed")
         < page.index("What was tested")
     )
