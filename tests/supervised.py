@@ -35,7 +35,13 @@ def supervise(*words: str | Path, seed: int = 1, **variables: str) -> End:
     }
     start = Start(
         seed=seed,
-        machine=Machine(name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links),
+        machine=Machine(
+            name=CONTROLLER,
+            address=CONTROLLER_ADDRESS,
+            mounts=(*mounts,),
+            links=links,
+            files=roots.list_users(["packaged"]),
+        ),
         command=Command(words=(*map(str, words),), environment=environment, folder=str(ROOT)),
     )
     with scratch.folder("lockstep") as folder:

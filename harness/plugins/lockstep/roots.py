@@ -93,7 +93,7 @@ def plan_on_machine(packages: Sequence[str], command: str, folders: Iterable[Pat
         links=links
         | {"/var/run": "/run"}
         | {f"{PROGRAMS}/{word}": str(path) for word, path in programs.items()},
-        files=_list_users(layer.users),
+        files=list_users(layer.users),
         command=Command(words=(), environment=environment, folder=FOLDER),
         software=layer.software,
     )
@@ -105,8 +105,11 @@ def _mount_site() -> list[Mount]:
     return [Mount(f"{SITE}/{each.name}", (str(each.resolve()),)) for each in places]
 
 
-def _list_users(names: Sequence[str]) -> dict[str, bytes]:
-    """Returns the lists of users and groups of this machine, with further names."""
+def list_users(names: Sequence[str]) -> dict[str, bytes]:
+    """Returns the lists of users and groups of this machine, with further names.
+
+    Nobody has a password. Otherwise `su` would need /etc/shadow, which lacks the new names, and which only root can read.
+    """
     files: dict[str, bytes] = {}
     for path, line in (
         ("/etc/passwd", "{0}:x:{1}:{1}::/var/lib/{0}:/bin/sh\n"),
@@ -117,7 +120,7 @@ def _list_users(names: Sequence[str]) -> dict[str, bytes]:
         added = (
             line.format(name, number) for number, name in enumerate(names, FIRST_USER) if name not in known
         )
-        files[path] = "".join([text, *added]).encode()
+        files[path] = "".join([text, *added]).replace(":x:", ":*:").encode()
     return files
 
 

@@ -103,6 +103,11 @@ def test_setpriv_can_change_the_groups_after_the_user() -> None:
     assert supervise("setpriv", "--reuid", "4", "--clear-groups", "true").status == 0
 
 
+@pytest.mark.parametrize("user", ["nobody", "packaged"])
+def test_su_changes_to_a_user_of_the_machine_or_of_a_package(user: str) -> None:
+    assert supervise("su", user, "-s", "/bin/sh", "-c", f"test $(id -un) = {user}").status == 0
+
+
 def test_a_machine_has_its_address_on_eth0(capfd: pytest.CaptureFixture[str]) -> None:
     code = (
         "import os, socket as s; os.system('hostname -I'); print(s.if_nameindex(), s.if_nametoindex('eth0'))"
