@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager
@@ -50,6 +51,11 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
     variable: str = ""
     """For sunder's own store: the environment variable that makes a new process use the code of a copy."""
 
+    @property
+    def client_folder(self) -> str:
+        """Where the source of a client program is, relative to the root."""
+        return str(Path(self.project).parent / CLIENT_FOLDER)
+
     def covers(self, settings: Settings) -> bool:
         """Whether this repository has the code that a run tests, and repeating the run can compare its commits."""
         world = find_world(settings.world)
@@ -58,10 +64,15 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
         return not world.simulated if self.build else not needs_real_nodes(DATABASES[settings.system])
 
     def with_checks(self, files: Iterable[Path]) -> Repository:
-        """Returns the repository with these files as those of the test. Ignores files elsewhere.
+        """Returns the repository with these files, and the source of the client program, as those of the test.
 
+        Ignores files elsewhere, and what git ignores in the client's folder, such as the output of its build.
         Raises UsageError if one of them would lead from a copy of the repository back to the checkout.
         """
+        sources = git(
+            self.root, "ls-files", "-zco", "--exclude-standard", "--", self.client_folder, check=False
+        )
+        files = [*files, *(self.root / name for name in sources.split("\0"))]
         inside = [
             path for path in map(Path.resolve, files) if path.is_relative_to(self.root) and path.is_file()
         ]
@@ -213,7 +224,7 @@ class Checkout:
             # A commit may be older than the test. It then gets the files of the test as they are today.
             for name in self._list_missing_checks():
                 (self.copy / name).parent.mkdir(parents=True, exist_ok=True)
-                (self.copy / name).write_bytes((self.repository.root / name).read_bytes())
+                shutil.copy(self.repository.root / name, self.copy / name)
                 lent.append(self.copy / name)
             self.has_built = True
             self.repository.run_build(self.copy, go_on)
@@ -225,8 +236,8 @@ class Checkout:
 
     def _list_missing_checks(self) -> list[str]:
         """A commit with its own client program needs no file of today's. The mix might not compile."""
-        client = Path(self.repository.project).parent / CLIENT_FOLDER
-        has_client = self.git("ls-files", "--", str(client))
+        client = self.repository.client_folder
+        has_client = self.git("ls-files", "--", client, ":!*.md")
         return [
             name
             for name in self.repository.checks
@@ -277,7 +288,7 @@ class Checkout:
 
     def changes_only_checks(self, commit: str) -> bool:
         """Whether the commit changes how the database is tested, but neither its code nor how its nodes start."""
-        checks = (f":!{path}" for path in self.repository.checks)
+        checks = (f":!{path}" for path in (*self.repository.checks, ".github", "*.gitignore"))
         if self.git("diff", "--name-only", f"{commit}~1", commit, "--", *self.paths, *checks):
             return False
         if not self.git(

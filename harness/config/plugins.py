@@ -529,12 +529,7 @@ def files() -> dict[Path, set[str]]:
 
 
 def list_test_files() -> list[Path]:
-    """Returns the files of `files`, the projects, their compose files, and the source of their client programs."""
-    sources = (file for each in list_projects() for file in sorted((each.folder / CLIENT_FOLDER).rglob("*")))
-    return [*_list_descriptions(), *sources]
-
-
-def _list_descriptions() -> list[Path]:
+    """Returns the files of `files`, the projects, and their compose files."""
     named = (
         (each.folder, name) for each in list_projects() for name in (each.path.name, each.content.compose)
     )
@@ -567,9 +562,7 @@ def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
     files are left out, because they may contain passwords.
     """
     own = [Path(name) for name in list_plugins() if _is_python_file(name) or is_project_file(name)]
-    found = {
-        name: path.read_bytes() for path, name in own_files.name_files(_list_descriptions(), own).items()
-    }
+    found = {name: path.read_bytes() for path, name in own_files.name_files(list_test_files(), own).items()}
     if settings.compose and Path(settings.compose).is_file():
         found[Path(settings.compose).name] = Path(settings.compose).read_bytes()
     opened, sent = {file for plugin in files() for file in _READ.get(plugin, ())}, set[bytes]()
@@ -577,7 +570,7 @@ def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
         with suppress(UsageError):  # the run itself reports this problem
             read, sent = watch_nodes(make_test(settings))
             opened |= read
-    missing: list[str] = []
+    missing = [f"{CLIENT_FOLDER}/" for each in list_projects() if (each.folder / CLIENT_FOLDER).is_dir()]
     for path, name in own_files.name_files(opened, own).items():
         if name in found or path.suffix == ".pyc" or "site-packages" in path.parts:
             continue

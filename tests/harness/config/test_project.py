@@ -1,6 +1,7 @@
 """`sunder.yaml` describes a database once, and every command reads it."""
 
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -171,6 +172,9 @@ def test_the_commit_that_adds_the_test_is_not_guilty(file: Path) -> None:
     file.unlink()
     commit()
     file.write_text(PROJECT)
+    Path(".github/workflows").mkdir(parents=True)
+    Path(".github/workflows/sunder.yml").touch()
+    Path(".gitignore").write_text("runs/")
     commit()
     repository = find_repository(read_project(file))
     assert repository is not None
@@ -184,12 +188,15 @@ def test_an_old_commit_borrows_the_source_of_the_client_if_it_has_none(file: Pat
     if has_client:
         Path("sunder-client/main.go").touch()
     commit()
-    Path("sunder-client/wire/http.go").touch()
+    Path("sunder-client/wire/build").touch(0o755)
+    Path(".gitignore").write_text("*.d")
+    Path("sunder-client/wire/client.d").write_text(f"{Path.cwd()}/main.rs")
     printed(["run", "--dry-run"])
     repository = find_repository(read_project(file))
     assert repository is not None
     with copy_repository(repository.with_checks(plugins.list_test_files())) as checkout, checkout.at("HEAD"):
-        assert (checkout.copy / "sunder-client/wire/http.go").exists() is not has_client
+        assert os.access(checkout.copy / "sunder-client/wire/build", os.X_OK) is not has_client
+        assert not (checkout.copy / "sunder-client/wire/client.d").exists()
 
 
 @pytest.mark.usefixtures("file")
@@ -197,7 +204,8 @@ def test_a_run_keeps_no_file_from_the_folder_of_the_client() -> None:
     Path("sunder-client").mkdir()
     Path("sunder-client/.env").write_text("PASSWORD=1")
     printed(["run", "--dry-run"])
-    assert plugins.copies(resolve({"system": "tiny"}))[0].keys() == {"sunder.yaml", "server.py"}
+    kept, left_out = plugins.copies(resolve({"system": "tiny"}))
+    assert kept.keys() == {"sunder.yaml", "server.py"} and left_out == ["sunder-client/"]
 
 
 def test_a_file_that_the_environment_names_is_built_too(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
