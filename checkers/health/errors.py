@@ -61,8 +61,8 @@ _UNANSWERED = re.compile(r"time.?out|timed out|no answer|deadline", re.IGNORECAS
 _OUTDATED = re.compile(r"wrong last sequence|^BadVersionError")
 """Matches the errors of conditional writes. They lose a race only if another write of the key succeeds meanwhile."""
 
-_ENDED = re.compile(r"closed|reset|ended|eof|cancel", re.IGNORECASE)
-"""Matches the errors of a stream that has ended."""
+_ENDED = re.compile(r"closed|(?<!p)reset|(?<!p)ended|eof|cancel", re.IGNORECASE)
+"""Matches the errors of a stream that has ended, also inside the names of exceptions, but not "suspended" or "preset"."""
 
 _ROLE = re.compile(r"read.?only|standby|replica|follower|leader|primary|master|moved|redirect", re.IGNORECASE)
 """Matches the errors with which a node refuses writes by design."""
@@ -230,7 +230,7 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
         asker = client, kind = identify_client(header, op.process), kind_of(op) if op.f == "txn" else op.f
         if op.type == "ok":
             served_ns[asker], refusals[asker] = op.invoke.time, 0
-            serving.setdefault((op.node, op.f), op.index)
+            serving[op.node, op.f] = min(op.end, serving.get((op.node, op.f), op.end))
             if op.meta.get("opened"):
                 streams_ns[client, op.key] = op.invoke.time
             continue
@@ -266,13 +266,17 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
 
 
 def _has_role(history: History, op: Operation, serving: Mapping[tuple[str | None, str], int]) -> bool:
-    """Whether its node's role explains a failure. A standby is one only until it serves anything."""
-    error = error_of(op)
-    if (op.type == "fail" and (op.node, op.f) not in serving) or _ROLE.search(error):
+    """Whether its node's role explains a failure of a client that this node never serves.
+
+    A read replica refuses for certain, or names its role. A standby may refuse in any words, until it serves anything.
+    """
+    if op.type == "fail" and (op.node, op.f) not in serving:
         return True
-    has_served = any(node == op.node and index < op.index for (node, _), index in serving.items())
-    is_refusal = not (_UNANSWERED.search(error) or _ENDED.search(error))
-    return is_refusal and not has_served and op.node in list_standbys(history, at_first=True)
+    if _UNANSWERED.search(error := error_of(op)):
+        return False
+    has_served = any(node == op.node and end < op.index for (node, _), end in serving.items())
+    is_standby = not has_served and op.node in list_standbys(history, at_first=True)
+    return bool(_ROLE.search(error)) or (is_standby and not _ENDED.search(error))
 
 
 def _find_lost_races(history: History) -> set[int]:

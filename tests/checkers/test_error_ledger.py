@@ -194,10 +194,17 @@ def test_a_standby_may_refuse_until_it_has_served() -> None:
     formed = {"writer": "n1", "saw": ["n1"], "standbys": ["n2", "n3"]}
     refusal, takeover = ask(1, "status 500", client=1), pair(1, 2, "get", node="n2")
     assert Ledger(tell(refusal, takeover, formed=formed)).sum_accounts() == {"not yet served": 1}
-    for before, error in (([], "ReadTimeout"), ([], "EOF"), (takeover, "status 500")):
+    for before, error in (
+        ([], "ReadTimeout"),
+        ([], "EOF"),
+        (takeover, "status 500"),
+        (takeover, "timeout waiting for replica"),
+    ):
         write = ask(2, error, "put", client=1, outcome="info")
         assert Ledger(tell(before, write, formed=formed)).sum_accounts() == {"open": 1}
     assert Ledger(tell(takeover, refusal, formed=formed)).sum_accounts() == {"open": 1}
+    meanwhile = [takeover[0], *ask(1, "node is suspended", "put", client=1, outcome="info"), takeover[1]]
+    assert Ledger(tell(meanwhile, formed=formed)).sum_accounts() == {"not yet served": 1}
 
 
 def test_a_node_that_serves_must_read_every_key_in_the_end() -> None:
