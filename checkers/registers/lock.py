@@ -153,7 +153,11 @@ def _holders(key: Any, ops: list[Operation], *, ordered: bool) -> list[Anomaly]:
             if op.f == "release":
                 if holder is None and next_running("acquire") is None:
                     was_shared = found and found[-1].kind == "two-holders"
-                    why = "it had been released already" if was_shared else "nobody held it"
+                    why = (
+                        "nobody held it any more; it had two holders just before"
+                        if was_shared
+                        else "nobody held it"
+                    )
                     message = f"client {op.process} released {_name_lock(key)}, although {why}"
                     found.append(anomaly("not-held", key, message, [(op, "released the lock")]))
                 holder = None

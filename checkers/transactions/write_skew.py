@@ -28,12 +28,12 @@ class WriteSkew(Checker):
             if len(inserted) > 1:
                 message = (
                     f"write skew: both rows of {key} were inserted, "
-                    "although each transaction had checked that the other row did not exist"
+                    "although each transaction had checked that the other row did not exist; no serial order allows that"
                 )
                 steps = [
                     (
                         op,
-                        f"one transaction, declared as serializable: found no row {other.invoke.value}, "
+                        f"one transaction: found no row {other.invoke.value}, "
                         f"inserted row {op.invoke.value}, committed",
                     )
                     for op, other in permutations(inserted[:2])

@@ -138,10 +138,9 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
             return _plain(answer)
         case "watch":
             changes = ids(f"{change[2]} at {change[0]}" for change in answer) if answer else "no changes"
-            return (
-                f"{changes}; complete up to position {op.meta['until']}" if op.meta.get("until") else changes
-            )
-        case "put" | "cas" | "delete" if "revision" in done.meta:
+            limits = {"compacted": op.meta.get("compacted"), "complete": op.meta.get("until")}
+            return "; ".join([changes, *(f"{what} up to {at}" for what, at in limits.items() if at)])
+        case "put" | "cas" | "delete" if done.meta.get("revision") is not None:
             return f"ok, at position {done.meta['revision']}"
         case "acquire" | "send" if answer is not None:
             return f"{'token' if op.f == 'acquire' else 'offset'} {answer}"

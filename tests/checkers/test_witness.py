@@ -160,3 +160,22 @@ def test_an_operation_with_two_roles_appears_once_with_both() -> None:
 def test_the_examination_of_a_witness_is_saved() -> None:
     found = judged(ROLLED_BACK, "lost_writes")
     assert msgspec.json.decode(msgspec.json.encode(found), type=Anomaly) == found
+
+
+def test_a_watch_says_which_positions_its_answer_covers() -> None:
+    history = parse(
+        """
+        0 invoke put 1 key=x
+        0 ok     put 1 key=x revision=45
+        0 invoke put 2 key=x
+        0 ok     put 2 key=x revision=null
+        1 invoke watch 0 key=x
+        1 ok     watch [] key=x compacted=40 until=50
+        """
+    )
+    lines = witness_lines(Anomaly(kind="missed", message="", key="x", witness=(0, 2, 4)), history)
+    assert [line.rpartition("  ")[2] for line in lines] == [
+        "put 1 to x -> ok, at position 45",
+        "put 2 to x -> ok",
+        "watch x from the beginning -> no changes; compacted up to 40; complete up to 50",
+    ]

@@ -99,6 +99,7 @@ def test_different_digests_are_judged_only_after_enough_time(
     [found] = [v for v in result.checks if v.checker == "convergence"]
     assert found.valid is valid, found
     assert ("digests-differ" in [a.kind for a in found.anomalies]) is (valid is Valid.INVALID)
+    assert ("only the digests are known to differ" in str(found.anomalies)) is (valid is Valid.INVALID)
 
 
 @pytest.mark.parametrize("workload", ["cart", "set", "register", "sessions", "deletes"])

@@ -171,6 +171,8 @@ def test_the_witness_says_when_a_write_was_lost_and_guesses_no_cause() -> None:
     text = first_screen(Anomaly(kind="phantom", key="x", message="nobody wrote 7", witness=(read,)))
     assert f"When: {found}, after recovery." in text
     assert "No fault was active" not in text
+    text = first_screen(Anomaly(kind="phantom", key="x", message="wrong answer", witness=(put,)))
+    assert re.search(r"No fault was active; the last one had ended at \S+ s: kill n1", text)
 
 
 def test_only_a_command_with_a_placeholder_needs_to_be_completed(run: History) -> None:
