@@ -47,6 +47,6 @@ def capsule(path: Path, output: Path | None) -> int:
     if saved.not_copied:
         screen.note(
             f"the capsule lacks {', '.join(saved.not_copied)}, which may be large or secret: "
-            "your client reads them, so send them yourself"
+            "your client needs them, so send them yourself"
         )
     return exits.VALID
