@@ -48,7 +48,7 @@ BREAKAGES = {
 }
 
 
-@pytest.mark.nightly
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_generated_test_passes_and_can_fail(kind: str, tmp_path: Path) -> None:
     file = written(kind, tmp_path)

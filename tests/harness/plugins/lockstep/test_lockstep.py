@@ -285,7 +285,8 @@ def test_the_missing_fsync_of_the_go_example_is_found_replayed_and_shrunk(tmp_pa
     assert "REPRODUCED  byte for byte" in printed and "changed since" not in printed
     assert "SHRUNK" in sunder(f"{shrink} --budget 15m", place)
     assert 0 < (place / "test_loss.py").read_text().count("'f':") <= 20
-    assert "Lost write" in run_tests("test_loss.py", at=place).stdout
+    # The small case may lose the write on one node only, which makes it a stale read.
+    assert "returned no value, although the put of" in run_tests("test_loss.py", at=place).stdout
 
 
 @pytest.mark.nightly
