@@ -60,7 +60,9 @@ RUN = (
     Part("fast", "the README's test command", Suite(), "compose"),
     Part("lint", "linters", ("ruff check .", "ruff format --check .", "lint-imports", "deptry ."), "tools"),
     Part("types", "pyright", ("pyright --threads",), "tools"),
-    Part("slow", "slower tests without containers", Suite("slow", options="--dist load"), "compose tools"),
+    Part(
+        "slow", "slower tests without containers", Suite("slow", options="--dist worksteal"), "compose tools"
+    ),
     Part("browser", "the site and the reports in a browser", Suite("browser"), "browser tools site"),
     Part(
         "fooling-sample",
