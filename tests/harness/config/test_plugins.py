@@ -43,7 +43,7 @@ BREAKAGES = {
     "workload": [('meta={"context": replaces}', 'meta={"context": []}')],
     "checker": [
         ("value not in asked or", "value in asked and"),
-        ('"" if reads else "nothing was read"', '""'),
+        ("Scope.of(reads,", "Scope.of(history.client,"),
     ],
 }
 
