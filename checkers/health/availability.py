@@ -314,7 +314,7 @@ def _stopped_working(history: History) -> str:
     served_ns, refused_ns, counts = dict[str, int](), dict[str, int](), Counter[str]()
     for op in history.client:
         if op.parent is None and isinstance(op.process, int):
-            times, kind = served_ns if op.type == "ok" else refused_ns, kind_of(op) if op.f == "txn" else op.f
+            times, kind = served_ns if op.type == "ok" else refused_ns, kind_of(op)
             times[kind] = max(times.get(kind, 0), op.end_ns)
             counts[kind] += history.weigh(op) * (op.type == "ok")
     for kind, since_ns in served_ns.items():

@@ -227,7 +227,7 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
     for op in history.client:
         if op.parent is not None:
             continue
-        asker = client, kind = identify_client(header, op.process), kind_of(op) if op.f == "txn" else op.f
+        asker = client, kind = identify_client(header, op.process), kind_of(op)
         if op.type == "ok":
             served_ns[asker], refusals[asker] = op.invoke.time, 0
             serving[op.node, op.f] = min(op.end, serving.get((op.node, op.f), op.end))

@@ -71,7 +71,7 @@ def _is_write(op: Operation) -> bool:
     return (
         op.parent is None
         and op.f not in ("acquire", "release", *MAY_CHANGE_NOTHING)
-        and (kind_of(op) if op.f == "txn" else op.f) not in READS
+        and kind_of(op) not in READS
     )
 
 

@@ -247,14 +247,14 @@ def _kinds(operations: Sequence[Operation]) -> dict[str, list[Operation]]:
     """Groups operations by their kind. Returns nothing if there is only one."""
     found: defaultdict[str, list[Operation]] = defaultdict(list)
     for op in operations:
-        found[kind_of(op) if op.f == "txn" else op.f].append(op)
+        found[kind_of(op)].append(op)
     return found if len(found) > 1 else {}
 
 
 def kind_of(op: Operation) -> str:
-    """Returns the kind of a transaction. There are several, because a database may refuse only some of them."""
+    """Returns the kind of an operation. Transactions have several, because a database may refuse only some of them."""
     asked: Any = op.invoke.value
-    if type(asked) is not list:
+    if op.f != "txn" or type(asked) is not list:
         return op.f
     steps = cast("list[Any]", asked)
     if all(type(step) is list and step[:1] == ["r"] for step in steps):

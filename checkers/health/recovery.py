@@ -45,7 +45,7 @@ def _list_kinds(history: History, op: Operation) -> list[str]:
         return []
     if op.f == "put" and not (op.key is None or history.is_excerpt or is_known(history.header, op)):
         return [op.f, f"{op.f} of {op.key}"]
-    return [kind_of(op) if op.f == "txn" else op.f]
+    return [kind_of(op)]
 
 
 def _find_failing_kinds(history: History, faults: list[Operation], healed_ns: int) -> Iterator[Anomaly]:
