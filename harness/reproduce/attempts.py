@@ -28,9 +28,10 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.judging import resource_limits
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
-from sunder.harness.reproduce import inputs, replaying
+from sunder.harness.reproduce import inputs, refusals, replaying
 from sunder.harness.results import run_folder
 from sunder.history.limits import short
+from sunder.nemeses.pacing import reconnect_events
 
 ORIGINAL = 0
 """The number of the attempt with the failure's own seed. Attempt N adds N to this seed."""
@@ -83,6 +84,28 @@ class Original(msgspec.Struct, frozen=True):
             tuple(replaying.find_ineffective_faults(result)) if is_shrunk else None,
             tuple(each.checker for each in result.checks if each.fails and declared.get(each.checker)),
         )
+
+    def prepare(
+        self, source: inputs.Input, settings: Settings, seconds_max: float | None = None
+    ) -> Callable[[int], tuple[Attempt, Result]]:
+        """Returns a function that makes the attempt with a number, and judges it. See `replaying.replay` for the errors."""
+        run = replaying.prepare(source, settings, seconds_max=seconds_max)
+
+        def run_control(number: int) -> Result:
+            whole = source.pace(settings.world)
+            schedule = reconnect_events(msgspec.structs.replace(whole, faults=()), whole)
+            control = inputs.Input(name=source.name, settings=source.settings, schedule=schedule)
+            return replaying.prepare(control, settings, seconds_max=seconds_max)(number)
+
+        def make(number: int) -> tuple[Attempt, Result]:
+            attempt = self.judge(number, result := run(number))
+            needs_control = attempt.outcome == "unknown" and self.ineffective is not None
+            if needs_control and (both := refusals.apply_control(result, lambda: run_control(number))):
+                attempt = self.judge(number, both)
+                attempt = msgspec.structs.replace(attempt, message=attempt.message or refusals.MESSAGE)
+            return attempt, result
+
+        return make
 
     def judge(self, number: int, result: Result) -> Attempt:
         """Returns what the result of an attempt says about this failure."""
@@ -154,7 +177,7 @@ def repeat(
     world = find_world(build.own.get("world", settings.world))
     has_own_nodes = world.is_disposable and not world.simulated and "containers" not in build.own
     workers = min(workers if has_own_nodes else 1, len(numbers))
-    seconds_max = settings.time_seconds + settings.recovery_time_seconds
+    seconds_max = 2 * (settings.time_seconds + settings.recovery_time_seconds)  # with a control run
     seconds_max += START_SECONDS if world.simulated else NODES_START_SECONDS
     with scratch.folder("attempts") as folder, ExitStack() as stack:
         answers = stack.enter_context((folder / "answers").open("w+b"))
@@ -234,10 +257,10 @@ def _answer(request: _Request, answers: Path) -> None:
     assert source.result is not None, source.name
     result = msgspec.structs.replace(source.result, history=source.read_history() or source.result.history)
     original = Original.of(result, is_shrunk="shrunk_from" in source.environment)
-    run = replaying.prepare(inputs.retune(source, own), settings, seconds_max=resource_limits.SECONDS)
+    make = original.prepare(inputs.retune(source, own), settings, resource_limits.SECONDS)
     for number in request.numbers:
         with answers.open("ab") as file:
-            file.write(msgspec.json.encode(original.judge(number, run(number))) + b"\n")
+            file.write(msgspec.json.encode(make(number)[0]) + b"\n")
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ from sunder.harness.config import configuration, plugins
 from sunder.harness.config.project.place import FILE, find_file
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
-from sunder.harness.reproduce import replaying, series
+from sunder.harness.reproduce import series
 from sunder.harness.reproduce.attempts import Original, can_vary
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
@@ -58,14 +58,14 @@ def measure(settings: Settings, shrunk: Shrunk, folder: Path, seconds: float) ->
     if not find_world(settings.world).deterministic:
         return shrunk.rate  # shrinking ends with new attempts there
     original, end = Original.of(shrunk.result, is_shrunk=True), time.monotonic() + seconds
-    run = replaying.prepare(Input(name=str(folder), settings=settings, schedule=shrunk.schedule), settings)
+    make = original.prepare(Input(name=str(folder), settings=settings, schedule=shrunk.schedule), settings)
 
     def go_on(_: int) -> bool:
         return can_vary(settings) and time.monotonic() < end
 
     attempts = series.Series(
         "the build that was shrunk",
-        lambda numbers: (original.judge(n, run(n)) for n in takewhile(go_on, numbers)),
+        lambda numbers: (make(n)[0] for n in takewhile(go_on, numbers)),
         folder,
     )
     with suppress(KeyboardInterrupt):  # the test is still worth writing

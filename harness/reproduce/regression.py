@@ -11,7 +11,7 @@ from sunder.harness.config.plugins import load_all
 from sunder.harness.config.project.place import FILE, find_file
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Result
-from sunder.harness.reproduce import replaying, rounds
+from sunder.harness.reproduce import rounds
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original, can_vary
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import of_schedule, retune, settings_in
@@ -57,15 +57,16 @@ def replay_in_test(
         load(str(find_file() or name) if name == FILE else name, is_default=False)
     source = of_schedule(schedule, world)
     settings, source = settings_in(source, world, own), retune(source, own)
-    run = replaying.prepare(
+    run = Original((), unproved, ineffective, broken).prepare(
         replace(source, schedule=rounds.repeat_schedule(source.schedule, world)), settings
     )
     last: list[Result] = []
 
     def make(numbers: Sequence[int]) -> Generator[Attempt]:
         for number in numbers:
-            last[:] = [run(number)]
-            yield Original((), unproved, ineffective, broken).judge(number, last[0])
+            attempt, result = run(number)
+            last[:] = [result]
+            yield attempt
 
     series = Series("this build", make)
     series.extend([ORIGINAL])

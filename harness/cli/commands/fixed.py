@@ -26,7 +26,7 @@ from sunder.harness.config.registry import find_world
 from sunder.harness.judging.failure_names import find_worst
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.reproduce import attempts, inputs, series
+from sunder.harness.reproduce import attempts, inputs, refusals, series
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Build
 from sunder.harness.reproduce.confidence import LOOKS
 from sunder.harness.reproduce.series import Series
@@ -126,6 +126,11 @@ def fixed(
     else:
         screen.prose(f"before   {old}")
         screen.prose(f"after    {new}")
+        if refused := sum(each.message == refusals.MESSAGE for each in new.attempts.values() if each.number):
+            screen.prose(
+                f"refused  in {refused} of its attempts, {refusals.MESSAGE}. If it should have served them, compare "
+                "with the run from before shrinking."
+            )
         if certainty:
             screen.prose(
                 f"rarer    the failure has become rarer, with a certainty of {min(floor(certainty * 1e4), 9999) / 1e4:.2%}"
