@@ -69,7 +69,9 @@ class Durability(Checker):
                 if sum(has.values()) < wanted:
                     found.add("too-few-copies", [put.index], _explain, history, put, has, wanted, measured)
         undecided = ""
-        if counts.judged == 0:
+        if not counts.acknowledged:
+            undecided = "no put of a lasting value was acknowledged, so none could be judged"
+        elif not counts.judged:
             undecided = "no acknowledged put could be judged, because some home replicas were not observed after handoff"
         scope = Scope.of_answers(history, "put").counting(counts.judged, "writes")
         return conclude(history, self, found, undecided, counts=counts, scope=scope)

@@ -61,7 +61,9 @@ _UNANSWERED = re.compile(r"time.?out|timed out|no answer|deadline", re.IGNORECAS
 _OUTDATED = re.compile(r"wrong last sequence|^BadVersionError")
 """Matches the errors of conditional writes. They lose a race only if another write of the key succeeds meanwhile."""
 
-_ENDED = re.compile(r"closed|(?<!p)reset|(?<!p)ended|eof|cancel", re.IGNORECASE)
+_ENDED = re.compile(
+    r"(?i:closed|cancel)|(?<![A-Za-z])(?:reset|ended|eof|ENDED)|Reset|Ended|Eof|EOF|RESET|connreset"
+)
 """Matches the errors of a stream that has ended, also inside the names of exceptions, but not "suspended" or "preset"."""
 
 _ROLE = re.compile(r"read.?only|standby|replica|follower|leader|primary|master|moved|redirect", re.IGNORECASE)
