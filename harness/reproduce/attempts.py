@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from sunder.checkers.health import errors, maintenance
 from sunder.checkers.health.faults import describe_point, seen_after
@@ -57,6 +58,8 @@ class Attempt(msgspec.Struct, frozen=True):
     fingerprints: tuple[str, ...] = ()
     tested: tuple[str, ...] = ()
     """What it has tested of the things that another build may lack: points, maintenance operations and guarantees."""
+    refused: str = ""
+    """An operation that a fault has held up, if a control run had to show that the build serves it (refusals.py)."""
 
     def __str__(self) -> str:
         name = "the original seed" if self.number == ORIGINAL else f"attempt {self.number}"
@@ -93,17 +96,23 @@ class Original(msgspec.Struct, frozen=True):
 
         def run_control(number: int) -> Result:
             whole = source.pace(settings.world)
-            schedule = reconnect_events(msgspec.structs.replace(whole, faults=()), whole)
+            schedule = reconnect_events(replace(whole, faults=()), whole)
             control = inputs.Input(name=source.name, settings=source.settings, schedule=schedule)
             return replaying.prepare(control, settings, seconds_max=seconds_max)(number)
 
         def make(number: int) -> tuple[Attempt, Result]:
             attempt = self.judge(number, result := run(number))
             needs_control = attempt.outcome == "unknown" and self.ineffective is not None
-            if needs_control and (both := refusals.apply_control(result, lambda: run_control(number))):
-                attempt = self.judge(number, both)
-                attempt = msgspec.structs.replace(attempt, message=attempt.message or refusals.MESSAGE)
-            return attempt, result
+            if not needs_control or (refusal := refusals.find_refusal(result)) is None:
+                return attempt, result
+            control = run_control(number)
+            if control.verdict in (Valid.INVALID, Valid.HARNESS_ERROR):
+                attempt = self.judge(number, control)
+                return replace(attempt, message=f"without the faults: {attempt.message}"), control
+            if problem := refusals.explain_failed_control(result, control):
+                return replace(attempt, message=problem), result
+            attempt = self.judge(number, refusals.borrow_proofs(result, control))
+            return replace(attempt, refused=refusals.describe(refusal)), result
 
         return make
 
@@ -249,13 +258,13 @@ def _answer(request: _Request, answers: Path) -> None:
         plugins.load(name)
     source, own, planted = inputs.read(Path(request.run)), request.build.own, apply.current()
     settings = inputs.settings_in(source, own.get("world", source.settings.world), own)
-    settings = msgspec.structs.replace(settings, mutant=(planted and planted.mutant) or None)
+    settings = replace(settings, mutant=(planted and planted.mutant) or None)
     if not can_vary(settings):
         raise UsageError(
             f"all attempts {find_world(settings.world).where} are the same: choose another --world"
         )
     assert source.result is not None, source.name
-    result = msgspec.structs.replace(source.result, history=source.read_history() or source.result.history)
+    result = replace(source.result, history=source.read_history() or source.result.history)
     original = Original.of(result, is_shrunk="shrunk_from" in source.environment)
     make = original.prepare(inputs.retune(source, own), settings, resource_limits.SECONDS)
     for number in request.numbers:

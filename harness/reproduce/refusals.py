@@ -1,63 +1,94 @@
-"""Tells a build that rightly refuses operations during a fault from one that serves nothing.
+"""Tells a build that refuses operations during a fault from one that does not serve them at all.
 
 A bug may be that a node without a majority accepts a write. The shrunk run then has little more than this write. A correct
 build refuses it, so the run seems to test nothing. A control run decides: the same seed and operations, without the faults.
 """
 
-from collections.abc import Callable
-
 from msgspec.structs import replace
 
 from sunder.checkers.health.availability import fault_windows
-from sunder.checkers.health.errors import READS
+from sunder.checkers.health.errors import READS, Causes, identify_client, is_answer
+from sunder.checkers.health.failover import MAY_CHANGE_NOTHING
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.obligations import Status
 from sunder.checkers.registry import find_checker
-from sunder.checkers.verdict import Valid
 from sunder.harness.judging.result import Result
-from sunder.history.history import Operation
+from sunder.harness.reproduce.replaying import had_nothing_to_lose
+from sunder.history.history import NEVER, History, Operation
+from sunder.nemeses.schedule import select_scheduled_operations
 
-MESSAGE = "the build refused operations during a fault, and served them in a control run without faults"
 
-
-def apply_control(result: Result, run_control: Callable[[], Result]) -> Result | None:
-    """Returns the result with the control's proofs for the obligations that only refusals have left open.
-
-    Returns None if there are no such obligations, or if the control does not serve the refused kinds of operations.
-    """
-    windows = fault_windows(result.history)
-    refused = {
-        kind_of(op)
-        for op in _list_scheduled(result)
-        if op.type != "ok"
-        and any(begin < (op.complete or op.invoke).index and op.index < end for begin, end in windows)
-    }
-    if not refused or not (starved := _find_starved(result)):
+def find_refusal(result: Result) -> Operation | None:
+    """Returns an operation that a fault has held up, if such operations may explain why a run has tested too little."""
+    history, causes = result.history, Causes(result.history)
+    scheduled = _list_scheduled(history)
+    if any(_is_write(op) and not _is_served(op) and causes.is_calm(op) for op in scheduled):
+        return None  # for example, the build only starts more slowly
+    late = [op for op in history.client if op.index > history.phases.get("heal", NEVER)]
+    if {op.f for op in late} != {op.f for op in late if _is_served(op)}:
         return None
-    control = run_control()
-    served = {kind_of(op) for op in _list_scheduled(control) if op.type == "ok"}
-    if control.verdict not in (Valid.VALID, Valid.UNKNOWN) or not refused <= served:
+    if not _find_starved(result) or (had_nothing_to_lose(result) and not _has_written(history)):
         return None
+    ends = [end for _, end in fault_windows(history)]
+    held = (op for op in scheduled if not _is_served(op) or any(op.index < end < op.end for end in ends))
+    return next((op for op in held if not causes.is_calm(op)), None)
+
+
+def explain_failed_control(result: Result, control: Result) -> str:
+    """Says why the control does not show that the faults have caused the refusals. Returns "" if it does."""
+    with_faults, without = _list_scheduled(result.history), _list_scheduled(control.history)
+    if len(with_faults) != len(without):
+        return "the run and its control without faults have sent different operations"
+    never = (
+        op
+        for op, again in zip(with_faults, without, strict=True)
+        if not (_is_served(op) or _is_served(again))
+    )
+    return next((f"{describe(op)} fails even without the faults" for op in never), "")
+
+
+def borrow_proofs(result: Result, control: Result) -> Result:
+    """Returns the result with the control's proofs for the obligations that only lack successful operations."""
+    starved = _find_starved(result)
     met = {
         each.name: each for each in control.obligations if each.name in starved and each.status is Status.MET
     }
     return replace(result, obligations=tuple(met.get(each.name, each) for each in result.obligations))
 
 
+def describe(op: Operation) -> str:
+    return f"the {op.f} via {op.node}" if op.node else f"the {op.f}"
+
+
 def _find_starved(result: Result) -> set[str]:
     """Returns the open obligations that only lack successful operations."""
-    proofs = [each for verdict in result.checks for each in verdict.proofs if each.obligation == "load"]
-    if not all(each.is_met or each.is_untested for each in proofs):
-        return set()  # for example, the final reads have failed
-    # If a write was acknowledged, a checker may have no verdict because it cannot rule out a loss.
-    has_written = any(op.type == "ok" and kind_of(op) not in READS for op in _list_scheduled(result))
+    unproved = {
+        each.name: find_checker(each.checker) for each in result.obligations if each.status is Status.OPEN
+    }
+    if _has_written(result.history):  # a checker may lack a verdict because it cannot rule out a loss
+        return unproved.keys() & {"load"}
     return {
-        each.name
-        for each in result.obligations
-        if each.status is Status.OPEN
-        and (each.name == "load" or (not has_written and find_checker(each.checker).subject == "answers"))
+        name
+        for name, checker in unproved.items()
+        if name == "load"
+        or checker.subject == "answers"
+        or (checker.subject, checker.finds) == ("replicas", "loss")
     }
 
 
-def _list_scheduled(result: Result) -> list[Operation]:
-    return [op for op in result.history.client if op.parent is None and isinstance(op.process, int)]
+def _list_scheduled(history: History) -> list[Operation]:
+    """Returns the operations of the schedule, client by client. So their order is the same in each run."""
+    own = (op for op in select_scheduled_operations(history) if isinstance(op.process, int))
+    return sorted(own, key=lambda op: identify_client(history.header, op.process))
+
+
+def _has_written(history: History) -> bool:
+    return any(op.type == "ok" and _is_write(op) for op in _list_scheduled(history))
+
+
+def _is_write(op: Operation) -> bool:
+    return kind_of(op) not in (*READS, *MAY_CHANGE_NOTHING)
+
+
+def _is_served(op: Operation) -> bool:
+    return op.type == "ok" or is_answer(op)

@@ -26,10 +26,11 @@ from sunder.harness.config.registry import find_world
 from sunder.harness.judging.failure_names import find_worst
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.reproduce import attempts, inputs, refusals, series
+from sunder.harness.reproduce import attempts, inputs, series
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Build
 from sunder.harness.reproduce.confidence import LOOKS
 from sunder.harness.reproduce.series import Series
+from sunder.history.limits import printable
 
 ANSWERS = {
     "fixed": ("green", exits.VALID),
@@ -126,10 +127,10 @@ def fixed(
     else:
         screen.prose(f"before   {old}")
         screen.prose(f"after    {new}")
-        if refused := sum(each.message == refusals.MESSAGE for each in new.attempts.values() if each.number):
+        if refused := [each.refused for each in new.attempts.values() if each.number and each.refused]:
             screen.prose(
-                f"refused  in {refused} of its attempts, {refusals.MESSAGE}. If it should have served them, compare "
-                "with the run from before shrinking."
+                f"refused  in {len(refused)} of these attempts, a fault held up operations such as {printable(refused[0])}, "
+                "so little was tested. If the build should have served them, repeat this with the run before shrinking."
             )
         if certainty:
             screen.prose(

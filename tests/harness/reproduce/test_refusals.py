@@ -1,14 +1,29 @@
 """A fix may refuse the operations of a shrunk run, but only because of its faults."""
 
+import shutil
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
-from commands import printed
+from commands import ROOT, printed, python
 
 import sunder
 from sunder.harness.databases.txdb import TxdbClient
 from sunder.harness.reproduce.regression import replay_in_test
+
+Spoil = Callable[[Callable[[Any], Any]], None]
+
+
+def append(value: int, *, seconds: float) -> dict[str, object]:
+    return {
+        "time": int(seconds * 1e9),
+        "thread": 0,
+        "f": "txn",
+        "key": None,
+        "value": [["append", "k0", value]],
+    }
+
 
 WRITE_WITHOUT_MAJORITY = {
     "format": "sunder-schedule",
@@ -21,13 +36,15 @@ WRITE_WITHOUT_MAJORITY = {
     "nodes": ["n1", "n2", "n3"],
     "concurrency": 1,
     "config": {"system": "txdb", "workload": "append", "nemesis": ["kill"], "nodes": 3},
-    "faults": [{"time": 1_000_000_000, "fault": {"fault": "kill", "nodes": ["n2", "n3"]}}],
-    "ops": [{"time": 4_000_000_000, "thread": 0, "f": "txn", "key": None, "value": [["append", "k0", 1]]}],
+    "faults": [{"time": 2_000_000_000, "fault": {"fault": "kill", "nodes": ["n2", "n3"]}}],
+    "ops": [append(1, seconds=4)],
 }
 
 
-def run_regression_test() -> sunder.Result:
-    return replay_in_test(WRITE_WITHOUT_MAJORITY, failed=5, times=5, unproved=(), broken=["transactions"])
+def run_regression_test(**changes: object) -> sunder.Result:
+    return replay_in_test(
+        WRITE_WITHOUT_MAJORITY | changes, failed=5, times=5, unproved=(), broken=["transactions"]
+    )
 
 
 def test_a_regression_test_passes_if_its_only_write_is_refused_during_the_fault() -> None:
@@ -35,21 +52,52 @@ def test_a_regression_test_passes_if_its_only_write_is_refused_during_the_fault(
     assert result.verdict == "unknown" and not result.failures
 
 
-@pytest.mark.parametrize("defect", ["refuses all writes", "cannot read after a refusal"])
-def test_it_proves_nothing_if_more_is_refused(monkeypatch: pytest.MonkeyPatch, defect: str) -> None:
+@pytest.fixture
+def spoil(monkeypatch: pytest.MonkeyPatch) -> Spoil:
+    """Lets a function replace the answers to transactions."""
     perform = TxdbClient.perform
 
-    async def refuse(client: TxdbClient, f: str, key: Any, value: Any) -> Any:
-        if defect == "refuses all writes" and f == "txn" and value[0][0] == "append":
-            raise sunder.Definite("no leader")
-        answer = await perform(client, f, key, value)
-        if defect == "cannot read after a refusal" and answer == [["r", "k0", None]]:
-            raise sunder.Definite("no leader")
+    def install(change: Callable[[Any], Any]) -> None:
+        async def changed(client: TxdbClient, f: str, key: Any, value: Any) -> Any:
+            answer = await perform(client, f, key, value)
+            return change(answer) if f == "txn" else answer
+
+        monkeypatch.setattr(TxdbClient, "perform", changed)
+
+    return install
+
+
+@pytest.mark.parametrize(
+    ("step", "earlier", "reason"),
+    [
+        (["append", "k0", 1], [], "the txn via n1 fails even without the faults"),
+        (["append", "k0", 1], [append(2, seconds=1.5)], "the txn via n1 fails even without the faults"),
+        (["r", "k0", None], [], "this test proves nothing"),
+    ],
+)
+def test_it_proves_nothing_if_more_fails(
+    spoil: Spoil, step: list[Any], earlier: list[Any], reason: str
+) -> None:
+    def fail(answer: Any) -> Any:
+        if answer == [step]:
+            raise sunder.Indefinite("no leader")
         return answer
 
-    monkeypatch.setattr(TxdbClient, "perform", refuse)
+    spoil(fail)
+    with pytest.raises(AssertionError, match=reason):
+        run_regression_test(ops=[*earlier, append(1, seconds=4)])
+
+
+def test_it_proves_nothing_if_the_write_is_refused_after_the_fault() -> None:
+    kill = {"time": 2_000_000_000, "fault": {"fault": "kill", "nodes": ["n1", "n2", "n3"]}}
+    restart = {"time": 3_950_000_000, "fault": {"fault": "restart", "nodes": ["n1", "n2", "n3"]}}
     with pytest.raises(AssertionError, match="this test proves nothing"):
-        run_regression_test()
+        run_regression_test(faults=[kill, restart])
+
+
+def test_it_fails_if_the_control_loses_the_write(spoil: Spoil) -> None:
+    spoil(lambda answer: [["r", "k0", None]] if answer == [["r", "k0", [1]]] else answer)
+    assert "lost commit" in run_regression_test().message
 
 
 @pytest.mark.nightly
@@ -60,3 +108,34 @@ def test_a_commit_without_a_majority_is_fixed_by_refusing_it(tmp_path: Path) -> 
     printed(["shrink", latest, "--runs", str(tmp_path)])
     said = printed(["fixed", latest]).out
     assert said.startswith("FIXED") and "\nrefused  in " in said
+
+
+@pytest.mark.nightly
+def test_an_isolated_node_of_another_database_may_refuse_the_only_read(tmp_path: Path) -> None:
+    ignored = shutil.ignore_patterns("bin", "runs")
+    place = Path(shutil.copytree(ROOT / "examples/go-store", tmp_path / "kv", ignore=ignored))
+    names = {"system": "kv", "workload": "register", "world": "lockstep", "concurrency": 2}
+    cut = {
+        "fault": "partition",
+        "shape": "isolate",
+        "blocked": [["n1", "n2"], ["n1", "n3"]],
+        "mode": "reject",
+    }
+    schedule = (
+        WRITE_WITHOUT_MAJORITY
+        | names
+        | {
+            "config": {**names, "nemesis": ["partition"], "nodes": 3},
+            "faults": [{"time": 0, "fault": cut}],
+            "ops": [
+                {"time": 200_000_000, "thread": 1, "f": "put", "key": "k0", "value": 1},
+                {"time": 1_000_000_000, "thread": 0, "f": "get", "key": "k0"},
+            ],
+        }
+    )
+    script = (
+        "from sunder.harness.reproduce.regression import replay_in_test as replay;"
+        f"print(replay({schedule}, failed=5, times=5, unproved=(), world='lockstep', plugins=['sunder.yaml']).message)"
+    )
+    done = python("-c", script, at=place)
+    assert done.returncode == 0 and done.stdout.startswith("unknown: load"), done.stdout + done.stderr
