@@ -67,7 +67,7 @@ def harmless(*, lists: bool, initial: Any) -> list[Op]:
     return events
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("file", PLANTED, ids=lambda f: f.stem)
 def test_harmless_transactions_do_not_change_the_verdict(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # Larger histories have more writes whose order is open. Few attempts must be enough nevertheless.

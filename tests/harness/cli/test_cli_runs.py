@@ -93,7 +93,7 @@ def test_a_planted_bug_ends_red_with_a_witness_and_is_reproduced(red: Red) -> No
     assert again.stdout.startswith("REPRODUCED  byte for byte  ")
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_run_continues_from_one_moment_with_several_seeds(red: Red) -> None:
     words = ["replay", str(red.place / "runs" / "latest"), "--until", "1s", "--branches"]
     done = sunder(red.place, *words, "2..3")

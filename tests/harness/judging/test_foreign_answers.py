@@ -111,7 +111,7 @@ def test_the_console_names_what_no_checker_saw(history: list[Any], said: str, tm
     assert said in out.partition("not judged: ")[2]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_large_files_lose_nothing_either(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compiled, "worthwhile_for", lambda body: True)
     with kernels_judge_every_history():

@@ -198,7 +198,7 @@ def test_a_run_that_is_too_short_for_all_pairs_is_unknown(run: Any) -> None:
     assert "pairs of operations never ran at once" in run(time="60ms").message
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("defect", ["races", "shares"])
 def test_answers_that_no_serial_order_gives_are_invalid_also_without_the_database(
     run: Any, defect: str
@@ -216,7 +216,7 @@ def test_a_read_that_changes_after_a_restart_is_invalid(run: Any) -> None:
     assert changed.table[-1][0] == "at the end"
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_read_that_is_refused_after_a_restart_is_not_valid(run: Any) -> None:
     result = run("hides", faults=KILL)
     assert result.verdict != "valid" and "not found" in str(result.obligations)

@@ -232,7 +232,7 @@ int main() {
 """
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize(("calls", "printed"), [(10, "some are lost"), (10**9, "all are counted")])
 def test_preemption_finds_a_race_between_plain_instructions(place: Path, calls: int, printed: str) -> None:
     subprocess.run(["cc", "-O1", "-xc", "-", "-o", place / "race"], input=RACE, text=True, check=True)
@@ -351,7 +351,7 @@ def test_two_valid_runs_can_be_compared(place: Path) -> None:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_first_difference_between_two_runs_is_shown(failed: Path) -> None:
     words = "first-difference runs/latest --plugin tiny_store.py --times 1"
     assert "All 2 runs were equal" in sunder(words, failed)

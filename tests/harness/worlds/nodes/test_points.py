@@ -300,6 +300,7 @@ def strikes(folder: str) -> list[dict[str, Any]]:
     return [each["value"] for each in events if each.get("f") == "kill-at-point"]
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 @pytest.mark.usefixtures("images")
 def test_a_kill_between_two_file_operations_is_named_and_replayed(tmp_path: Path) -> None:
