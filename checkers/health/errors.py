@@ -12,7 +12,7 @@ A failed read shows nothing, so it can hide any wrong answer. The obligation `er
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -60,6 +60,9 @@ _UNANSWERED = re.compile(r"time.?out|timed out|no answer|deadline", re.IGNORECAS
 
 _OUTDATED = re.compile(r"wrong last sequence|^BadVersionError")
 """Matches the errors of conditional writes. They lose a race only if another write of the key succeeds meanwhile."""
+
+_PREEMPTED = re.compile(r"proposal accepted by \d+ but not a quorum")
+"""Matches the error of a Paxos round that another one has interrupted. Reads have such rounds too."""
 
 _ENDED = re.compile(
     r"(?i:closed|cancel)|(?<![A-Za-z])(?:reset|ended|eof|ENDED)|Reset|Ended|Eof|EOF|RESET|connreset"
@@ -224,7 +227,10 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
     """For each client and kind of operation, when the last success began."""
     streams_ns: dict[tuple[Process, object], int] = {}
     """When each client has opened the stream of each key. It notices the end only after it has read all that came before."""
-    losers = _find_lost_races(history)
+    losers = _find_lost_races((op for op in history.client if op.f in PLAIN_WRITES), _OUTDATED)
+    losers |= _find_lost_races(
+        (op for op in history.client if op.f in (*PLAIN_WRITES, *PLAIN_READS, "cas")), _PREEMPTED
+    )
     refusals, early = Counter[tuple[Process, str]](), list[tuple[Operation, tuple[Process, str]]]()
     for op in history.client:
         if op.parent is not None:
@@ -281,20 +287,20 @@ def _has_role(history: History, op: Operation, serving: Mapping[tuple[str | None
     return bool(_ROLE.search(error)) or (is_standby and not _ENDED.search(error))
 
 
-def _find_lost_races(history: History) -> set[int]:
-    """Returns the events of the conditional writes that failed while another write of their key succeeded."""
-    lost, written = set[int](), Counter[object]()
+def _find_lost_races(rivals: Iterable[Operation], error: re.Pattern[str]) -> set[int]:
+    """Returns the events of the operations that failed with this error while a rival on their key succeeded."""
+    lost, won = set[int](), Counter[object]()
     waiting: dict[object, list[Operation]] = {}
-    for op in (each for each in history.client if each.f in PLAIN_WRITES):
+    for op in rivals:
         if op.type == "ok":
-            written[op.key] = max(written[op.key], op.end)
+            won[op.key] = max(won[op.key], op.end)
             lost.update(
                 each.index
                 for each in waiting.pop(op.key, ())
                 if each.complete and each.complete.index > op.index
             )
-        elif _OUTDATED.search(error_of(op)):
-            if written[op.key] > op.index:
+        elif error.search(error_of(op)):
+            if won[op.key] > op.index:
                 lost.add(op.index)
             else:
                 waiting.setdefault(op.key, []).append(op)

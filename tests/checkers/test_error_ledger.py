@@ -190,6 +190,13 @@ def test_a_rival_may_begin_later_but_not_after_the_failure() -> None:
     assert Ledger(tell(served, [begin, end, *rival])).sum_accounts() == {"open": 1}
 
 
+def test_a_read_loses_its_paxos_round_only_to_a_rival() -> None:
+    begin, end = ask(3, "CAS operation result is unknown - proposal accepted by 1 but not a quorum.", "get")
+    rival, served = ask(3, f="get", client=1), ask(1, f="get")
+    assert Ledger(tell(served, [begin, *rival, end])).sum_accounts() == {"conflict": 1}
+    assert Ledger(tell(served, [begin, end, *rival])).sum_accounts() == {"open": 1}
+
+
 def test_a_standby_may_refuse_until_it_has_served() -> None:
     formed = {"writer": "n1", "saw": ["n1"], "standbys": ["n2", "n3"]}
     refusal, takeover = ask(1, "status 500", client=1), pair(1, 2, "get", node="n2")
