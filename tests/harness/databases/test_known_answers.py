@@ -31,12 +31,6 @@ PRIMARY_PAUSED = [{"at": "5s", "fault": "pause", "nodes": "leader", "for": "5s"}
 LEADER_ISOLATED = [{"at": "10s", "fault": "partition", "shape": "isolate", "nodes": "leader", "for": "30s"}]
 """The leader is isolated. It accepts commits until it notices this. Then the other nodes elect a new leader."""
 
-LEADER_ALONE = [
-    {"at": "10s", "fault": "pause", "nodes": ["n2", "n3"], "for": "5s"},
-    {"at": "13s", "fault": "kill", "nodes": "n1", "for": "25s"},
-]
-"""n1 acknowledges records while the other nodes are paused. Then n1 dies, and the others don't have these records."""
-
 ONE_BY_ONE = [
     {"at": "3s", "fault": "kill", "nodes": "leader", "for": "4s"},
     {"at": "17s", "fault": "partition", "shape": "isolate", "nodes": "leader", "for": "5s"},
@@ -68,7 +62,7 @@ def image() -> None:
         ("patroni", {"faults": LEADER_ISOLATED}, Valid.VALID),
         ("patroni", {"faults": LEADER_ISOLATED, "options": {"synchronous_mode": "false"}}, Valid.INVALID),
         ("kafka", {"nemesis": "kill"}, Valid.VALID),
-        ("kafka", {"faults": LEADER_ALONE, "options": {"acks": "1"}, "concurrency": 40}, Valid.INVALID),
+        ("kafka", {"faults": PRIMARY_ALONE, "options": {"acks": "1"}}, Valid.INVALID),
         ("cassandra", {"nemesis": "clock", "nemesis_interval": "5s"}, Valid.INVALID),
         (
             "cassandra",
@@ -99,8 +93,9 @@ def test_a_database_gets_its_known_verdict(system: str, settings: dict[str, Any]
         DATABASES[system]
     except UsageError as missing:
         pytest.skip(str(missing))
-    ended = run_settings(
-        resolve({"system": system, "world": "docker", "nodes": 3, "time": "60s", "seed": 1, **settings})
-    )
+    chosen = resolve({"system": system, "world": "docker", "nodes": 3, "time": "60s", "seed": 1, **settings})
+    ended = run_settings(chosen)
+    if "IsLocalMemberLearner" in ended.message:  # until etcd #21966 is fixed, a member that leaves may panic
+        ended = run_settings(chosen)
     gc.collect()  # otherwise, a later test gets the warnings about connections that a driver has left open
     assert ended.verdict is verdict, ended.message
