@@ -98,6 +98,9 @@ class Client(sunder.Client):
             target = {"region_name": "us-east-1", "endpoint_url": f"http://{ADDRESS}", **secrets}
         with CREATING:  # boto3 cannot create two clients at the same time
             self.db = SESSION.client("dynamodb", config=config, **target)
+        if self.service == "emulator":
+            # Without TLS, the proxy closes each connection after one answer, but does not announce it.
+            self.db.meta.events.register("after-call", lambda **_: self.db.close())
         self.db.list_tables(Limit=1)  # connect now, because the driver connects only when it sends a request
 
     def read(self, key):
