@@ -80,7 +80,7 @@ def image() -> None:
         ("cassandra", {"faults": COMES_BACK, "rate": 20}, Valid.VALID),
         ("zookeeper", {"faults": COMES_BACK}, Valid.VALID),
         ("kafka", {"faults": COMES_BACK}, Valid.VALID),
-        ("patroni", {"faults": COMES_BACK}, Valid.VALID),
+        ("patroni", {"faults": [COMES_BACK[0] | {"for": "40s"}]}, Valid.VALID),  # a failover takes 20 s
         ("dynamodb", {"workload": "append", "nemesis": "partition"}, Valid.VALID),
         ("bigtable", {"workload": "counter", "nemesis": "partition"}, Valid.VALID),
         ("spanner", {"workload": "append", "nemesis": "partition"}, Valid.VALID),
