@@ -107,7 +107,12 @@ def test_windows_and_the_whole_history_get_the_same_verdict(tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-def test_a_correct_register_is_valid_at_the_highest_rate_and_its_old_keys_are_read_again() -> None:
+def test_a_correct_register_is_valid_at_the_highest_rate_and_its_old_keys_are_read_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # Windows end by count. By time, a fast machine gets only two: it queues its last operations before the server slows down.
+    monkeypatch.setattr(keys, "GENERATION_NS", 0)
+    monkeypatch.setattr(keys, "OPERATIONS_PER_KEY_MIN", 20)
     result = run(Register, rate=math.inf, concurrency=3, time_seconds=2, fail_fast=True)
     assert result.verdict == "valid", result
     [evidence] = (each.evidence for each in result.checks if each.checker == "linearizability")
