@@ -78,7 +78,7 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
         ]
         for name, text in {
             "the build command": self.build.encode(),
-            **{p.name: p.read_bytes() for p in inside},
+            **{str(path.relative_to(self.root)): path.read_bytes() for path in inside},
         }.items():
             if f"{self.root}/".encode() in text:
                 raise UsageError(

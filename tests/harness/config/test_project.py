@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from commands import ROOT, command, printed, python, refused, run_tests
 
+from sunder import UsageError
 from sunder.harness.campaign.projects import find_repository
 from sunder.harness.campaign.repository import copy_repository
 from sunder.harness.common import building, screen
@@ -197,6 +198,17 @@ def test_an_old_commit_borrows_the_source_of_the_client_if_it_has_none(file: Pat
     with copy_repository(repository.with_checks(plugins.list_test_files())) as checkout, checkout.at("HEAD"):
         assert os.access(checkout.copy / "sunder-client/wire/build", os.X_OK) is not has_client
         assert not (checkout.copy / "sunder-client/wire/client.d").exists()
+
+
+def test_a_path_into_the_checkout_is_refused_although_another_file_has_the_same_name(file: Path) -> None:
+    for folder, text in {"a": f"{Path.cwd()}/server.py", "b": ""}.items():
+        Path("sunder-client", folder).mkdir(parents=True)
+        Path("sunder-client", folder, "mod.rs").write_text(text)
+    commit()
+    repository = find_repository(read_project(file))
+    assert repository is not None
+    with pytest.raises(UsageError, match=r"sunder-client/a/mod\.rs contains the path"):
+        repository.with_checks([file])
 
 
 @pytest.mark.usefixtures("file")
