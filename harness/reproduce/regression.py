@@ -1,5 +1,6 @@
 """Prepares the replay in the regression tests that `sunder shrink --emit` writes."""
 
+import warnings
 from collections.abc import Collection, Generator, Mapping, Sequence
 from typing import Any
 from unittest import SkipTest
@@ -39,7 +40,8 @@ def replay_in_test(
     `unproved`, `ineffective` and `broken` describe the failing run (see `Original`).
 
     Raises AssertionError if the attempts prove nothing, for example because a fault has no effect any more. Raises
-    SkipTest if the world is not available here, and UsageError if the schedule cannot be run.
+    SkipTest if the world is not available here, and UsageError if the schedule cannot be run. Warns if the build
+    passes only by refusing operations during a fault.
 
     `plugins` are files or modules to load first. A project is also built. `own` holds options that cannot be set in a
     schedule, such as `compose`. Paths are relative to the working directory.
@@ -73,4 +75,11 @@ def replay_in_test(
     is_decided = can_vary(settings) and series.passes(Rate(failed, times, void)) is not None
     if not is_decided and (problem := series.find("error", "unknown")):
         raise AssertionError(f"{problem.message}, so this test proves nothing: shrink the failure again")
+    refused = next((each.refused for each in series.attempts.values() if each.refused), "")
+    if refused and not last[0].failures:
+        warnings.warn(
+            f"A fault held up {refused}, so this test cannot tell a fix from a needless refusal. "
+            "If the database should have served it, test the run before shrinking with `sunder fixed`.",
+            stacklevel=2,
+        )
     return last[0]

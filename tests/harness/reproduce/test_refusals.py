@@ -47,8 +47,9 @@ def run_regression_test(**changes: object) -> sunder.Result:
     )
 
 
-def test_a_regression_test_passes_if_its_only_write_is_refused_during_the_fault() -> None:
-    result = run_regression_test()
+def test_a_regression_test_passes_with_a_warning_if_its_only_write_is_refused_during_the_fault() -> None:
+    with pytest.warns(UserWarning, match="A fault held up the txn via n1"):
+        result = run_regression_test()
     assert result.verdict == "unknown" and not result.failures
 
 
