@@ -207,6 +207,11 @@ def _explain_little_load(
     return mark_untested("load", by_chance) if by_chance else None
 
 
+def lacks_more_than_successes(history: History) -> bool:
+    """Whether faults have left `load` open for a reason that a run without them cannot make up for."""
+    return bool(_ended_early(history) or _stopped_working(history) or _read_too_late(history))
+
+
 def _list_unjudged(history: History, absent: Iterable[str], silent: Iterable[str]) -> list[str]:
     standbys = list_standbys(history)  # the checker `formation` names these
     return [

@@ -127,7 +127,7 @@ class Causes:
         return next((each.family for each in deadly if self._is_direct), "")
 
     def is_calm(self, op: Operation) -> bool:
-        """Whether no fault stood during an operation. An aftermath does not count."""
+        """Whether no fault stood during an operation. An aftermath counts only for a cause that has no heal."""
         return all(
             each.heal_began_ns < op.invoke.time for each in self.list_between(op.invoke.time, op.end_ns)
         )

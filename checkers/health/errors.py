@@ -210,7 +210,7 @@ def _is_judged(op: Operation, kind: str) -> bool:
     return kind not in READS or is_answer(op) or error_of(op) == QUIET_STREAM
 
 
-def _is_conflict(op: Operation) -> bool:
+def is_conflict(op: Operation) -> bool:
     """Whether other clients are the cause: they hold the lock, or their transactions have won."""
     error = error_of(op)
     is_named = op.f not in PLAIN_READS and bool(_CONFLICT.search(error[:500]))
@@ -227,10 +227,7 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
     """For each client and kind of operation, when the last success began."""
     streams_ns: dict[tuple[Process, object], int] = {}
     """When each client has opened the stream of each key. It notices the end only after it has read all that came before."""
-    losers = _find_lost_races((op for op in history.client if op.f in PLAIN_WRITES), _OUTDATED)
-    losers |= _find_lost_races(
-        (op for op in history.client if op.f in (*PLAIN_WRITES, *PLAIN_READS, "cas")), _PREEMPTED
-    )
+    losers = find_losers(history)
     refusals, early = Counter[tuple[Process, str]](), list[tuple[Operation, tuple[Process, str]]]()
     for op in history.client:
         if op.parent is not None:
@@ -263,7 +260,7 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
             refusals[asker] <= REFUSALS_MAX or is_answer(op) or any(causes.list_between(since_ns, op.end_ns))
         ):
             yield op, JUDGED
-        elif has_lost or (_is_conflict(op) and header.config.get("concurrency") != 1):
+        elif has_lost or (is_conflict(op) and header.config.get("concurrency") != 1):
             yield op, CONFLICT
         elif (cause := causes.explain(op, client, error, since_ns)) or asker in served_ns:
             yield op, cause or OPEN
@@ -285,6 +282,13 @@ def _has_role(history: History, op: Operation, serving: Mapping[tuple[str | None
     has_served = any(node == op.node and end < op.index for (node, _), end in serving.items())
     is_standby = not has_served and op.node in list_standbys(history, at_first=True)
     return bool(_ROLE.search(error)) or (is_standby and not _ENDED.search(error))
+
+
+def find_losers(history: History) -> set[int]:
+    """Returns the events of the operations that have lost a race for their key."""
+    writes = (op for op in history.client if op.f in PLAIN_WRITES)
+    rounds = (op for op in history.client if op.f in (*PLAIN_WRITES, *PLAIN_READS, "cas"))
+    return _find_lost_races(writes, _OUTDATED) | _find_lost_races(rounds, _PREEMPTED)
 
 
 def _find_lost_races(rivals: Iterable[Operation], error: re.Pattern[str]) -> set[int]:

@@ -112,7 +112,8 @@ class Original(msgspec.Struct, frozen=True):
             if problem := refusals.explain_failed_control(result, control):
                 return replace(attempt, message=problem), result
             attempt = self.judge(number, refusals.borrow_proofs(result, control))
-            return replace(attempt, refused=refusals.describe(refusal)), result
+            refused = refusals.describe(refusal) if attempt.outcome == "passed" else ""
+            return replace(attempt, refused=refused), result
 
         return make
 

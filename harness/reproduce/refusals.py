@@ -6,8 +6,8 @@ build refuses it, so the run seems to test nothing. A control run decides: the s
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.availability import fault_windows
-from sunder.checkers.health.errors import READS, Causes, identify_client, is_answer
+from sunder.checkers.health.availability import fault_windows, lacks_more_than_successes
+from sunder.checkers.health.errors import READS, Causes, find_losers, identify_client, is_answer, is_conflict
 from sunder.checkers.health.failover import MAY_CHANGE_NOTHING
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.obligations import Status
@@ -21,16 +21,16 @@ from sunder.nemeses.schedule import select_scheduled_operations
 def find_refusal(result: Result) -> Operation | None:
     """Returns an operation that a fault has held up, if such operations may explain why a run has tested too little."""
     history, causes = result.history, Causes(result.history)
-    scheduled = _list_scheduled(history)
-    if any(_is_write(op) and not _is_served(op) and causes.is_calm(op) for op in scheduled):
+    scheduled, refused = _list_scheduled(history), _find_refused(history)
+    if any(_is_write(op) and op.index in refused and causes.is_calm(op) for op in scheduled):
         return None  # for example, the build only starts more slowly
     late = [op for op in history.client if op.index > history.phases.get("heal", NEVER)]
-    if {op.f for op in late} != {op.f for op in late if _is_served(op)}:
+    if {op.f for op in late} != {op.f for op in late if _is_served(op)} or lacks_more_than_successes(history):
         return None
     if not _find_starved(result) or (had_nothing_to_lose(result) and not _has_written(history)):
         return None
     ends = [end for _, end in fault_windows(history)]
-    held = (op for op in scheduled if not _is_served(op) or any(op.index < end < op.end for end in ends))
+    held = (op for op in scheduled if op.index in refused or any(op.index < end < op.end for end in ends))
     return next((op for op in held if not causes.is_calm(op)), None)
 
 
@@ -39,10 +39,11 @@ def explain_failed_control(result: Result, control: Result) -> str:
     with_faults, without = _list_scheduled(result.history), _list_scheduled(control.history)
     if len(with_faults) != len(without):
         return "the run and its control without faults have sent different operations"
+    refused, refused_again = _find_refused(result.history), _find_refused(control.history)
     never = (
         op
         for op, again in zip(with_faults, without, strict=True)
-        if not (_is_served(op) or _is_served(again))
+        if op.index in refused and again.index in refused_again
     )
     return next((f"{describe(op)} fails even without the faults" for op in never), "")
 
@@ -80,6 +81,18 @@ def _list_scheduled(history: History) -> list[Operation]:
     """Returns the operations of the schedule, client by client. So their order is the same in each run."""
     own = (op for op in select_scheduled_operations(history) if isinstance(op.process, int))
     return sorted(own, key=lambda op: identify_client(history.header, op.process))
+
+
+def _find_refused(history: History) -> set[int]:
+    """Returns the events of the scheduled operations that have failed, except those that lost to a successful rival."""
+    scheduled = _list_scheduled(history)
+    winners = [op for op in scheduled if op.type == "ok" and _is_write(op)]
+
+    def has_lost(op: Operation) -> bool:
+        end = op.complete.index if op.complete else op.index
+        return is_conflict(op) and any(each.index < end and op.index < each.end for each in winners)
+
+    return {op.index for op in scheduled if not (_is_served(op) or has_lost(op))} - find_losers(history)
 
 
 def _has_written(history: History) -> bool:

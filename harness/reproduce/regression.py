@@ -41,7 +41,7 @@ def replay_in_test(
 
     Raises AssertionError if the attempts prove nothing, for example because a fault has no effect any more. Raises
     SkipTest if the world is not available here, and UsageError if the schedule cannot be run. Warns if the build
-    passes only by refusing operations during a fault.
+    refuses so much during a fault that it passes only with a control run.
 
     `plugins` are files or modules to load first. A project is also built. `own` holds options that cannot be set in a
     schedule, such as `compose`. Paths are relative to the working directory.

@@ -7,10 +7,15 @@ from typing import Any
 
 import pytest
 from commands import ROOT, printed, python
+from msgspec.structs import replace
 
 import sunder
 from sunder.harness.databases.txdb import TxdbClient
+from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original
+from sunder.harness.reproduce.inputs import of_schedule
+from sunder.harness.reproduce.refusals import find_refusal
 from sunder.harness.reproduce.regression import replay_in_test
+from sunder.history.op import ENDED_EARLY, NEMESIS, Op
 
 Spoil = Callable[[Callable[[Any], Any]], None]
 
@@ -53,6 +58,32 @@ def test_a_regression_test_passes_with_a_warning_if_its_only_write_is_refused_du
     assert result.verdict == "unknown" and not result.failures
 
 
+def test_a_conflict_before_the_fault_is_no_refusal() -> None:
+    rivals = [append(2, seconds=1.5), append(3, seconds=1.5) | {"thread": 1}]
+    with pytest.warns(UserWarning, match="A fault held up"):
+        result = run_regression_test(concurrency=2, ops=[*rivals, append(1, seconds=4)])
+    assert any("another transaction" in (event.error or "") for event in result.history.events)
+
+
+def make_attempt(**changes: object) -> tuple[Attempt, sunder.Result]:
+    source = of_schedule(WRITE_WITHOUT_MAJORITY | changes, "sim")
+    return Original((), (), (), ["transactions"]).prepare(source, source.settings)(ORIGINAL)
+
+
+def test_only_an_attempt_that_passes_names_a_refusal() -> None:
+    kill = {"fault": "kill", "nodes": ["n2", "n3"]}
+    attempt, _ = make_attempt(faults=[{"time": seconds * 10**9, "fault": kill} for seconds in (2, 3)])
+    assert (attempt.outcome, attempt.refused) == ("unknown", "")
+
+
+def test_no_control_stands_in_for_a_run_that_has_ended_early() -> None:
+    _, result = make_attempt()
+    events = result.history.events
+    end = Op(NEMESIS, "info", ENDED_EARLY, error="n1 is gone", index=len(events), time=events[-1].time)
+    assert find_refusal(result)
+    assert not find_refusal(replace(result, history=result.history.with_events([*events, end])))
+
+
 @pytest.fixture
 def spoil(monkeypatch: pytest.MonkeyPatch) -> Spoil:
     """Lets a function replace the answers to transactions."""
@@ -76,12 +107,13 @@ def spoil(monkeypatch: pytest.MonkeyPatch) -> Spoil:
         (["r", "k0", None], [], "this test proves nothing"),
     ],
 )
+@pytest.mark.parametrize("error", ["no leader", "a conflict, although there is no rival"])
 def test_it_proves_nothing_if_more_fails(
-    spoil: Spoil, step: list[Any], earlier: list[Any], reason: str
+    spoil: Spoil, step: list[Any], earlier: list[Any], reason: str, error: str
 ) -> None:
     def fail(answer: Any) -> Any:
         if answer == [step]:
-            raise sunder.Indefinite("no leader")
+            raise sunder.Indefinite(error)
         return answer
 
     spoil(fail)
