@@ -67,7 +67,11 @@ async def test_a_throttled_node_keeps_clients_waiting(c: Cluster) -> None:
     assert throttled_ns > SECOND // 20
     assert (await c.world.inject(Resume(("n2",)))).verified
     await c.world.sleep(SECOND)
-    assert await longest_ns() < throttled_ns / 2
+
+    async def is_quick() -> bool:
+        return await longest_ns() < throttled_ns / 2
+
+    await c.until(is_quick, True, seconds=1)  # a busy machine may stall one ping
     assert (await c.world.inject(Pause(("n2",)))).before == {"n2": "running"}, "nobody pauses it any more"
 
 

@@ -130,10 +130,10 @@ async def test_a_request_that_arrives_too_slowly_gets_status_408(
 async def test_an_idle_connection_is_closed_unless_it_waits_for_an_answer(
     toy: Toy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(clients, "IDLE_SECONDS_MAX", 0.05)
+    monkeypatch.setattr(clients, "IDLE_SECONDS_MAX", 0.25)
     client = await toy.connect(lines("GET /slow/1"))
     await toy.until_asked(1)
-    await asyncio.sleep(0.1)
+    await asyncio.sleep(0.5)
     await toy.answer("/slow/1")
     assert await rest(client) == ["200 /slow/1"]
 

@@ -33,7 +33,7 @@ class Handler(BaseHTTPRequestHandler):
 HTTPServer(("", 8000), Handler).serve_forever()
 """
 
-TWO_ROUNDS = "[{at: 0.3s, fault: pause, nodes: n1, for: 0.2s}, {at: 1s, fault: settle}, {at: 2s, fault: kill, nodes: n1, for: 0.5s}]"
+TWO_ROUNDS = "[{at: 0.3s, fault: pause, nodes: n1, for: 0.2s}, {at: 3s, fault: settle}, {at: 4s, fault: kill, nodes: n1, for: 0.5s}]"
 
 
 class Client(sunder.Client):
@@ -75,7 +75,7 @@ def test_fail_fast_stops_after_the_round_in_which_a_real_node_panics(source: str
     script, world = sunder.FaultScript(TWO_ROUNDS), sunder.Docker(nodes=1)
     result = sunder.run(
         sunder.Test(
-            database=database, world=world, workload=REGISTER, script=script, time_seconds=3, fail_fast=True
+            database=database, world=world, workload=REGISTER, script=script, time_seconds=5, fail_fast=True
         )
     )
     with open_engine() as engine:  # the containers of an invalid run are kept

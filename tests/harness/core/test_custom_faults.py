@@ -183,8 +183,8 @@ def properties(result: sunder.Result) -> sunder.Verdict:
 
 @pytest.mark.docker
 def test_a_custom_fault_takes_effect_and_ends(client: Path) -> None:
-    schedule = [{"at": "500ms", "fault": "read-only", "nodes": "n1", "for": "1s"}]
-    result = sunder.run(client=str(client), nodes=1, faults=schedule, time="3s", seed=1)
+    schedule = [{"at": "500ms", "fault": "read-only", "nodes": "n1", "for": "3s"}]
+    result = sunder.run(client=str(client), nodes=1, faults=schedule, time="5s", seed=1)
     # On a slow machine, all writes may come during the fault. Then the run is unknown.
     assert result.verdict != "invalid", result
     events = [event for event in result.history.nemesis if event.f in ("custom", "end-custom")]

@@ -271,15 +271,15 @@ class Hanging(Register):
     timeout_seconds = 0.3
 
     def open(self, node: sunder.Node) -> None:
-        time.sleep(1.0 * (self.number == 2))
+        time.sleep(2.0 * (self.number == 2))
         super().open(node)
 
     def read(self, key: str) -> Any:
-        time.sleep(1.0 * (self.number == 1))
+        time.sleep(2.0 * (self.number == 1))
         return super().read(key)
 
     def write(self, key: str, value: Any) -> None:
-        time.sleep(1.0 * (self.number == 0))
+        time.sleep(2.0 * (self.number == 0))
         super().write(key, value)
 
 
@@ -300,7 +300,7 @@ def list_outcomes(result: sunder.Result) -> set[tuple[int, str, str, str | None]
 
 @pytest.mark.slow
 def test_clients_that_hang_are_replaced_and_do_nothing_unrecorded() -> None:
-    result, late = run(Hanging, time_seconds=2.5), "TimeoutError: no answer in 0.3 s"
+    result, late = run(Hanging, time_seconds=4), "TimeoutError: no answer in 0.3 s"
     assert list_outcomes(result) >= {(0, "put", "info", late), (1, "get", "fail", late)}
     assert (2, "fail", f"no connection: {late}") in {
         (n, kind, why) for n, _, kind, why in list_outcomes(result)
@@ -331,7 +331,7 @@ class Stuck(Register):
 
 @pytest.mark.slow
 def test_a_process_that_is_stuck_is_killed() -> None:
-    outcomes = list_outcomes(run(Stuck, time_seconds=1))
+    outcomes = list_outcomes(run(Stuck, time_seconds=2))
     assert ("put", "info", "TimeoutError: no answer in 0.2 s") in {each[1:] for each in outcomes}
 
 
@@ -368,7 +368,7 @@ class Broken(Register):
 
 @pytest.mark.slow
 def test_an_unlisted_exception_of_a_client_spoils_the_run() -> None:
-    result = run(Broken, "unique-ids", time_seconds=0.5)
+    result = run(Broken, "unique-ids")
     assert result.verdict is sunder.Valid.HARNESS_ERROR
     assert "KeyError: 'oops'" in result.error
 

@@ -108,7 +108,7 @@ def test_a_closed_port_refuses() -> None:
 
 
 def test_a_late_answer_is_never_taken_for_the_next_one() -> None:
-    count = 0
+    count, given_up = 0, asyncio.Event()
 
     async def late_once(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         nonlocal count
@@ -117,13 +117,14 @@ def test_a_late_answer_is_never_taken_for_the_next_one() -> None:
             count += 1
             answer = OK.replace(b"ok", b"%02d" % count)
             if count == 1:
-                await asyncio.sleep(0.1)
+                await given_up.wait()
             writer.write(answer)
             await writer.drain()
 
     async def scene(transport: NodeTransport) -> None:
         with pytest.raises(Silence):
             await transport.request(ASK, A_MOMENT_NS)
+        given_up.set()
         await asyncio.sleep(0.1)
         assert (await transport.request(ASK, LONG_NS)).endswith(b"02")
 
