@@ -16,6 +16,7 @@ from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.replaying import had_nothing_to_lose
 from sunder.history.history import NEVER, History, Operation
 from sunder.nemeses.schedule import select_scheduled_operations
+from sunder.workloads.keys import list_keys
 
 
 def find_refusal(result: Result) -> Operation | None:
@@ -90,7 +91,8 @@ def _find_refused(history: History) -> set[int]:
 
     def has_lost(op: Operation) -> bool:
         end = op.complete.index if op.complete else op.index
-        return is_conflict(op) and any(each.index < end and op.index < each.end for each in winners)
+        rivals = (each for each in winners if {*list_keys(each.invoke)} & {*list_keys(op.invoke)})
+        return is_conflict(op) and any(each.index < end and op.index < each.end for each in rivals)
 
     return {op.index for op in scheduled if not (_is_served(op) or has_lost(op))} - find_losers(history)
 

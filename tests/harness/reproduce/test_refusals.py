@@ -30,6 +30,8 @@ def append(value: int, *, seconds: float) -> dict[str, object]:
     }
 
 
+OTHER_KEY = append(2, seconds=4) | {"thread": 1, "value": [["append", "k1", 2]]}
+
 WRITE_WITHOUT_MAJORITY = {
     "format": "sunder-schedule",
     "version": 1,
@@ -104,6 +106,7 @@ def spoil(monkeypatch: pytest.MonkeyPatch) -> Spoil:
     [
         (["append", "k0", 1], [], "the txn via n1 fails even without the faults"),
         (["append", "k0", 1], [append(2, seconds=1.5)], "the txn via n1 fails even without the faults"),
+        (["append", "k0", 1], [OTHER_KEY], "the txn via n1 fails even without the faults"),
         (["r", "k0", None], [], "this test proves nothing"),
     ],
 )
@@ -118,7 +121,7 @@ def test_it_proves_nothing_if_more_fails(
 
     spoil(fail)
     with pytest.raises(AssertionError, match=reason):
-        run_regression_test(ops=[*earlier, append(1, seconds=4)])
+        run_regression_test(concurrency=2, ops=[*earlier, append(1, seconds=4)])
 
 
 def test_it_proves_nothing_if_the_write_is_refused_after_the_fault() -> None:
