@@ -29,7 +29,7 @@ SLOW_TESTS = {
     "harness/worlds/client_programs": Selection("more-containers", "client_programs"),
     "harness/worlds/hosts": Selection("ssh"),
     "harness/plugins/kubernetes": Selection("kubernetes"),
-    "harness/plugins/lockstep": Selection("simulation", "lockstep"),
+    **dict.fromkeys(("harness/worlds/lockstep", "lockstep"), Selection("simulation", "lockstep")),
     "harness/worlds/vm": Selection("emulated"),
     "harness/databases": Selection("databases"),
     **{f"harness/databases/{name}": Selection("databases", name) for name in SHIPPED},

@@ -67,10 +67,10 @@ if TYPE_CHECKING:
     from sunder.harness.judging.result import Result as Result
     from sunder.harness.plugins.api.botocore import botocore_operations as botocore_operations
     from sunder.harness.plugins.kubernetes.world import Kubernetes as Kubernetes
-    from sunder.harness.plugins.lockstep.world import Lockstep as Lockstep
     from sunder.harness.worlds.client_programs.client import ClientProgram as ClientProgram
     from sunder.harness.worlds.containers.world import Docker as Docker
     from sunder.harness.worlds.hosts.world import Ssh as Ssh
+    from sunder.harness.worlds.lockstep.world import Lockstep as Lockstep
     from sunder.harness.worlds.nodes.world import RealWorld as RealWorld
     from sunder.harness.worlds.simulator.world import Simulated as Simulated
     from sunder.harness.worlds.simulator.world import Simulator as Simulator
@@ -220,6 +220,7 @@ PUBLIC = {
     "harness.worlds.client_programs.client": ("ClientProgram",),
     "harness.worlds.containers.world": ("Docker",),
     "harness.worlds.hosts.world": ("Ssh",),
+    "harness.worlds.lockstep.world": ("Lockstep",),
     "harness.worlds.nodes.world": ("RealWorld",),
     "harness.worlds.simulator.world": ("Simulated", "Simulator"),
     "harness.worlds.vm.world": ("Emulator",),

@@ -10,8 +10,9 @@ import pytest
 from commands import ROOT
 
 from sunder.harness.common import scratch
-from sunder.harness.plugins.lockstep import launch, roots
-from sunder.harness.plugins.lockstep.protocol import (
+from sunder.harness.worlds.lockstep import roots
+from sunder.lockstep import launch
+from sunder.lockstep.protocol import (
     CONTROLLER,
     CONTROLLER_ADDRESS,
     Command,

@@ -118,8 +118,8 @@ def _start_in_lockstep(folder: Path) -> RealNodes:
     """Returns the only nodes of this process. It must be the controller, as tests/conformance/test_inside_lockstep.py makes it."""
     import sunder
     from sunder.databases import Dynamo
-    from sunder.harness.plugins.lockstep.controller.machines import Machines, SimulatedNodes
-    from sunder.harness.plugins.lockstep.roots import plan_on_machine
+    from sunder.harness.worlds.lockstep.controller.machines import Machines, SimulatedNodes
+    from sunder.harness.worlds.lockstep.roots import plan_on_machine
 
     families = tuple(
         each for each in FAMILIES if each not in ("membership", "client", "point", "new-address")

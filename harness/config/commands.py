@@ -12,6 +12,7 @@ _PLACES = {
     "explain": "explain:explain",
     "replay": "replay:replay",
     "shrink": "shrink:shrink",
+    "first-difference": "first_difference:first_difference",
     "fixed": "fixed:fixed",
     "report": "report:report",
     "capsule": "capsule:capsule",

@@ -23,16 +23,16 @@ from typing import NamedTuple
 from unittest.mock import patch
 
 import sunder
+from sunder.harness.cli.commands.first_difference import compare
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.build import build_test
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.variation import list_families
-from sunder.harness.plugins.lockstep.difference import compare
-from sunder.harness.plugins.lockstep.protocol import TRACE
 from sunder.harness.reproduce.determinism import digest
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import run_in_folder
+from sunder.lockstep.protocol import TRACE
 
 
 class Repeats(NamedTuple):

@@ -80,7 +80,7 @@ def test_a_campaign_keeps_the_folder_of_a_late_mistake(case: Case) -> None:
 @pytest.mark.nightly
 @pytest.mark.parametrize(("syncs", "code"), [("false", 1), ("true", 254)])
 def test_a_run_that_lockstep_gives_up_is_judged(case: Case, syncs: str, code: int) -> None:
-    store = Path(shutil.copy(TESTS / "harness/plugins/lockstep/tiny_store.py", case.folder))
+    store = Path(shutil.copy(TESTS / "harness/worlds/lockstep/tiny_store.py", case.folder))
     ready = '    print("the store is ready"'
     change(
         store,

@@ -405,7 +405,7 @@ def sunder(command: str, *codes: int) -> str:
 
 def run_buggy_night(keys: str, *bugs: tuple[str, int]) -> tuple[str, list[dict[str, Any]]]:
     """Runs a job for each fault and size of segments. Each job also has a pause and a drawn option, which no bug needs."""
-    shutil.copy(ROOT / "tests/harness/plugins/lockstep/tiny_store.py", ".")
+    shutil.copy(ROOT / "tests/harness/worlds/lockstep/tiny_store.py", ".")
     Path("buggy.py").write_text(THREE_BUGS)
     pause = {"at": "0.1s", "fault": "pause", "nodes": "n1", "for": "0.1s"}
     settings = [

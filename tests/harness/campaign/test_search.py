@@ -367,7 +367,7 @@ def test_a_night_runs_in_lockstep_with_a_share_in_containers_and_says_so() -> No
 
 @pytest.fixture
 def place(tmp_path: Path) -> Path:
-    shutil.copy(ROOT / "tests/harness/plugins/lockstep/tiny_store.py", tmp_path)
+    shutil.copy(ROOT / "tests/harness/worlds/lockstep/tiny_store.py", tmp_path)
     return tmp_path
 
 

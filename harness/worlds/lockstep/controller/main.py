@@ -1,0 +1,127 @@
+"""The program of the controller. It does one job, and writes its answer."""
+
+from __future__ import annotations
+
+import gc
+import os
+import random
+import sys
+from dataclasses import dataclass, fields, replace
+from pathlib import Path
+
+import msgspec
+
+from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.build import label
+from sunder.harness.config.objects import make_test
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.database import Database
+from sunder.harness.core.plan import Seeds, list_seeds
+from sunder.harness.core.runner import run_rounds
+from sunder.harness.core.session import open_session
+from sunder.harness.core.smoke_test import try_database
+from sunder.harness.core.test import Test
+from sunder.harness.worlds.client_programs.client import HELLOS
+from sunder.harness.worlds.containers.compose import Project
+from sunder.harness.worlds.lockstep import messages, own_classes
+from sunder.harness.worlds.lockstep.controller.clients import ImagePrograms
+from sunder.harness.worlds.lockstep.controller.hashes import Loop, number_objects
+from sunder.harness.worlds.lockstep.controller.machines import Machines, SimulatedNodes
+from sunder.harness.worlds.lockstep.messages import Answer, Event, Job
+from sunder.harness.worlds.lockstep.world import Lockstep
+from sunder.harness.worlds.nodes.client_processes import Launcher, ProcessClient, Surroundings
+from sunder.lockstep.requests import ask
+from sunder.nemeses.schedule import load_schedule
+
+
+@dataclass(frozen=True, kw_only=True)
+class Inside(Lockstep):
+    """Lockstep, as the controller sees it."""
+
+    job: Job
+
+    def read_project(self, database: Database) -> Project:
+        return self.job.project
+
+    def provide(self, test: Test, folder: Path) -> Machines:
+        return Machines(test, folder, self.job.blueprints, self.job.project)
+
+    def _make_launcher(self, client: type[ProcessClient], surroundings: Surroundings) -> Launcher:
+        if self.job.client is None:
+            return super()._make_launcher(client, surroundings)
+        return ImagePrograms(self.job.client, surroundings)
+
+    def _find_running_world(self) -> type[SimulatedNodes]:
+        return SimulatedNodes
+
+
+def main() -> None:
+    shared = Path(messages.FOLDER)
+    job = msgspec.msgpack.decode((shared / messages.JOB).read_bytes(), type=Job)
+    os.environ.clear()
+    os.environ.update(job.variables)
+    try:
+        answer = _answer(job, shared / messages.RUN)
+    except UsageError as mistake:
+        answer = Answer(mistake=str(mistake))
+    except MachineProblem as problem:
+        answer = Answer(problem=str(problem))
+    (shared / messages.ANSWER).write_bytes(msgspec.msgpack.encode(answer))
+    sys.stdout.flush()
+    os._exit(0)  # threads of drivers may still run
+
+
+def _answer(job: Job, folder: Path) -> Answer:
+    test = _build_test(job)
+    folder.mkdir()
+    # From here on, the run must not depend on what loading the code has done, such as compiling it.
+    ask("begin", test.seed)
+    random.seed(test.seed)
+    number_objects()
+    gc.collect()
+    gc.freeze()
+    cluster = Cluster.open(test, folder)
+    assert isinstance(cluster.world, SimulatedNodes)
+    cluster.world.loop = Loop()
+    if job.only_tries:
+        return Answer(
+            workloads=cluster.world.run(
+                try_database(cluster, lambda has_passed, text: _tell((has_passed, text)))
+            )
+        )
+    return Answer(recorded=open_session(cluster, folder, _tell, _follow_seeds(test)).record(run_rounds))
+
+
+def _build_test(job: Job) -> Test:
+    HELLOS.update(job.hellos)
+    try:
+        plugins.load_all()
+        for each in job.classes:
+            plugins.register(own_classes.load(*each), replaces=True)
+        configuration.check_names(job.settings)
+    except UsageError as mistake:
+        raise UsageError(
+            f"{mistake}. In lockstep, the test runs in another process, so define your classes at the top level of a file"
+        ) from None
+    test = label(
+        make_test(job.settings, load_schedule(job.schedule) if job.schedule else None, lean=job.lean)
+    )
+    same = {each.name: getattr(test.world, each.name) for each in fields(test.world)}
+    return replace(test, world=Inside(**same, job=job))
+
+
+def _follow_seeds(test: Test) -> Seeds:
+    """Yields the seeds of a branch. Each further one also decides the turns of threads and the delays."""
+    for number, (seed, until_seconds) in enumerate(list_seeds(test)):
+        if number:
+            ask("reseed", seed)
+        yield seed, until_seconds
+
+
+def _tell(event: Event) -> None:
+    ask("tell", msgspec.json.encode(event))
+
+
+if __name__ == "__main__":
+    main()

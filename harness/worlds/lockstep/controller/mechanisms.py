@@ -1,0 +1,151 @@
+"""Injects faults by requests to the supervisor. The code that all worlds share verifies them."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+from itertools import count, permutations
+from typing import Any
+
+import msgspec
+
+from sunder.harness.common.wallclock import Deviation
+from sunder.harness.worlds.clocks import ClockFaults, ClockReading, ClockReport
+from sunder.harness.worlds.disks import DiskFaults
+from sunder.harness.worlds.link_quality import Quality, Train
+from sunder.harness.worlds.links import Impairments, Mode, PartitionFaults
+from sunder.harness.worlds.lockstep.supports import HOW, SUPPORTS
+from sunder.harness.worlds.nodes.mechanism import Mechanism
+from sunder.harness.worlds.nodes.mechanisms.client_links import ClientLinks
+from sunder.harness.worlds.nodes.mechanisms.disks import Disks
+from sunder.harness.worlds.nodes.mechanisms.points import Points
+from sunder.harness.worlds.nodes.node import RunningNode
+from sunder.history.cluster_state import Clock
+from sunder.lockstep.requests import ask
+from sunder.nemeses.base import Link
+from sunder.nemeses.clock import STROBE_NS_MAX, ClockFault, ResetClocks
+from sunder.nemeses.fault import Evidence, HealPartition, Partition
+from sunder.nemeses.network import Impair, ResetConnections, RestoreLinks
+from sunder.nemeses.target import nodes_in
+
+CLOCK_LOOK_NS = 5_000_000
+
+
+class _Simulated(Mechanism):
+    async def set_up(self) -> None:
+        self.supported = {family: SUPPORTS[family] for family in self.families}
+
+    async def put_back(self, node: RunningNode) -> None:
+        """Does nothing, because faults belong to a node, and not to its processes."""
+
+
+def measure_links(names: Iterable[str], train: Train) -> dict[Link, Quality]:
+    return dict(msgspec.convert(ask("measure_links", [*names], train), list[tuple[Link, Quality]]))
+
+
+class SimulatedLinks(_Simulated):
+    families = ("partition", "network")
+
+    def __post_init__(self) -> None:
+        healthy = {link: Quality(1) for link in permutations(self.nodes, 2)}
+        self._partitions = PartitionFaults(HOW["partition"], self.now_ns, self._cut, self._carrying)
+        self._impairments = Impairments(HOW["network"], self.now_ns, self._impair, self._trains, healthy)
+
+    async def inject(
+        self, fault: Partition | HealPartition | Impair | RestoreLinks | ResetConnections
+    ) -> Evidence:
+        match fault:
+            case Partition() | HealPartition():
+                return await self._partitions.inject(fault)
+            case Impair():
+                return await self._impairments.impair(fault)
+            case RestoreLinks():
+                return await self._impairments.restore()
+            case ResetConnections(links):
+                broken, now_ns = ask("reset_connections", links), self.now_ns()
+                return Evidence(
+                    broken > 0, HOW["network"], now_ns, now_ns, {}, {"connections broken": broken}, broken
+                )
+
+    async def _cut(self, blocked: frozenset[Link], mode: Mode) -> int:
+        return ask("partition", sorted(blocked), mode == "reject")
+
+    async def _carrying(self, _expected_lost: Collection[Link]) -> dict[Link, bool]:
+        return {link: not seen.dead for link, seen in measure_links(self.nodes, Train()).items()}
+
+    async def _impair(self, fault: Impair | None) -> Counter[str]:
+        return Counter(ask("impair", fault))
+
+    async def _trains(self, sent: Train, _fault: object, _dead: object) -> dict[Link, Quality]:
+        return measure_links(self.nodes, sent)
+
+
+class SimulatedClocks(_Simulated):
+    families = ("clock",)
+
+    async def inject(self, fault: ClockFault) -> Evidence:
+        names = tuple(self.nodes) if isinstance(fault, ResetClocks) else nodes_in(fault)
+        return await ClockFaults(HOW["clock"], self.now_ns, self._look, self._change).inject(fault, names)
+
+    async def clocks(self) -> dict[str, Clock]:
+        errors = {name: _read_clock(name).at(time.monotonic_ns()) for name in self.nodes}
+        return {name: Clock(error_ns) for name, error_ns in errors.items() if error_ns}
+
+    async def _change(self, settings: Mapping[str, Deviation]) -> None:
+        for name, deviation in settings.items():
+            ask("set_clock", name, deviation)
+
+    async def _look(self, names: Iterable[str]) -> dict[str, ClockReport]:
+        """Calculates what these clocks would have shown during the last seconds with their current errors."""
+        now_ns, reports = time.monotonic_ns(), dict[str, ClockReport]()
+        for name in names:
+            error = _read_clock(name)
+            moments = range(now_ns - STROBE_NS_MAX, now_ns + 1, CLOCK_LOOK_NS)
+            looks = tuple(ClockReading(at_ns, error.at(at_ns), 0) for at_ns in moments)
+            reports[name] = ClockReport(looks, settings=error, hits=await self.nodes[name].state() != "dead")
+        return reports
+
+
+def _read_clock(name: str) -> Deviation:
+    return msgspec.convert(ask("read_clock", name), Deviation)
+
+
+class SimulatedDisks(_Simulated, Disks):
+    def __post_init__(self) -> None:
+        self._requests = 0
+        self._faults = DiskFaults(
+            self.nodes,
+            self._ask,
+            HOW,
+            self.now_ns,
+            self._below,
+            count().__next__,
+            write_delay_ns=20_000_000,
+            must_lose_writes=False,
+            effect_ns_max=3_000_000_000,
+        )
+
+    async def _ask(self, name: str, do: str, **details: Any) -> dict[str, Any]:
+        self._requests += 1
+        if do in ("lose-unsynced", "put-back"):  # the whole machine has stopped, and not only the database
+            await self.nodes[name].kill_background_commands()
+        return ask("ask_disk", name, {"do": do, "seed": [self.seed(), name, self._requests], **details})
+
+
+class SimulatedClientLinks(_Simulated, ClientLinks):
+    mechanism = "the simulated network drops what clients send to the node"
+
+    async def _renew(self) -> None:
+        ask("cut_off_clients", self._cut)
+
+
+class SimulatedPoints(_Simulated, Points):
+    async def _start_agent(self, node: RunningNode) -> None:
+        """Does nothing, because the supervisor follows all threads anyway."""
+
+    async def _ask(self, node: RunningNode, do: str, **details: object) -> dict[str, Any]:
+        return ask("ask_points", node.name, {"do": do, **details})
+
+
+MECHANISMS = (SimulatedLinks, SimulatedClocks, SimulatedDisks, SimulatedClientLinks, SimulatedPoints)

@@ -1,0 +1,65 @@
+"""Finds out whether lockstep works on this machine, and says how to get what it lacks."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from sunder.harness.common import scratch
+from sunder.harness.core.world import Check, Diagnosis
+from sunder.harness.worlds.lockstep import roots
+from sunder.harness.worlds.lockstep.supports import SUPPORTS
+from sunder.harness.worlds.nodes.diagnosis import without
+from sunder.lockstep import launch
+from sunder.lockstep.protocol import CONTROLLER, CONTROLLER_ADDRESS, Command, Machine, Start
+
+RIGHTS = "rights"
+OTHER_WORLDS = "use --world docker, or --world vm for exact replays"
+
+SETTINGS = {
+    "kernel.apparmor_restrict_unprivileged_userns": ("1", "0"),
+    "kernel.unprivileged_userns_clone": ("0", "1"),
+    "user.max_user_namespaces": ("0", "10000"),
+    "kernel.yama.ptrace_scope": ("3", "1"),
+}
+"""Settings of the kernel, each with a value that forbids lockstep and one that allows it. GitHub's runners have the first."""
+
+IN_CONTAINER = "--security-opt seccomp=unconfined --security-opt systempaths=unconfined --security-opt apparmor=unconfined"
+
+
+def advise() -> str:
+    """Says how to get the rights that lockstep needs."""
+    for name, (forbidding, allowing) in SETTINGS.items():
+        path = Path("/proc/sys", *name.split("."))
+        if path.exists() and path.read_text().strip() == forbidding:
+            return f"run `sudo sysctl -w {name}={allowing}`"
+    if os.path.exists("/.dockerenv") or os.path.exists("/run/.containerenv"):
+        return f"start this container with `{IN_CONTAINER}`"
+    return f"allow user namespaces and ptrace for this user, or {OTHER_WORLDS}"
+
+
+def explain_system(found: str) -> str:
+    return f"lockstep needs Linux {'.'.join(map(str, launch.KERNEL_MIN))} or later on x86-64, and this is {found}"
+
+
+def examine() -> Diagnosis:
+    """Runs a tiny program in lockstep."""
+    if found := launch.find_wrong_system():
+        return _refuse(explain_system(found), OTHER_WORLDS)
+    mounts, links = roots.mount_machine(())
+    machine = Machine(name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links)
+    start = Start(seed=0, machine=machine, command=Command(words=("/bin/sh", "-c", ":")))
+    with scratch.folder("lockstep") as folder:
+        end = launch.supervise(start, folder, print)
+    if end.obstacle:
+        return _refuse(f"this user cannot {end.obstacle}", advise())
+    processor = (
+        Check("cpuid", "traps, so programs see the same processor on every machine")
+        if end.hides_processor
+        else Check("cpuid", "does not trap here, so a seed may give another run on another kind of processor")
+    )
+    return Diagnosis(SUPPORTS, (Check(RIGHTS, "user namespaces, overlays and ptrace work"), processor))
+
+
+def _refuse(found: str, advice: str) -> Diagnosis:
+    return Diagnosis(without(found), (Check(RIGHTS, found, advice),))

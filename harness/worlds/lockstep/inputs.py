@@ -1,0 +1,100 @@
+"""Sums up the files and variables that a run has read. Its seed gives the same run only while they stay the same."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from hashlib import sha256
+from importlib.util import source_from_cache
+from pathlib import Path
+
+from msgspec.json import encode
+from msgspec.structs import replace
+from xxhash import xxh3_64_hexdigest
+
+from sunder.harness.planted_bugs.apply import FROZEN
+from sunder.lockstep.protocol import CONTROLLER, Blueprint, End
+
+PACKAGE = re.compile(r".*/(?:site-packages|dist-packages|sunder/site)/([^/.-]+)|.*/lib/(python[\d.]+)/")
+JAVA = re.compile(r"(/usr/lib/jvm/[^/]+)/|.*\.jar$")
+IRRELEVANT = re.compile(
+    r"\.(dist|egg)-info/|/ld\.so\.cache$|\.pth$|/pyvenv\.cfg$|/__editable__|/\.git/|^/run/lockstep/"
+)
+
+OF_SESSION = re.compile(
+    r"(_|(OLD)?PWD|SHLVL|(COLOR)?TERM|TERM_(PROGRAM|SESSION)\w*|COLUMNS|LINES|LS_COLORS|PS\d|TMUX(_PANE)?|STY)$"
+    r"|(WINDOW(ID)?|(WAYLAND_)?DISPLAY|MAKE(FLAGS|LEVEL|_TERM\w+)|MFLAGS)$"
+    r"|(COV|DASK|DBUS|DOCKER|GNOME|KITTY|KONSOLE|MALLOC|PYTEST|SSH|VSCODE|XDG)_|PYTHON(?!PATH)|SUNDER_(PARENT|FROZEN)"
+)
+"""Matches the variables that only describe a terminal, or how sunder was started."""
+
+
+def list_variables() -> dict[str, str]:
+    """Returns the environment of hooks and clients. Even its size affects a run, because it moves objects in memory."""
+    kept = {name: value for name, value in os.environ.items() if not OF_SESSION.match(name)}
+    # A night puts its copy of sunder on this path. The replay of a job has none.
+    paths = [
+        each
+        for each in kept.pop("PYTHONPATH", "").split(os.pathsep)
+        if each not in ("", os.environ.get(FROZEN))
+    ]
+    kept |= {"PYTHONPATH": os.pathsep.join(paths)} if paths else {}
+    kept |= {"TMPDIR": "/run/tmp", "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1"}
+    kept |= {f"{library}_NUM_THREADS": "1" for library in ("MKL", "OMP", "OPENBLAS")}
+    return dict(sorted(kept.items()))
+
+
+def summarize(end: End) -> dict[str, str]:
+    """Returns a hash for each input by its name. A Python package is one input, and so are sunder and a folder of jars."""
+    groups: dict[str, set[str]] = {}
+    for node, *file in end.inputs:
+        path, digest = _find_source(*file) if node == CONTROLLER else file
+        if not IRRELEVANT.search(path):
+            groups.setdefault(_name_group(os.path.normpath(path)), set()).add(digest)
+    found = {
+        group: xxh3_64_hexdigest("".join(sorted(each)).encode()) for group, each in sorted(groups.items())
+    }
+    # One hash covers all variables, because that of a single password could be guessed.
+    found["the environment variables"] = sha256(repr(list_variables()).encode()).hexdigest()[:16]
+    found["the kernel"] = os.uname().release
+    return found if end.hides_processor else found | {"the processor": _read_processor()}
+
+
+def hash_services(blueprints: Mapping[str, Blueprint | None]) -> dict[str, str]:
+    """Returns a hash of how each image starts. It leaves out paths of this machine, and the ID that each build changes."""
+    return {
+        f"the service {name}": sha256(encode(replace(each, mounts=(), software={}))).hexdigest()[:16]
+        for name, each in blueprints.items()
+        if each is not None and each.entrypoint is not None
+    }
+
+
+def _find_source(path: str, digest: str) -> tuple[str, str]:
+    """Replaces compiled Python with its source, because the compiled file also contains a date and a path."""
+    with suppress(ValueError, OSError):
+        source = source_from_cache(path)
+        return source, xxh3_64_hexdigest(Path(source).read_bytes())
+    return path, digest
+
+
+def _name_group(path: str) -> str:
+    if package := PACKAGE.match(path):
+        return f"the Python package {package[1]}" if package[1] else package[2]
+    if java := JAVA.match(path):
+        return java[1] or f"the jars in {os.path.dirname(path)}"
+    own = Path(path).resolve().is_relative_to(Path(__file__).resolve().parents[3])
+    if (
+        own
+        and re.search(r"/(checkers|harness|history|lockstep|nemeses|store|sunder|workloads)/", path)
+        and "/tests/" not in path
+    ):
+        return "sunder"
+    return str(Path(path).relative_to(Path.cwd())) if Path(path).is_relative_to(Path.cwd()) else path
+
+
+def _read_processor() -> str:
+    return xxh3_64_hexdigest(
+        str(re.findall(r"(?m)^(?:model name|flags).*", Path("/proc/cpuinfo").read_text())[:2]).encode()
+    )

@@ -1,0 +1,45 @@
+"""What sunder asks the controller, and what that answers. Both are files in the folder that the controller sees as FOLDER."""
+
+import msgspec
+
+from sunder.harness.config.settings import Settings
+from sunder.harness.core.progress import Progress
+from sunder.harness.judging.result import Recorded
+from sunder.harness.worlds.containers.compose import Project
+from sunder.lockstep.protocol import Blueprint
+
+FOLDER = "/run/lockstep"
+JOB, ANSWER, RUN = "job", "answer", "run"
+"""The last one is the controller's run folder."""
+
+
+class Job(msgspec.Struct, frozen=True, kw_only=True):
+    settings: Settings
+    project: Project
+    blueprints: dict[str, Blueprint]
+    """The nodes, and the other services of a compose file."""
+    classes: list[tuple[str, str, str]] = []
+    """The user's classes that the test has, as `own_classes.find` returns them."""
+    client: Blueprint | None = None
+    """The machine of the client program, if that is in an image."""
+    hellos: dict[str, str] = {}
+    """The `HELLOS` of the client programs in images."""
+    variables: dict[str, str]
+    """The environment of the programs that the controller starts."""
+    schedule: bytes = b""
+    lean: bool = False
+    only_tries: bool = False
+    """Whether to take the steps of `sunder try` instead of a run."""
+
+
+class Answer(msgspec.Struct, frozen=True, kw_only=True):
+    """Has the field that the job asks for, or the message of a UsageError or a MachineProblem."""
+
+    recorded: Recorded | None = None
+    workloads: list[str] = []
+    mistake: str = ""
+    problem: str = ""
+
+
+Event = Progress | tuple[bool, str]
+"""A line that the controller tells: the progress of a run, or a step of `sunder try`."""

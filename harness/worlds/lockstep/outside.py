@@ -1,0 +1,230 @@
+"""Runs a test in lockstep: plans the nodes, starts the supervisor with the controller, and takes what that has recorded."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from importlib import import_module
+from pathlib import Path
+
+import msgspec
+
+from sunder.harness.common import capture, scratch
+from sunder.harness.common.draws import Draws
+from sunder.harness.common.errors import MachineProblem, NodeProblem, UsageError
+from sunder.harness.config import plugins
+from sunder.harness.config.objects import make_settings, strip_config
+from sunder.harness.config.settings import Settings
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.parts import Releases
+from sunder.harness.core.progress import Progress
+from sunder.harness.core.test import Test
+from sunder.harness.core.world import Tell
+from sunder.harness.judging import run_files
+from sunder.harness.judging.result import Recorded
+from sunder.harness.worlds.client_programs.client import ClientProgram, list_hellos, split_command
+from sunder.harness.worlds.containers.compose import Project
+from sunder.harness.worlds.containers.world import ContainerWorld
+from sunder.harness.worlds.lockstep import doctor, inputs, messages, own_classes, roots, services
+from sunder.harness.worlds.lockstep.messages import Answer, Event, Job
+from sunder.harness.worlds.nodes.programs import Programs
+from sunder.lockstep import launch, protocol
+from sunder.lockstep.protocol import (
+    CONTROLLER,
+    CONTROLLER_ADDRESS,
+    Blueprint,
+    Command,
+    End,
+    Machine,
+    Mount,
+    Start,
+)
+from sunder.lockstep.supervisor.clock import EPOCH_NS, TRUE_OFFSET_NS
+from sunder.nemeses.schedule import encode_schedule
+
+PROGRAM = "sunder.harness.worlds.lockstep.controller.main"
+
+PREEMPTING_SEEDS, PREEMPTION_CALLS = 4, 1_000
+"""By default, one seed in 4 stops a thread between two instructions after one of 1,000 system calls."""
+
+STALL_TURNS = (2_000, 400, 80)
+"""A thread stalls in one of this many turns, and the seed chooses. Computing takes no time, so requests would hardly ever
+overlap without stalls."""
+
+
+def record(
+    world: ContainerWorld,
+    test: Test,
+    folder: Path | None,
+    progress: Callable[[Progress], None] | None,
+    dump: protocol.Dump | None = None,
+) -> Recorded:
+    """Does what `World.record` does. Raises UsageError if a program does something that lockstep cannot model."""
+
+    def save_history() -> bool:
+        source = exchange / "shared" / messages.RUN / run_files.HISTORY
+        return folder is None or _append_rest(source, folder / run_files.HISTORY)
+
+    def hear(event: Event) -> None:
+        save_history()
+        if progress is not None and isinstance(event, Progress):
+            progress(event)
+
+    with scratch.folder("lockstep") as exchange:
+        try:
+            answer, end, job = _ask(world, test, exchange, hear, dump=dump)
+        except BaseException:
+            save_history()
+            if folder is not None:
+                with suppress(OSError):  # the controller has copied the logs only if they had an alarm
+                    logs = exchange / "shared" / messages.RUN / run_files.NODES
+                    shutil.copytree(logs, folder / run_files.NODES, dirs_exist_ok=True)
+            raise
+        is_saved = save_history()
+        if folder is not None:
+            own = shutil.ignore_patterns(run_files.HISTORY, run_files.NODES)  # `Recorded` has these
+            shutil.copytree(exchange / "shared" / messages.RUN, folder, ignore=own, dirs_exist_ok=True)
+            shutil.copy(exchange / protocol.TRACE, folder)
+    assert answer.recorded is not None
+    environment = {
+        **answer.recorded.environment,
+        "inputs": inputs.summarize(end)
+        | inputs.hash_services({**job.blueprints, protocol.CLIENTS: job.client}),
+    }
+    is_cut = answer.recorded.is_cut or not is_saved
+    captured = capture.pack(
+        end.capture, answer.recorded.environment.get("began_ns", EPOCH_NS) - TRUE_OFFSET_NS
+    )
+    return msgspec.structs.replace(
+        answer.recorded, capture=captured, trace=end.trace, environment=environment, is_cut=is_cut
+    )
+
+
+def _append_rest(source: Path, copy: Path) -> bool:
+    """Updates the copy of a growing file, so that a killed run has its history. Returns whether the copy is complete."""
+    try:
+        with source.open("rb") as old, copy.open("ab") as new:
+            old.seek(new.tell())
+            shutil.copyfileobj(old, new)
+    except OSError:
+        return False
+    return True
+
+
+def try_database(world: ContainerWorld, test: Test, tell: Tell) -> list[str]:
+    """Does what `World.try_database` does."""
+    with scratch.folder("lockstep") as exchange:
+        answer, *_ = _ask(
+            world, test, exchange, lambda step: isinstance(step, tuple) and tell(*step), only_tries=True
+        )
+    return answer.workloads
+
+
+def _ask(
+    world: ContainerWorld,
+    test: Test,
+    exchange: Path,
+    hear: Callable[[Event], object],
+    *,
+    only_tries: bool = False,
+    dump: protocol.Dump | None = None,
+) -> tuple[Answer, End, Job]:
+    if found := launch.find_wrong_system():
+        raise UsageError(f"{doctor.explain_system(found)}: {doctor.OTHER_WORLDS}")
+    import_module(PROGRAM)  # the controller cannot keep what it compiles
+    project, classes = world.read_project(test.database), [*own_classes.find(test)]
+    folders = [Path.cwd(), *plugins.list_folders(), *(Path(file).parent for _, file, _ in classes)]
+    schedule = test.schedule and strip_config(test.schedule)
+    job = Job(
+        settings=msgspec.structs.replace(make_settings(test), runs=Settings().runs),
+        project=project,
+        classes=classes,
+        blueprints=_plan_nodes(world, test, project, folders),
+        client=_plan_client(test),
+        variables=inputs.list_variables(),
+        hellos=list_hellos(),
+        schedule=b"" if schedule is None else encode_schedule(schedule),
+        lean=test.lean,
+        only_tries=only_tries,
+    )
+    (shared := exchange / "shared").mkdir()
+    (shared / messages.JOB).write_bytes(msgspec.msgpack.encode(job))
+    start = msgspec.structs.replace(_plan_controller(test, shared, folders), dump=dump)
+    end = launch.supervise(start, exchange, lambda line: hear(msgspec.json.decode(line, type=Event)))
+    if end.obstacle:
+        raise MachineProblem(f"Lockstep cannot {end.obstacle} on this machine: {doctor.advise()}.")
+    if end.refusal:
+        raise UsageError(f"{end.refusal}, which lockstep cannot model: {doctor.OTHER_WORLDS}")
+    if not (shared / messages.ANSWER).exists():
+        raise MachineProblem(
+            f"The controller in lockstep has exited with status {end.status}: see its output above."
+        )
+    answer = msgspec.msgpack.decode((shared / messages.ANSWER).read_bytes(), type=Answer)
+    if answer.mistake or answer.problem:
+        raise UsageError(answer.mistake) if answer.mistake else NodeProblem(answer.problem)
+    return answer, end, job
+
+
+def _plan_nodes(
+    world: ContainerWorld, test: Test, project: Project, folders: list[Path]
+) -> dict[str, Blueprint]:
+    database = test.database
+    if project.services:
+        return services.plan_project(project)
+    if database.image:
+        return dict.fromkeys(test.nodes, services.plan_service({"image": database.image}, project))
+    program = Programs(Cluster(test), world, database).build(
+        test.nodes[0], dict.fromkeys(test.nodes, "127.0.0.1")
+    )
+    command = program.command if isinstance(program.command, str) else " ".join(program.command)
+    return dict.fromkeys(test.nodes, roots.plan_on_machine(database.packages, command, folders))
+
+
+def _plan_client(test: Test) -> Blueprint | None:
+    client = test.database.client
+    if not (issubclass(client, ClientProgram) and client.image):
+        return None
+    return services.plan_service(
+        {"image": client.image, "entrypoint": split_command(client.command) or None}, Project()
+    )
+
+
+def _plan_controller(test: Test, shared: Path, folders: list[Path]) -> Start:
+    """The controller sees this machine, because hooks and drivers may read any file. It cannot change any."""
+    paths = [each for each in map(os.path.abspath, sys.path) if os.path.exists(each)]
+    needed = [
+        *paths,
+        sys.prefix,
+        sys.base_prefix,
+        *import_module("sunder").__path__,
+        sys.pycache_prefix or "/",
+        *Releases.of(test.database).release_folders,
+    ]
+    with suppress(UsageError):  # the run reports it
+        needed += [str(each.parent) for each in plugins.watch_nodes(test)[0]]
+    mounts, links = roots.mount_machine([*folders, *map(Path, needed)])
+    mounts = [each for each in mounts if not each.target.startswith("/tmp/")]
+    mounts += [
+        Mount("/tmp", ("/tmp",)),
+        Mount("/run/tmp"),
+        Mount(messages.FOLDER, (str(shared),), writes_through=True),
+    ]
+    environment = inputs.list_variables() | {
+        "PYTHONPATH": os.pathsep.join(paths),
+        "PYTHONPYCACHEPREFIX": sys.pycache_prefix or "",
+    }
+    calls = getattr(test.world, "preempt", 0)
+    if not calls and Draws(test.seed).one_in(PREEMPTING_SEEDS, "preempts"):
+        calls = PREEMPTION_CALLS
+    return Start(
+        seed=test.seed,
+        stall_share=1 / STALL_TURNS[Draws(test.seed)("stalls") % len(STALL_TURNS)],
+        preemption_share=calls and 1 / calls,
+        machine=Machine(name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links),
+        command=Command(
+            words=(sys.executable, "-P", "-m", PROGRAM), environment=environment, folder=os.getcwd()
+        ),
+    )

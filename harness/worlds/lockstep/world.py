@@ -1,0 +1,99 @@
+"""`sunder.Lockstep`: the nodes and the clients run one thread at a time, in simulated time."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from sunder.harness.common.options import option
+from sunder.harness.core.database import Database
+from sunder.harness.core.progress import Progress
+from sunder.harness.core.test import Test
+from sunder.harness.core.world import Diagnosis, Tell
+from sunder.harness.judging.result import Recorded
+from sunder.harness.worlds.containers.world import ContainerWorld
+from sunder.lockstep.protocol import TRACE, Dump
+
+MEMORY_MB = 2_000
+"""What a run may need."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Lockstep(ContainerWorld):
+    """Runs any database in simulated time, and repeats a run byte for byte (`sunder docs lockstep`)."""
+
+    name = "lockstep"
+    where = "in lockstep"
+    deterministic = True
+    simulates_time = True
+    confirmed_in = "docker"
+    compares_with = "first-difference"
+    dumps_cores = True
+    measures = ()
+
+    preempt: int = option(
+        "stop a thread between two instructions after one of N system calls; by default, the seed decides",
+        0,
+        metavar="N",
+    )
+
+    @property
+    def overlaps_faults(self) -> bool:
+        return True  # as in containers, where failures are confirmed; an exact replay starts from the seed
+
+    def problems(self, test: Test) -> Iterator[str]:
+        if test.limits.by_resource():
+            yield "computing takes no time in lockstep, so limits on latency and resources say nothing there: use --world docker"
+        if not test.workload.has_clients:
+            yield f"lockstep cannot run the commands of the workload {test.workload.name}: use --world docker"
+        if self.preempt < 0:
+            yield f"--preempt cannot be {self.preempt}: choose 1 or more"
+        yield from super().problems(test)
+
+    def upgrade_problem(self, database: Database, version: str) -> str:
+        if self.uses_images(database):
+            return "lockstep cannot change the image of a node: use --world docker for this upgrade"
+        return super().upgrade_problem(database, version)
+
+    def record(
+        self,
+        test: Test,
+        folder: Path | None,
+        progress: Callable[[Progress], None] | None,
+        here: Callable[[], Recorded],
+    ) -> Recorded:
+        from sunder.harness.worlds.lockstep import outside
+
+        return outside.record(self, test, folder, progress)
+
+    def dump_core(self, test: Test, node: str, wall_ns: int, folder: Path) -> Recorded:
+        from sunder.harness.worlds.lockstep import outside
+
+        return outside.record(self, test, None, None, Dump(node, wall_ns, str(folder)))
+
+    def try_database(self, test: Test, tell: Tell, here: Callable[[], list[str]]) -> list[str]:
+        from sunder.harness.worlds.lockstep import outside
+
+        return outside.try_database(self, test, tell)
+
+    def diagnose(self) -> Diagnosis:
+        from sunder.harness.worlds.lockstep import doctor
+
+        return doctor.examine()
+
+    @classmethod
+    def why_unavailable(cls) -> str:
+        from sunder.harness.worlds.lockstep import doctor
+
+        return next(
+            (each.found for each in doctor.examine().checks if each.what == doctor.RIGHTS and each.advice), ""
+        )
+
+    @classmethod
+    def runs_max(cls) -> int:
+        return max(1, (os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") >> 20) // MEMORY_MB)
+
+    def find_evidence(self, folder: Path) -> list[Path]:
+        return [each for each in folder.glob(TRACE) if each.is_file() and not each.is_symlink()]

@@ -1,0 +1,50 @@
+"""Starts the supervisor, and waits for its end."""
+
+from __future__ import annotations
+
+import os
+import platform
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from sunder.harness.common.errors import MachineProblem
+from sunder.lockstep import protocol
+from sunder.lockstep.protocol import End, Start
+
+SUPERVISOR = "sunder.lockstep.supervisor"
+KERNEL_MIN = (5, 12)
+
+
+def find_wrong_system() -> str:
+    """Says what this machine is if lockstep cannot run on such a one. Otherwise, returns ""."""
+    if (sys.platform, platform.machine()) != ("linux", "x86_64"):
+        return f"{platform.system()} on {platform.machine()}"
+    release = tuple(int(each) for each in platform.release().replace("-", ".").split(".")[:2])
+    return f"Linux {platform.release()}" if release < KERNEL_MIN else ""
+
+
+def supervise(start: Start, folder: Path, hear: Callable[[bytes], object]) -> End:
+    """Runs a command in lockstep. `folder` must be empty, and gets the trace. `hear` gets the lines that it tells."""
+    (folder / protocol.START).write_bytes(msgspec.msgpack.encode(start))
+    command = [sys.executable, "-P", "-X", "faulthandler", "-m", SUPERVISOR, str(folder)]
+    paths = os.pathsep.join(each for each in map(os.path.abspath, sys.path) if os.path.exists(each))
+    environment = {**os.environ, "PYTHONPATH": paths, "PYTHONHASHSEED": "0"}
+    with subprocess.Popen(
+        command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, env=environment, process_group=0
+    ) as child:
+        try:
+            for line in child.stdout or ():
+                hear(line)
+        except BaseException:
+            child.kill()
+            raise
+    if not (folder / protocol.END).exists():
+        raise MachineProblem(
+            f"The supervisor of lockstep has ended with status {child.returncode}. If it has printed an error above, "
+            "that is a bug of sunder. Otherwise, the machine may lack memory."
+        )
+    return msgspec.msgpack.decode((folder / protocol.END).read_bytes(), type=End)

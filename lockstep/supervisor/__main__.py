@@ -1,0 +1,122 @@
+"""Runs the controller and its nodes in lockstep.
+
+    python -m sunder.lockstep.supervisor FOLDER
+
+The folder has the files of protocol.py. The standard output has the lines that the controller tells.
+"""
+
+import gc
+import os
+import resource
+import signal
+import socket
+import sys
+from contextlib import suppress
+from itertools import product
+from pathlib import Path
+
+import msgspec
+
+from sunder.lockstep import protocol
+from sunder.lockstep.protocol import CONTROLLER, End, Start
+from sunder.lockstep.supervisor import cores, linux, processor, sandbox
+from sunder.lockstep.supervisor.clock import BEGIN_NS, TRUE_OFFSET_NS
+from sunder.lockstep.supervisor.control import Control
+from sunder.lockstep.supervisor.kernel import Kernel
+from sunder.lockstep.supervisor.scheduler import Scheduler, Thread
+from sunder.lockstep.supervisor.stepper import Stepper
+from sunder.lockstep.supervisor.syscalls import build_filter, build_table
+from sunder.lockstep.supervisor.trace import Trace
+from sunder.lockstep.supervisor.tracee import Unmodelled
+
+CLAIMS_MAX = 100
+"""With more runs than this on each core, a run stays where it is."""
+
+
+def supervise(start: Start, folder: Path) -> End:
+    """Raises Obstacle if this machine does not allow a step."""
+    _claim_core()
+    (workspace := folder / "workspace").mkdir()
+    sandbox.isolate(workspace)
+    (workspace / "sockets").mkdir()
+    trace = Trace(str(folder / protocol.TRACE))
+    kernel = Kernel(Scheduler(start.seed, trace), workspace.stat().st_mtime_ns)
+    machines = sandbox.Sandbox(kernel.tracer)
+    control = Control(kernel, machines)
+    table = build_table(kernel, control.request)
+    machines.filter = build_filter(table)
+    stepper = Stepper(kernel, table, start)
+    if dump := start.dump:
+        nodes = kernel.scheduler.nodes
+        kernel.scheduler.call_at(
+            dump.wall_ns - TRUE_OFFSET_NS,
+            lambda: dump.node in nodes and cores.dump(nodes[dump.node], Path(dump.folder)),
+        )
+    _tune()
+    control.add_node(start.machine)
+    control.start(CONTROLLER, start.command, is_program=True, ends_with_first=True)
+    [controller] = control.jobs
+    try:
+        with kernel.tracer.watching():
+            stepper.run(controller)
+    except Unmodelled as cause:
+        trace.close()
+        return End(refusal=_explain(stepper.current, cause, kernel.scheduler.now_ns))
+    kernel.scheduler.notice_events()
+    control.trace_data()
+    return End(
+        status=controller.status or 0,
+        trace=trace.close(),
+        capture=kernel.scheduler.capture.encode(),
+        inputs=control.hash_inputs(),
+        hides_processor=kernel.processes.hides_processor,
+    )
+
+
+def _claim_core() -> None:
+    """Keeps this process and all nodes on one core, which makes stops cheap. Chooses the one with the fewest other runs.
+
+    A claim is the name of a socket, so the kernel frees it when the run ends.
+    """
+    current = int(linux.read_proc(os.getpid(), "stat").rpartition(") ")[2].split()[36])
+    cores = sorted(os.sched_getaffinity(0), key=lambda each: each != current)
+    with socket.socket(socket.AF_UNIX) as claim:
+        for others, core in product(range(CLAIMS_MAX), cores):
+            with suppress(OSError):
+                claim.bind(f"\0sunder-lockstep-core-{core}-{others}")
+                claim.detach()
+                current = core
+                break
+    os.sched_setaffinity(0, {current})
+
+
+def _tune() -> None:
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    processor.trap_own_instructions()
+    gc.disable()  # descriptors must close at the same moment in each run
+
+
+def _explain(thread: Thread | None, cause: Unmodelled, now_ns: int) -> str:
+    assert thread is not None
+    program = "a program"
+    with suppress(OSError):
+        program = os.path.basename(os.readlink(f"/proc/{thread.tid}/exe"))
+        program += f" (thread {linux.Status(thread.tid)['Name']})" * (thread.tid != thread.process.pid)
+    place = "in sunder's own process or a client" if thread.node.is_controller else f"on {thread.node.name}"
+    return f"After {max(0, now_ns - BEGIN_NS) / 1e9:.1f} simulated seconds, {program} {place} {cause}"
+
+
+def main(folder: Path) -> None:
+    linux.prctl(linux.PR_SET_PDEATHSIG, signal.SIGKILL)
+    start = msgspec.msgpack.decode((folder / protocol.START).read_bytes(), type=Start)
+    try:
+        end = supervise(start, folder)
+    except sandbox.Obstacle as obstacle:
+        end = End(obstacle=str(obstacle))
+    (folder / protocol.END).write_bytes(msgspec.msgpack.encode(end))
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))

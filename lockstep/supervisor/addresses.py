@@ -1,0 +1,153 @@
+"""What TCP and UDP sockets share: IPv4 addresses, ports and options."""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+from socket import IPPROTO_TCP, SOL_SOCKET
+from typing import Generic, NamedTuple, TypeVar
+
+from sunder.lockstep.supervisor.descriptors import Descriptor, OpenFile
+from sunder.lockstep.supervisor.scheduler import Node, Thread
+from sunder.lockstep.supervisor.tracee import Address
+
+ANY, LOCALHOST = "0.0.0.0", "127.0.0.1"
+EPHEMERAL = range(32768, 61000)
+
+DEFAULTS = {
+    (SOL_SOCKET, socket.SO_DOMAIN): socket.AF_INET,
+    (SOL_SOCKET, socket.SO_SNDBUF): 87040,
+    (SOL_SOCKET, socket.SO_RCVBUF): 131072,
+    (IPPROTO_TCP, socket.TCP_KEEPIDLE): 7200,
+    (IPPROTO_TCP, socket.TCP_KEEPINTVL): 75,
+    (IPPROTO_TCP, socket.TCP_KEEPCNT): 9,
+    (IPPROTO_TCP, socket.TCP_MAXSEG): 1448,
+}
+"""The options that are not 0 at first."""
+
+
+class Endpoint(NamedTuple):
+    address: str = ANY
+    port: int = 0
+
+    @classmethod
+    def read(cls, thread: Thread, name: Address) -> Endpoint:
+        """Reads a `sockaddr_in`."""
+        family, port, address = thread.memory.unpack("<H2s4s", name)
+        if family != socket.AF_INET:
+            raise OSError(errno.EAFNOSUPPORT, "")
+        return cls(socket.inet_ntoa(address), int.from_bytes(port, "big"))
+
+    def write(self, thread: Thread, name: Address, size: Address) -> None:
+        """Writes a `sockaddr_in`."""
+        port, address = self.port.to_bytes(2, "big"), socket.inet_aton(self.address)
+        write_name(thread, name, size, struct.pack("<H2s4s8x", socket.AF_INET, port, address))
+
+    @property
+    def is_loopback(self) -> bool:
+        return self.address.startswith("127.")
+
+
+def write_name(thread: Thread, name: Address, size: Address, content: bytes) -> None:
+    """Writes the name of a socket into a buffer, if there is one. `size` has the room at first, and then the name's size."""
+    if name:
+        thread.memory.write(name, content[: thread.memory.unpack("i", size)[0]])
+        thread.memory.pack("i", size, len(content))
+
+
+class InternetSocket(OpenFile):
+    path = ""
+    """The name of the Unix socket that stands for it, once it has one."""
+
+    def __init__(self, node: Node) -> None:
+        self.node = node
+        self.local = Endpoint()
+        self.remote: Endpoint | None = None
+        self.options: dict[tuple[int, int], bytes] = {}
+        self.error = 0
+        """The errno for the next call."""
+
+    def get_option(self, level: int, name: int) -> int:
+        value = self.options.get((level, name))
+        return DEFAULTS.get((level, name), 0) if value is None else int.from_bytes(value[:4], "little")
+
+    @property
+    def lingers_not(self) -> bool:
+        """Whether `close` resets the connection."""
+        return self.options.get((SOL_SOCKET, socket.SO_LINGER)) == struct.pack("ii", 1, 0)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a program still holds this socket, which must have a `path`."""
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
+            return probe.connect_ex(self.path) != errno.ECONNREFUSED
+
+    def take_error(self, descriptor: Descriptor) -> int:
+        descriptor.socket.getsockopt(SOL_SOCKET, socket.SO_ERROR)  # the Unix socket may have one too
+        error, self.error = self.error, 0
+        return error
+
+
+S = TypeVar("S", bound=InternetSocket)
+
+
+class Ports(Generic[S]):
+    """The bound sockets of one protocol."""
+
+    def __init__(self) -> None:
+        self._bound: dict[tuple[Node, int], list[S]] = {}
+        self._used: dict[Node, int] = {}
+
+    def bind(self, owner: S, wanted: Endpoint) -> None:
+        """Raises OSError if the address is foreign or in use."""
+        if not (wanted.address in (ANY, owner.node.address) or wanted.is_loopback):
+            raise OSError(errno.EADDRNOTAVAIL, "")
+        local = wanted._replace(port=wanted.port or self.choose_port(owner.node))
+        others = self._list_open(owner.node, local.port)
+        for other in others:
+            overlaps = ANY in (local.address, other.local.address) or local.address == other.local.address
+            if overlaps and not all(
+                each.get_option(SOL_SOCKET, socket.SO_REUSEPORT) for each in (owner, other)
+            ):
+                raise OSError(errno.EADDRINUSE, "")
+        owner.local = local
+        self._bound[owner.node, local.port] = [*others, owner]
+
+    def choose_port(self, node: Node) -> int:
+        while True:
+            self._used[node] = self._used.get(node, -1) + 1
+            port = EPHEMERAL[self._used[node] % len(EPHEMERAL)]
+            if not self._list_open(node, port):
+                return port
+
+    def find(self, node: Node, target: Endpoint) -> list[S]:
+        """Returns the sockets that receive what is sent to this endpoint of a node."""
+        return [
+            each for each in self._list_open(node, target.port) if each.local.address in (ANY, target.address)
+        ]
+
+    def list_all(self, node: Node) -> list[S]:
+        return [
+            each for owner, port in [*self._bound] if owner is node for each in self._list_open(node, port)
+        ]
+
+    def _list_open(self, node: Node, port: int) -> list[S]:
+        found = [each for each in self._bound.pop((node, port), ()) if each.is_open]
+        if found:
+            self._bound[node, port] = found
+        return found
+
+
+def route(nodes: dict[str, Node], source: Node, target: Endpoint) -> tuple[Node, str, Endpoint]:
+    """Returns the node that has an address, the address from which `source` sends to it, and the real target.
+
+    Raises OSError (ENETUNREACH) for all addresses outside the cluster.
+    """
+    if target.address == ANY or target.is_loopback:
+        return source, LOCALHOST, target._replace(address=LOCALHOST) if target.address == ANY else target
+    for node in nodes.values():
+        if node.address == target.address:
+            return node, source.address, target
+    is_nearby = target.address.rpartition(".")[0] == source.address.rpartition(".")[0]
+    raise OSError(errno.EHOSTUNREACH if is_nearby else errno.ENETUNREACH, "")

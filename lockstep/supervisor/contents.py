@@ -1,0 +1,113 @@
+"""Reads, writes and syncs regular files. In a run with disk faults, these calls pass the journal of the disk."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+
+from sunder.harness.common.capture import Event
+from sunder.harness.worlds.nodes.agents.disk.journal import JOURNAL_BYTES_MAX, File, Inode
+from sunder.lockstep.supervisor.clock import US
+from sunder.lockstep.supervisor.descriptors import Descriptor, OpenFile, Transfer
+from sunder.lockstep.supervisor.disk import Disk
+from sunder.lockstep.supervisor.metadata import Key, Metadata
+from sunder.lockstep.supervisor.output import Outputs, name_file
+from sunder.lockstep.supervisor.scheduler import (
+    Blocking,
+    Node,
+    Outcome,
+    Process,
+    Scheduler,
+    Thread,
+    spread,
+)
+
+
+class RegularFiles(OpenFile):
+    def __init__(self, scheduler: Scheduler, metadata: Metadata, outputs: Outputs) -> None:
+        self._scheduler, self._metadata, self._outputs = scheduler, metadata, outputs
+        self.disks: dict[int, Disk] = {}
+        """The journaled data directories, by their real devices."""
+        self._unreported: set[tuple[Process, Key, int]] = set()
+        """The descriptors whose next sync fails, because a sync through another one has."""
+
+    def find_journal(self, key: Key) -> tuple[Disk, Inode] | tuple[None, None]:
+        disk = self.disks.get(key[0])
+        inode = disk and disk.tree.find_inode(key[1])
+        return (disk, inode) if disk and inode else (None, None)
+
+    def read(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> int | None:
+        _, file = self.find_journal(descriptor.key)
+        if isinstance(file, File) and file.unreadable:  # this raises EIO for a damaged sector
+            file.read(
+                transfer.size,
+                os.lseek(descriptor.fd, 0, os.SEEK_CUR) if transfer.offset < 0 else transfer.offset,
+            )
+        return None
+
+    def write(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> Outcome:
+        flags, node = descriptor.flags | transfer.file_flags, thread.node
+        if not flags & os.O_ACCMODE or descriptor.kind != stat.S_IFREG:
+            return None
+        self._metadata.touch(node, descriptor.key)
+        if node.is_controller:
+            return None
+        content = transfer.gather(thread)
+        self._scheduler.trace.add_bytes(self._scheduler.now_ns, node.name, "writes", content)
+        self._outputs.notice_write(thread, descriptor, content)
+        disk, file = self.find_journal(descriptor.key)
+        if disk is None or not isinstance(file, File) or not content:
+            return self._write_synced(thread, descriptor) if flags & os.O_DSYNC else None
+        at = os.lseek(descriptor.fd, 0, os.SEEK_CUR) if transfer.offset < 0 else transfer.offset
+        at = file.size if flags & os.O_APPEND else at
+        with disk.changing(file):
+            done = file.write(at, disk.faults.fit(content, file.size - at))
+            if file.journal_bytes > JOURNAL_BYTES_MAX:
+                file.write_back()
+        if transfer.offset < 0:
+            os.lseek(descriptor.fd, at + done, os.SEEK_SET)
+        return self._write_synced(thread, descriptor, done) if flags & os.O_DSYNC else done
+
+    def sync(self, thread: Thread, key: Key, descriptor: Descriptor | None) -> Blocking:
+        """Syncs one file or folder, through a descriptor or a mapping. Takes 0.2 to 3.2 ms, as on a fast disk."""
+        path = name_file(descriptor) if descriptor else "a mapped file"
+        event = self._scheduler.capture.add(Event(self._scheduler.now_ns, "sync", thread.node.name, path))
+        if not (result := (yield from self._sync(thread, key, descriptor))):
+            event.done_ns = self._scheduler.now_ns
+        return result
+
+    def _sync(self, thread: Thread, key: Key, descriptor: Descriptor | None) -> Blocking:
+        disk, inode = self.find_journal(key)
+        if disk is None or inode is None:
+            yield from self._scheduler.stall(self.draw_sync_ns(thread.node))
+            return 0
+        if isinstance(inode, File) and disk.fails_sync(inode):
+            self._unreported |= {
+                (each, key, n) for each in thread.node.processes for n in _list_numbers(each, key)
+            }
+            result = -errno.EIO
+        else:
+            result = yield from disk.sync([inode], self.draw_sync_ns(thread.node))
+        # Linux reports a failure once to each descriptor that was open at the time.
+        known = thread.process.descriptors
+        own = {
+            (process, file, number)
+            for process, file, number in self._unreported
+            if (process, file) == (thread.process, key) and descriptor in (None, known.get(number))
+        }
+        self._unreported -= own
+        return -errno.EIO if own else result
+
+    def draw_sync_ns(self, node: Node) -> int:
+        return spread(self._scheduler.get_stream("disk", node.name), 200 * US, 4)
+
+    def _write_synced(self, thread: Thread, descriptor: Descriptor, done: int | None = None) -> Blocking:
+        done = thread.execute() if done is None else done
+        return (yield from self.sync(thread, descriptor.key, descriptor)) or done
+
+
+def _list_numbers(process: Process, key: Key) -> list[int]:
+    """Returns the descriptors through which a process has a file open."""
+    found = {int(each.name): each.stat() for each in os.scandir(f"/proc/{process.pid}/fd")}
+    return [number for number, status in found.items() if (status.st_dev, status.st_ino) == key]

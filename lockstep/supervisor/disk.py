@@ -1,0 +1,157 @@
+"""The data directory of a node, in a run with disk faults. It knows what a power loss may destroy.
+
+The journal and the faults are those of the FUSE file system of real nodes (worlds/nodes/agents/disk).
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable, Generator, Iterable
+from contextlib import chdir, contextmanager
+from pathlib import Path
+from typing import Any
+from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
+
+from sunder.harness.worlds.nodes.agents.disk.control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control
+from sunder.harness.worlds.nodes.agents.disk.faults import Faults
+from sunder.harness.worlds.nodes.agents.disk.journal import File, Inode
+from sunder.harness.worlds.nodes.agents.disk.tree import Folder, Tree, list_blocks
+from sunder.lockstep.supervisor.clock import SECOND
+from sunder.lockstep.supervisor.scheduler import Blocking, Node, Scheduler, Wait
+
+
+class JournaledTree(Tree):
+    """A tree whose names the kernel changes. It is told about each change afterwards."""
+
+    def find_inode(self, number: int) -> Inode | None:
+        """Returns the file or folder with this number of the real file system, unless it has been deleted."""
+        return self._numbers.get(number)
+
+    def notice(self, places: Iterable[tuple[Folder, str]]) -> None:
+        """Records one change of these names: what they refer to now."""
+        names = [(folder, name, self._open(folder, name)) for folder, name in places]
+        changed = [(folder, name, new) for folder, name, new in names if folder.live.get(name) is not new]
+        if changed:
+            folder, name, new = changed[-1]
+            if isinstance(new, File) and name in folder.live:
+                new.sync(new.last)  # as in `rename`
+            self._change(new or folder.live[name], *changed)
+
+    def _open(self, folder: Folder, name: str) -> Inode | None:
+        try:
+            status = os.stat(name, dir_fd=folder.fd, follow_symlinks=False)
+        except FileNotFoundError:
+            return None
+        if (inode := self.find_inode(status.st_ino)) is None and stat.S_ISDIR(status.st_mode):
+            self._identify(inode := Folder(os.open(name, os.O_RDONLY, dir_fd=folder.fd)))
+        elif inode is None and stat.S_ISREG(status.st_mode):
+            self._identify(inode := File(os.open(name, os.O_RDWR, dir_fd=folder.fd)))
+        return inode
+
+    def _load(self) -> None:
+        self._numbers = WeakValueDictionary[int, Inode]()
+        super()._load()
+        self._numbers[os.fstat(self.root.fd).st_ino] = self.root
+
+    def _identify(self, inode: Inode) -> None:
+        super()._identify(inode)
+        self._numbers[os.fstat(inode.fd).st_ino] = inode
+
+
+class Disk:
+    """`folder` is the data directory, as the supervisor sees it. Snapshots are kept beside it."""
+
+    def __init__(self, scheduler: Scheduler, node: Node, folder: Path) -> None:
+        self._scheduler, self._node, self._folder = scheduler, node, folder
+        self.device = folder.stat().st_dev
+        self.faults = Faults()
+        self.power_cut = False
+        self._mapped = WeakSet[File]()
+        self._shadows = WeakKeyDictionary[File, dict[int, bytes]]()
+        """For each file with a writable mapping, its blocks as the journal knows them."""
+        with chdir(folder):
+            self.tree = JournaledTree()
+        self._control = Control(self, folder.parent)
+        self._repeat(self.tree.expire_writes, WRITES_EXPIRE_S)
+        self._repeat(self.tree.expire_names, NAMES_EXPIRE_S)
+
+    def answer(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Handles the requests of sunder.harness.worlds.disks."""
+        with chdir(self._folder), self.changing(*(self._shadows if request["do"] != "probe" else ())):
+            answer = self._control.answer(request)
+            if request["do"] == "rot" and request["unreadable"]:  # a mapping would still read the sector
+                answer["rotten"] = [
+                    each for each in answer["rotten"] if not self._is_mapped(each.rpartition(" sector ")[0])
+                ]
+        for damage in answer.pop("damage", ()):
+            self._scheduler.capture.note(self._scheduler.now_ns, self._node.name, f"the disk {damage}")
+        return answer
+
+    def notice_mapping(self, file: File, *, is_writable: bool) -> None:
+        self._mapped.add(file)
+        if is_writable and file not in self._shadows:
+            self._shadows[file] = dict(list_blocks(file.fd))
+
+    @contextmanager
+    def changing(self, *inodes: Inode) -> Generator[None, None, None]:
+        """Surrounds each use of a journal. First adds what programs have written through mappings since the last one."""
+        mapped = [each for each in inodes if isinstance(each, File) and each in self._shadows]
+        for file in mapped:
+            for at, block in list_blocks(file.fd):
+                if block != (old := self._shadows[file].get(at, b"").ljust(len(block), b"\0")):
+                    file.notice_write(at, block, old)
+        try:
+            yield
+        finally:
+            for file in mapped:
+                self._shadows[file] = dict(list_blocks(file.fd))
+
+    def fails_sync(self, file: File) -> bool:
+        """Drops the unsynced writes of a file, if a fault lets the next sync fail."""
+        faults = self.faults
+        if not faults.fsyncs_to_fail or self.power_cut:
+            return False
+        faults.fsyncs_to_fail, faults.failed = faults.fsyncs_to_fail - 1, faults.failed + 1
+        with self.changing(file):
+            file.fail_sync(file.last)
+        return True
+
+    def sync(self, inodes: list[Inode], duration_ns: int) -> Blocking:
+        """Makes the earlier changes of these files and folders durable, when the time is over. Waits while the power is cut."""
+        with self.changing(*inodes):
+            changes, files = self.tree.changes, {each: each.last for each in inodes if isinstance(each, File)}
+        self.faults.late += bool(self.faults.slow_ns)
+        yield from self._scheduler.stall(duration_ns + self.faults.slow_ns)
+        while self.power_cut:
+            yield Wait(interrupted=None)
+        for file, last in files.items():
+            file.sync(last)
+        for inode in inodes:
+            self.tree.sync(inode, changes)
+        return 0
+
+    def _is_mapped(self, path: str) -> bool:
+        return self.tree.find_inode(os.stat(path).st_ino) in self._mapped
+
+    def cut_power(self) -> None:
+        self.power_cut = True
+        self._scheduler.capture.note(
+            self._scheduler.now_ns, self._node.name, "loses power: no sync completes from now on"
+        )
+
+    def release(self) -> None:
+        """Lets the syncs continue that have waited because the power was cut."""
+        self._scheduler.wake_all(self._node)
+
+    def invalidate(self) -> None:
+        """Does nothing, because programs read the real files, without a cache."""
+
+    def _repeat(self, expire: Callable[[], None], interval_s: float) -> None:
+        def run() -> None:
+            if not self.power_cut:
+                with self.changing(*self._shadows):
+                    expire()
+            self._repeat(expire, interval_s)
+
+        self._scheduler.call_at(self._scheduler.now_ns + round(interval_s * SECOND), run)

@@ -1,0 +1,317 @@
+"""The system calls of regular files and folders. The files are real, and are kept in memory.
+
+The supervisor notes what a node reads and changes. contents.py has the calls that read and write.
+"""
+
+from __future__ import annotations
+
+import errno
+import mmap
+import os
+import stat
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from pathlib import PurePosixPath
+
+from sunder.harness.worlds.nodes.agents.disk.journal import File
+from sunder.harness.worlds.nodes.agents.disk.tree import Folder
+from sunder.lockstep.supervisor import linux
+from sunder.lockstep.supervisor.clock import SCRATCH, SECOND
+from sunder.lockstep.supervisor.contents import RegularFiles
+from sunder.lockstep.supervisor.descriptors import Descriptors
+from sunder.lockstep.supervisor.disk import Disk
+from sunder.lockstep.supervisor.futexes import list_shared_mappings
+from sunder.lockstep.supervisor.linux import AT_FDCWD
+from sunder.lockstep.supervisor.metadata import BLOCK_BYTES, Key, Metadata
+from sunder.lockstep.supervisor.procfs import ProcFiles
+from sunder.lockstep.supervisor.scheduler import (
+    Blocking,
+    Node,
+    Outcome,
+    Process,
+    Thread,
+)
+from sunder.lockstep.supervisor.tracee import NUMBER, RDX, RSI, Address, Long
+
+OPEN, OPENAT = 2, 257
+KEEP_SIZE, MS_SYNC, NO_FOLLOW = 1, 4, 0x100
+UTIME_NOW, UTIME_OMIT = (1 << 30) - 1, (1 << 30) - 2
+EXT4, BLOCKS = 0xEF53, 1 << 24
+INVENTED = "/dev/.proc"
+"""The file that a program really opens when it asks for an invented one."""
+
+
+class Files:
+    def __init__(
+        self, descriptors: Descriptors, regular: RegularFiles, metadata: Metadata, proc: ProcFiles
+    ) -> None:
+        self._descriptors, self._regular, self._metadata = descriptors, regular, metadata
+        self._proc = proc
+        self.disks: dict[Node, Disk] = {}
+        self.opened: dict[Node, dict[str, None]] = {}
+        """The paths that each node has tried to read or to execute."""
+
+    def add_disk(self, node: Node, disk: Disk) -> None:
+        self.disks[node] = self._regular.disks[disk.device] = disk
+
+    def notice_program(self, process: Process) -> None:
+        self.opened.setdefault(process.node, {})[os.readlink(f"/proc/{process.pid}/exe")] = None
+
+    def notice_placed(self, node: Node, path: str) -> None:
+        """Adds a file that the controller has written, and its folders, to the journal. They are durable."""
+        for each in (*reversed(PurePosixPath(path).parents), PurePosixPath(path)):
+            key = _find_key(node, str(each.parent))
+            disk, folder = self._regular.find_journal(key) if key else (None, None)
+            if disk and isinstance(folder, Folder):
+                disk.tree.notice([(folder, each.name)])
+                disk.tree.sync(folder, disk.tree.changes)
+
+    # Opening
+
+    def only_reads(self, thread: Thread) -> bool:
+        """Whether the thread's call of `open` or `openat` changes nothing."""
+        return not thread.registers[RSI if thread.registers[NUMBER] == OPEN else RDX] & (
+            os.O_CREAT | os.O_TRUNC
+        )
+
+    def open(self, thread: Thread, name: Address, flags: int) -> int | None:
+        return self.openat(thread, AT_FDCWD, name, flags)
+
+    def creat(self, thread: Thread, name: Address) -> int | None:
+        return self.openat(thread, AT_FDCWD, name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
+
+    def openat(self, thread: Thread, folder: int, name: Address, flags: int) -> int | None:
+        path = self._resolve(thread, folder, name)
+        if "proc/" in path and (plain := "/" + os.path.normpath(path).lstrip("/")).startswith("/proc/"):
+            return self._open_proc(thread, plain, flags)
+        if not flags & (os.O_CREAT | os.O_TRUNC):
+            self.opened[thread.node][path] = None
+            return None
+        old = _find_key(thread.node, path)
+        if old and flags & os.O_TRUNC and not flags & os.O_EXCL:
+            self._resize(thread, old, 0)
+        result = thread.execute() if old else self._change_names(thread, path)
+        if result >= 0 and (flags & os.O_TRUNC or not old):
+            self._metadata.touch(thread.node, self._descriptors.find(thread, result).key)
+        return result
+
+    def _open_proc(self, thread: Thread, path: str, flags: int) -> int | None:
+        if (content := self._proc.render(thread, path[len("/proc/") :])) is None:
+            return None
+        if flags & os.O_ACCMODE:
+            return -errno.EACCES
+        with _opening(thread.node, os.path.dirname(INVENTED), os.O_PATH) as folder:
+            with suppress(FileNotFoundError):  # a program may still read the previous one
+                os.unlink(os.path.basename(INVENTED), dir_fd=folder)
+            with open(
+                os.open(os.path.basename(INVENTED), os.O_WRONLY | os.O_CREAT | os.O_EXCL, dir_fd=folder), "w"
+            ) as file:
+                file.write(content)
+        thread.memory.write(SCRATCH, f"{INVENTED}\0".encode())
+        return thread.execute_other(OPENAT, AT_FDCWD, SCRATCH, flags)
+
+    def _resolve(self, thread: Thread, folder: int, name: Address) -> str:
+        """Returns the absolute path in the node's root. It may still contain links."""
+        path = thread.memory.read_text(name) if name else ""
+        if path.startswith("/"):
+            return path
+        if folder == AT_FDCWD:
+            return os.path.join(os.readlink(f"/proc/{thread.tid}/cwd"), path)
+        base = self._descriptors.find(thread, folder).path
+        return os.path.join(base, path) if path else base
+
+    # Names
+
+    def change_name(self, thread: Thread, name: Address) -> int:
+        return self.change_name_at(thread, AT_FDCWD, name)
+
+    def change_name_at(self, thread: Thread, folder: int, name: Address) -> int:
+        return self._change_names(thread, self._resolve(thread, folder, name))
+
+    def rename(self, thread: Thread, old: Address, new: Address) -> int:
+        return self.renameat(thread, AT_FDCWD, old, AT_FDCWD, new)
+
+    def renameat(self, thread: Thread, source: int, old: Address, target: int, new: Address) -> int:
+        return self._change_names(
+            thread, self._resolve(thread, source, old), self._resolve(thread, target, new)
+        )
+
+    def link(self, thread: Thread, old: Address, new: Address) -> int:
+        return self.change_name(thread, new)
+
+    def linkat(self, thread: Thread, source: int, old: Address, target: int, new: Address) -> int:
+        return self.change_name_at(thread, target, new)
+
+    def symlink(self, thread: Thread, content: Address, name: Address) -> int:
+        return self.symlinkat(thread, content, AT_FDCWD, name)
+
+    def symlinkat(self, thread: Thread, content: Address, folder: int, name: Address) -> int:
+        path = self._resolve(thread, folder, name)
+        if (parent := _find_key(thread.node, os.path.dirname(path))) and parent[0] in self._regular.disks:
+            return -errno.EPERM  # the journal knows only files and folders, as on real nodes
+        return self._change_names(thread, path)
+
+    def _change_names(self, thread: Thread, *paths: str) -> int:
+        """Makes the current call, which creates, removes or renames these paths."""
+        places = [os.path.split(path.rstrip("/")) for path in paths]
+        parents = [_find_key(thread.node, folder) for folder, _ in places]
+        if (result := thread.execute()) < 0:
+            return result
+        journaled: list[tuple[Folder, str]] = []
+        for parent, (_, name) in zip(parents, places, strict=True):
+            if parent:
+                self._metadata.touch(thread.node, parent)
+                _, folder = self._regular.find_journal(parent)
+                journaled += [(folder, name)] if isinstance(folder, Folder) else []
+        if journaled:
+            self.disks[thread.node].tree.notice(journaled)
+        return result
+
+    def getdents(self, thread: Thread, number: int, address: Address, room: int) -> int | None:
+        descriptor = self._descriptors.find(thread, number)
+        if descriptor.kind != stat.S_IFDIR:
+            return None
+        only = self._proc.list_top(thread.node) if descriptor.path == "/proc" else None
+        return self._metadata.read_folder(thread, descriptor.fd, address, room, only)
+
+    # Sizes and syncs
+
+    def truncate(self, thread: Thread, name: Address, size: Long) -> int | None:
+        key = _find_key(thread.node, self._resolve(thread, AT_FDCWD, name))
+        return key and self._resize(thread, key, size)
+
+    def ftruncate(self, thread: Thread, number: int, size: Long) -> int | None:
+        descriptor = self._descriptors.find(thread, number)
+        return self._resize(thread, descriptor.key, size) if descriptor.flags & os.O_ACCMODE else None
+
+    def fallocate(self, thread: Thread, number: int, mode: int, offset: Long, size: Long) -> int | None:
+        """Leaves a hole, because databases allocate large files in advance, and memory would have to be cleared."""
+        descriptor = self._descriptors.find(thread, number)
+        if descriptor.kind != stat.S_IFREG or not descriptor.flags & os.O_ACCMODE or offset < 0 or size <= 0:
+            return None
+        if mode & ~KEEP_SIZE:
+            return -errno.EOPNOTSUPP if descriptor.key[0] in self._regular.disks else None
+        grows = not mode and offset + size > os.fstat(descriptor.fd).st_size
+        if grows and self._resize(thread, descriptor.key, offset + size) is None:
+            os.ftruncate(descriptor.fd, offset + size)
+        return 0
+
+    def _resize(self, thread: Thread, key: Key, size: int) -> int | None:
+        self._metadata.touch(thread.node, key)
+        disk, file = self._regular.find_journal(key)
+        if disk is None or not isinstance(file, File) or size < 0:
+            return None
+        disk.faults.take_room(max(0, size - file.size), whole=True)
+        with disk.changing(file):
+            file.truncate(size)
+        return 0
+
+    def fsync(self, thread: Thread, number: int) -> Outcome:
+        descriptor = self._descriptors.find(thread, number)
+        return (
+            self._regular.sync(thread, descriptor.key, descriptor)
+            if descriptor.file is self._regular
+            else None
+        )
+
+    def sync(self, thread: Thread) -> Outcome:
+        """No fault makes this call fail, because it could not report that."""
+        disk = self.disks.get(thread.node)
+        return disk.sync([*disk.tree.ids.values()], self._regular.draw_sync_ns(thread.node)) if disk else 0
+
+    def notice_mapping(self, thread: Thread, number: int, *, is_writable: bool) -> None:
+        self._notice_mapping(self._descriptors.find(thread, number).key, is_writable=is_writable)
+
+    def _notice_mapping(self, key: Key, *, is_writable: bool) -> None:
+        disk, file = self._regular.find_journal(key)
+        if disk and isinstance(file, File):
+            disk.notice_mapping(file, is_writable=is_writable)
+
+    def msync(self, thread: Thread, address: Address, size: Long, flags: int) -> Blocking:
+        keys = _list_mapped(thread.process, address, size) if flags & MS_SYNC else []
+        for key in keys:
+            if failed := (yield from self._regular.sync(thread, key, None)):
+                return failed
+        return 0 if keys else None
+
+    def mprotect(self, thread: Thread, address: Address, size: Long, rights: int) -> None:
+        is_relevant = rights & mmap.PROT_WRITE and thread.node in self.disks
+        for key in _list_mapped(thread.process, address, size) if is_relevant else ():
+            self._notice_mapping(key, is_writable=True)
+
+    # Attributes
+
+    def stat(self, thread: Thread, file: Long, result: Address) -> int:
+        return self._metadata.repair_stat(thread, result)
+
+    def fstatat(self, thread: Thread, folder: int, name: Address, result: Address) -> int:
+        return self._metadata.repair_stat(thread, result)
+
+    def statfs(self, thread: Thread, file: Long, result: Address) -> int:
+        """Shows a large disk that is half full, unless a fault has filled it."""
+        if failed := thread.execute():
+            return failed
+        room = self.disks[thread.node].faults.room if thread.node in self.disks else None
+        free = BLOCKS // 2 if room is None else room // BLOCK_BYTES
+        thread.memory.pack(
+            "11q", result, EXT4, BLOCK_BYTES, BLOCKS, free, free, BLOCKS, BLOCKS // 2, 0, 255, BLOCK_BYTES, 0
+        )
+        return 0
+
+    def chown(self, thread: Thread, name: Address, user: int, group: int) -> int:
+        return self.fchownat(thread, AT_FDCWD, name, user, group, 0)
+
+    def lchown(self, thread: Thread, name: Address, user: int, group: int) -> int:
+        return self.fchownat(thread, AT_FDCWD, name, user, group, NO_FOLLOW)
+
+    def fchown(self, thread: Thread, number: int, user: int, group: int) -> int:
+        return self.fchownat(thread, number, 0, user, group, 0)
+
+    def fchownat(self, thread: Thread, folder: int, name: Address, user: int, group: int, flags: int) -> int:
+        if (key := self._find_key_at(thread, folder, name, flags)) is None:
+            return 0 if thread.memory.read_text(name).startswith(("/dev/", "/proc/")) else -errno.ENOENT
+        known = self._metadata.find(thread.node, key)
+        known.user, known.group = known.user if user == -1 else user, known.group if group == -1 else group
+        return 0
+
+    def utimensat(self, thread: Thread, folder: int, name: Address, times: Address, flags: int) -> int | None:
+        seconds, rest_ns = thread.memory.unpack("16xqq", times) if times else (0, UTIME_NOW)
+        if rest_ns != UTIME_OMIT and (key := self._find_key_at(thread, folder, name, flags)):
+            self._metadata.touch(thread.node, key)
+            if rest_ns != UTIME_NOW:
+                self._metadata.find(thread.node, key).changed_ns = seconds * SECOND + rest_ns
+        return None
+
+    def _find_key_at(self, thread: Thread, folder: int, name: Address, flags: int) -> Key | None:
+        if not (name and thread.memory.read_text(name)):
+            return self._descriptors.find(thread, folder).key
+        return _find_key(
+            thread.node, self._resolve(thread, folder, name), os.O_NOFOLLOW if flags & NO_FOLLOW else 0
+        )
+
+
+def _list_mapped(process: Process, address: Address, size: int) -> list[Key]:
+    """Returns the files that have a shared mapping in this range of memory."""
+    mappings = list_shared_mappings(process)
+    return [
+        *dict.fromkeys(key for start, end, _, key in mappings if start < address + size and address < end)
+    ]
+
+
+@contextmanager
+def _opening(node: Node, path: str, flags: int) -> Generator[int]:
+    fd = linux.open_in_root(node.root, path, flags)
+    try:
+        yield fd
+    finally:
+        os.close(fd)
+
+
+def _find_key(node: Node, path: str, flags: int = 0) -> Key | None:
+    """Returns None if the node has no such file."""
+    try:
+        with _opening(node, path, os.O_PATH | flags) as fd:
+            status = os.fstat(fd)
+    except OSError:
+        return None
+    return status.st_dev, status.st_ino

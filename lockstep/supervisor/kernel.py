@@ -1,0 +1,57 @@
+"""Puts the parts of the simulated kernel together."""
+
+from sunder.lockstep.supervisor.contents import RegularFiles
+from sunder.lockstep.supervisor.descriptors import Descriptors
+from sunder.lockstep.supervisor.files import Files
+from sunder.lockstep.supervisor.futexes import Futexes
+from sunder.lockstep.supervisor.metadata import Metadata
+from sunder.lockstep.supervisor.output import Outputs
+from sunder.lockstep.supervisor.points import Points
+from sunder.lockstep.supervisor.polling import Polling
+from sunder.lockstep.supervisor.processes import Processes
+from sunder.lockstep.supervisor.procfs import ProcFiles
+from sunder.lockstep.supervisor.scheduler import Node, Process, Scheduler
+from sunder.lockstep.supervisor.signals import Signals
+from sunder.lockstep.supervisor.sockets import Sockets
+from sunder.lockstep.supervisor.system import System
+from sunder.lockstep.supervisor.time import Time
+from sunder.lockstep.supervisor.tracee import Tracer
+
+
+class Kernel:
+    def __init__(self, scheduler: Scheduler, began_ns: int) -> None:
+        """`began_ns` is as for `Metadata`."""
+        self.scheduler = scheduler
+        self.tracer = Tracer()
+        self.time = Time(scheduler)
+        self.system = System(scheduler)
+        self.futexes = Futexes(scheduler, self.time)
+        self.metadata = Metadata(scheduler, began_ns)
+        self.outputs = Outputs(scheduler)
+        regular = RegularFiles(scheduler, self.metadata, self.outputs)
+        self.descriptors = Descriptors(scheduler, regular)
+        self.sockets = Sockets(scheduler, self.descriptors)
+        self.files = Files(self.descriptors, regular, self.metadata, ProcFiles(scheduler, self.sockets.ports))
+        self.processes = Processes(scheduler, self.futexes, self.files, self.descriptors, self.tracer)
+        self.polling = Polling(scheduler, self.descriptors)
+        self.signals = Signals(scheduler, self.time, self.processes, self.descriptors)
+        self.points: dict[Node, Points] = {}
+        """The nodes in which a fault waits for a point."""
+        self.processes.on_program.append(self._tell_points_of_program)
+        self.processes.on_end.append(self._tell_points_of_end)
+        self.processes.on_program.append(lambda process: self._note(process, "starts"))
+        self.processes.on_end.append(lambda process: self._note(process, "ends"))
+
+    def _note(self, process: Process, what: str) -> None:
+        if process.job.is_program and process is process.job.first:
+            self.scheduler.capture.note(
+                self.scheduler.now_ns, process.node.name, f"the process {process.name} {what}"
+            )
+
+    def _tell_points_of_program(self, process: Process) -> None:
+        if points := self.points.get(process.node):
+            points.notice_program(process)
+
+    def _tell_points_of_end(self, process: Process) -> None:
+        if points := self.points.get(process.node):
+            points.notice_end(process)

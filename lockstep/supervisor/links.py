@@ -1,0 +1,65 @@
+"""The links between nodes: their delays, and the faults that cut or impair them."""
+
+from collections import Counter
+from itertools import permutations
+
+from sunder.harness.worlds.link_quality import Quality, Train
+from sunder.harness.worlds.simulator.impairment import Impairment
+from sunder.lockstep.supervisor.clock import MS, US
+from sunder.lockstep.supervisor.scheduler import Node, Scheduler, spread
+from sunder.nemeses.base import Link
+from sunder.nemeses.fault import Impair
+
+LOOPBACK_NS = 10 * US
+OUTLIER_SHARE = 1 / 500
+"""A healthy link takes 0.1 to 0.4 ms. This share of its packets takes 1 to 16 ms."""
+
+
+class Links:
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+        self.cut: frozenset[Link] = frozenset()
+        self.rejects = False
+        """Whether a cut link answers with an error, instead of dropping packets silently."""
+        self.cut_for_clients: frozenset[Link] = frozenset()
+        self.stopped = 0
+        """The number of packets that the current partition has stopped."""
+        self._impairments: dict[Link, Impairment] = {}
+
+    def carries(self, source: Node, target: Node) -> bool:
+        link = source.name, target.name
+        return link not in self.cut and link not in self.cut_for_clients
+
+    def is_rejecting(self, source: Node, target: Node) -> bool:
+        return self.rejects and (source.name, target.name) in self.cut
+
+    def draw_delay_ns(self, source: Node, target: Node) -> int:
+        """Returns the time that a packet needs on a healthy link."""
+        if source is target:
+            return LOOPBACK_NS
+        random = self._scheduler.get_stream("link", source.name, target.name)
+        return spread(random, MS, 4) if random.random() < OUTLIER_SHARE else spread(random, 100 * US, 2)
+
+    def find_impairment(self, source: Node, target: Node) -> Impairment | None:
+        return self._impairments.get((source.name, target.name))
+
+    def impair(self, fault: Impair | None) -> Counter[str]:
+        """Replaces the impairment. Returns how many packets the previous one has affected, by kind."""
+        hits = sum((each.hits for each in self._impairments.values()), Counter[str]())
+        now_ns, draws = self._scheduler.now_ns, self._scheduler.draws
+        self._impairments = (
+            {link: Impairment(fault, *link, now_ns, draws) for link in fault.links} if fault else {}
+        )
+        return hits
+
+    def measure(self, names: list[str], train: Train) -> dict[Link, Quality]:
+        """Calculates how test packets would arrive on each link between these nodes."""
+
+        def send(link: Link) -> Quality:
+            if link in self.cut:
+                return Quality(train.packets, lost=train.packets)
+            return (
+                self._impairments[link].train(train) if link in self._impairments else Quality(train.packets)
+            )
+
+        return {link: send(link) for link in permutations(names, 2)}

@@ -1,0 +1,122 @@
+"""What programs can find out about files: their times, numbers and owners, and the order in a directory.
+
+The real values depend on the host and on the real clock, so the supervisor replaces them.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import struct
+from dataclasses import dataclass
+
+from sunder.lockstep.supervisor.clock import EPOCH_NS, SECOND
+from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread
+from sunder.lockstep.supervisor.time import REALTIME
+from sunder.lockstep.supervisor.tracee import Address
+
+Key = tuple[int, int]
+"""The real device and inode of a file."""
+
+STAT = struct.Struct("QQQIII4xQqqqqqqqqq")
+DEVICE = os.makedev(8, 0)
+BLOCK_BYTES = 4096
+ENTRIES_MAX = 1 << 24
+LISTINGS_KEPT = 1_000
+"""Later listings are forgotten at their end, so `seekdir` cannot return to them."""
+
+
+@dataclass(slots=True)
+class Attributes:
+    number: int
+    changed_ns: int | None = None
+    """The node's wall clock at the last change."""
+    user: int | None = None
+    """None for a file that nobody has given away. It belongs to whoever asks."""
+    group: int | None = None
+
+
+class Metadata:
+    """`began_ns` is a real time. Files that are older come from the host, and keep their dates."""
+
+    def __init__(self, scheduler: Scheduler, began_ns: int) -> None:
+        self._scheduler = scheduler
+        self.began_ns = began_ns
+        self._known: dict[Node, dict[Key, Attributes]] = {}
+        self._listings: dict[Node, list[list[bytes]]] = {}
+        """The entries of each folder that a program has begun to read. The position of its descriptor names both."""
+
+    def find(self, node: Node, key: Key) -> Attributes:
+        known = self._known.setdefault(node, {})
+        if key not in known:
+            known[key] = Attributes(len(known) + 2)
+        return known[key]
+
+    def touch(self, node: Node, key: Key) -> None:
+        self.find(node, key).changed_ns = node.clock.read_ns(REALTIME, self._scheduler.now_ns)
+
+    def repair_stat(self, thread: Thread, address: Address) -> int:
+        """Makes the current call, which writes a `struct stat` to this address."""
+        if failed := thread.execute():
+            return failed
+        device, inode, links, mode, _, _, special, size, *_, seconds, rest_ns, _, _ = STAT.unpack(
+            thread.memory.read(address, STAT.size)
+        )
+        known, changed_ns = self.find(thread.node, (device, inode)), seconds * SECOND + rest_ns
+        if known.changed_ns is not None or changed_ns >= self.began_ns:
+            changed_ns = EPOCH_NS if known.changed_ns is None else known.changed_ns
+        if stat.S_ISDIR(mode):
+            size, links = BLOCK_BYTES, min(links, 1)  # 1 says that the number of subfolders is unknown
+        user = thread.users[1] if known.user is None else known.user
+        group = thread.groups[1] if known.group is None else known.group
+        blocks, times = -(-size // BLOCK_BYTES) * 8, divmod(changed_ns, SECOND) * 3
+        thread.memory.write(
+            address,
+            STAT.pack(
+                DEVICE, known.number, links, mode, user, group, special, size, BLOCK_BYTES, blocks, *times
+            ),
+        )
+        return 0
+
+    def read_folder(
+        self, thread: Thread, fd: int, address: Address, room: int, only: list[str] | None
+    ) -> int:
+        """Answers `getdents64` in the order of the names. `only` limits them."""
+        number, index = divmod(os.lseek(fd, 0, os.SEEK_CUR), ENTRIES_MAX)
+        listings = self._listings.setdefault(thread.node, [[]])
+        if not number:
+            number = len(listings)
+            listings.append(self._list(thread.node, fd, only, number))
+        entries, content = listings[number] if number < len(listings) else [], bytearray()
+        while index < len(entries) and len(content) + len(entries[index]) <= room:
+            content += entries[index]
+            index += 1
+        os.lseek(fd, number * ENTRIES_MAX + index, os.SEEK_SET)
+        if content:
+            thread.memory.write(address, content)
+        elif index < len(entries):
+            return -errno.EINVAL
+        elif LISTINGS_KEPT < number < len(listings):
+            listings[number] = []
+        return len(content)
+
+    def _list(self, node: Node, fd: int, only: list[str] | None, listing: int) -> list[bytes]:
+        """Returns the entries of a folder as `struct linux_dirent64`. Each names the position of the next one."""
+        entries: list[bytes] = []
+        for name in [".", "..", *sorted(os.listdir(fd) if only is None else only)]:
+            try:
+                status = os.stat(name, dir_fd=fd, follow_symlinks=False)
+            except OSError:  # it has just been deleted, or is a link that only the node can read
+                continue
+            number, text = self.find(node, (status.st_dev, status.st_ino)).number, os.fsencode(name)
+            size = (19 + len(text)) // 8 * 8 + 8
+            head = struct.pack(
+                "QqHB",
+                number,
+                listing * ENTRIES_MAX + len(entries) + 1,
+                size,
+                stat.S_IFMT(status.st_mode) >> 12,
+            )
+            entries.append((head + text).ljust(size, b"\0"))
+        return entries

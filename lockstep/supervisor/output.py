@@ -1,0 +1,125 @@
+"""Collects what nodes print, and what they write to log files, with the exact time of each line."""
+
+from __future__ import annotations
+
+import os
+import stat
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
+
+from sunder.harness.common.capture import WRITE_BYTES_MAX, Event
+from sunder.harness.worlds.nodes.log_files import BYTES_MAX, HEAD_BYTES, is_log
+from sunder.harness.worlds.nodes.program import ASSERTIONS
+from sunder.lockstep.supervisor.descriptors import Descriptor
+from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread
+
+Pieces = list[tuple[int, bytes]]
+"""What was written, each piece with its time."""
+
+
+@dataclass(eq=False)
+class WrittenFile:
+    path: str
+    is_log: bool
+    is_stderr: bool = False
+    has_assertions: bool = False
+    pieces: Pieces = field(default_factory=Pieces)
+    """All of a log. Of any other file, only the beginning."""
+    size: int = 0
+    last_ns: int = 0
+
+
+class Outputs:
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+        self.named: dict[Node, Sequence[str]] = {}
+        """Patterns for the files that are logs for certain."""
+        self.files: dict[Node, dict[tuple[int, int], WrittenFile]] = {}
+        self._for_assertions: set[tuple[Node, str]] = set()
+        self.assertions: dict[Node, list[tuple[str, bytes]]] = {}
+        """The writes of the Antithesis SDK that the controller has not taken yet, each with its file."""
+
+    def open_pipe(self, node: Node, pieces: Pieces, *, is_log: bool) -> int:
+        """Returns a file descriptor whose bytes are added to `pieces`. What the controller prints is passed on."""
+        scheduler, (reader, writer) = self._scheduler, os.pipe()
+
+        def keep(content: bytes) -> None:
+            scheduler.trace.add_bytes(scheduler.now_ns, node.name, "prints", content)
+            pieces.append((scheduler.now_ns, content))
+            if is_log:
+                scheduler.capture.add(Event(scheduler.now_ns, "log", node.name, "", content))
+
+        os.set_blocking(reader, False)
+        scheduler.watch(reader, lambda _: self._drain(reader, _pass_on if node.is_controller else keep))
+        return writer
+
+    def notice_write(self, thread: Thread, descriptor: Descriptor, content: bytes) -> None:
+        is_stderr = thread.process.descriptors.get(2) is descriptor and thread.process.job.is_program
+        self._keep(thread.node, descriptor, content, is_stderr=is_stderr)
+
+    def write_control(
+        self, node: Node, descriptor: Descriptor, kind: str, place: str, content: bytes
+    ) -> None:
+        """Passes a control on like a write of the node. Files stay as they are, because their readers see only writes."""
+        if descriptor.kind != stat.S_IFREG:
+            os.write(descriptor.fd, content)
+            return
+        file = self._find(node, descriptor)
+        file.is_log |= kind == "log"  # its name may be a link
+        self._keep(node, descriptor, content, is_stderr=place == "2")
+
+    def expect_assertions(self, node: Node, path: str, control: bytes) -> None:
+        """Takes all further writes to a path as assertions, beginning with the control."""
+        self._for_assertions.add((node, path))
+        self.assertions.setdefault(node, []).append((path, control))
+
+    def _find(self, node: Node, descriptor: Descriptor) -> WrittenFile:
+        files = self.files.setdefault(node, {})
+        if (file := files.get(descriptor.key)) is None:
+            path = descriptor.path
+            is_named = any(fnmatchcase(path, each) for each in self.named.get(node, ()))
+            file = files[descriptor.key] = WrittenFile(path, is_named)
+        return file
+
+    def _keep(self, node: Node, descriptor: Descriptor, content: bytes, *, is_stderr: bool) -> None:
+        file = self._find(node, descriptor)
+        if is_stderr:
+            file.is_log = file.is_stderr = True
+        if not (file.size or file.is_log):
+            file.has_assertions |= content.startswith(b'{"antithesis_') or file.path.startswith(ASSERTIONS)
+        if file.has_assertions or (node, file.path) in self._for_assertions:
+            self.assertions.setdefault(node, []).append((file.path, content))
+            return
+        if file.size < (BYTES_MAX if file.is_log else HEAD_BYTES):
+            file.pieces.append((self._scheduler.now_ns, content))
+            if not file.is_log:
+                head = b"".join(piece[:HEAD_BYTES] for _, piece in file.pieces)
+                file.is_log = is_log(file.path, head.decode(errors="replace"))
+        kind, kept = ("log", content) if file.is_log else ("write", content[:WRITE_BYTES_MAX])
+        self._scheduler.capture.add(
+            Event(self._scheduler.now_ns, kind, node.name, name_file(descriptor), kept)
+        )
+        file.size, file.last_ns = file.size + len(content), self._scheduler.now_ns
+        if file.size >= HEAD_BYTES and not file.is_log:
+            file.pieces.clear()
+
+    def _drain(self, reader: int, keep: Callable[[bytes], None]) -> None:
+        try:
+            while content := os.read(reader, 1 << 16):
+                keep(content)
+        except BlockingIOError:
+            return
+        self._scheduler.unwatch(reader)
+        os.close(reader)
+
+
+def name_file(descriptor: Descriptor) -> str:
+    """Returns the current path of a file, as valid Unicode."""
+    return descriptor.path.encode(errors="replace").decode()
+
+
+def _pass_on(content: bytes) -> None:
+    sys.stderr.buffer.write(content)
+    sys.stderr.flush()

@@ -1,0 +1,151 @@
+"""Holds a thread at a function, a file operation or a log line.
+
+The requests, and the names of the points, are those of the agent on real nodes (worlds/nodes/agents/points).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import Any
+
+from sunder.harness.common.capture import Event
+from sunder.harness.worlds.nodes.agents.points import tracer
+from sunder.harness.worlds.nodes.agents.points.calls import ON_DESCRIPTOR, ON_PATH, match_any, name_call
+from sunder.lockstep.supervisor.processes import list_program
+from sunder.lockstep.supervisor.scheduler import (
+    Blocking,
+    Node,
+    Outcome,
+    Process,
+    Scheduler,
+    Thread,
+    Wait,
+)
+from sunder.lockstep.supervisor.tracee import ARGUMENTS, NUMBER, RIP
+
+CALLS = {*ON_DESCRIPTOR, *ON_PATH}
+
+
+class Points:
+    """The points of one node, from the request `attach` until `leave`."""
+
+    def __init__(self, scheduler: Scheduler, node: Node, directory: str) -> None:
+        self._scheduler, self._node, self._directory = scheduler, node, directory
+        self._programs: dict[Process, tracer.Process] = {}
+        self._is_watched: Callable[[str], object] = frozenset[str]().__contains__
+        self._addresses = set[int]()
+        """Where any of the programs has got a breakpoint. A forked child inherits those of its parent."""
+        self._is_armed = self._freezes = self._has_left = False
+        self._seen: dict[str, str] = {}
+        self._reached = ""
+        self._reached_ns = self._hold_ns = self._held_ns = 0
+        self._frozen: list[Process] = []
+        for process in list_program(node):
+            self.notice_program(process)
+
+    def answer(self, request: dict[str, Any]) -> dict[str, Any]:
+        if request["do"] == "learn":
+            self._watch(lambda point: True)
+        elif request["do"] == "arm":
+            self._is_armed, self._hold_ns, self._freezes = True, request["hold_ns"], request["freeze"]
+            self._watch(match_any(request["points"]))
+        elif request["do"] == "leave":
+            self._leave()
+        seen, self._seen = self._seen, {}
+        return {
+            "seen": seen,
+            "reached": self._reached,
+            "traced": bool(self._programs),
+            "held_ns": self._held_ns,
+            "ago_ns": self._scheduler.now_ns - self._reached_ns,
+        }
+
+    def notice_program(self, process: Process) -> None:
+        self.notice_end(process)
+        if process in list_program(self._node) and not self._has_left:
+            self._programs[process] = tracer.Process(process.pid)
+            self._set_breakpoints(self._programs[process])
+
+    def notice_end(self, process: Process) -> None:
+        if program := self._programs.pop(process, None):
+            program.code.close()
+
+    def notice_trap(self, thread: Thread) -> bool:
+        """Handles SIGTRAP. Returns whether one of these breakpoints has caused it."""
+        program, address = self._programs.get(thread.process), thread.registers[RIP] - 1
+        if program is None or (function := program.code.functions.get(address)) is None:
+            return False
+        program.code.remove_breakpoints([address])
+        thread.registers[RIP] = address
+        thread.save_registers()
+        if self._reach(function.name, function.owner):
+            thread.call = self._hold()
+        return True
+
+    def watches_call(self, thread: Thread) -> bool:
+        program = self._programs.get(thread.process)
+        return program is not None and program.has_points and thread.registers[NUMBER] in CALLS
+
+    def watch_call(self, thread: Thread, start: Callable[[], Outcome]) -> Blocking:
+        """Makes a system call, and passes the points before and after it."""
+        arguments = [thread.registers[each] for each in ARGUMENTS]
+        read = self._programs[thread.process].code.read
+        before, after = name_call(thread.tid, thread.registers[NUMBER], arguments, read, self._directory)
+        if self._reach(before):
+            yield from self._hold()
+        outcome = start()
+        result = outcome if outcome is None or isinstance(outcome, int) else (yield from outcome)
+        if self._reach(after):
+            result = thread.execute() if result is None else result
+            yield from self._hold()
+        return result
+
+    def _watch(self, is_watched: Callable[[str], object]) -> None:
+        self._is_watched = is_watched
+        for program in self._programs.values():
+            self._set_breakpoints(program)
+
+    def _set_breakpoints(self, program: tracer.Process) -> None:
+        code = program.code
+        addresses = [at for at, each in code.functions.items() if self._is_watched(each.name)]
+        code.set_breakpoints(addresses)
+        self._addresses.update(addresses)
+
+    def _reach(self, point: str, owner: str = "") -> bool:
+        """Notes that a thread has reached a point. Returns whether it must be held."""
+        if not point:
+            return False
+        self._seen[point] = owner
+        if self._reached or self._has_left or not (self._is_armed and self._is_watched(point)):
+            return False
+        self._reached, self._reached_ns = point, self._scheduler.now_ns
+        return True
+
+    def _hold(self) -> Generator[Wait, None, None]:
+        capture, text = self._scheduler.capture, f"a thread is held at `{self._reached}`"
+        hold = capture.add(
+            Event(self._scheduler.now_ns, "hold", self._node.name, "", text.encode(errors="replace"))
+        )
+        yield from self._scheduler.stall(self._hold_ns)
+        hold.done_ns, stops = self._scheduler.now_ns, self._freezes and not self._has_left
+        capture.note(
+            hold.done_ns, self._node.name, "all threads stop" if stops else "the held thread continues"
+        )
+        if self._has_left:
+            return
+        self._held_ns = max(1, self._scheduler.now_ns - self._reached_ns)
+        if self._freezes:  # the controller kills the node in this state
+            self._frozen = [each for each in self._programs if not each.is_stopped]
+            for process in self._frozen:
+                process.is_stopped = True
+            yield Wait(self._scheduler.now_ns, interrupted=None)
+        else:
+            self._leave()
+
+    def _leave(self) -> None:
+        self._has_left = True
+        for process, program in [*self._programs.items()]:
+            program.code.remove_breakpoints(self._addresses & program.code.functions.keys())
+            self.notice_end(process)
+        while self._frozen:
+            self._scheduler.let_continue(self._frozen.pop())

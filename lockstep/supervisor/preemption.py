@@ -1,0 +1,99 @@
+"""Stops a thread between two plain instructions: to find races, and to end loops that wait for another thread.
+
+Processors cannot count instructions reliably, so the supervisor executes them one by one. Each costs as much as a stop.
+"""
+
+import os
+import signal
+import struct
+from time import process_time_ns
+
+from xxhash import xxh3_64
+
+from sunder.lockstep.supervisor import linux
+from sunder.lockstep.supervisor.clock import PAGE_BYTES
+from sunder.lockstep.supervisor.scheduler import Thread
+from sunder.lockstep.supervisor.tracee import (
+    ARITHMETIC_FLAGS,
+    FLAGS,
+    INTERRUPTION,
+    NUMBER,
+    RIP,
+    SINGLESTEP,
+)
+
+STEPPED = signal.SIGTRAP << 8 | 0x7F
+PREEMPTED, SPINNING, UNDECIDED = -1, -2, -3
+"""What a walk returns, unless the thread stops for another reason. Then it returns that status."""
+
+CYCLE_MIN, SEARCH_SHARE = 100, 0.1
+"""The search for a cycle takes this many steps, and goes on for this share of the time that the thread has computed."""
+REVEALING = (b"\x0f\x05", b"\x9c", b"\xcc")
+"""`syscall` and `pushf` would show the program that it is stepped, and a breakpoint would look like a step."""
+
+
+def walk(thread: Thread, instructions: int) -> int:
+    """Executes this many instructions. Returns PREEMPTED, or UNDECIDED if a system call comes first."""
+    for _ in range(instructions):
+        if (status := _step(thread)) != STEPPED:
+            return status
+    return PREEMPTED
+
+
+def examine(thread: Thread) -> int:
+    """Finds out whether a thread that has not stopped for long is SPINNING: its registers and its memory repeat.
+
+    The real clock decides when this is called. So a spinning thread is left in the least state of its cycle, and any
+    other thread is not affected.
+    """
+    seen: list[tuple[int, ...]] = []
+    end_ns = process_time_ns() + thread.tracer.computed_ns * SEARCH_SHARE
+    if thread.registers[NUMBER] >= 0:  # it is inside a system call
+        return UNDECIDED
+    while len(seen) < 2 or seen[-1] != seen[0]:
+        if len(seen) > CYCLE_MIN and process_time_ns() > end_ns:
+            return UNDECIDED
+        if (status := _step(thread)) != STEPPED:
+            return status
+        seen.append(_read_state(thread))
+    memory = _hash_memory(thread)  # registers alone repeat in many ordinary loops
+    if (status := walk(thread, len(seen) - 1)) != PREEMPTED:
+        return status
+    if _hash_memory(thread) != memory or _read_state(thread) != seen[0]:
+        return UNDECIDED
+    cycle, least = seen[:-1], min(seen)
+    starts = [at for at, each in enumerate(cycle) if each == least]  # their memory may differ
+    status = walk(thread, min(starts, key=lambda at: cycle[at:] + cycle[:at]))
+    return SPINNING if status == PREEMPTED else status
+
+
+def _step(thread: Thread) -> int:
+    try:
+        if thread.memory.read(thread.registers[RIP], 2).startswith(REVEALING):
+            return UNDECIDED
+    except OSError:
+        return UNDECIDED
+    # An interruption may overtake the SIGTRAP of this step. Left pending, that signal would kill the program.
+    while (status := thread.resume(SINGLESTEP)) >> 16 == INTERRUPTION:
+        pass
+    return status
+
+
+def _read_state(thread: Thread) -> tuple[int, ...]:
+    registers = thread.registers[:]
+    registers[NUMBER], registers[FLAGS] = 0, registers[FLAGS] & ARITHMETIC_FLAGS
+    return tuple(registers)
+
+
+def _hash_memory(thread: Thread) -> int:
+    """Returns a hash of all pages that the thread can write, and that have ever been used."""
+    found, is_used = xxh3_64(), 3 << 62
+    with open(f"/proc/{thread.tid}/pagemap", "rb", buffering=0) as pages:
+        for line in linux.read_proc(thread.tid, "maps").splitlines():
+            span, rights, *_ = line.split()
+            first, end = (int(each, 16) // PAGE_BYTES for each in span.split("-"))
+            entries = os.pread(pages.fileno(), 8 * (end - first), 8 * first) if rights[1] == "w" else b""
+            for page, (entry,) in enumerate(struct.iter_unpack("Q", entries), first):
+                if entry & is_used:
+                    found.update(thread.memory.read(page * PAGE_BYTES, PAGE_BYTES))
+    return found.intdigest()

@@ -1,0 +1,288 @@
+"""Builds the machines of the nodes from namespaces, and starts programs in them. None of this needs root.
+
+A node has its own files, process ids and host name. Its real network has no interface that is up. It sees the
+host's files through overlays, so all its changes stay in memory, and vanish with the supervisor.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+import shutil
+import signal
+import socket
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from itertools import count
+from pathlib import Path
+from typing import NoReturn
+
+from sunder.lockstep.protocol import CONTROLLER, Command, Machine, Mount
+from sunder.lockstep.supervisor import clock, linux, processor
+from sunder.lockstep.supervisor.linux import (
+    MS_BIND,
+    MS_REC,
+    NEWIPC,
+    NEWNET,
+    NEWNS,
+    NEWPID,
+    NEWUTS,
+)
+from sunder.lockstep.supervisor.procfs import FIXED
+from sunder.lockstep.supervisor.scheduler import Node
+from sunder.lockstep.supervisor.tracee import CONT, EXEC, OPTIONS, SEIZE, Tracer
+
+DEVICES = ("null", "zero", "full", "random", "urandom")
+LINKS = {"/dev/fd": "/proc/self/fd"} | {
+    f"/dev/{name}": f"/proc/self/fd/{number}" for number, name in enumerate(("stdin", "stdout", "stderr"))
+}
+SYSFS = {
+    f"/sys/devices/system/cpu/{name}": f"0-{processor.CORES - 1}\n".encode()
+    for name in ("online", "possible", "present")
+}
+FOLDERS = ("/tmp", "/var/tmp", "/var/log", "/run/lock", "/root", "/dev/shm")
+
+LIMITS = {resource.RLIMIT_NOFILE: 16_384, resource.RLIMIT_STACK: 8 << 20, resource.RLIMIT_CORE: 0}
+KEPT_RIGHTS = (0, 1, 3, 4, 5, 6, 7, 8, 10)
+"""The capabilities of a root in a container that a single user can have: for files, signals and ids."""
+SIGNALS_OF_PYTHON = (
+    signal.SIGPIPE,
+    signal.SIGXFSZ,
+    signal.SIGINT,
+    signal.SIGHUP,
+    signal.SIGQUIT,
+    signal.SIGTERM,
+)
+
+
+class Obstacle(Exception):
+    """This machine does not allow something that lockstep needs. The message says what, such as "mount /proc"."""
+
+
+@contextmanager
+def needing(what: str) -> Generator[None]:
+    try:
+        yield
+    except OSError as problem:
+        raise Obstacle(f"{what} ({problem.strerror})") from None
+
+
+def isolate(workspace: Path) -> None:
+    """Continues as the first process of new namespaces, in a new folder in memory.
+
+    The kernel kills all other processes in them when this one ends. It ends when its parent does.
+    """
+    user, group = os.getuid(), os.getgid()
+    with needing("create user namespaces"):
+        linux.unshare(linux.NEWUSER | NEWPID | NEWNS | NEWNET)
+        for name, text in (("uid_map", f"0 {user} 1"), ("setgroups", "deny"), ("gid_map", f"0 {group} 1")):
+            Path("/proc/self", name).write_text(text)
+    alive, held = os.pipe()
+    if child := os.fork():
+        code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        os._exit(code if code >= 0 else 128 - code)
+    os.close(held)
+    linux.prctl(linux.PR_SET_PDEATHSIG, signal.SIGKILL)
+    os.set_blocking(alive, False)
+    with suppress(BlockingIOError):
+        os.read(alive, 1)
+        os._exit(1)  # the parent has died before this process could ask for the signal
+    with needing("mount file systems in a user namespace"):
+        linux.mount("", "/", flags=MS_REC | linux.MS_PRIVATE)
+        linux.mount("tmpfs", str(workspace), "tmpfs")
+    with needing("mount /proc"):
+        linux.mount("proc", "/proc", "proc")
+    with needing("turn off the randomization of addresses"):
+        linux.turn_off_random_addresses()
+    os.chdir(workspace)
+    os.umask(0o022)
+
+
+class Sandbox:
+    """Works in the current folder, after `isolate`."""
+
+    def __init__(self, tracer: Tracer) -> None:
+        self._tracer = tracer
+        self._own = os.pidfd_open(os.getpid())
+        self._numbers = count()
+        self._shared: dict[str, str] = {}
+        self.filter: Sequence[int] = ()
+
+    def find_data(self, name: str) -> Path:
+        """Returns the data directory of a node, as the supervisor sees it."""
+        return Path.cwd() / "nodes" / name / "data"
+
+    def build(self, machine: Machine) -> Node:
+        """Raises Obstacle if a step fails."""
+        data = self.find_data(machine.name)
+        data.mkdir(parents=True)
+        linux.mount("tmpfs", str(data), "tmpfs", options=f"size={machine.data_mb}m,mode=755")
+        devices = data.with_name("dev")
+        devices.mkdir()
+        own_clock = clock.Clock(str(devices / os.path.basename(clock.FILE)))
+        binds = [(self._prepare(each), each.target) for each in machine.mounts]
+        binds += [(str(devices), "/dev")]
+        binds += [(str(data), machine.data)] if machine.data else []
+        linux.unshare(NEWPID)
+        pid = self._fork(lambda: _become_machine(machine, binds))
+        root = os.open(f"/proc/{pid}/root", os.O_PATH)
+        return Node(
+            machine.name, machine.address, os.pidfd_open(pid), root, own_clock, machine.name == CONTROLLER
+        )
+
+    def start(self, node: Node, command: Command, streams: Mapping[int, int]) -> tuple[int, int | None]:
+        """Returns the id of a new process that has just called exec. If it has ended instead, also returns its status.
+
+        `streams` has its standard descriptors by their numbers. This call closes them.
+        """
+        reader, writer = os.pipe()
+        linux.enter_namespaces(node.pidfd, NEWPID)
+        if not (pid := os.fork()):
+            _become_program(node, command, streams, reader, self.filter)
+        linux.enter_namespaces(self._own, NEWPID)
+        with needing("trace processes"):
+            linux.call(101, SEIZE, pid, 0, OPTIONS)
+        os.write(writer, b".")
+        for fd in {reader, writer, *streams.values()}:
+            os.close(fd)
+        while os.WIFSTOPPED(status := self._tracer.wait(pid)):
+            if status >> 16 == EXEC:
+                return pid, None
+            linux.ptrace(CONT, pid, 0, 0 if status >> 16 else os.WSTOPSIG(status))
+        return pid, os.waitstatus_to_exitcode(status)
+
+    def _fork(self, prepare: Callable[[], None]) -> int:
+        """Starts the first process of a node, which only keeps its namespaces. Returns when it has prepared them."""
+        reader, writer = os.pipe()
+        if not (pid := os.fork()):
+            try:
+                prepare()
+                signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel then reaps orphans at once
+                os.closerange(0, 1 << 30)
+                while True:
+                    signal.pause()
+            except BaseException as problem:
+                os.write(writer, (str(problem) or repr(problem)).encode())
+            os._exit(1)
+        linux.enter_namespaces(self._own, NEWPID)
+        os.close(writer)
+        with open(reader, "rb") as report:
+            if problem := report.read():
+                raise Obstacle(f"build the file system of a node: {problem.decode()}")
+        return pid
+
+    def _prepare(self, mount: Mount) -> str:
+        """Returns a path of the supervisor that has the content of a mount."""
+        if mount.shared_as in self._shared:
+            return self._shared[mount.shared_as]
+        if mount.writes_through:
+            return mount.sources[0]
+        place = Path.cwd() / "mounts" / str(next(self._numbers))
+        for name in ("changes", "work", "merged"):
+            (place / name).mkdir(parents=True)
+        merged = place / "merged"
+        if mount.sources and os.path.isfile(mount.sources[0]):
+            merged = Path(shutil.copy2(mount.sources[0], place / "file"))
+        elif mount.sources:
+            _overlay(mount, place)
+        if mount.shared_as:
+            self._shared[mount.shared_as] = str(merged)
+        return str(merged)
+
+
+def _overlay(mount: Mount, place: Path) -> None:
+    def escape(path: object) -> str:
+        return "".join(f"\\{each}" if each in "\\:," else each for each in str(path))
+
+    merged, lower = str(place / "merged"), ":".join(map(escape, mount.sources))
+    options = f"lowerdir={lower},upperdir={escape(place)}/changes,workdir={escape(place)}/work,userxattr"
+    try:
+        linux.mount("overlay", merged, "overlay", options=options)
+    except OSError as problem:  # a folder that has mounts of the host below it cannot be a layer
+        if mount.target == "/etc":
+            for source in reversed(mount.sources):
+                with suppress(shutil.Error):  # some files are only for root
+                    shutil.copytree(source, merged, symlinks=True, dirs_exist_ok=True)
+        elif len(mount.sources) == 1 and mount.target != "/":
+            with needing(f"show {mount.sources[0]} to the nodes"):
+                linux.bind_read_only(mount.sources[0], merged)
+        else:
+            raise Obstacle(f"mount an overlay for {mount.target} ({problem.strerror})") from None
+
+
+def _become_machine(machine: Machine, binds: list[tuple[str, str]]) -> None:
+    linux.unshare(NEWNS | NEWNET | NEWUTS | NEWIPC)
+    socket.sethostname(machine.hostname or machine.name)
+    (root, _), *others = binds
+    linux.mount(root, root, flags=MS_BIND | MS_REC)
+    # From here on, absolute paths and links stay inside the node. Relative paths still reach the host.
+    os.chdir("/")
+    os.chroot(root)
+    for source, target in others:
+        _make_place(target, is_folder=os.path.isdir(source[1:]))
+        linux.mount(source[1:], target, flags=MS_BIND | MS_REC)
+    for folder in (*FOLDERS, "/proc"):
+        if not os.path.exists(folder):
+            os.makedirs(os.path.realpath(folder))
+            os.chmod(folder, 0o1777 if folder.endswith(("tmp", "shm")) else 0o755)
+    linux.mount(
+        "proc", "/proc", "proc", options="subset=pid"
+    )  # all else is invented, or would reach the host
+    for name in DEVICES:
+        _make_place(f"/dev/{name}", is_folder=False)
+        linux.bind_read_only(f"dev/{name}", f"/dev/{name}")
+    for path, content in {
+        **SYSFS,
+        "/etc/mtab": FIXED["mounts"].encode(),
+        **machine.files,
+        **LINKS,
+        **machine.links,
+    }.items():
+        os.makedirs(os.path.dirname(path), exist_ok=True)
+        with suppress(FileNotFoundError):
+            os.unlink(path)
+        if isinstance(content, str):
+            os.symlink(content, path)
+        else:
+            Path(path).write_bytes(content)
+    os.chroot(".")
+    linux.change_root(root)
+
+
+def _make_place(target: str, *, is_folder: bool) -> None:
+    target = os.path.realpath(target)
+    os.makedirs(target if is_folder else os.path.dirname(target), exist_ok=True)
+    if not os.path.exists(target):
+        Path(target).touch()
+
+
+def _become_program(
+    node: Node, command: Command, streams: Mapping[int, int], is_traced: int, instructions: Sequence[int]
+) -> NoReturn:
+    try:
+        os.read(is_traced, 1)
+        linux.enter_namespaces(node.pidfd, NEWNS | NEWNET | NEWUTS | NEWIPC)
+        os.dup2(os.open("/dev/null", os.O_RDONLY), 0)
+        for number, fd in streams.items():
+            os.dup2(fd, number)
+        os.closerange(3, 1 << 30)
+        os.setsid()
+        os.makedirs(command.folder, exist_ok=True)
+        os.chdir(command.folder)
+        for number in SIGNALS_OF_PYTHON:
+            signal.signal(number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        for kind, wanted in LIMITS.items():
+            hard = resource.getrlimit(kind)[1]
+            limit = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+            resource.setrlimit(kind, (limit, hard if kind == resource.RLIMIT_STACK else limit))
+        for right in range(64):
+            with suppress(OSError):
+                if right not in KEPT_RIGHTS:
+                    linux.prctl(linux.PR_CAPBSET_DROP, right)
+        processor.trap_rdtsc()
+        linux.install_filter(instructions)
+        os.execvpe(command.words[0], command.words, command.environment)
+    except BaseException as problem:
+        os.write(2, f"{command.words[0]} cannot start: {getattr(problem, 'strerror', problem)}\n".encode())
+    os._exit(127)

@@ -1,0 +1,368 @@
+"""Nodes, processes and threads, and the scheduler that decides which thread runs next, and what time it is.
+
+A system call that may wait is a generator. It yields a `Wait`, and checks its condition again when it continues. So
+waking a thread too often is harmless, as in a real kernel.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+from collections.abc import Callable, Generator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from heapq import heappop, heappush
+from itertools import count
+from random import Random
+from typing import Any, NamedTuple
+from weakref import ref
+
+from msgspec import Struct
+
+from sunder.harness.common.capture import Capture
+from sunder.harness.common.draws import Draws
+from sunder.lockstep.supervisor.clock import BOOT_NS, NEVER, US, Clock
+from sunder.lockstep.supervisor.trace import Trace
+from sunder.lockstep.supervisor.tracee import (
+    RESTART_UNLESS_HANDLED,
+    Address,
+    Memory,
+    Tracee,
+    Tracer,
+)
+
+FIRST_MAPPING = 0x6000_0000_0000
+READING = select.EPOLLIN | select.EPOLLRDNORM | select.EPOLLPRI | select.EPOLLRDHUP | select.EPOLLET
+WRITING = select.EPOLLOUT | select.EPOLLWRNORM
+ERRORS = select.EPOLLERR | select.EPOLLHUP
+
+
+@dataclass(eq=False)
+class Node:
+    """A machine, with its own files, process ids, address and clock. The controller has one too."""
+
+    name: str
+    address: str
+    pidfd: int
+    """The process that keeps the node's namespaces."""
+    root: int
+    """The node's root folder, opened."""
+    clock: Clock
+    is_controller: bool
+    processes: list[Process] = field(default_factory=list["Process"])
+    threads: dict[int, Thread] = field(default_factory=dict[int, "Thread"])
+    """The threads by the ids that the node sees."""
+
+
+@dataclass(eq=False)
+class Job:
+    """A command that the controller has started, with all its descendants."""
+
+    node: Node
+    is_program: bool
+    """Whether it is the node's server, and not a command of a hook."""
+    ends_with_first: bool
+    """Whether all processes end when the first one does, as in a container."""
+    first: Process | None = None
+    status: int | None = None
+    """The exit status of the first process, as a shell reports it."""
+    ended_ns: int = 0
+    """When one of its processes has last ended."""
+    waiters: list[Thread] = field(default_factory=list["Thread"])
+
+    @property
+    def processes(self) -> list[Process]:
+        return [each for each in self.node.processes if each.job is self]
+
+
+class SharedMapping(NamedTuple):
+    start: Address
+    end: Address
+    offset: int
+    file: tuple[int, int]
+    """The real device and inode."""
+
+
+@dataclass(eq=False)
+class Process:
+    pid: int
+    node: Node
+    job: Job
+    pidfd: int
+    memory: Memory
+    local_id: int = 0
+    """The id that the node sees."""
+    started_ns: int = 0
+    threads: list[Thread] = field(default_factory=list["Thread"])
+    descriptors: dict[int, Any] = field(default_factory=dict[int, Any])
+    """The file descriptors that the supervisor has needed so far (descriptors.py)."""
+    is_stopped: bool = False
+    next_mapping: Address = FIRST_MAPPING
+    shared_mappings: list[SharedMapping] | None = None
+    """None if they have changed since the last look."""
+    vfork_parent: Thread | None = None
+    parent_id: int = 0
+    name: str = ""
+    is_fork: bool = True
+    """Whether it still runs the program of its parent."""
+
+
+class Wait(Struct, frozen=True):
+    """A thread waits until this time, until one of these descriptors has one of its events, or until it is woken."""
+
+    until_ns: int = NEVER
+    watched: Sequence[tuple[Watched, int]] = ()
+    interrupted: int | None = RESTART_UNLESS_HANDLED
+    """The result of the call if a signal interrupts it. None if no signal can."""
+    mask: Address = 0
+    """The signals that are blocked meanwhile, if they are not the usual ones."""
+
+
+class Interrupted(Exception):
+    """Raised inside a waiting system call when a signal is due."""
+
+
+Blocking = Generator[Wait, None, int | None]
+Outcome = int | None | Blocking
+"""What the model of a system call returns: its result, or None to let the kernel make the call. OSError is an errno."""
+
+
+class Modelled(Struct, frozen=True):
+    """A system call that has a model (syscalls.py)."""
+
+    model: Callable[..., Outcome]
+    unpack: Callable[[Any], tuple[int, ...]]
+    """Takes the registers, and returns those with the model's arguments."""
+    order: Callable[[tuple[int, ...]], Any]
+    """Puts them into the order of the arguments."""
+    is_quiet: Callable[[Thread], bool] | bool
+
+
+class Thread(Tracee):
+    def __init__(self, tid: int, process: Process, local_id: int, tracer: Tracer) -> None:
+        super().__init__(tid, tracer)
+        self.process = process
+        self.node = process.node
+        self.memory = process.memory
+        self.local_id = local_id
+        self.label = f"{self.node.name} thread {local_id}:"
+        self.call: Blocking | None = None
+        """The system call that has begun to wait."""
+        self.wait: Wait | None = None
+        """None unless the thread is blocked."""
+        self.timer: Timer | None = None
+        self.new_call: Modelled | None = None
+        """The system call at which the thread has stopped, until its model starts."""
+        self.signal = 0
+        """The signal to deliver when it continues."""
+        self.is_signalled = False
+        """Whether a signal may be pending. Each wait then begins with a look at the kernel's lists."""
+        self.is_parent = self.is_dead = False
+        self.groups: tuple[int, int, int] = (0, 0, 0)
+        self.users: tuple[int, int, int] = (0, 0, 0)
+        """The real, effective and saved ids."""
+        self.supplementary_groups: tuple[int, ...] = ()
+        self.exit_futex: Address = 0
+        self.deadline_ns: int | None = None
+        """The end of a call that the kernel repeats."""
+        self.polls = self.turns = 0
+        """How often it has polled in vain, and how many turns it has had without waiting."""
+
+
+class Watched:
+    """An open file descriptor of the supervisor. The scheduler calls `notice` when it gets new events."""
+
+    def __init__(self, fd: int, scheduler: Scheduler) -> None:
+        self.fd = fd
+        self.scheduler = scheduler
+        self.waiters: dict[Thread, int] = {}
+        self.is_watched = False
+        self._poller, self._polled = select.poll(), -1
+
+    def poll(self, events: int) -> int:
+        """Returns those of the events that the descriptor has now, and its errors."""
+        if events != self._polled:
+            self._polled = events
+            self._poller.register(self.fd, events)
+        return found[0][1] if (found := self._poller.poll(0)) else 0
+
+    def notice(self, events: int) -> None:
+        for thread, wanted in [*self.waiters.items()] if self.waiters else ():
+            if events & (wanted | ERRORS):
+                self.scheduler.wake(thread)
+
+    def close(self) -> None:
+        if self.is_watched:
+            self.scheduler.unwatch(self.fd)
+        os.close(self.fd)
+
+
+Timer = list[Any]
+"""A time, a serial number, and a function. The function is None if the timer is cancelled."""
+
+
+class Scheduler:
+    """The threads that can run, the timers, and the random numbers of a run."""
+
+    def __init__(self, seed: int, trace: Trace) -> None:
+        self.now_ns = BOOT_NS
+        self.trace = trace
+        self.capture = Capture()
+        self.nodes: dict[str, Node] = {}
+        self.draws = Draws(seed, "lockstep")
+        self._streams: dict[tuple[str, ...], Random] = {}
+        self._choices = self.get_stream("turns")
+        self._ready: list[Thread] = []
+        self.preferred: Thread | None = None
+        """A thread that gets the next turn if it is ready, because it must take a signal before another thread does."""
+        self._paused: list[Thread] = []
+        """The threads that would be ready if their processes were not stopped."""
+        self._timers: list[Timer] = []
+        self._serials = count()
+        self._poller = select.epoll()
+        self._watched: dict[int, tuple[int, Callable[[int], None]]] = {}
+
+    # Random numbers
+
+    def get_stream(self, *purpose: str) -> Random:
+        """Returns the random numbers for one purpose. They do not depend on those for other purposes."""
+        if purpose not in self._streams:
+            self._streams[purpose] = Random(self.draws("stream", purpose))
+        return self._streams[purpose]
+
+    def reseed(self, seed: int) -> None:
+        self.draws = Draws(seed, "lockstep")
+        for purpose, stream in self._streams.items():
+            stream.seed(self.draws("stream", purpose))
+
+    # Events
+
+    def call_at(self, time_ns: int, function: Callable[[], object]) -> Timer:
+        timer = [time_ns, next(self._serials), function]
+        heappush(self._timers, timer)
+        return timer
+
+    def watch(self, fd: int, notice: Callable[[int], None]) -> None:
+        """Calls a function with the events of a file descriptor, whenever it gets something to read, or an error."""
+        self._poller.register(fd, READING)
+        self._watched[fd] = next(self._serials), notice
+
+    def watch_writing(self, fd: int) -> None:
+        """Also calls the function when there is new room. Few descriptors need that, and it doubles their events."""
+        self._poller.modify(fd, READING | WRITING)
+
+    def unwatch(self, fd: int) -> None:
+        self._poller.unregister(fd)
+        del self._watched[fd]
+
+    def notice_events(self) -> None:
+        watched = self._watched
+        while events := self._poller.poll(0, len(watched) or 1):
+            if len(events) == 1:
+                watched[events[0][0]][1](events[0][1])
+            else:  # the kernel's order is a race when processes die
+                for (_, notice), found in sorted([(watched[fd], found) for fd, found in events]):
+                    notice(found)
+
+    # Threads
+
+    def add(self, thread: Thread) -> None:
+        """Gives a thread a turn soon. It must be neither blocked nor ready."""
+        self._ready.append(thread)
+
+    def block(self, thread: Thread, wait: Wait) -> None:
+        thread.wait = wait
+        if wait.until_ns < NEVER:
+            thread.timer = self.call_at(wait.until_ns, partial(self.wake, thread))
+        for watched, events in wait.watched:
+            watched.waiters[thread] = watched.waiters.get(thread, 0) | events
+            if not watched.is_watched:
+                with suppress(PermissionError):  # a regular file never gets new events
+                    self.watch(watched.fd, _weakly(watched))
+                    watched.is_watched = True
+            if events & WRITING and watched.is_watched:
+                self.watch_writing(watched.fd)
+
+    def suspend(self, thread: Thread, duration_ns: int) -> None:
+        """Gives a thread that could run no turn for this time."""
+        self.call_at(self.now_ns + duration_ns, lambda: thread.is_dead or self.add(thread))
+
+    def wake(self, thread: Thread) -> None:
+        """Lets a thread check again what it waits for. Does nothing if it is not blocked."""
+        if (wait := thread.wait) is None:
+            return
+        for watched, _ in wait.watched:
+            watched.waiters.pop(thread, None)
+        if thread.timer is not None:
+            thread.timer[2] = None
+        thread.wait = thread.timer = None
+        self._ready.append(thread)
+
+    def wake_all(self, node: Node) -> None:
+        for thread in node.threads.values():
+            self.wake(thread)
+
+    def remove(self, thread: Thread) -> None:
+        self.wake(thread)
+        for threads in (self._ready, self._paused):
+            if thread in threads:
+                threads.remove(thread)
+
+    def let_continue(self, process: Process) -> None:
+        process.is_stopped = False
+        self._ready += [each for each in self._paused if each.process is process]
+        self._paused = [each for each in self._paused if each.process is not process]
+
+    def choose(self) -> Thread | None:
+        """Returns the thread that runs next.
+
+        If all threads wait, the clock jumps to the next timer. Returns None if there is none.
+        """
+        ready, timers, random = self._ready, self._timers, self._choices.random
+        self.notice_events()
+        while True:
+            if timers and timers[0][0] <= self.now_ns:
+                while timers and timers[0][0] <= self.now_ns:
+                    if function := heappop(timers)[2]:
+                        function()
+                self.notice_events()
+            if preferred := self.preferred:
+                self.preferred = None
+                if preferred in ready and not preferred.process.is_stopped:
+                    ready.remove(preferred)
+                    return preferred
+            while ready:
+                thread = ready.pop(int(random() * len(ready)) if len(ready) > 1 else 0)
+                if not thread.process.is_stopped:
+                    return thread
+                self._paused.append(thread)
+            while timers and timers[0][2] is None:
+                heappop(timers)
+            if not timers:
+                return None
+            self.now_ns = max(self.now_ns, timers[0][0])
+
+    # Waits that many calls share
+
+    def stall(self, duration_ns: int) -> Generator[Wait, None, None]:
+        """Waits for this time, whatever signals arrive."""
+        until_ns = self.now_ns + duration_ns
+        while self.now_ns < until_ns:
+            yield Wait(until_ns, interrupted=None)
+
+    def give_way(self, thread: Thread) -> Generator[Wait, None, None]:
+        """Lets others run. A thread that keeps polling waits longer and longer, up to 4 ms, because each turn costs CPU."""
+        thread.polls += 1
+        return self.stall(US << min(thread.polls, 12))
+
+
+def spread(random: Random, low: int, doublings: int) -> int:
+    """Returns a number from `low` to `low << doublings`. Each doubling is equally likely."""
+    return int((low << int(random.random() * doublings)) * (1 + random.random()))
+
+
+def _weakly(watched: Watched) -> Callable[[int], None]:
+    """Returns `watched.notice` without keeping the descriptor open."""
+    reference = ref(watched)
+    return lambda events: None if (found := reference()) is None else found.notice(events)

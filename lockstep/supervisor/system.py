@@ -1,0 +1,133 @@
+"""The invented machine and its users.
+
+A user namespace without root has only one real user. So the supervisor remembers which ids a thread believes to have,
+and checks no permissions.
+"""
+
+from __future__ import annotations
+
+import errno
+
+from sunder.lockstep.supervisor.clock import SECOND
+from sunder.lockstep.supervisor.processor import CORES
+from sunder.lockstep.supervisor.procfs import FREE_KB, MEMORY_KB, PROCESS_KB, RELEASE, TICK_NS
+from sunder.lockstep.supervisor.scheduler import Scheduler, Thread
+from sunder.lockstep.supervisor.tracee import Address, Long
+
+Ids = tuple[int, int, int]
+KEEP = -1
+NAME_BYTES = 65
+GROUPS_MAX = 65_536
+
+
+class System:
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+
+    def uname(self, thread: Thread, result: Address) -> int:
+        failed = thread.execute()
+        if not failed:
+            thread.memory.pack(
+                f"{NAME_BYTES}s{NAME_BYTES}s", result + 2 * NAME_BYTES, RELEASE.encode(), b"#1 SMP"
+            )
+        return failed
+
+    def sysinfo(self, thread: Thread, result: Address) -> int:
+        uptime_s = self._scheduler.now_ns // SECOND
+        thread.memory.pack("q24xqq32xH22xI4x", result, uptime_s, MEMORY_KB << 10, FREE_KB << 10, 1, 1)
+        return 0
+
+    def getrusage(self, thread: Thread, who: int, result: Address) -> int:
+        thread.memory.pack("32xq104x", result, PROCESS_KB)
+        return 0
+
+    def times(self, thread: Thread, result: Address) -> int:
+        thread.memory.pack("32x", result)
+        return self._scheduler.now_ns // TICK_NS
+
+    def adjtimex(self, thread: Thread, result: Address) -> int:
+        """Says that the clock is synchronized, whatever faults have done to it."""
+        if thread.memory.unpack("i", result)[0]:
+            return -errno.EPERM
+        thread.memory.pack("208x", result)
+        return 0
+
+    def sched_getaffinity(self, thread: Thread, tid: int, size: Long, result: Address) -> int:
+        thread.memory.pack("q", result, (1 << CORES) - 1)
+        return 8
+
+    def getcpu(self, thread: Thread, core: Address, group: Address) -> int:
+        thread.memory.pack("i", core, 0)
+        thread.memory.pack("i", group, 0)
+        return 0
+
+    # Users
+
+    def getuid(self, thread: Thread) -> int:
+        return thread.users[0]
+
+    def geteuid(self, thread: Thread) -> int:
+        return thread.users[1]
+
+    def getgid(self, thread: Thread) -> int:
+        return thread.groups[0]
+
+    def getegid(self, thread: Thread) -> int:
+        return thread.groups[1]
+
+    def getresuid(self, thread: Thread, real: Address, effective: Address, saved: Address) -> int:
+        return _tell(thread, thread.users, (real, effective, saved))
+
+    def getresgid(self, thread: Thread, real: Address, effective: Address, saved: Address) -> int:
+        return _tell(thread, thread.groups, (real, effective, saved))
+
+    def setuid(self, thread: Thread, user: int) -> int:
+        other = KEEP if thread.users[1] else user
+        return self.setresuid(thread, other, user, other)
+
+    def setreuid(self, thread: Thread, real: int, effective: int) -> int:
+        return self.setresuid(thread, real, effective, KEEP if real == KEEP else effective)
+
+    def setresuid(self, thread: Thread, real: int, effective: int, saved: int) -> int:
+        if thread.users[1] and not {real, effective, saved} <= {KEEP, *thread.users}:
+            return -errno.EPERM
+        thread.users = _replace(thread.users, (real, effective, saved))
+        return 0
+
+    def setgid(self, thread: Thread, group: int) -> int:
+        return self.setresgid(thread, group, group, group)
+
+    def setregid(self, thread: Thread, real: int, effective: int) -> int:
+        return self.setresgid(thread, real, effective, KEEP if real == KEEP else effective)
+
+    def setresgid(self, thread: Thread, real: int, effective: int, saved: int) -> int:
+        thread.groups = _replace(thread.groups, (real, effective, saved))
+        return 0
+
+    def getgroups(self, thread: Thread, room: int, result: Address) -> int:
+        groups = thread.supplementary_groups
+        if room:
+            if room < len(groups):
+                return -errno.EINVAL
+            thread.memory.pack(f"{len(groups)}I", result, *groups)
+        return len(groups)
+
+    def setgroups(self, thread: Thread, count: int, groups: Address) -> int:
+        """Works for any user, because `setpriv` keeps this right while it changes the user."""
+        if not 0 <= count <= GROUPS_MAX:
+            return -errno.EINVAL
+        thread.supplementary_groups = (*sorted(thread.memory.unpack(f"{count}I", groups)),) if count else ()
+        return 0
+
+
+def _tell(thread: Thread, ids: Ids, addresses: tuple[Address, ...]) -> int:
+    for address, each in zip(addresses, ids, strict=True):
+        thread.memory.pack("i", address, each)
+    return 0
+
+
+def _replace(old: Ids, new: Ids) -> Ids:
+    real, effective, saved = (
+        before if after == KEEP else after for before, after in zip(old, new, strict=True)
+    )
+    return real, effective, saved

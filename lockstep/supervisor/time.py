@@ -1,0 +1,90 @@
+"""The system calls that read a clock or sleep."""
+
+from __future__ import annotations
+
+import errno
+
+from sunder.lockstep.supervisor.clock import NEVER, SECOND, US
+from sunder.lockstep.supervisor.scheduler import (
+    Blocking,
+    Interrupted,
+    Scheduler,
+    Thread,
+    Wait,
+    spread,
+)
+from sunder.lockstep.supervisor.tracee import Address
+
+REALTIME, MONOTONIC = 0, 1
+IS_ABSOLUTE = 1
+
+SLACK_NS = 50 * US
+"""Linux ends each wait up to this much too late."""
+SHORT_SLEEP_NS = 200 * US
+"""Shorter sleeps last at least this long. Go's runtime sleeps for 20 us in a loop, and each turn costs CPU."""
+
+
+def read_span_ns(thread: Thread, address: Address, unit_ns: int = 1) -> int:
+    """Reads a `timespec`, or a `timeval` if the unit is US."""
+    seconds, rest = thread.memory.unpack("qq", address)
+    if seconds < 0 or rest < 0 or (unit_ns == 1 and rest >= SECOND):
+        raise OSError(errno.EINVAL, "")
+    return min(seconds * SECOND + rest * unit_ns, NEVER - 1)
+
+
+def write_span_ns(thread: Thread, address: Address, span_ns: int, unit_ns: int = 1) -> None:
+    seconds, rest_ns = divmod(max(0, span_ns), SECOND)
+    thread.memory.pack("qq", address, seconds, rest_ns // unit_ns)
+
+
+class Time:
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+        self._random = scheduler.get_stream("sleeps")
+
+    def read_ns(self, thread: Thread, clock_id: int) -> int:
+        return thread.node.clock.read_ns(clock_id, self._scheduler.now_ns)
+
+    def find_wake_up_ns(self, thread: Thread, clock_id: int, end_ns: int) -> int:
+        """Returns when to wake a thread that waits until a clock shows `end_ns`. Returns 0 if that time has come."""
+        left_ns = end_ns - self.read_ns(thread, clock_id)
+        return self._scheduler.now_ns + left_ns + SLACK_NS if left_ns > 0 else 0
+
+    def clock_gettime(self, thread: Thread, clock_id: int, result: Address) -> int:
+        write_span_ns(thread, result, self.read_ns(thread, clock_id))
+        return 0
+
+    def clock_getres(self, thread: Thread, clock_id: int, result: Address) -> int:
+        write_span_ns(thread, result, 1)
+        return 0
+
+    def gettimeofday(self, thread: Thread, result: Address) -> int:
+        write_span_ns(thread, result, self.read_ns(thread, REALTIME), US)
+        return 0
+
+    def time(self, thread: Thread, result: Address) -> int:
+        seconds = self.read_ns(thread, REALTIME) // SECOND
+        thread.memory.pack("q", result, seconds)
+        return seconds
+
+    def nanosleep(self, thread: Thread, span: Address, rest: Address) -> Blocking:
+        return self.clock_nanosleep(thread, MONOTONIC, 0, span, rest)
+
+    def clock_nanosleep(
+        self, thread: Thread, clock_id: int, flags: int, span: Address, rest: Address
+    ) -> Blocking:
+        end_ns = read_span_ns(thread, span)
+        if not flags & IS_ABSOLUTE:
+            span_ns = end_ns if end_ns >= SHORT_SLEEP_NS else spread(self._random, SHORT_SLEEP_NS, 3)
+            clock_id, end_ns = MONOTONIC, self._scheduler.now_ns + span_ns
+        try:
+            while until_ns := self.find_wake_up_ns(thread, clock_id, end_ns):
+                yield Wait(until_ns)
+        except Interrupted:
+            write_span_ns(thread, 0 if flags & IS_ABSOLUTE else rest, end_ns - self._scheduler.now_ns)
+            raise
+        return 0
+
+    def sched_yield(self, thread: Thread) -> Blocking:
+        yield from self._scheduler.give_way(thread)
+        return 0

@@ -1,0 +1,100 @@
+"""UDP: each datagram is delayed, and a fault may drop, duplicate or reorder it."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections import deque
+from itertools import count
+
+from sunder.harness.common.capture import Event
+from sunder.lockstep.supervisor.addresses import ANY, Endpoint, InternetSocket, Ports, route
+from sunder.lockstep.supervisor.descriptors import Descriptor, Invented, Transfer
+from sunder.lockstep.supervisor.links import Links
+from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread
+
+DATAGRAM_BYTES_MAX = 65_507
+INBOX_MAX = 256
+
+
+class UdpSocket(InternetSocket, Invented):
+    def __init__(self, node: Node, datagrams: Datagrams) -> None:
+        super().__init__(node)
+        self._datagrams = datagrams
+        self.inbox = deque[tuple[Endpoint, bytes]]()
+
+    def read_now(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> int:
+        try:
+            if self.error or not self.inbox:
+                return -(self.take_error(descriptor) or errno.EAGAIN)
+            sender, content = self.inbox[0] if transfer.flags & socket.MSG_PEEK else self.inbox.popleft()
+        finally:
+            if not self.inbox:
+                self.set_unreadable(descriptor)
+        sender.write(thread, transfer.name, transfer.name_size)
+        return transfer.scatter_datagram(thread, content)
+
+    def write(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> int:
+        target = Endpoint.read(thread, transfer.name) if transfer.name else self.remote
+        if target is None or transfer.size > DATAGRAM_BYTES_MAX:
+            return -(errno.EMSGSIZE if target else errno.EDESTADDRREQ)
+        if self.error:
+            if not self.inbox:
+                self.set_unreadable(descriptor)
+            return -self.take_error(descriptor)
+        self._datagrams.send(self, target, transfer.gather(thread))
+        return transfer.size
+
+
+class Datagrams:
+    """All datagrams of a run."""
+
+    def __init__(self, scheduler: Scheduler, links: Links) -> None:
+        self._scheduler, self._links = scheduler, links
+        self.ports = Ports[UdpSocket]()
+        self._numbers = count()
+
+    def connect(self, sender: UdpSocket, target: Endpoint) -> None:
+        _, address, sender.remote = route(self._scheduler.nodes, sender.node, target)
+        if not sender.local.port:
+            self.ports.bind(sender, Endpoint(address))
+
+    def send(self, sender: UdpSocket, target: Endpoint, content: bytes) -> None:
+        scheduler, here = self._scheduler, sender.node
+        there, address, target = route(scheduler.nodes, here, target)
+        if not sender.local.port:
+            self.ports.bind(sender, Endpoint())
+        source = sender.local._replace(address=address) if sender.local.address == ANY else sender.local
+        scheduler.trace.add_bytes(scheduler.now_ns, here.name, f"sends a datagram to {there.name}", content)
+        delay_ns, copies = self._links.draw_delay_ns(here, there), 1
+        if impairment := self._links.find_impairment(here, there):
+            packet = impairment.packet("datagram", next(self._numbers))
+            delay_ns, copies = delay_ns + packet.late_ns, 0 if packet.lost else 1 + packet.duplicated
+            impairment.hits.update(
+                lost=bool(packet.lost), duplicated=packet.duplicated, reordered=packet.reordered
+            )
+        event = scheduler.capture.add(
+            Event(scheduler.now_ns, "udp", here.name, there.name, content, None, (source, target))
+        )
+        for _ in range(copies):
+            scheduler.call_at(
+                scheduler.now_ns + delay_ns, lambda: self._arrive(sender, source, there, target, event)
+            )
+
+    def _arrive(
+        self, sender: UdpSocket, source: Endpoint, there: Node, target: Endpoint, event: Event
+    ) -> None:
+        links, here = self._links, sender.node
+        if not links.carries(here, there):
+            links.stopped += 1
+            if not links.is_rejecting(here, there):
+                return
+        elif receivers := [each for each in self.ports.find(there, target) if each.remote in (None, source)]:
+            if len(receivers[0].inbox) < INBOX_MAX:
+                receivers[0].inbox.append((source, event.content))
+                event.done_ns = self._scheduler.now_ns
+                receivers[0].set_readable()
+            return
+        if sender.remote == target and links.carries(there, here):
+            sender.error = errno.ECONNREFUSED
+            sender.set_readable()

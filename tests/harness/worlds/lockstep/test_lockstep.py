@@ -1,0 +1,535 @@
+"""`--world lockstep`, as a user meets it."""
+
+from __future__ import annotations
+
+import gzip
+import html
+import json
+import re
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+import dpkt
+import pytest
+from commands import ROOT, environment, python, run_tests
+from containers import needs_compose, node_image
+from dask_machines import machines
+from waiting import wait_for
+
+from sunder import check
+from sunder.harness.common import exits
+from sunder.harness.reproduce.attempts import Original
+from sunder.history.journal import read_journal
+from sunder.lockstep.protocol import TRACE
+
+RUN = "run --client tiny_store.py --world lockstep --nodes 2 --concurrency 2 --keys 4 --rate 20 --seed 1"
+POWER_LOSS = "- {at: 0.6s, fault: power-loss, nodes: n1, for: 0.3s}"
+
+
+def sunder(words: str, at: Path, code: int = 0, **variables: str) -> str:
+    done = python("-m", "sunder", *shlex.split(words), at=at, COLUMNS="500", **variables)
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def read_run(place: Path) -> dict[str, object]:
+    folder = place / "runs/latest"
+    logs = {each.name: each.read_text() for each in folder.glob("nodes/*")}
+    history = gzip.decompress((folder / "history.jsonl.gz").read_bytes())
+    return {
+        "history": history,
+        "trace": json.loads((folder / "environment.json").read_text())["trace"],
+        **logs,
+    }
+
+
+@pytest.fixture
+def place(tmp_path: Path) -> Path:
+    shutil.copy(Path(__file__).with_name("tiny_store.py"), tmp_path)
+    return tmp_path
+
+
+@pytest.fixture(scope="module")
+def failure(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, str]:
+    """A folder with a run that has lost a write for lack of an fsync, and what the run has printed."""
+    place = tmp_path_factory.mktemp("failure")
+    shutil.copy(Path(__file__).with_name("tiny_store.py"), place)
+    (place / "faults.yaml").write_text(POWER_LOSS)
+    return place, sunder(f"{RUN} --time 1s --faults faults.yaml --option syncs=false", place, 1)
+
+
+@pytest.fixture
+def failed(failure: tuple[Path, str], tmp_path: Path) -> Path:
+    return Path(shutil.copytree(failure[0], tmp_path / "copy", symlinks=True))
+
+
+@pytest.mark.slow
+def test_a_seed_gives_the_same_run_with_all_kinds_of_faults_wherever_it_runs(place: Path) -> None:
+    faults = "partition,kill,stop,new-address,pause,throttle,clock,network,power,slow-disk,client"
+    words, runs = f"{RUN} --time 4s --nemesis {faults} --preempt 200", list[dict[str, object]]()
+    for padding in ("", "x" * 3000):
+        printed = sunder(words, place, PADDING=padding)
+        runs.append(read_run(place))
+        (place / f"other{len(padding)}.py").touch()
+    assert runs[0] == runs[1] and "the store is ready" in str(runs[0]["n1.log"])
+    assert (
+        "all times are simulated" in printed
+        and "all times are simulated" in (place / "runs/latest/report.html").read_text()
+    )
+
+
+DRIVER_WITH_A_SET = """
+import os, time, tiny_store
+
+class Server:
+    def __init__(self, delay): self.delay = delay
+
+OTHERS = [Server(0) for _ in os.listdir()]  # they move all later objects
+
+class Client(tiny_store.Client):
+    def read(self, key):
+        time.sleep(next(iter({Server(n / 1000) for n in range(20)})).delay)
+        return super().read(key)
+
+class Own(tiny_store.Tiny):
+    client = Client
+"""
+
+
+@pytest.mark.slow
+def test_a_driver_repeats_although_it_keeps_objects_in_a_set(place: Path) -> None:
+    (place / "own.py").write_text(DRIVER_WITH_A_SET)
+    sunder(f"{RUN.replace('tiny_store', 'own')} --nodes 1 --time 1s --nemesis none", place)
+    for number in range(50):
+        (place / f"other{number}").touch()
+    assert "byte for byte" in sunder("replay runs/latest --plugin own.py", place)
+
+
+@pytest.mark.slow
+def test_a_missing_fsync_is_found_and_run_twice(failure: tuple[Path, str]) -> None:
+    _, printed = failure
+    assert "Lost write" in printed and "a second run gave the same history, byte for byte" in printed
+    [confirm] = [line for line in printed.splitlines() if line.startswith("confirm")]
+    assert confirm.endswith("--plugin tiny_store.py --world docker --times 3")
+
+
+def find_command(place: Path, option: str) -> str:
+    page = html.unescape((place / "runs/latest/report.html").read_text())
+    return re.findall(rf"<code>sunder ([^<]* {option} [^<]*)", page)[0]
+
+
+@pytest.mark.slow
+def test_the_report_shows_the_write_before_the_power_loss_and_offers_the_traffic(failed: Path) -> None:
+    page = (failed / "runs/latest/report.html").read_text()
+    assert re.search(
+        r"writes \S*log: \[&quot;<mark>.*?loses power.*?the disk \w+ \d[^<]* to log.*?the store is ready",
+        page,
+    )
+    sunder(find_command(failed, "--pcap"), failed)
+    with (failed / "traffic.pcap").open("rb") as file:
+        packets = [dpkt.ip.IP(packet) for _, packet in dpkt.pcap.Reader(file)]
+    assert (2, 1, 7000, b'["k') in {(p.src[-1], p.dst[-1], p.tcp.dport, p.tcp.data[:3]) for p in packets}
+
+
+@pytest.mark.nightly
+def test_the_report_offers_a_core_dump_that_does_not_change_the_run(failed: Path) -> None:
+    printed = sunder(find_command(failed, "--core"), failed)
+    assert "the same as the run, byte for byte" in printed
+    [words] = [shlex.split(line) for line in printed.splitlines() if re.match("gdb .*python", line)]
+    assert b"the store is ready" in (failed / words[-1]).read_bytes()
+    if shutil.which("gdb"):
+        assert "Py_BytesMain" in subprocess.check_output(
+            [*words, "-batch", "-ex", "bt"], cwd=failed, text=True
+        )
+    for moment, problem in {
+        "n9@1s": "names none of",
+        "n1@1h": "outside the run",
+        "n1@0.8s": "no process",
+    }.items():
+        assert problem in sunder(
+            f"replay runs/latest --plugin tiny_store.py --core {moment}", failed, exits.USAGE
+        )
+
+
+@pytest.mark.nightly
+def test_the_report_shows_where_a_thread_was_held(place: Path) -> None:
+    (place / "faults.yaml").write_text(
+        "- {at: 0.8s, fault: power-loss-at-point, nodes: n1, point: '* write log', for: 0.3s}"
+    )
+    sunder(f"{RUN} --time 2s --rate 60 --keys 20 --faults faults.yaml --option syncs=false", place, 1)
+    assert re.search(
+        "a thread is held at `.*?all threads stop", (place / "runs/latest/report.html").read_text()
+    )
+
+
+@pytest.mark.slow
+def test_with_the_fsync_a_power_loss_loses_nothing(place: Path) -> None:
+    (place / "faults.yaml").write_text(POWER_LOSS)
+    no_data = "--option 'before=printf 3 >/proc/self/coredump_filter'"  # as each JVM does
+    assert "1 of 1 planned faults injected" in sunder(
+        f"{RUN} --time 3s --faults faults.yaml {no_data}", place
+    )
+
+
+@pytest.mark.slow
+def test_a_node_is_killed_at_a_file_operation_and_at_a_log_line(place: Path) -> None:
+    (place / "faults.yaml").write_text(
+        "- {at: 0.2s, fault: kill-at-point, nodes: n1, point: before sync log, for: 0.3s}\n"
+        "- {at: 1s, fault: kill-at-point, nodes: n2, point: log the store *, starting: true, for: 0.3s}"
+    )
+    sunder(f"{RUN} --time 2s --faults faults.yaml", place)
+    history = str(read_run(place)["history"])
+    assert (
+        "killed before `sync log`" in history
+        and "killed at the log line `the store is ready` while starting" in history
+    )
+    assert (
+        "the point `before sync log`" in Original((), (), None).judge(1, check(place / "runs/latest")).tested
+    )
+
+
+@pytest.mark.slow
+def test_the_last_line_of_a_node_comes_before_its_exit_and_explains_it(tmp_path: Path) -> None:
+    (tmp_path / "faults.yaml").write_text("- {at: 0.2s, fault: fail-fsync, nodes: n1, for: 0.2s}")
+    printed = sunder(
+        "run --world lockstep --nodes 3 --time 1s --keys 2 --faults faults.yaml --seed 1", tmp_path
+    )
+    assert 'an exit of n1, expected under fsync with "the log is broken"' in printed
+
+
+@pytest.mark.slow
+def test_a_new_database_can_be_tried(place: Path) -> None:
+    printed = sunder("try tiny_store.py --world lockstep --nodes 2", place)
+    assert "sunder run --client tiny_store.py --world lockstep --nodes 2" in printed
+
+
+RACE = """
+#include <pthread.h>
+#include <stdio.h>
+#include <unistd.h>
+volatile int sum;
+void *add(void *_) {
+  for (int i = 0; i < 100; i++) {
+    usleep(300);
+    int old = sum;
+    for (volatile int j = 0; j < 20; j++) {}
+    sum = old + 1;
+  }
+}
+int main() {
+  pthread_t thread;
+  pthread_create(&thread, 0, add, 0);
+  add(0);
+  pthread_join(thread, 0);
+  puts(sum == 200 ? "all are counted" : "some are lost");
+}
+"""
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("calls", "printed"), [(10, "some are lost"), (10**9, "all are counted")])
+def test_preemption_finds_a_race_between_plain_instructions(place: Path, calls: int, printed: str) -> None:
+    subprocess.run(["cc", "-O1", "-xc", "-", "-o", place / "race"], input=RACE, text=True, check=True)
+    sunder(f"{RUN} --nodes 1 --time 1s --nemesis none --preempt {calls} --option before={place}/race", place)
+    assert printed in str(read_run(place)["n1.log"])
+
+
+@pytest.mark.slow
+def test_a_replay_is_exact(failed: Path) -> None:
+    assert "REPRODUCED  byte for byte" in sunder("replay runs/latest --plugin tiny_store.py", failed)
+
+
+@pytest.mark.slow
+def test_after_a_fix_a_replay_names_the_changed_file_and_proves_nothing(failed: Path) -> None:
+    file = failed / "tiny_store.py"
+    file.write_text(file.read_text().replace("(syncs and os.fsync(log))", "os.fsync(log)"))
+    printed = sunder("replay runs/latest --plugin tiny_store.py", failed, 1)
+    assert "its seed may give another run: /run/sunder/server.py, tiny_store.py" in printed
+    assert "NOT REPRODUCED" in printed and "`sunder fixed`" in printed
+
+
+@pytest.mark.nightly
+def test_an_option_has_fixed_the_failure(failed: Path) -> None:
+    printed = sunder("fixed runs/latest --plugin tiny_store.py --after syncs=true --times 5", failed)
+    assert printed.startswith("FIXED") and "syncs=true: failed in 0 of" in printed
+
+
+@pytest.mark.nightly
+def test_a_failure_shrinks_to_a_test_that_fails_until_the_fix(failed: Path) -> None:
+    assert "SHRUNK" in sunder("shrink runs/latest --plugin tiny_store.py --emit test_loss.py", failed)
+    assert "Lost write" in run_tests("test_loss.py", at=failed).stdout
+    code = (file := failed / "tiny_store.py").read_text()
+    file.write_text(code.replace("{self.data}", "/dev/shm"))  # this only hides the data from the power loss
+    assert "so this test proves nothing" in run_tests("test_loss.py", at=failed).stdout
+    file.write_text(code.replace("(syncs and os.fsync(log))", "os.fsync(log)"))
+    fixed = run_tests("-s", "test_loss.py", at=failed)
+    assert "1 passed" in fixed.stdout, fixed.stdout
+
+
+@pytest.mark.nightly
+def test_the_missing_fsync_of_the_go_example_is_found_replayed_and_shrunk(tmp_path: Path) -> None:
+    """Its client is a program in Go, whose timing depends even on the size of its environment."""
+    place = Path(shutil.copytree(ROOT / "examples/go-store", tmp_path / "kv"))
+    disk = place / "server/disk.go"
+    disk.write_text(disk.read_text().replace("must(disk.file.Sync())", ""))
+    run, replay = "run --nemesis power --seed 1", "replay runs/latest"
+    shrink = "shrink runs/latest --emit test_loss.py"
+    assert "a second run gave the same history" in sunder(run, place, 1)
+    printed = sunder(replay, place, TMUX_PANE="%" * 99)
+    assert "REPRODUCED  byte for byte" in printed and "changed since" not in printed
+    assert "SHRUNK" in sunder(f"{shrink} --budget 15m", place)
+    assert 0 < (place / "test_loss.py").read_text().count("'f':") <= 20
+    # The small case may lose the write on one node only, which makes it a stale read.
+    assert "returned no value, although the put of" in run_tests("test_loss.py", at=place).stdout
+
+
+@pytest.mark.nightly
+def test_branches_share_their_beginning(failed: Path) -> None:
+    first = read_journal(failed / "runs/latest/history.jsonl.gz").events
+    known = {*failed.glob("runs/*/*/history.jsonl.gz")}
+    sunder("replay runs/latest --plugin tiny_store.py --until 0.9s --branches 2", failed, 1)
+    branches = [
+        read_journal(each).events
+        for each in {*failed.glob("runs/*/*/history.jsonl.gz")} - known
+        if "latest" not in each.parts
+    ]
+    shared = sum(each.time < 850_000_000 for each in first)
+    assert len(branches) == 2 and branches[0] != branches[1]
+    assert all(each[:shared] == first[:shared] for each in branches)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("has_cluster", [False, True])
+def test_a_campaign_finds_and_shrinks_a_failure(place: Path, has_cluster: bool) -> None:
+    settings = "{world: lockstep, nodes: 2, time: 1s, rate: 20, concurrency: 2, keys: 4, faults: [FAULT]}"
+    (place / "night.yaml").write_text(
+        f"systems: tiny\nseeds: 2\nsettings: {settings.replace('FAULT', POWER_LOSS[2:])}\ndefaults: {{options: {{syncs: false}}}}"
+    )
+    words = "campaign night.yaml --plugin tiny_store.py"
+    if has_cluster:
+        with machines(place / "dask", **environment(SUNDER_PLUGINS=str(place / "tiny_store.py"))) as cluster:
+            cluster.worker(2)
+            printed = sunder(f"{words} --cluster {cluster.address}", place, 1)
+    else:
+        printed = sunder(f"{words} --workers 2", place, 1)
+    [replay] = [
+        line.strip().removeprefix("sunder ") for line in printed.splitlines() if "sunder replay" in line
+    ]
+    assert (
+        "Lost write" in printed
+        and len(json.loads(python("-m", "sunder", *replay.split(), "--dry-run", at=place).stdout)["ops"]) <= 3
+    )
+    printed = sunder(replay, place)
+    assert "REPRODUCED" in printed and "another run" not in printed
+
+
+@pytest.mark.slow
+def test_the_fixture_of_pytest_runs_a_class_that_no_plugin_defines(place: Path) -> None:
+    (place / "test_own.py").write_text(
+        "import sunder, tiny_store\n"
+        "class Own(tiny_store.Tiny):\n"
+        "    client = tiny_store.Client\n"
+        "def test_it(sunder_run):\n"
+        "    world, workload = sunder.Lockstep(nodes=1), sunder.workloads.REGISTER\n"
+        "    sunder_run(sunder.Test(database=Own(), world=world, workload=workload, time_seconds=1, rate=50, keys=2))\n"
+    )
+    done = python("-m", "pytest", "-q", "-p", "no:cacheprovider", "test_own.py", at=place)
+    assert "1 passed" in done.stdout, done.stdout
+
+
+@pytest.mark.nightly
+def test_two_valid_runs_can_be_compared(place: Path) -> None:
+    sunder(f"{RUN} --time 1s --nemesis none", place)
+    assert "All 2 runs were equal" in sunder(
+        "first-difference runs/latest --plugin tiny_store.py --times 1", place
+    )
+
+
+@pytest.mark.nightly
+def test_the_first_difference_between_two_runs_is_shown(failed: Path) -> None:
+    words = "first-difference runs/latest --plugin tiny_store.py --times 1"
+    assert "All 2 runs were equal" in sunder(words, failed)
+    trace = next(failed.glob("runs/*/*Z-1")) / TRACE
+    trace.write_bytes(gzip.compress(b"2000000000000 n9 sends to n1\n"))
+    printed = sunder(words, failed, exits.HARNESS_ERROR)
+    assert "differ in step 1." in printed and "first   0.000000000  n9 sends to n1" in printed
+
+
+@pytest.mark.slow
+def test_a_node_reaches_neither_the_network_nor_the_files_of_this_machine(place: Path) -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as outside,
+        socket.create_server(str(place / "socket"), family=socket.AF_UNIX),
+    ):
+        script = f"""
+            for each in 127.0.0.1/{outside.getsockname()[1]} 192.0.2.1/80; do (: </dev/tcp/$each) 2>&1 | tail -1; done
+            python3 -c 'import socket; socket.socket(socket.AF_UNIX).connect("{place}/socket")' 2>&1 | tail -1
+            rm {place}/tiny_store.py; touch {place}/new {ROOT}/new /usr/new /proc/1/root/new; mount -t tmpfs none /mnt; kill -9 -1
+            (: >>//proc/sys/kernel/core_pattern) || chmod 666 /dev/null
+        """
+        (place / "escape.sh").write_text(script)
+        sunder(f"{RUN} --time 1s --nemesis none --option 'before=. {place}/escape.sh'", place)
+    log = (place / "runs/latest/nodes/n1.log").read_text()
+    assert (
+        log.count("Connection refused") == 2
+        and "Network is unreachable" in log
+        and "Read-only file system" in log
+    )
+    assert (place / "tiny_store.py").exists() and not any(
+        Path(each, "new").exists() for each in (place, ROOT, "/usr", "/")
+    )
+
+
+@pytest.mark.slow
+def test_a_call_without_a_model_ends_the_run_in_one_sentence(place: Path) -> None:
+    (place / "call.py").write_text("import ctypes; ctypes.CDLL(None).syscall(321)")
+    last = sunder(
+        f"{RUN} --nodes 1 --nemesis kill --option 'before=python3 {place}/call.py'", place, exits.USAGE
+    ).splitlines()[-1]
+    assert (
+        "on n1 makes system call 321, which lockstep cannot model: use --world docker, or --world vm" in last
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("limit", ["--latency-max 1s", "--memory-max 1GB"])
+def test_limits_are_refused(place: Path, limit: str) -> None:
+    assert "use --world docker" in sunder(f"{RUN} {limit}", place, exits.USAGE)
+
+
+def list_processes(mark: str) -> Iterator[str]:
+    for each in Path("/proc").glob("[0-9]*/cmdline"):
+        try:
+            if mark in (words := each.read_text()):
+                yield words
+        except OSError:
+            continue
+
+
+@pytest.mark.slow
+def test_no_process_outlives_a_killed_sunder(place: Path) -> None:
+    command = [
+        sys.executable,
+        "-m",
+        "sunder",
+        *shlex.split(f"{RUN} --time 1h --option 'before=(exec -a {place}/mark sleep 9999) & :'"),
+    ]
+    with subprocess.Popen(
+        command, cwd=place, env=environment(TMPDIR=str(place)), stderr=subprocess.DEVNULL
+    ) as run:
+        wait_for(lambda: any(each.startswith(f"{place}/mark") for each in list_processes(str(place))))
+        run.send_signal(signal.SIGKILL)
+    wait_for(lambda: not any(list_processes(str(place))))
+
+
+@pytest.mark.slow
+def test_an_alarm_is_shown_at_once_and_an_interrupt_keeps_its_log(place: Path) -> None:
+    panic = "(sleep 3; python3 -Sc 'import threading as t; t.Thread(target=lambda: 1/0).start()') & :"
+    words = [*shlex.split(f"{RUN} --time 5m --nemesis none --option"), f"before={panic}"]
+    with subprocess.Popen(
+        [sys.executable, "-m", "sunder", *words],
+        cwd=place,
+        env=environment(),
+        stderr=subprocess.PIPE,
+        text=True,
+    ) as run:
+        assert any("not judged yet; Ctrl-C" in line for line in run.stderr or ())
+        run.terminate()
+        run.communicate()
+    assert "ZeroDivisionError" in "".join(each.read_text() for each in place.glob("runs/latest/nodes/*.log"))
+
+
+@pytest.mark.slow
+def test_the_doctor_says_how_to_get_user_namespaces(tmp_path: Path) -> None:
+    assert "user namespaces, overlays and ptrace work" in sunder("doctor --world lockstep", tmp_path)
+    forbidden = (
+        f"echo 0 >/proc/sys/user/max_user_namespaces; exec {sys.executable} -m sunder doctor --world lockstep"
+    )
+    printed = subprocess.check_output(
+        ["unshare", "-r", "sh", "-c", forbidden], env=environment(COLUMNS="500"), text=True
+    )
+    assert (
+        "cannot create user namespaces" in printed
+        and "sudo sysctl -w user.max_user_namespaces=10000" in printed
+    )
+
+
+@pytest.mark.docker
+@needs_compose
+def test_the_race_of_a_compose_project_is_found(tmp_path: Path) -> None:
+    place = Path(shutil.copytree(ROOT / "examples/lost-update", tmp_path / "example"))
+    words = "run --time 0.5s --rate 400 --keys 1 --seed 1"
+    assert "Counter too low" in sunder(words, place, 1, PYTHON=node_image())
+
+
+def write_project(place: Path, script: str, others: Mapping[str, object] = {}, **settings: object) -> str:
+    """Writes a compose file whose node runs this shell script, in which SERVE starts the server. Returns a command."""
+    script = script.replace("SERVE", "python3 -S /server.py - /1 True")
+    node = {
+        "image": node_image(),
+        "volumes": ["./tiny_store.py:/server.py"],
+        "entrypoint": ["sh", "-c", script],
+    }
+    (place / "compose.yaml").write_text(json.dumps({"services": {"controller": node | settings, **others}}))
+    (place / "own.py").write_text(
+        "import tiny_store\nclass Client(tiny_store.Client):\n    port = tiny_store.PORT\n"
+    )
+    return "run --client own.py --compose compose.yaml --world lockstep --time 3s --rate 20 --seed 1"
+
+
+@pytest.mark.docker
+@needs_compose
+def test_a_service_restarts_as_its_compose_file_says_and_its_crash_is_reported(place: Path) -> None:
+    """The node fails twice before it serves, and once more during the run."""
+    script = "mkdir /1 || mkdir /2 && exit 3; mkdir /3 && exec timeout 1.5 SERVE; SERVE"
+    printed = sunder(f"{write_project(place, script, restart='on-failure')} --nemesis none", place, 1)
+    assert (
+        "crashes" in printed
+        and "exit status 124" in printed
+        and "before the run (exit status 3), while" in printed
+    )
+    assert str(read_run(place)["controller.log"]).count("the store is ready") == 2
+
+
+@pytest.mark.nightly
+@pytest.mark.docker
+@needs_compose
+def test_a_tmpfs_is_empty_after_a_restart_and_a_replay_names_the_mended_service(place: Path) -> None:
+    (place / "faults.yaml").write_text("- {at: 1.5s, fault: kill, nodes: controller, for: 0.2s}")
+    assert "Lost write" in sunder(
+        f"{write_project(place, 'SERVE', tmpfs='/1')} --faults faults.yaml", place, 1
+    )
+    write_project(place, "mkdir -p /1; SERVE")
+    printed = sunder("replay runs/latest --plugin own.py --compose compose.yaml", place, 1)
+    assert "the service controller" in printed and "NOT REPRODUCED" in printed and "`sunder fixed`" in printed
+
+
+@pytest.mark.nightly
+@pytest.mark.docker
+@needs_compose
+def test_a_volume_inside_a_tmpfs_keeps_its_data(place: Path) -> None:
+    """/var/run is a link to /run, where sunder has files too."""
+    (place / "faults.yaml").write_text("- {at: 1.5s, fault: kill, nodes: controller, for: 0.2s}")
+    script = (
+        "mkdir /run/lock-file && ls /run/sunder/assertions && mkdir -p /run/db && ln -sfn /run/db /1 && SERVE"
+    )
+    words = write_project(place, script, tmpfs="/var/run", volumes=["./tiny_store.py:/server.py", "/run/db"])
+    sunder(f"{words} --faults faults.yaml", place)
+
+
+@pytest.mark.nightly
+@pytest.mark.docker
+@needs_compose
+def test_a_dependency_that_never_gets_healthy_ends_the_run(place: Path) -> None:
+    sick = {"image": node_image(), "entrypoint": ["sleep", "infinity"], "healthcheck": {"test": "false"}}
+    words = write_project(
+        place, "SERVE", {"sick": sick}, depends_on={"sick": {"condition": "service_healthy"}}
+    )
+    printed = sunder(f"{words} --nemesis none --roles controller=node,sick=other", place, exits.HARNESS_ERROR)
+    assert "controller depends on sick, which has not met `service_healthy`" in printed

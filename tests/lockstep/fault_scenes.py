@@ -1,0 +1,196 @@
+"""Scenes with faults, as a program on a node sees them. This file runs in lockstep, as the controller and on each node.
+
+Each scene runs on the node `a`, and gets a function that lets the controller ask the supervisor. The node `b` echoes.
+"""
+
+import ctypes
+import errno
+import json
+import mmap
+import os
+import socket
+import socketserver
+import sys
+import threading
+import time
+
+SCENES = {}
+ECHO, CONTROL = ("10.0.0.2", 7), ("10.0.0.254", 9)
+BOTH_WAYS = [["a", "b"], ["b", "a"]]
+
+
+def scene(function):
+    SCENES[function.__name__] = function
+    return function
+
+
+def time_call(function, *arguments):
+    """Returns the result of a call or the name of its error, and its seconds."""
+    began = time.monotonic()
+    try:
+        result = function(*arguments)
+    except OSError as problem:
+        result = errno.errorcode[problem.errno]
+    return result.decode() if isinstance(result, bytes) else result, round(time.monotonic() - began, 1)
+
+
+def connect(**options):
+    (client := socket.socket()).connect(ECHO)
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, "TCP_KEEPIDLE" in options)
+    for name, value in options.items():
+        client.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    return client
+
+
+def heal_after(ask, seconds):
+    threading.Timer(seconds, ask, ("partition", [], False)).start()
+
+
+@scene
+def connecting_times_out(ask):
+    ask("partition", [["b", "a"]], False)
+    return time_call(socket.socket().connect, ECHO)
+
+
+@scene
+def connecting_is_refused(ask):
+    ask("partition", BOTH_WAYS, True)
+    return time_call(socket.socket().connect, ECHO)
+
+
+@scene
+def bytes_wait_for_the_retransmission_after_the_heal(ask):
+    client = connect()
+    ask("partition", BOTH_WAYS, False)
+    heal_after(ask, 4)
+    client.send(b"x")
+    return time_call(client.recv, 1)
+
+
+@scene
+def sending_times_out(ask):
+    client = connect(TCP_USER_TIMEOUT=5000)
+    ask("partition", BOTH_WAYS, False)
+    client.send(b"x")
+    return time_call(client.recv, 1)
+
+
+@scene
+def sending_is_reset(ask):
+    client = connect()
+    ask("partition", BOTH_WAYS, True)
+    client.send(b"x")
+    return time_call(client.recv, 1)
+
+
+@scene
+def keepalive_times_out(ask):
+    client = connect(TCP_KEEPIDLE=10, TCP_KEEPINTVL=2, TCP_KEEPCNT=3)
+    ask("partition", BOTH_WAYS, False)
+    return time_call(client.recv, 1)
+
+
+@scene
+def keepalive_finds_a_half_open_connection(ask):
+    client = connect(TCP_KEEPIDLE=10)
+    ask("partition", [["b", "a"]], True)
+    client.send(b"x")  # the answer is rejected, so only the other end is reset
+    heal_after(ask, 1)
+    return time_call(client.recv, 1)
+
+
+def ask_disk(ask, do, **details):
+    return ask("ask_disk", "a", {"do": do, "seed": [1], **details})
+
+
+@scene
+def each_descriptor_learns_of_a_failed_sync(ask):
+    files = [os.open("/data/twice", os.O_CREAT | os.O_RDWR) for _ in range(2)]
+    ask_disk(ask, "fail-fsync")
+    os.write(files[1], b"x")
+    os.sync()
+    os.write(files[1], b"x")
+    return [time_call(os.fsync, each)[0] for each in files * 2]
+
+
+@scene
+def a_power_loss_keeps_only_the_synced_part_of_a_mapping(ask):
+    os.ftruncate(file := os.open("/data/mapped", os.O_CREAT | os.O_RDWR), 4)
+    mapping = mmap.mmap(file, 4)
+    mapping[:] = b"kept"
+    mapping.flush()
+    mapping[:] = b"lost"
+    ask_disk(ask, "lose-unsynced", written_back=False)
+    return os.read(os.open("/data/mapped", os.O_RDONLY), 4).decode()
+
+
+@scene
+def a_power_loss_keeps_a_write_that_syncs_itself_but_none_through_a_changed_mapping(ask):
+    file = os.open("/data/both", os.O_CREAT | os.O_RDWR)
+    os.pwritev(file, [b"kept"], 0, os.RWF_DSYNC)
+    libc = ctypes.CDLL(None)
+    libc.mmap.restype = ctypes.c_void_p
+    address = ctypes.c_void_p(libc.mmap(None, 4, mmap.PROT_READ, mmap.MAP_SHARED, file, 0))
+    libc.mprotect(address, 4, mmap.PROT_WRITE)
+    ctypes.memmove(address, b"lost", 4)
+    ask_disk(ask, "lose-unsynced", written_back=False)
+    return os.read(os.open("/data/both", os.O_RDONLY), 4).decode()
+
+
+class Echo(socketserver.BaseRequestHandler):
+    def handle(self):
+        try:
+            while content := self.request.recv(99):
+                self.request.send(content)
+        except OSError:
+            pass
+
+
+def play():
+    def ask(*request):
+        with socket.create_connection(CONTROL) as controller:
+            controller.sendall(json.dumps(request).encode() + b"\n")
+            return json.loads(controller.makefile().readline())
+
+    time.sleep(1)
+    for name, function in SCENES.items():
+        print(json.dumps([name, function(ask)]))
+        ask("partition", [], False)
+
+
+def control():
+    from sunder.harness.worlds.lockstep.roots import mount_machine
+    from sunder.lockstep.protocol import Command, Machine
+    from sunder.lockstep.requests import ask
+
+    class Relay(socketserver.StreamRequestHandler):
+        def handle(self):
+            self.wfile.write(json.dumps(ask(*json.loads(self.rfile.readline()))).encode() + b"\n")
+
+    threading.Thread(
+        target=socketserver.TCPServer(CONTROL, Relay).serve_forever, args=(999,), daemon=True
+    ).start()
+    mounts, links = mount_machine(())
+    for number, name in ((2, "b"), (1, "a")):
+        files = {"/scenes.py": open(__file__, "rb").read()}  # noqa: SIM115
+        parts = {
+            "mounts": (*mounts,),
+            "links": links,
+            "files": files,
+            "data": "/data",
+            "has_disk_faults": True,
+        }
+        ask("add_node", Machine(name=name, address=f"10.0.0.{number}", **parts))
+        job, _ = ask(
+            "start",
+            name,
+            Command(words=(os.path.realpath(sys.executable), "-S", "/scenes.py", name)),
+            False,
+            False,
+        )
+    print(ask("wait", job)[1].decode(), end="")
+
+
+if __name__ == "__main__":
+    roles = {"a": play, "b": lambda: socketserver.ThreadingTCPServer(ECHO, Echo).serve_forever(999)}
+    roles[sys.argv[1]]() if sys.argv[1:] else control()
