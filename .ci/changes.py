@@ -30,7 +30,6 @@ SLOW_TESTS = {
     "harness/worlds/hosts": Selection("ssh"),
     "harness/plugins/kubernetes": Selection("kubernetes"),
     **dict.fromkeys(("harness/worlds/lockstep", "lockstep"), Selection("simulation", "lockstep")),
-    "harness/worlds/vm": Selection("emulated"),
     "harness/databases": Selection("databases"),
     **{f"harness/databases/{name}": Selection("databases", name) for name in SHIPPED},
     "harness/plugins/antithesis": Selection("more-containers", "test_templates"),

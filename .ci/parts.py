@@ -139,13 +139,6 @@ NIGHT = (
         minutes_max=30,
     ),
     Part(
-        "emulated",
-        "the emulated machine",
-        Suite("nightly docker", path="tests/harness/worlds/vm", options="-n 0"),
-        "compose emulator",
-        minutes_max=90,
-    ),
-    Part(
         "published-bugs",
         "the table of docs/guides/bugs.md, on the releases that it names",
         Suite(

@@ -123,12 +123,7 @@ class DenseStrikes(Strikes):
             self.number,
         )
         self._struck[name] += 1
-        is_relay = (
-            name in CRASHES
-            and name in self._list_away()
-            and self._scope.staggers
-            and self._is("relay", RELAY_EVERY)
-        )
+        is_relay = name in CRASHES and name in self._list_away() and self._is("relay", RELAY_EVERY)
         is_cornered = name == "wipe" and "partition" in self._list_away() and self._is("corner", 2)
         locks = self._locks(name) | ({"partition"} if is_relay or is_cornered else set[str]())
         at_ns = max(at_ns, *(self._free_ns.get(lock, 0) for lock in locks)) + self._span(GAP, "gap")

@@ -85,8 +85,6 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
     """The number of clients, which are numbered from 0."""
     leader: bool = False
     """Whether faults can be aimed at the leader."""
-    staggers: bool = False
-    """Whether nodes may restart one by one. The nemesis must then be able to go on while a node waits for the others."""
     protected: tuple[str, ...] = ()
     """Nodes whose links may fail, but which must not be stopped or damaged themselves."""
     exclusions: Mapping[str, set[str]] = {}
@@ -301,7 +299,7 @@ class Strikes:
         return locks | {"membership"} if name == BACKUP else locks
 
     def _can_stagger(self, name: str) -> bool:
-        return self.in_rounds and self._scope.staggers and name in CRASHES
+        return self.in_rounds and name in CRASHES
 
     def _stages(self, name: str, hold_ns: int, interval_ns: int) -> list[TimedFault]:
         """Lets one crash in four come in stages. Returns nothing for all other strikes."""

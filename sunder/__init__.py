@@ -74,7 +74,6 @@ if TYPE_CHECKING:
     from sunder.harness.worlds.nodes.world import RealWorld as RealWorld
     from sunder.harness.worlds.simulator.world import Simulated as Simulated
     from sunder.harness.worlds.simulator.world import Simulator as Simulator
-    from sunder.harness.worlds.vm.world import Emulator as Emulator
     from sunder.history.formats.events import Format as Format
     from sunder.history.generator import Generator as Generator
     from sunder.history.history import History as History
@@ -115,7 +114,6 @@ __all__ = [
     "Deployment",
     "Diagnostics",
     "Docker",
-    "Emulator",
     "ExpectedExit",
     "Fault",
     "FaultScript",
@@ -223,7 +221,6 @@ PUBLIC = {
     "harness.worlds.lockstep.world": ("Lockstep",),
     "harness.worlds.nodes.world": ("RealWorld",),
     "harness.worlds.simulator.world": ("Simulated", "Simulator"),
-    "harness.worlds.vm.world": ("Emulator",),
     "history.formats.events": ("Format",),
     "history.generator": ("Generator",),
     "history.history": ("History",),

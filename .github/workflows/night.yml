@@ -28,7 +28,6 @@ jobs:
           - ssh
           - cloudnative-pg
           - kubernetes
-          - emulated
           - published-bugs
           - databases
           - tutorial

@@ -41,8 +41,6 @@ ROUND_SECONDS = 10
 GRACE_SECONDS = 300.0
 """How much longer than expected a job may take before its worker is stopped."""
 
-BUILD_SECONDS = 7200.0
-"""How much longer a job in a slow world may take. The first job of each system builds the emulated machine."""
 
 SAVING_SHARE = 0.1
 """The share of the time for shrinking that is kept for the last attempt, and for writing the small run."""
@@ -96,7 +94,6 @@ class Worker:
         seconds_max = run_seconds + (
             request.branches * run_seconds if request.failure is None else request.failure.seconds
         )
-        seconds_max += BUILD_SECONDS if find_world(s.world).is_slow else 0
         end = time.monotonic() + seconds_max
         timer = Timer(seconds_max, self._end, (child,))
         timer.start()

@@ -27,7 +27,6 @@ from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.apply import top
-from sunder.harness.reproduce.attempts import can_vary
 from sunder.harness.worlds.simulator.world import needs_real_nodes
 
 UNUSABLE = (subprocess.CalledProcessError, BuildFailed)
@@ -59,8 +58,6 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
     def covers(self, settings: Settings) -> bool:
         """Whether this repository has the code that a run tests, and repeating the run can compare its commits."""
         world = find_world(settings.world)
-        if not can_vary(settings):
-            return False
         return not world.simulated if self.build else not needs_real_nodes(DATABASES[settings.system])
 
     def with_checks(self, files: Iterable[Path]) -> Repository:

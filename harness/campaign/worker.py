@@ -68,11 +68,11 @@ class Shrinking(msgspec.Struct, frozen=True, kw_only=True):
     """The symptoms of the bugs that are muted or known. Only shrinking can tell a new bug from them."""
 
     def covers(self, settings: Settings, result: Result) -> bool:
-        """Returns whether a job has failures that can be shrunk. That would take too long in the emulated machine."""
+        """Returns whether a job has failures that can be shrunk."""
         kept = result.folder is not None and result.folder.is_dir()
         failed = result.verdict is Valid.INVALID and kept and result.again in (None, SAME)
         is_wanted = self.failure_seconds != 0 and settings.mutant in (None, self.planted)
-        return failed and is_wanted and not find_world(settings.world).is_slow
+        return failed and is_wanted
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):

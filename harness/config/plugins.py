@@ -459,11 +459,6 @@ def _expand(names: Iterable[str]) -> list[str]:
     ]
 
 
-def list_modules() -> list[str]:
-    """Returns the loaded plugins that have no local file, such as installed modules."""
-    return [name for name in _expand(list_plugins()) if not _list_files(name)]
-
-
 def _list_files(name: str) -> list[Path]:
     """Returns the local files of a plugin, without those that it imports."""
     if program_plugins.is_program(name):

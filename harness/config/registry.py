@@ -26,7 +26,6 @@ from sunder.harness.worlds.containers.world import Docker
 from sunder.harness.worlds.hosts.world import Ssh
 from sunder.harness.worlds.lockstep.world import Lockstep
 from sunder.harness.worlds.simulator.world import Simulator
-from sunder.harness.worlds.vm.world import Emulator
 from sunder.registry import Registry
 from sunder.workloads import WORKLOADS
 from sunder.workloads.pass_through import PassThrough
@@ -34,9 +33,7 @@ from sunder.workloads.pass_through import PassThrough
 SHIPPED = "sunder.harness.databases"
 """The package with the shipped databases. Each module describes one."""
 
-WORLDS = Registry[type[World]](
-    "world", {each.name: each for each in (Simulator, Docker, Ssh, Emulator, Lockstep)}
-)
+WORLDS = Registry[type[World]]("world", {each.name: each for each in (Simulator, Docker, Ssh, Lockstep)})
 
 
 def find_world(name: str) -> type[World]:

@@ -56,7 +56,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     world: Annotated[
         str,
         Help(
-            "where nodes run, such as sim (the simulator), lockstep, docker, ssh (your hosts) or vm (an emulated machine)",
+            "where nodes run, such as sim (the simulator), lockstep, docker or ssh (your hosts)",
             by_file=True,
         ),
     ] = "sim"
@@ -134,7 +134,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         bool, Help("docker: keep the nodes running (`sunder reap` removes them)", by_file=False)
     ] = False
     compose: Annotated[
-        str | None, Help("docker, lockstep, vm: start the database from this compose file", "FILE")
+        str | None, Help("docker, lockstep: start the database from this compose file", "FILE")
     ] = None
     containers: Annotated[
         tuple[str, ...], Help("docker: test the database in these running containers", "NAME,...")
@@ -172,7 +172,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     roles: Annotated[
         tuple[str, ...] | None,
         Help(
-            "docker, lockstep, vm: roles of the compose file's services: node (gets clients and faults), support (only faults) or other",
+            "docker, lockstep: roles of the compose file's services: node (gets clients and faults), support (only faults) or other",
             "SERVICE=ROLE,...",
             by_file=True,
         ),

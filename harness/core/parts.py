@@ -119,8 +119,6 @@ class Deployment(Part):
     Nodes get clients and faults, supporting nodes only faults. sunder chooses the roles that are not named."""
     variables: Mapping[str, str] = {}
     """The values of variables in the compose file. As a property, this passes options to the services."""
-    tools: tuple[str, ...] = ()
-    """Debian packages with programs for the shell of the emulated machine. The nodes work without them."""
     data_mb: int = 1024
     """The size of the directory `data`, which is kept in memory."""
     isolated: bool = True

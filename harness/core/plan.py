@@ -53,8 +53,6 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
         replaces=Replication.of(database).copies_min > 1 and not destructive,
         rejoins=declaration.can_rejoin(database),
         leader=declaration.knows_leader(database),
-        # Real nodes may not serve before the others are back, and without overlaps the nemesis waits for each restart.
-        staggers=test.world.simulated or test.world.overlaps_faults,
         keys=tuple(test.workload.keys(test.workload_options)) if is_sharded else (),
     )
     in_parts = destructive and not test.unrestricted and Replication.of(database).converges
@@ -86,17 +84,16 @@ def families_in(planned: Iterable[TimedFault]) -> set[str]:
     return {event.fault.family for event in planned if isinstance(event.fault, Disruption)}
 
 
-def list_seeds(test: Test, stop_seconds: float = FOREVER) -> Seeds:
-    """Yields the seeds of a run up to `stop_seconds`.
+def list_seeds(test: Test) -> Seeds:
+    """Yields the seeds of a run, each with the time at which the next one replaces it.
 
     A schedule already contains the operations of all seeds, so its replay has only one seed.
     """
     seed = test.seed
     for seconds, later in test.reseed if test.schedule is None else ():
-        if seconds < stop_seconds:
-            yield seed, seconds
-            seed = later
-    yield seed, stop_seconds
+        yield seed, seconds
+        seed = later
+    yield seed, FOREVER
 
 
 class Budget:

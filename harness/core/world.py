@@ -67,8 +67,6 @@ class World:
     """Whether sunder makes new machines for each run. Then several runs may go on at once."""
     is_shared: ClassVar[bool] = False
     """Whether the nodes run on machines that others may use too. Regression tests never touch those."""
-    is_slow: ClassVar[bool] = False
-    """Whether a run takes far longer than the test's own time. Campaigns then wait longer, and shrink no failures."""
     restarts_nodes: ClassVar[bool] = False
     """Whether the world starts killed nodes again by itself."""
     orchestrator: ClassVar[str] = ""
@@ -120,7 +118,7 @@ class World:
     @property
     def overlaps_faults(self) -> bool:
         """Whether a step of the nemesis may begin before the last one has ended. If not, a run equals its replay."""
-        return not self.deterministic
+        return not self.simulated
 
     @property
     def has_service(self) -> bool:
@@ -174,7 +172,7 @@ class World:
         return 1
 
     def find_evidence(self, folder: Path) -> list[Path]:
-        """Returns the large files in a run folder that only the replay of a failure needs. A replay gets copies."""
+        """Returns the large files in a run folder that show where two runs of one seed begin to differ."""
         return []
 
     def discard_evidence(self, folder: Path) -> None:
@@ -182,21 +180,12 @@ class World:
         for file in self.find_evidence(folder):
             file.unlink()
 
-    def open_shell(self, test: Test, seconds: float) -> None:
-        """Runs the test up to this time, and opens a shell there. Raises UsageError if the world cannot pause a run."""
-        raise UsageError(
-            "without --branches, --until opens a shell in the emulated machine: add --world vm or --branches"
-        )
-
     def dump_core(self, test: Test, node: str, wall_ns: int, folder: Path) -> Recorded:
         """Runs the test, and dumps each process of a node at this time. Called only if the world `dumps_cores`.
 
         Each process gets a folder in `folder`, with the files `core` and `program`, and with its libraries.
         """
         raise NotImplementedError
-
-    def prepare_branches(self, test: Test, seconds: float) -> None:
-        """Called before several runs that equal this test up to this time. A world may save its state at that time."""
 
 
 Use = Literal["load", "checks", "hooks"]

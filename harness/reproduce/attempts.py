@@ -217,12 +217,6 @@ def repeat(
                 return
 
 
-def can_vary(settings: Settings) -> bool:
-    """Whether attempts differ from each other, so that they give a rate. In the emulated machine, they are all the same."""
-    world = find_world(settings.world)
-    return not world.deterministic or world.simulated or world.simulates_time
-
-
 class _Request(msgspec.Struct):
     run: str
     build: Build
@@ -260,10 +254,6 @@ def _answer(request: _Request, answers: Path) -> None:
     source, own, planted = inputs.read(Path(request.run)), request.build.own, apply.current()
     settings = inputs.settings_in(source, own.get("world", source.settings.world), own)
     settings = replace(settings, mutant=(planted and planted.mutant) or None)
-    if not can_vary(settings):
-        raise UsageError(
-            f"all attempts {find_world(settings.world).where} are the same: choose another --world"
-        )
     assert source.result is not None, source.name
     result = replace(source.result, history=source.read_history() or source.result.history)
     original = Original.of(result, is_shrunk="shrunk_from" in source.environment)

@@ -67,8 +67,6 @@ def confirm_failure(test: Test, result: Result) -> Result:
         result = second.confirm(result, make_settings(test))
     if result.folder is not None and result.again == SAME:
         world.discard_evidence(result.folder)
-    elif result.folder is not None and world.find_evidence(result.folder) and not world.compares_with:
-        screen.note("the run folder has a recording of the run, so `sunder replay` can repeat it exactly")
     return result
 
 

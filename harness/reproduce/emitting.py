@@ -16,7 +16,7 @@ from sunder.harness.config.project.place import FILE, find_file
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.reproduce import series
-from sunder.harness.reproduce.attempts import Original, can_vary
+from sunder.harness.reproduce.attempts import Original
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.shrinking import Shrunk
@@ -61,7 +61,7 @@ def measure(settings: Settings, shrunk: Shrunk, folder: Path, seconds: float) ->
     make = original.prepare(Input(name=str(folder), settings=settings, schedule=shrunk.schedule), settings)
 
     def go_on(_: int) -> bool:
-        return can_vary(settings) and time.monotonic() < end
+        return time.monotonic() < end
 
     attempts = series.Series(
         "the build that was shrunk",

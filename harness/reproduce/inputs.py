@@ -243,6 +243,11 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
 
 def _validate(settings: Settings) -> None:
     """Checks the settings of a file. If they may lack options that only the user can add, `settings_in` checks the rest."""
+    if settings.world not in WORLDS:
+        raise UsageError(
+            f"the run cannot be repeated, because sunder has no world {settings.world!r}: "
+            "if a plugin provides it, add --plugin; otherwise run the test again in another world"
+        )
     configuration.check_names(settings)
     if find_world(settings.world).simulated or settings.system in OWN_SYSTEMS:
         configuration.validate(settings, elsewhere=True)

@@ -82,8 +82,8 @@ class Search:
     def remove_nodes(self) -> None:
         """Moves to the smallest cluster that shows the failure, among the sizes that the seed may choose."""
         test = make_test(self.settings, self.best)
-        # If keys are spread over the nodes, another number of nodes is another test. A slow world would need a new machine.
-        if Replication.of(test.database).replicas is not None or test.world.is_slow:
+        # If keys are spread over the nodes, another number of nodes is another test.
+        if Replication.of(test.database).replicas is not None:
             return
         families = tuple(name for name in self.settings.nemesis if name in families_in(self.best.faults))
         needed_only = replace(self.settings, nemesis=families, faults=None)

@@ -4,8 +4,8 @@ Every attempt takes some seconds or even minutes. So the search begins with very
 them fails, the checker says which operations prove the failure. The search keeps these operations, and tries to remove
 only the other events.
 
-In containers and on hosts, the same schedule does not fail every time, so it gets several attempts. In the emulated
-machine, one attempt is enough. In simulated time, any change alters all that follows, so each schedule gets several seeds.
+In containers and on hosts, the same schedule does not fail every time, so it gets several attempts. In simulated
+time, any change alters all that follows, so each schedule gets several seeds.
 """
 
 import time
@@ -41,8 +41,6 @@ from sunder.nemeses.schedule import Schedule, TimedFault
 TURNS = 3
 """How many times to try each part of the schedule if no part fails."""
 
-DISRUPTIONS_MAX = 4
-"""How many schedules with a single fault to try."""
 
 EXCERPTS_MAX = 5
 """How many excerpts to try before larger parts of the schedule."""
@@ -50,8 +48,6 @@ EXCERPTS_MAX = 5
 GAIN_MIN = 10
 """In simulated time, a guess must remove this many events."""
 
-PAUSE_NS_MAX = 400_000_000
-"""The maximum pause between events after `_shorten_pauses` has shortened a schedule. It is long enough to inject a fault."""
 
 SEEDS_MIN = 3
 """In simulated time, a schedule passes only if it passes with this many seeds."""
@@ -99,7 +95,7 @@ class Attempts:
         attempts must pass for the answer None. Raises BudgetSpent if the time is over before that.
         """
         times = confidence.attempts_needed(self.rate.likely)
-        times = max(SEEDS_MIN, times) if self.simulates_time else 1 if self.is_deterministic else times
+        times = max(SEEDS_MIN, times) if self.simulates_time else times
         for missed in range(times):
             if time.monotonic() + self._last_seconds > self.until:
                 raise BudgetSpent
@@ -200,18 +196,13 @@ def shrink(source: Input, settings: Settings, wanted: Failure, budget_s: float) 
                     if rate.times and time.monotonic() - began >= budget_s:
                         break
                     rate = rate.after(attempts.once(shrunk.schedule, complete=True))
-                    if rate.matched and attempts.is_deterministic:
-                        break
         except KeyboardInterrupt:
             interrupted = True
-    # A regression test makes a complete run. If such a run does not fail in the emulated machine, the test would always
-    # pass.
-    always_passes = attempts.is_deterministic and rate.times and not rate.matched
     return msgspec.structs.replace(
         shrunk,
         attempts=attempts.count,
         interrupted=interrupted or shrunk.interrupted,
-        result=None if always_passes else attempts.result_of(shrunk.schedule),
+        result=attempts.result_of(shrunk.schedule),
         failure=wanted,
         rate=rate,
         why=f"it failed in none of {attempts.count} attempts in {time.monotonic() - began:.0f} s",
@@ -222,11 +213,11 @@ def _failing_part(attempts: Attempts, source: Input, schedule: Schedule, until: 
     """Returns a small part of the schedule that fails on its own, or None if no part failed before the time `until`."""
     repeats = attempts.is_deterministic
     anomaly = source.anomaly(attempts.wanted)
-    parts = [*_parts(schedule, anomaly, repeats=repeats, is_slow=repeats and not attempts.simulates_time)]
+    parts = [*_parts(schedule, anomaly, repeats=repeats)]
     if attempts.simulates_time:  # the whole schedule fails again, so a guess must save many attempts
         guesses = (*attempts.list_excerpts(source)[:EXCERPTS_MAX], *parts)
         parts = [*(each for each in guesses if len(each.events) + GAIN_MIN <= len(schedule.events)), schedule]
-    turns = range(1 if repeats and not attempts.simulates_time else TURNS)
+    turns = range(TURNS)
     for fewer in (variant(each, attempts.settings.world, turn) for turn in turns for each in parts):
         if attempts.count and time.monotonic() > until:
             break
@@ -236,13 +227,11 @@ def _failing_part(attempts: Attempts, source: Input, schedule: Schedule, until: 
     return None
 
 
-def _parts(
-    schedule: Schedule, anomaly: Anomaly | None, *, repeats: bool, is_slow: bool = False
-) -> Iterator[Schedule]:
+def _parts(schedule: Schedule, anomaly: Anomaly | None, *, repeats: bool) -> Iterator[Schedule]:
     """Yields parts of the schedule that may be enough to cause the anomaly, the smallest first.
 
     If the anomaly is visible without final reads, the `end` of all parts is 0, so that their runs skip the final reads.
-    `repeats` says whether a schedule always fails in the same way. `is_slow` says that its pauses then cost time.
+    `repeats` says whether a schedule always fails in the same way.
     """
     witness = set(anomaly.witness).difference(anomaly.context) if anomaly is not None else set[int]()
     mine = [o for o in schedule.ops if o.order in witness]
@@ -271,11 +260,6 @@ def _parts(
         yield pacing.change_events(together, lambda event: {"time": 0, "after": ()})
     # Try the operations with one fault at a time. If runs of the same schedule differ, try them without faults instead,
     # because `rounds` then repeats them many times in one run.
-    if is_slow:
-        for disruption in [f for f in disruptions_of(schedule) if f.time <= last][
-            : -DISRUPTIONS_MAX - 1 : -1
-        ]:
-            yield _shorten_pauses(msgspec.structs.replace(part(schedule, mine, [disruption], anomaly), end=0))
     alone = [] if repeats else [(mine, list[TimedFault]())]
     for ops, standing in (*alone, (mine, faults), (close, faults), (so_far, faults)):
         yield msgspec.structs.replace(part(schedule, ops, standing, anomaly), end=0)
@@ -283,7 +267,7 @@ def _parts(
         yield schedule
 
 
-def _shorten_pauses(schedule: Schedule, pause_ns_max: int = PAUSE_NS_MAX) -> Schedule:
+def _shorten_pauses(schedule: Schedule, pause_ns_max: int) -> Schedule:
     """Shortens long pauses between events, so that attempts take less time."""
     times: dict[int, int] = {}
     before_ns = now_ns = 0

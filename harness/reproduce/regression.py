@@ -13,7 +13,7 @@ from sunder.harness.config.project.place import FILE, find_file
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import rounds
-from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original, can_vary
+from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import of_schedule, retune, settings_in
 from sunder.harness.reproduce.series import Series
@@ -72,7 +72,7 @@ def replay_in_test(
 
     series = Series("this build", make)
     series.extend([ORIGINAL])
-    is_decided = can_vary(settings) and series.passes(Rate(failed, times, void)) is not None
+    is_decided = series.passes(Rate(failed, times, void)) is not None
     if not is_decided and (problem := series.find("error", "unknown")):
         raise AssertionError(f"{problem.message}, so this test proves nothing: shrink the failure again")
     refused = next((each.refused for each in series.attempts.values() if each.refused), "")

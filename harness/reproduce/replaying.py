@@ -1,17 +1,15 @@
 """Replays a saved run. `sunder replay` and `sunder.replay` call `replay`, and comparisons of builds call `prepare`."""
 
-import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from math import inf
-from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
 
 from sunder.checkers.health.faults import faults_without_effect
 from sunder.checkers.verdict import PRECEDENCE, Valid
-from sunder.harness.common import scratch, screen
+from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import build_test
@@ -97,14 +95,13 @@ def prepare(
     from_seed = is_repeatable(source, settings) and not world.simulated
 
     def attempt(number: int) -> Result:
-        is_original = from_seed and not (number and world.simulates_time)
-        planned = None if is_original else variant(schedule, settings.world, number)
+        planned = None if from_seed and number == 0 else variant(schedule, settings.world, number)
         try:
             with (
                 limited() if world.simulated else nullcontext(),
                 resource_limits.at_most(seconds_max if world.simulated else None),
             ):
-                result = _run(settings, planned, source.folder if is_original else None, saves, watch)
+                result = _run(settings, planned, saves, watch)
         except resource_limits.TimeIsUp:
             raise UsageError(
                 f"{source.name} was stopped after {seconds_max:g} s, so it has no verdict: raise --time"
@@ -121,20 +118,13 @@ def aim(schedule: Schedule, world: str) -> Schedule:
     return schedule if find_world(world).deterministic else aimed_at_leader(schedule)
 
 
-def _run(
-    settings: Settings, schedule: Schedule | None, original: Path | None, saves: bool, watch: Watch
-) -> Result:
-    """Makes one attempt. It uses what the world has kept in the run folder `original`, such as a recording."""
+def _run(settings: Settings, schedule: Schedule | None, saves: bool, watch: Watch) -> Result:
+    """Makes one attempt."""
     test = build_test(settings, schedule)
-    evidence = test.world.find_evidence(original) if original else []
     if not saves:
-        with scratch.folder("replay") if evidence else nullcontext() as folder, watch() as progress:
-            for file in evidence:
-                shutil.copy(file, str(folder))
-            return execution.run(test, folder=folder, progress=progress)
+        with watch() as progress:
+            return execution.run(test, progress=progress)
     recording = Recording.begin(settings, repeats="replay")
-    for file in evidence:
-        shutil.copy(file, recording.folder)
     result = run_in_folder(test, recording, watch=watch)
     recording.note_problems()
     screen.note(f"this attempt is in {result.folder}")
@@ -259,13 +249,6 @@ def note_changed_inputs(environment: Mapping[str, Any], result: Result) -> list[
 # Replays that stop in the middle of the run
 
 
-def open_shell(source: Input, settings: Settings, seconds: float) -> None:
-    """Repeats a run up to this time, and opens a shell there. Raises UsageError if the world cannot do that."""
-    _check_moment(source, seconds)
-    test = build_test(settings, None if is_repeatable(source, settings) else source.pace(settings.world))
-    test.world.open_shell(test, seconds)
-
-
 def prepare_branches(
     source: Input, settings: Settings, seconds: float, seeds: Iterable[int]
 ) -> dict[int, Settings]:
@@ -278,8 +261,6 @@ def prepare_branches(
         )
     branches = {seed: branch(settings, seconds, seed) for seed in seeds}
     configuration.validate(next(iter(branches.values())))
-    test = build_test(settings)
-    test.world.prepare_branches(test, seconds)
     return branches
 
 

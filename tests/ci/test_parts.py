@@ -54,8 +54,8 @@ def test_every_test_belongs_to_a_part_and_every_part_has_tests(tmp_path: Path) -
     [
         ("tests/store/test_a.py", "parametrize", "fast"),
         ("tests/store/test_a.py", "nightly", "simulation"),
-        ("tests/harness/worlds/vm/test_a.py", "nightly docker", "emulated"),
-        ("tests/harness/worlds/vmware/test_a.py", "nightly docker", "more-containers"),
+        ("tests/harness/plugins/kubernetes/test_a.py", "nightly docker", "kubernetes"),
+        ("tests/harness/plugins/kubernetes_old/test_a.py", "nightly docker", "more-containers"),
         ("tests/harness/databases/test_a.py", "nightly docker ssh", "ssh"),
         ("tests/store/test_a.py", "browser docker", None),
         ("tests/store/test_a.py", "nightly browser", None),
@@ -89,8 +89,8 @@ def test_the_tests_of_the_harness_have_the_folders_of_its_code() -> None:
     [
         ("harness/core/runner.py docs/guides/ssh.md", ""),
         (
-            "harness/worlds/hosts/shell.py harness/worlds/vm/machine.py harness/worlds/hosts/world.py",
-            "ssh; emulated",
+            "harness/worlds/hosts/shell.py harness/plugins/kubernetes/cluster.py harness/worlds/hosts/world.py",
+            "ssh; kubernetes",
         ),
         ("harness/worlds/nodes/agents/clock.s harness/worlds/links.py", "more-containers"),
         (

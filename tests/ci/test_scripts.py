@@ -191,15 +191,17 @@ def test_a_failure_counts_although_its_teardown_is_interrupted(repository: Repos
 def test_run_tests_the_worlds_that_changed_since_the_last_landing_or_else_in_the_last_day(
     repository: Repository,
 ) -> None:
-    repository.add_tests("harness/worlds/vm/test_a.py", "nightly docker", machine="pass")
+    repository.add_tests("harness/worlds/containers/test_a.py", "nightly docker", machine="pass")
     repository.add_tests("harness/databases/test_b.py", "nightly docker", etcd="assert False", redis="pass")
     repository.commit("2026-02-01", "harness/databases/etcd.py")
-    repository.commit("2026-02-05", "harness/worlds/vm/machine.py")
-    assert "changes in the last day: emulated\n" in repository.run(".ci/run changes", 0)
+    repository.commit("2026-02-05", "harness/worlds/containers/machine.py")
+    assert "changes in the last day: more-containers\n" in repository.run(".ci/run changes", 0)
     assert repository.ran() == ["machine"]
 
     repository.git("update-ref", "refs/remotes/origin/main", "HEAD~2")
-    assert "changes since origin/main: emulated, databases (etcd)\n" in repository.run(".ci/run changes", 1)
+    assert "changes since origin/main: more-containers, databases (etcd)\n" in repository.run(
+        ".ci/run changes", 1
+    )
     assert repository.ran() == ["etcd", "machine"]
 
     assert "no world and no database" in repository.run(".ci/run changes --since HEAD", 0)
@@ -211,17 +213,17 @@ def test_run_tests_the_worlds_that_changed_since_the_last_landing_or_else_in_the
 def test_run_names_the_slow_tests_for_which_it_had_no_time(repository: Repository) -> None:
     repository.replace(".ci/driver.py", "CHANGES_SECONDS_MAX = 10 * 60", "CHANGES_SECONDS_MAX = 12")
     repository.replace(".ci/execution.py", "CLEAN_UP_SECONDS = 30", "CLEAN_UP_SECONDS = 2")
-    repository.add_tests("harness/worlds/vm/test_a.py", "nightly docker", long="hang()")
+    repository.add_tests("harness/worlds/containers/test_a.py", "nightly docker", long="hang()")
     repository.add_tests("test_b.py", "nightly docker ssh", host="hang()")
     repository.commit("2026-01-02", "harness/databases/etcd.py")
     repository.commit("2026-01-03", "harness/worlds/hosts/shell.py")
-    repository.write("harness/worlds/vm/machine.py")
+    repository.write("harness/worlds/containers/machine.py")
     left_out = repository.run(".ci/run changes", 0).partition("## Left out")[2]
-    assert "* changes: emulated: its time ran out\n" in left_out
+    assert "* changes: more-containers: its time ran out\n" in left_out
     assert "* changes: ssh: " in left_out
     assert "* changes: databases (etcd): no time was left; run `.ci/night databases`\n" in left_out
     # On a busy machine, the time may run out before a test begins.
     if "long" in repository.ran():
-        assert "* `tests/harness/worlds/vm/test_a.py::test_long`\n" in left_out
+        assert "* `tests/harness/worlds/containers/test_a.py::test_long`\n" in left_out
     if (repository.top / "hangs").exists():
         wait_for(lambda: not Path("/proc", (repository.top / "hangs").read_text()).exists(), 60)

@@ -12,7 +12,7 @@ from sunder.nemeses.fault import FAMILIES, FAMILY_OF, Action
 HERE = Path(__file__).parent
 PAGE = HERE.parents[1] / "docs" / "reference" / "conformance.md"
 
-TESTED = tuple(world for world in WORLDS if world not in ("vm", "kubernetes"))
+TESTED = tuple(world for world in WORLDS if world != "kubernetes")
 """The worlds in which the tests run. The others inject faults with the same code as `docker`."""
 
 OTHERS = (

@@ -35,7 +35,7 @@ from sunder.nemeses.schedule import encode_schedule
     "--times", "number of attempts; in simulated time, each further attempt gets another seed", default=1
 )
 @option("--time", "simulator: time limit for each attempt, such as 60s  [default: 10m]", "DURATION")
-@option("--until", "emulated machine: open a shell at this time of the run; see also --branches", "DURATION")
+@option("--until", "the time of the run at which --branches begin", "DURATION")
 @option(
     "--branches",
     "continue from --until with this many other seeds, or with a range of seeds such as 21..40",
@@ -76,6 +76,8 @@ def replay(
         raise UsageError("--core repeats the run once: leave out --until, --times and --json")
     if branches is not None and until is None:
         raise UsageError("--branches needs the time from which to continue: add --until")
+    if until is not None and branches is None:
+        raise UsageError("--until needs the number of branches that continue from there: add --branches")
     source = inputs.read(path, allowed)
     replaying.check_finished(source)
     if dry_run:
@@ -89,11 +91,8 @@ def replay(
         for command in cores.dump(source, settings, core):
             screen.out(command)
         return exits.VALID
-    if until is not None:
+    if until is not None and branches is not None:
         moment = positive_seconds("--until", until)
-        if branches is None:
-            replaying.open_shell(source, settings, moment)
-            return exits.VALID
         seeds = seeds_of(int(branches) if branches.isdecimal() else branches, "--branches")
         return run_branches(replaying.prepare_branches(source, settings, moment, seeds), settings.runs)
     result = replaying.replay(

@@ -187,8 +187,7 @@ class Load:
     def continue_with_next_seed(self) -> None:
         """Changes to the next seed of the run, if its time has come. That seed decides all later operations and faults.
 
-        Called at each observation, because a separate timer would change the timing of an emulated machine even before
-        it expires.
+        Called at each observation, because a separate timer could change the timing of a run even before it expires.
         """
         session, nemesis = self._session, self._nemesis
         if self._now_ns() / 1e9 < self._until_seconds:

@@ -148,14 +148,11 @@ class Observation:
     async def _observe_cluster(self) -> None:
         """Records the state of all nodes and links, and reports the progress."""
         session = self._session
-        # Observations are slow in an emulated machine. There, hardly anything but faults changes the
-        # state, and the nemesis already records it before and after each fault.
-        regularly = session.test.world.simulated or session.test.world.overlaps_faults
         turn = 0
         while self._goes_on:
             await session.world.sleep(OBSERVE_EVERY_NS)
             turn += 1
-            if self._goes_on and regularly and turn % STATE_EVERY_OBSERVATIONS == 0:
+            if self._goes_on and turn % STATE_EVERY_OBSERVATIONS == 0:
                 await session.nemesis.looks.look()
             session.report_progress()
             self._load.continue_with_next_seed()

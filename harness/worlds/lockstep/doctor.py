@@ -14,7 +14,7 @@ from sunder.lockstep import launch
 from sunder.lockstep.protocol import CONTROLLER, CONTROLLER_ADDRESS, Command, Machine, Start
 
 RIGHTS = "rights"
-OTHER_WORLDS = "use --world docker, or --world vm for exact replays"
+OTHER_WORLDS = "use --world docker"
 
 SETTINGS = {
     "kernel.apparmor_restrict_unprivileged_userns": ("1", "0"),

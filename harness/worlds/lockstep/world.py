@@ -39,10 +39,6 @@ class Lockstep(ContainerWorld):
         metavar="N",
     )
 
-    @property
-    def overlaps_faults(self) -> bool:
-        return True  # as in containers, where failures are confirmed; an exact replay starts from the seed
-
     def problems(self, test: Test) -> Iterator[str]:
         if test.limits.by_resource():
             yield "computing takes no time in lockstep, so limits on latency and resources say nothing there: use --world docker"

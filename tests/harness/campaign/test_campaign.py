@@ -250,15 +250,6 @@ def test_a_worker_that_hangs_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None
     assert verdicts(found) == {16: Valid.HARNESS_ERROR, 1: Valid.VALID}
 
 
-def test_a_job_in_the_emulated_machine_has_time_to_build_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(jobs_of, "GRACE_SECONDS", -1.0 - jobs_of.SLOWDOWN_MAX)
-    late, built = (
-        jobs(1, time="1s", recovery_time="1s", world=world, system="etcd") for world in ("docker", "vm")
-    )
-    found = list(run_jobs([*late, *built], 1, execute=FAKE))
-    assert [r.verdict for r in found] == [Valid.HARNESS_ERROR, Valid.VALID]
-
-
 def test_closing_the_iterator_stops_the_workers(alone: Path) -> None:
     running = run_jobs(jobs(*range(100, 106)), 1, execute=FAKE)
     next(running)

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from sunder import Lockstep
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import config
 from sunder.harness.campaign.jobs import Job
@@ -20,7 +21,6 @@ from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.scheduler import Scheduler, Slot
 from sunder.harness.campaign.worker import Request
 from sunder.harness.judging.result import Result
-from sunder.harness.worlds.vm.world import Emulator
 
 
 def planned(**content: Any) -> list[Job]:
@@ -143,11 +143,11 @@ def test_only_one_job_at_a_time_uses_containers_that_were_already_running() -> N
     assert started(running, clusters_max=4) == {"docker": 1}
 
 
-def test_emulated_machines_run_at_the_same_time_while_there_is_memory(
+def test_jobs_in_lockstep_run_at_the_same_time_while_there_is_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Emulator, "runs_max", lambda: 2)
-    assert started(planned(systems="etcd", worlds=["vm"], seeds=9)) == {"vm": 2}
+    monkeypatch.setattr(Lockstep, "runs_max", lambda: 2)
+    assert started(planned(systems="etcd", worlds=["lockstep"], seeds=9)) == {"lockstep": 2}
 
 
 def test_a_retried_job_runs_next() -> None:

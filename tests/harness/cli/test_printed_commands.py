@@ -73,7 +73,7 @@ def shown(at: Path, words: list[str], **variables: str) -> dict[str, str]:
         "--system txdb --workload append",
         "--client client.py --containers db1,db2",
         pytest.param("--client client.py --compose compose.yaml", marks=needs_compose),
-        pytest.param("--client client.py --compose compose.yaml --world vm", marks=needs_compose),
+        pytest.param("--client client.py --compose compose.yaml --world lockstep", marks=needs_compose),
         "--world ssh --hosts hosts.yaml",
         "--faults plan.yaml",
     ],

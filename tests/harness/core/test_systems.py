@@ -756,7 +756,7 @@ def test_a_database_needs_only_its_name(name: str) -> None:
             "it has no `sunder.Membership` with `leave` and `join`",
         ),
         ({"system": "etdc"}, "did you mean 'etcd'"),
-        ({"compose": "compose.yaml"}, "add --world docker or vm or lockstep, or leave --compose out"),
+        ({"compose": "compose.yaml"}, "add --world docker or lockstep, or leave --compose out"),
         ({"compose": "compose.yaml", "world": "docker"}, "they need a client: add --client FILE"),
     ],
 )

@@ -68,6 +68,16 @@ def test_options_without_effect_are_refused_with_until(calm: Path, words: list[s
     assert "--until does not repeat the whole run" in refused(["replay", str(calm), "--until", "1s", *words])
 
 
+def test_a_run_of_a_world_that_is_gone_is_judged_but_not_replayed(calm: Path) -> None:
+    for file in (calm / "settings.json", calm / "history.jsonl.gz"):
+        text, count = re.subn(rb'("world": ?)"sim"', rb'\1"vm"', read_text(file))
+        assert count, file
+        file.write_bytes(text)
+    printed(["check", str(calm)])
+    printed(["report", str(calm)])
+    assert "no world 'vm'" in refused(["replay", str(calm)])
+
+
 def _invalid(*kinds: str) -> dict[str, Any]:
     """An invalid result with one anomaly of each kind."""
     verdicts = [

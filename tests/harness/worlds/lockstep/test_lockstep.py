@@ -392,9 +392,7 @@ def test_a_call_without_a_model_ends_the_run_in_one_sentence(place: Path) -> Non
     last = sunder(
         f"{RUN} --nodes 1 --nemesis kill --option 'before=python3 {place}/call.py'", place, exits.USAGE
     ).splitlines()[-1]
-    assert (
-        "on n1 makes system call 321, which lockstep cannot model: use --world docker, or --world vm" in last
-    )
+    assert "on n1 makes system call 321, which lockstep cannot model: use --world docker" in last
 
 
 @pytest.mark.slow

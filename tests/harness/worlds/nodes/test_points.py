@@ -238,7 +238,6 @@ def test_unusual_and_preferred_points_come_early_and_codecs_late(
     ("words", "reason"),
     [
         ("--world sim", "the simulator runs no program"),
-        ("--system etcd --world vm", "the emulated machine has no faults at points"),
         ("--system etcd --containers a,b,c", "sunder must start the nodes itself"),
     ],
 )
