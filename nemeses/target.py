@@ -1,7 +1,7 @@
 """Lists the nodes that a fault affects, and replaces targets such as `leader` with nodes.
 
 A fault can name a target instead of a node. For example, `primaries of k0` stands for the home replicas of the key
-`k0`. When the fault is due, the runner asks the system which nodes the target stands for (harness/core/targets.py).
+`k0`. When the fault is due, the runner asks the system which nodes the target stands for (harness/core/nemesis/targets.py).
 """
 
 import re

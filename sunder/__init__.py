@@ -40,30 +40,30 @@ if TYPE_CHECKING:
     from sunder.harness.common.errors import UsageError as UsageError
     from sunder.harness.common.options import option as option
     from sunder.harness.config.fault_schedule import FaultScript as FaultScript
-    from sunder.harness.core.client import Client as Client
-    from sunder.harness.core.client import Node as Node
     from sunder.harness.core.cluster.administrator import Maintenance as Maintenance
     from sunder.harness.core.cluster.cluster import Cluster as Cluster
     from sunder.harness.core.cluster.own_load import Now as Now
-    from sunder.harness.core.database import Database as Database
-    from sunder.harness.core.fault import Fault as Fault
-    from sunder.harness.core.guarantees import Checks as Checks
-    from sunder.harness.core.inspector import Inspector as Inspector
-    from sunder.harness.core.maintenance import maintenance as maintenance
     from sunder.harness.core.participant import Participant as Participant
-    from sunder.harness.core.parts import Backups as Backups
-    from sunder.harness.core.parts import Deployment as Deployment
-    from sunder.harness.core.parts import Diagnostics as Diagnostics
-    from sunder.harness.core.parts import Membership as Membership
-    from sunder.harness.core.parts import Part as Part
-    from sunder.harness.core.parts import Releases as Releases
-    from sunder.harness.core.parts import Replication as Replication
-    from sunder.harness.core.parts import Timing as Timing
-    from sunder.harness.core.parts import Tolerance as Tolerance
-    from sunder.harness.core.properties import always as always
-    from sunder.harness.core.properties import sometimes as sometimes
-    from sunder.harness.core.test import Test as Test
-    from sunder.harness.core.world import World as World
+    from sunder.harness.core.spec.client import Client as Client
+    from sunder.harness.core.spec.client import Node as Node
+    from sunder.harness.core.spec.database import Database as Database
+    from sunder.harness.core.spec.fault import Fault as Fault
+    from sunder.harness.core.spec.guarantees import Checks as Checks
+    from sunder.harness.core.spec.inspector import Inspector as Inspector
+    from sunder.harness.core.spec.maintenance import maintenance as maintenance
+    from sunder.harness.core.spec.parts import Backups as Backups
+    from sunder.harness.core.spec.parts import Deployment as Deployment
+    from sunder.harness.core.spec.parts import Diagnostics as Diagnostics
+    from sunder.harness.core.spec.parts import Membership as Membership
+    from sunder.harness.core.spec.parts import Part as Part
+    from sunder.harness.core.spec.parts import Releases as Releases
+    from sunder.harness.core.spec.parts import Replication as Replication
+    from sunder.harness.core.spec.parts import Timing as Timing
+    from sunder.harness.core.spec.parts import Tolerance as Tolerance
+    from sunder.harness.core.spec.properties import always as always
+    from sunder.harness.core.spec.properties import sometimes as sometimes
+    from sunder.harness.core.spec.test import Test as Test
+    from sunder.harness.core.spec.world import World as World
     from sunder.harness.judging.result import Result as Result
     from sunder.harness.plugins.api.botocore import botocore_operations as botocore_operations
     from sunder.harness.plugins.kubernetes.world import Kubernetes as Kubernetes
@@ -190,16 +190,16 @@ PUBLIC = {
     "harness.common.errors": ("UsageError",),
     "harness.common.options": ("option",),
     "harness.config.fault_schedule": ("FaultScript",),
-    "harness.core.client": ("Client", "Node"),
+    "harness.core.spec.client": ("Client", "Node"),
     "harness.core.cluster.administrator": ("Maintenance",),
     "harness.core.cluster.cluster": ("Cluster",),
     "harness.core.cluster.own_load": ("Now",),
-    "harness.core.database": ("Database",),
-    "harness.core.fault": ("Fault",),
-    "harness.core.guarantees": ("Checks",),
-    "harness.core.inspector": ("Inspector",),
-    "harness.core.maintenance": ("maintenance",),
-    "harness.core.parts": (
+    "harness.core.spec.database": ("Database",),
+    "harness.core.spec.fault": ("Fault",),
+    "harness.core.spec.guarantees": ("Checks",),
+    "harness.core.spec.inspector": ("Inspector",),
+    "harness.core.spec.maintenance": ("maintenance",),
+    "harness.core.spec.parts": (
         "Backups",
         "Deployment",
         "Diagnostics",
@@ -211,9 +211,9 @@ PUBLIC = {
         "Tolerance",
     ),
     "harness.core.participant": ("Participant",),
-    "harness.core.properties": ("always", "sometimes"),
-    "harness.core.test": ("Test",),
-    "harness.core.world": ("World",),
+    "harness.core.spec.properties": ("always", "sometimes"),
+    "harness.core.spec.test": ("Test",),
+    "harness.core.spec.world": ("World",),
     "harness.judging.result": ("Result",),
     "harness.worlds.client_programs.client": ("ClientProgram",),
     "harness.worlds.containers.world": ("Docker",),

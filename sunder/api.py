@@ -24,7 +24,7 @@ from sunder.history.history import History
 
 if TYPE_CHECKING:
     from sunder.harness.config.settings import Settings
-    from sunder.harness.core.test import Test
+    from sunder.harness.core.spec.test import Test
     from sunder.nemeses.schedule import Schedule
 
 OWN_MODEL = "model"

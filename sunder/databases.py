@@ -7,7 +7,7 @@ from importlib import import_module
 from typing import Any
 
 from sunder.harness.config.registry import DATABASES, SHIPPED, MissingDriver
-from sunder.harness.core.client import describe
+from sunder.harness.core.spec.client import describe
 
 APIS = {"EtcdApi": "etcd", "RedisApi": "redis", "S3Api": "s3", "S3LockApi": "s3"}
 """Clients for the workload `api` that work with every compatible server, and their modules."""

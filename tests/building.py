@@ -11,11 +11,11 @@ import msgspec
 import sunder
 from sunder.harness.config.build import build_test
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import guarantees
-from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.session import Session
-from sunder.harness.core.validation import find_problems
+from sunder.harness.core.spec import guarantees
+from sunder.harness.core.spec.planning import plan_faults
+from sunder.harness.core.spec.validation import find_problems
 from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.nodes.programs import Programs
 from sunder.nemeses.schedule import TimedFault

@@ -9,8 +9,8 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.core.transport import Refused
-from sunder.harness.core.world import RunningWorld
+from sunder.harness.core.spec.running_world import RunningWorld
+from sunder.harness.core.spec.transport import Refused
 from sunder.nemeses.fault import Action, Evidence
 
 SECOND = 1_000_000_000

@@ -16,7 +16,7 @@ from sunder.harness.cli.main import commands
 from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES
-from sunder.harness.core import declaration
+from sunder.harness.core.spec import declaration
 from sunder.harness.databases.dynamo import rare_branches
 from sunder.harness.planted_bugs.apply import top
 from sunder.harness.planted_bugs.catalog import MUTANTS

@@ -17,7 +17,7 @@ from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world, options_of_system
 from sunder.harness.config.settings import ALL, SIZES, Settings
 from sunder.harness.config.variation import list_choices, list_families
-from sunder.harness.core.plan import list_targets
+from sunder.harness.core.spec.planning import list_targets
 from sunder.harness.judging.result import Result
 from sunder.history.op import BACKUP, MAINTENANCE
 from sunder.nemeses.target import LEADER

@@ -24,7 +24,7 @@ from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.small_runs import Backlog
 from sunder.harness.campaign.worker import Request, Shrinking
 from sunder.harness.config.registry import WORLDS, find_world
-from sunder.harness.core.world import World
+from sunder.harness.core.spec.world import World
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.determinism import EXECUTE, SAME
 

@@ -17,7 +17,7 @@ from sunder.harness.config.build import run_settings
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import DATABASES, WORLDS, find_world
 from sunder.harness.config.settings import ALL, Settings
-from sunder.harness.core import declaration
+from sunder.harness.core.spec import declaration
 from sunder.workloads import WORKLOADS
 
 BUDGET = "1h"

@@ -145,7 +145,7 @@ def call(arguments: Sequence[str]) -> int:
 def _no_such_option(problem: click.NoSuchOption) -> str:
     from sunder.harness.config.registry import DATABASES
     from sunder.harness.config.settings import REMOVED
-    from sunder.harness.core import declaration
+    from sunder.harness.core.spec import declaration
 
     where = problem.ctx.command_path if problem.ctx else "sunder"
     name = problem.option_name.lstrip("-").replace("-", "_")

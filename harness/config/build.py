@@ -9,9 +9,9 @@ from sunder.harness.config.objects import make_settings, make_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import draw_settings
 from sunder.harness.core import execution
-from sunder.harness.core.parts import Choices
-from sunder.harness.core.progress import Progress
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.parts import Choices
+from sunder.harness.core.spec.progress import Progress
+from sunder.harness.core.spec.test import Test
 from sunder.harness.judging.result import Result
 from sunder.nemeses.schedule import Schedule
 

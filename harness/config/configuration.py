@@ -29,12 +29,12 @@ from sunder.harness.config.registry import (
     usual_system,
 )
 from sunder.harness.config.settings import ALL, BUILT_IN, REMOVED, SIZES, Settings
-from sunder.harness.core import declaration
-from sunder.harness.core.guarantees import Checks
-from sunder.harness.core.parts import Choices, Deployment, Timing
-from sunder.harness.core.test import Test
-from sunder.harness.core.validation import find_problems
-from sunder.harness.core.world import World
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.guarantees import Checks
+from sunder.harness.core.spec.parts import Choices, Deployment, Timing
+from sunder.harness.core.spec.test import Test
+from sunder.harness.core.spec.validation import find_problems
+from sunder.harness.core.spec.world import World
 from sunder.harness.judging.verdicts import must_be_obligations
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.worlds.simulator.world import needs_real_nodes

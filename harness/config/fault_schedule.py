@@ -14,10 +14,10 @@ from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import Form, Option
 from sunder.harness.config.fault_text import NODES, SERIES, duration_ns, duration_text, fields_of, words
-from sunder.harness.core import declaration
-from sunder.harness.core.fault import CUSTOM_FAULTS
-from sunder.harness.core.plan import Budget
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.fault import CUSTOM_FAULTS
+from sunder.harness.core.spec.planning import Budget
+from sunder.harness.core.spec.test import Test
 from sunder.nemeses import partition
 from sunder.nemeses.base import Link
 from sunder.nemeses.draw import Draw, shuffle_items

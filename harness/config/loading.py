@@ -14,7 +14,7 @@ from sunder.harness.config.objects import make_test
 from sunder.harness.config.project import place
 from sunder.harness.config.project.file import ProjectFile, read_project
 from sunder.harness.config.registry import DATABASES, DEFAULTS
-from sunder.harness.core.validation import find_mistakes
+from sunder.harness.core.spec.validation import find_mistakes
 
 _FOR_ONE_TEST: set[str] = set()
 """The loaded projects that the user has not named for the whole process. The next test looks for its own."""

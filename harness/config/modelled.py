@@ -6,8 +6,8 @@ import inspect
 from typing import Any
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.client import Client
-from sunder.harness.core.properties import MARK
+from sunder.harness.core.spec.client import Client
+from sunder.harness.core.spec.properties import MARK
 from sunder.history.generator import Ask, Context
 from sunder.workloads.markers import mark_with
 from sunder.workloads.pass_through import PassThrough, each

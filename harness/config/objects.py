@@ -14,10 +14,10 @@ from sunder.harness.common.options import Option, Pattern, Phrase
 from sunder.harness.config.fault_schedule import FaultScript
 from sunder.harness.config.registry import DATABASES, WORLDS, fitting, options_of_system
 from sunder.harness.config.settings import ALL, BUILT_IN, Settings
-from sunder.harness.core.fault import CUSTOM_FAULTS
-from sunder.harness.core.parts import Choices, Timing
-from sunder.harness.core.test import Test
-from sunder.harness.core.world import World
+from sunder.harness.core.spec.fault import CUSTOM_FAULTS
+from sunder.harness.core.spec.parts import Choices, Timing
+from sunder.harness.core.spec.test import Test
+from sunder.harness.core.spec.world import World
 from sunder.nemeses.fault import FAMILY
 from sunder.nemeses.schedule import Schedule
 from sunder.workloads import WORKLOADS

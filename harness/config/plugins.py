@@ -38,15 +38,15 @@ from sunder.harness.config.project.file import ProjectFile, read_project
 from sunder.harness.config.project.place import CLIENT_FOLDER, FILE, find_file, is_project_file, is_trusted
 from sunder.harness.config.registry import DATABASES, DEFAULTS, WORLDS, databases_in
 from sunder.harness.config.settings import REMOVED, Settings
-from sunder.harness.core import declaration
-from sunder.harness.core.client import Client, describe
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.database import Database
-from sunder.harness.core.declaration import own_classes
-from sunder.harness.core.fault import CUSTOM_FAULTS, Fault, add_fault
-from sunder.harness.core.parts import Choices
-from sunder.harness.core.test import Test
-from sunder.harness.core.world import World
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.client import Client, describe
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.declaration import own_classes
+from sunder.harness.core.spec.fault import CUSTOM_FAULTS, Fault, add_fault
+from sunder.harness.core.spec.parts import Choices
+from sunder.harness.core.spec.test import Test
+from sunder.harness.core.spec.world import World
 from sunder.harness.worlds.nodes.world import RealWorld
 from sunder.history.formats.catalog import FORMATS
 from sunder.history.formats.data_types import DATA_TYPES, describe_users_model

@@ -12,14 +12,14 @@ from typing import Any
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option
 from sunder.harness.config.fault_text import SERIES
-from sunder.harness.core import declaration
-from sunder.harness.core.client import Client
 from sunder.harness.core.cluster.administrator import Maintenance
 from sunder.harness.core.cluster.backup import Backup
-from sunder.harness.core.database import Database
-from sunder.harness.core.declaration import own_classes
-from sunder.harness.core.fault import Fault, add_fault
-from sunder.harness.core.world import World
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.client import Client
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.declaration import own_classes
+from sunder.harness.core.spec.fault import Fault, add_fault
+from sunder.harness.core.spec.world import World
 from sunder.harness.databases.dynamo.database import Dynamo
 from sunder.harness.databases.txdb import Txdb
 from sunder.harness.worlds.containers.world import Docker

@@ -19,9 +19,9 @@ from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import ALL, SIZES, Settings
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.fault import CUSTOM_FAULTS
 from sunder.harness.core.session import find_support
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.fault import CUSTOM_FAULTS
+from sunder.harness.core.spec.test import Test
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.dense import list_lots, pair_families
 from sunder.nemeses.fault import FAMILY

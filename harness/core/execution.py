@@ -15,11 +15,11 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import UsageError, describe_error
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.following import is_followed
-from sunder.harness.core.progress import Progress
 from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.live_judging import is_followed
+from sunder.harness.core.spec.progress import Progress
+from sunder.harness.core.spec.test import Test
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Recorded, Result, build_result
 from sunder.harness.judging.verdicts import Failure, Judged, judge

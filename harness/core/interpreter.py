@@ -20,8 +20,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from sunder.harness.common.errors import NodeProblem, UsageError
-from sunder.harness.core.client import describe
-from sunder.harness.core.world import RunningWorld
+from sunder.harness.core.spec.client import describe
+from sunder.harness.core.spec.running_world import RunningWorld
 from sunder.history.generator import (
     MS,
     NEMESIS_THREAD,

@@ -8,9 +8,9 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from sunder.harness.common.draws import Draws
-from sunder.harness.core.following import is_long
-from sunder.harness.core.guarantees import Checks
-from sunder.harness.core.parts import Replication
+from sunder.harness.core.spec.guarantees import Checks
+from sunder.harness.core.spec.live_judging import is_long
+from sunder.harness.core.spec.parts import Replication
 from sunder.history.generator import NEVER, SECOND, Ask, Generator
 from sunder.history.op import BACKUP, NEMESIS, Op, Process, is_auditor
 from sunder.workloads.keys import Lifetime, generation_of, in_generation, list_keys, retire_keys
@@ -18,7 +18,7 @@ from sunder.workloads.several import parts_of
 from sunder.workloads.workload import Workload
 
 if TYPE_CHECKING:
-    from sunder.harness.core.test import Test
+    from sunder.harness.core.spec.test import Test
 
 GENERATION_NS = 2 * SECOND
 """The length of a generation in a run that is judged while it lasts."""

@@ -7,7 +7,7 @@ from sys import intern
 import msgspec
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.world import RunningWorld, Unsupported
+from sunder.harness.core.spec.running_world import RunningWorld, Unsupported
 from sunder.history import limits
 from sunder.history.journal import UNDECODABLE
 

@@ -14,21 +14,22 @@ import msgspec
 
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import NodeProblem, UsageError, describe_error
-from sunder.harness.core import guarantees, samples
+from sunder.harness.core import samples
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.database import Database
-from sunder.harness.core.fault import CUSTOM_FAULTS
-from sunder.harness.core.guarantees import Checks
-from sunder.harness.core.inspector import Inspector
 from sunder.harness.core.interpreter import OwnClient, Worker
 from sunder.harness.core.keys import Keys
 from sunder.harness.core.logs.watch import AlarmWatch
-from sunder.harness.core.nemesis import Nemesis
-from sunder.harness.core.parts import Diagnostics, Replication
-from sunder.harness.core.plan import Seeds, list_seeds, plan_faults
-from sunder.harness.core.progress import Progress
-from sunder.harness.core.test import Test
-from sunder.harness.core.world import RunningWorld, Support
+from sunder.harness.core.nemesis.nemesis import Nemesis
+from sunder.harness.core.spec import guarantees
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.fault import CUSTOM_FAULTS
+from sunder.harness.core.spec.guarantees import Checks
+from sunder.harness.core.spec.inspector import Inspector
+from sunder.harness.core.spec.parts import Diagnostics, Replication
+from sunder.harness.core.spec.planning import Seeds, list_seeds, plan_faults
+from sunder.harness.core.spec.progress import Progress
+from sunder.harness.core.spec.running_world import RunningWorld, Support
+from sunder.harness.core.spec.test import Test
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Recorded
 from sunder.harness.judging.verdicts import with_checkers, with_obligations, with_waivers

@@ -12,14 +12,14 @@ from sunder.checkers.health.formation import Formed
 from sunder.checkers.running import check_all
 from sunder.harness.common import screen
 from sunder.harness.common.errors import NodeProblem, UsageError
-from sunder.harness.core import declaration
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.cluster.direct import DirectClient
-from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.interpreter import OwnClient, Worker
-from sunder.harness.core.parts import Timing
-from sunder.harness.core.world import Tell
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.guarantees import Checks
+from sunder.harness.core.spec.parts import Timing
+from sunder.harness.core.spec.world import Tell
 from sunder.history import journal
 from sunder.history.alarms import CONTROL
 from sunder.history.generator import draws, sequence

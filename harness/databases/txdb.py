@@ -10,12 +10,12 @@ import msgspec
 
 from sunder.checkers.registry import also_read
 from sunder.harness.common.options import Help, options_of, struct_of
-from sunder.harness.core.client import Client, Node
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.database import Database
-from sunder.harness.core.guarantees import Checks, describe_to
-from sunder.harness.core.parts import Choices, Diagnostics, Replication, Timing, Tolerance
-from sunder.harness.core.transport import build_request, send_request, split_response
+from sunder.harness.core.spec.client import Client, Node
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.guarantees import Checks, describe_to
+from sunder.harness.core.spec.parts import Choices, Diagnostics, Replication, Timing, Tolerance
+from sunder.harness.core.spec.transport import build_request, send_request, split_response
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.world import Simulated
 from sunder.store.runtime import Runtime

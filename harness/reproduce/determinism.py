@@ -25,7 +25,7 @@ from sunder.harness.common.child import Child, serve_parent
 from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_settings
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.test import Test
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 

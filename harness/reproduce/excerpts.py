@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from sunder.checkers.health.formation import serving
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.core.cluster.cluster import follows_leader
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.test import Test
 from sunder.history.generator import NEMESIS_THREAD, NEVER
 from sunder.history.history import History, Operation
 from sunder.nemeses import pacing

@@ -19,8 +19,8 @@ from sunder.harness.config.loading import choose_system
 from sunder.harness.config.objects import make_test, world_settings
 from sunder.harness.config.registry import WORLDS, find_world, options_of_system
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.plan import families_in
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.planning import families_in
+from sunder.harness.core.spec.test import Test
 from sunder.harness.judging import failure_names, run_files, sources
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Failure, Result, build_result

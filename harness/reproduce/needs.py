@@ -20,9 +20,9 @@ from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import list_choices
-from sunder.harness.core.declaration import list_refused_faults
-from sunder.harness.core.parts import Replication
-from sunder.harness.core.plan import families_in
+from sunder.harness.core.spec.declaration import list_refused_faults
+from sunder.harness.core.spec.parts import Replication
+from sunder.harness.core.spec.planning import families_in
 from sunder.harness.reproduce.conditions import MILDER, list_faults, name_fault
 from sunder.harness.reproduce.inputs import with_families_of
 from sunder.harness.reproduce.on_nodes import Attempts

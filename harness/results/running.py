@@ -11,8 +11,8 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core import execution
-from sunder.harness.core.progress import Progress
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.progress import Progress
+from sunder.harness.core.spec.test import Test
 from sunder.harness.judging import run_files, verdicts
 from sunder.harness.judging.result import Recorded, Result, build_result
 from sunder.harness.results import run_folder

@@ -15,7 +15,7 @@ import msgspec
 from sunder.checkers.health.faults import KILLED_LATE
 from sunder.harness.common.errors import MachineProblem
 from sunder.harness.common.tasks import concurrently, from_each
-from sunder.harness.core.world import ON_STRIKE, State
+from sunder.harness.core.spec.running_world import ON_STRIKE, State
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 from sunder.nemeses.fault import Evidence

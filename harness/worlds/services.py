@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.world import RunningWorld
+from sunder.harness.core.spec.running_world import RunningWorld
 
 OUTPUT = "/sunder-template/output"
 """The folder that $ANTITHESIS_OUTPUT_DIR names. Each container has its own."""

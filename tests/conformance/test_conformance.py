@@ -8,8 +8,8 @@ import pytest
 from cluster import SECOND, Cluster
 from worlds import everywhere
 
-from sunder.harness.core.transport import Refused, Silence
-from sunder.harness.core.world import Unsupported
+from sunder.harness.core.spec.running_world import Unsupported
+from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.nemeses import partition
 from sunder.nemeses.fault import HealPartition, Kill, Partition, Pause, Restart, Resume, Skew
 

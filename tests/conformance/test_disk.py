@@ -8,7 +8,7 @@ import pytest
 from cluster import SECOND, Cluster
 from worlds import NODES, everywhere
 
-from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.nemeses.fault import (
     Evidence,
     FailFsync,

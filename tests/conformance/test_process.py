@@ -6,7 +6,7 @@ import pytest
 from cluster import SECOND, Cluster
 from worlds import NODES, everywhere
 
-from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import Kill, Partition, Pause, Restart, Resume, Stop, Throttle
 from sunder.nemeses.partition import block_links

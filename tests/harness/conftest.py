@@ -18,7 +18,7 @@ from sunder.harness.cli.main import call
 from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_settings
 from sunder.harness.core import execution
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.test import Test
 from sunder.harness.judging import verdicts
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import determinism

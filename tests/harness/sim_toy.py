@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
-from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.store.runtime import Runtime
 

@@ -10,8 +10,8 @@ from functools import cached_property
 from typing import Any
 
 from sunder.checkers.health.resources import Usage
-from sunder.harness.core.transport import Transport
-from sunder.harness.core.world import Output, Summary, Support
+from sunder.harness.core.spec.running_world import Output, Summary, Support
+from sunder.harness.core.spec.transport import Transport
 from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.history.cluster_state import ClusterState
 from sunder.nemeses.fault import Action, Evidence

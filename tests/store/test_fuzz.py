@@ -20,7 +20,7 @@ from simulated import Scene
 from strangers import hello
 
 from examples import MANY
-from sunder.harness.core.transport import Silence
+from sunder.harness.core.spec.transport import Silence
 from sunder.store import messages, validation
 from sunder.store.node import Node
 from sunder.store.runtime import BadMessage

@@ -10,7 +10,7 @@ from fault_plans import plan
 
 from sunder.harness.common.draws import Draws
 from sunder.harness.core.samples import parse_metrics
-from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.nemeses.fault import Kill, Restart, healers
 from sunder.store import versions

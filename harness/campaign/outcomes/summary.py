@@ -36,7 +36,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.guarantees import Checks
+from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.judging.failure_names import LOST_WRITE, is_alarm, is_loss, lasting_kind
 from sunder.harness.reproduce.conditions import name_bug
 from sunder.harness.reproduce.series import read_series

@@ -10,7 +10,7 @@ from sunder.harness.config.configuration import must_exist
 from sunder.harness.config.objects import make_world
 from sunder.harness.config.registry import WORLDS
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.world import Diagnosis
+from sunder.harness.core.spec.world import Diagnosis
 from sunder.harness.worlds.containers.image import build_node_image
 from sunder.nemeses.fault import DISRUPTIONS
 

@@ -27,11 +27,11 @@ from sunder.harness.config.objects import list_own_options, make_test
 from sunder.harness.config.registry import DATABASES, DEFAULTS, WORLDS, find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.config.variation import draw_settings
-from sunder.harness.core import declaration
-from sunder.harness.core.following import describe_judging
-from sunder.harness.core.plan import plan_faults
-from sunder.harness.core.progress import Progress
-from sunder.harness.core.world import SIMULATED_TIME
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.live_judging import describe_judging
+from sunder.harness.core.spec.planning import plan_faults
+from sunder.harness.core.spec.progress import Progress
+from sunder.harness.core.spec.world import SIMULATED_TIME
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply

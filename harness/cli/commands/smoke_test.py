@@ -18,10 +18,10 @@ from sunder.harness.config.project.database import NODES
 from sunder.harness.config.project.place import FILE
 from sunder.harness.config.registry import DEFAULTS
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import declaration
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.smoke_test import try_database
-from sunder.harness.core.world import World
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.world import World
 from sunder.harness.results.wording import count
 
 CRASHES = {"kill", "stop", "power", "point", "all"}

@@ -18,12 +18,12 @@ from sunder.harness.config import configuration
 from sunder.harness.config.project import variables
 from sunder.harness.config.project.file import SECTIONS, Command, Content, ProjectFile
 from sunder.harness.config.project.variables import OF_CLUSTER, OF_NODE, list_variables, substitute
-from sunder.harness.core import declaration
-from sunder.harness.core.client import Node
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.database import ELSEWHERE, Database
-from sunder.harness.core.maintenance import maintenance
-from sunder.harness.core.parts import Deployment
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.client import Node
+from sunder.harness.core.spec.database import ELSEWHERE, Database
+from sunder.harness.core.spec.maintenance import maintenance
+from sunder.harness.core.spec.parts import Deployment
 from sunder.harness.worlds.nodes.program import BEGUN
 from sunder.workloads import WORKLOADS
 

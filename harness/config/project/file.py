@@ -15,7 +15,7 @@ import yaml
 from sunder.harness.common.decoding import convert
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.yaml_text import document, read_text
-from sunder.harness.core.parts import Deployment, Diagnostics, Replication, Timing, Tolerance
+from sunder.harness.core.spec.parts import Deployment, Diagnostics, Replication, Timing, Tolerance
 
 Value = bool | int | float | str
 Command = str | list[Value]

@@ -5,8 +5,8 @@ from string import Template
 
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.config.project.file import Command, Content, Value
-from sunder.harness.core.client import Node
-from sunder.harness.core.database import Database
+from sunder.harness.core.spec.client import Node
+from sunder.harness.core.spec.database import Database
 from sunder.harness.worlds.nodes.program import FOLDER
 
 OF_NODE = ("NODE", "NUMBER", "ADDRESS", "PORT")

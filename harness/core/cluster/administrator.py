@@ -9,12 +9,12 @@ import msgspec
 
 from sunder.checkers.health.maintenance import Attempt
 from sunder.harness.common.options import Option, form_of, option
-from sunder.harness.core import declaration
-from sunder.harness.core.client import Node, describe, on_client
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.fault import Fault, with_variables
-from sunder.harness.core.maintenance import Operation
-from sunder.harness.core.world import IN_BACKGROUND, Unsupported
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.client import Node, describe, on_client
+from sunder.harness.core.spec.fault import Fault, with_variables
+from sunder.harness.core.spec.maintenance import Operation
+from sunder.harness.core.spec.running_world import IN_BACKGROUND, Unsupported
 from sunder.history.generator import NEVER
 from sunder.history.op import MAINTENANCE
 from sunder.history.recorder import Recorder

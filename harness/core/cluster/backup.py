@@ -13,11 +13,11 @@ from typing import Any
 
 from sunder.checkers.health.restore import Marked
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.client import Node
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.markers import Marker, list_markings, writers
-from sunder.harness.core.fault import Fault
-from sunder.harness.core.parts import Backups, Timing
+from sunder.harness.core.spec.client import Node
+from sunder.harness.core.spec.fault import Fault
+from sunder.harness.core.spec.parts import Backups, Timing
 from sunder.history.op import BACKUP
 
 MARK_S = 4.0

@@ -16,17 +16,17 @@ from typing import Any
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, from_each
-from sunder.harness.core import declaration
-from sunder.harness.core.client import Client, Node, has_leader, has_method
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.cluster.controls import prove_clients
 from sunder.harness.core.cluster.formation import Formation
 from sunder.harness.core.cluster.members import Members
 from sunder.harness.core.cluster.streams import Streams
-from sunder.harness.core.database import Database
-from sunder.harness.core.parts import Deployment, Releases, Replication
-from sunder.harness.core.test import Test
-from sunder.harness.core.world import NodeControl, RunningWorld, Use
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.client import Client, Node, has_leader, has_method
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.parts import Deployment, Releases, Replication
+from sunder.harness.core.spec.running_world import NodeControl, RunningWorld, Use
+from sunder.harness.core.spec.test import Test
 from sunder.history.controls import Controls
 from sunder.history.op import READER
 from sunder.workloads import find_workload

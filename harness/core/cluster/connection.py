@@ -17,7 +17,6 @@ from typing import Any, cast
 
 from sunder.checkers.health.digests import Digest
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.client import NUMBERS, STREAMS, Client, Node, describe, takes
 from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.answers import (
     WrongAnswer,
@@ -28,8 +27,9 @@ from sunder.harness.core.cluster.answers import (
 )
 from sunder.harness.core.cluster.slips import SLIPS, describe_slip
 from sunder.harness.core.cluster.streams import Watcher
-from sunder.harness.core.properties import Property, Violated
-from sunder.harness.core.transport import Transport
+from sunder.harness.core.spec.client import NUMBERS, STREAMS, Client, Node, describe, takes
+from sunder.harness.core.spec.properties import Property, Violated
+from sunder.harness.core.spec.transport import Transport
 from sunder.history.op import GARBLED, NO_CONNECTION, UNCHANGED, UNREADABLE
 from sunder.workloads import find_workload
 from sunder.workloads.connection import METHODS, Compacted, Definite, Delivery, Indefinite, Siblings, Value

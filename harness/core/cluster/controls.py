@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.cluster.markers import Marker, list_markings, writers
-from sunder.harness.core.guarantees import Checks
-from sunder.harness.core.parts import Timing
+from sunder.harness.core.spec.guarantees import Checks
+from sunder.harness.core.spec.parts import Timing
 from sunder.workloads.markers import Signal
 from sunder.workloads.several import parts_of
 

@@ -14,10 +14,10 @@ import msgspec
 from sunder.checkers.health.faults import PRINTED, has_reverted
 from sunder.harness.common.options import Option
 from sunder.harness.common.tasks import from_each
-from sunder.harness.core.client import Node, describe
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.fault import CUSTOM_FAULTS, Fault, command_that_heals, with_variables
-from sunder.harness.core.world import Unsupported
+from sunder.harness.core.spec.client import Node, describe
+from sunder.harness.core.spec.fault import CUSTOM_FAULTS, Fault, command_that_heals, with_variables
+from sunder.harness.core.spec.running_world import Unsupported
 from sunder.nemeses.custom import DEAD, UNHEALED, Custom, EndCustom, Values
 from sunder.nemeses.fault import Evidence
 

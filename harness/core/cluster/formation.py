@@ -15,20 +15,20 @@ from msgspec.structs import replace
 from sunder.checkers.health.formation import Formed
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, explain_delay
-from sunder.harness.core import declaration
-from sunder.harness.core.client import describe, on_client
 from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.direct import MISTAKES
 from sunder.harness.core.cluster.markers import Marker, list_markings, writers
-from sunder.harness.core.parts import Replication, Timing
-from sunder.harness.core.properties import Violated, properties_of
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.client import describe, on_client
+from sunder.harness.core.spec.parts import Replication, Timing
+from sunder.harness.core.spec.properties import Violated, properties_of
 from sunder.history.op import NO_CONNECTION, Op
 from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.markers import Marking
 
 if TYPE_CHECKING:
     from sunder.harness.core.cluster.cluster import Cluster
-    from sunder.harness.core.database import Database
+    from sunder.harness.core.spec.database import Database
 
 POLL_S = 0.1
 

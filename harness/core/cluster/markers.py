@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from sunder.harness.core.cluster.direct import DirectClient
-from sunder.harness.core.world import Use
+from sunder.harness.core.spec.running_world import Use
 from sunder.history.generator import Ask
 from sunder.history.op import Op
 from sunder.workloads import WORKLOADS

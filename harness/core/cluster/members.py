@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any, Literal
 from sunder.checkers.health.faults import UNCONFIRMED
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import from_each
-from sunder.harness.core.client import Node, describe
-from sunder.harness.core.parts import Membership, Timing
-from sunder.harness.core.world import NodeControl, State
+from sunder.harness.core.spec.client import Node, describe
+from sunder.harness.core.spec.parts import Membership, Timing
+from sunder.harness.core.spec.running_world import NodeControl, State
 from sunder.nemeses.fault import Evidence, Join, Kill, Leave, Replace, SettleRing
 from sunder.nemeses.membership import TOO_FEW, RingFault
 from sunder.nemeses.process import Resume

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, cast
 import msgspec
 
 from sunder.harness.common.errors import UsageError, refuse_unknown
-from sunder.harness.core.client import Client, describe
+from sunder.harness.core.spec.client import Client, describe
 from sunder.history.generator import (
     MS,
     SECOND,

@@ -8,7 +8,7 @@ import json
 import sys
 from pathlib import Path
 
-from sunder.harness.core.client import Client, describe
+from sunder.harness.core.spec.client import Client, describe
 from sunder.history.op import UNREADABLE
 
 SLIPS = (TypeError, ValueError, LookupError, AttributeError, ArithmeticError)

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, cast
 
 from sunder.checkers.health.formation import Connections
-from sunder.harness.core.client import Node
+from sunder.harness.core.spec.client import Node
 
 THREAD = "client"
 """The name of the threads of clients. Each client has its own."""

@@ -16,8 +16,8 @@ import msgspec
 from sunder.checkers.health.crashes import FROM_OUTSIDE, TERMINATED, UNCAUGHT_EXITS
 from sunder.checkers.health.logs import quote_alarm
 from sunder.harness.core.logs import erlang, log_lines, stack_traces
-from sunder.harness.core.logs.declared import NOTHING, Declared
-from sunder.harness.core.world import Output
+from sunder.harness.core.spec.declared_lines import NOTHING, Declared
+from sunder.harness.core.spec.running_world import Output
 from sunder.history.alarms import (
     CONTROL,
     CONTROL_LINE,

@@ -7,8 +7,8 @@ from typing import Any, cast
 import msgspec
 
 from sunder.harness.core.logs.alarms import clean_text
-from sunder.harness.core.logs.declared import NOTHING, Declared
 from sunder.harness.core.logs.stack_traces import Frame
+from sunder.harness.core.spec.declared_lines import NOTHING, Declared
 from sunder.history.alarms import CONTROL, CONTROL_ASSERTION, GAP, Match
 
 

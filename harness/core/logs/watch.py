@@ -13,12 +13,12 @@ from sunder.checkers.health.crashes import KILLED
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.guarantees import list_expected_exits
 from sunder.harness.core.logs.alarms import EXCEPTIONS_MAX, MATCHES_MAX, TRACE_LINES_MAX, scan
 from sunder.harness.core.logs.assertions import read_assertions
-from sunder.harness.core.logs.declared import Declared
-from sunder.harness.core.parts import Diagnostics
-from sunder.harness.core.world import Output
+from sunder.harness.core.spec.declared_lines import Declared
+from sunder.harness.core.spec.guarantees import list_expected_exits
+from sunder.harness.core.spec.parts import Diagnostics
+from sunder.harness.core.spec.running_world import Output
 from sunder.history.alarms import Exit, Match, Processes
 from sunder.history.cluster_state import STOPPED
 from sunder.history.generator import MS, SECOND

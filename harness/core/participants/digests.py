@@ -12,10 +12,10 @@ from typing import Any, cast
 import msgspec
 
 from sunder.checkers.health.digests import OBSERVATION, Digest, find_arrivals
-from sunder.harness.core.guarantees import compares_digests
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.participants.loops import LoopWatch
 from sunder.harness.core.session import Session
+from sunder.harness.core.spec.guarantees import compares_digests
 from sunder.history.generator import SECOND
 
 DIGEST_PAUSE_NS = 250_000_000

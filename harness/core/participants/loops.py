@@ -11,9 +11,9 @@ from dataclasses import dataclass
 import msgspec
 
 from sunder.checkers.health.digests import LOOP, Digest, Loop
-from sunder.harness.core.logs.declared import Declared
 from sunder.harness.core.logs.log_lines import moment
 from sunder.harness.core.session import Session
+from sunder.harness.core.spec.declared_lines import Declared
 from sunder.history.generator import SECOND
 
 REPEATS_MIN = 10

@@ -10,9 +10,9 @@ from typing import Any
 from sunder.harness.core.interpreter import RETRY_NS
 from sunder.harness.core.keys import can_retire
 from sunder.harness.core.participant import Participant
-from sunder.harness.core.parts import Replication
 from sunder.harness.core.rounds.reads import ask_for
 from sunder.harness.core.session import Session
+from sunder.harness.core.spec.parts import Replication
 from sunder.history.controls import Controls
 from sunder.history.generator import SECOND, Ask, sequence, skip_operations
 from sunder.history.op import READER, SAME_KEYS, Op

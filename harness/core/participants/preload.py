@@ -11,9 +11,9 @@ from sunder.checkers.health.preload import ReadBack
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.interpreter import OwnClient, is_ok, perform_all
 from sunder.harness.core.participant import Participant
-from sunder.harness.core.parts import Replication, Timing
-from sunder.harness.core.progress import Progress
 from sunder.harness.core.session import Session
+from sunder.harness.core.spec.parts import Replication, Timing
+from sunder.harness.core.spec.progress import Progress
 from sunder.history.generator import Ask
 from sunder.history.op import READER, Op
 from sunder.history.recorder import Recorder

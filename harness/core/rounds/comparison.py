@@ -17,12 +17,12 @@ import msgspec
 
 from sunder.checkers.health.agreement import Round, describe_keys
 from sunder.checkers.registers.overwrites import UNORDERED
-from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.interpreter import OwnClient, perform_all
-from sunder.harness.core.parts import Replication, Timing
 from sunder.harness.core.rounds.reads import ask_for, count_readers
 from sunder.harness.core.rounds.stopwatch import PAUSE_NS_MIN, Stopwatch
 from sunder.harness.core.session import Session
+from sunder.harness.core.spec.guarantees import Checks
+from sunder.harness.core.spec.parts import Replication, Timing
 from sunder.history.op import PROBE, READER, Op
 
 PATIENCE_NS = 8_000_000_000

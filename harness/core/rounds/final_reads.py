@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Sequence
 
 from sunder.harness.core.cluster.formation import REFUSAL_S
-from sunder.harness.core.parts import Replication, Timing
 from sunder.harness.core.rounds.reads import READERS, read_keys
 from sunder.harness.core.session import Session
+from sunder.harness.core.spec.parts import Replication, Timing
 from sunder.history.op import READER
 
 

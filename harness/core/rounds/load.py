@@ -8,14 +8,14 @@ from typing import Any, TypeVar
 import msgspec
 
 from sunder.harness.core.cluster.own_load import shape_load
-from sunder.harness.core.following import is_long
 from sunder.harness.core.interpreter import Interpreter
-from sunder.harness.core.parts import Timing
-from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.rounds.bursts import Bursts
 from sunder.harness.core.rounds.service import OUTAGE_OPERATIONS, ServiceWatch, find_patience_ns, is_down
 from sunder.harness.core.session import Session
-from sunder.harness.core.world import Pool
+from sunder.harness.core.spec.live_judging import is_long
+from sunder.harness.core.spec.parts import Timing
+from sunder.harness.core.spec.planning import plan_faults
+from sunder.harness.core.spec.running_world import Pool
 from sunder.history.generator import (
     MS,
     NEVER,

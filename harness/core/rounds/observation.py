@@ -9,11 +9,11 @@ import msgspec
 from sunder.checkers.health.properties import Calls, explain_stop
 from sunder.harness.core.cluster.cluster import LOOK_S
 from sunder.harness.core.cluster.connection import Unreadable
-from sunder.harness.core.inspector import OBSERVE_EVERY_NS
-from sunder.harness.core.properties import Violated, properties_of
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.usage import is_sampled, record_usage
 from sunder.harness.core.session import Session
+from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS
+from sunder.harness.core.spec.properties import Violated, properties_of
 from sunder.workloads.connection import Definite, Indefinite
 
 STATE_EVERY_OBSERVATIONS = 4

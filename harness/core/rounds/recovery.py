@@ -9,12 +9,12 @@ import msgspec
 
 from sunder.checkers.registers.lost_writes import lacks_writes
 from sunder.checkers.verdict import Undecidable
-from sunder.harness.core.guarantees import compares_replicas
-from sunder.harness.core.inspector import OBSERVE_EVERY_NS
 from sunder.harness.core.interpreter import RETRY_NS
 from sunder.harness.core.rounds.comparison import Comparison, InspectedComparison, KeyComparison
 from sunder.harness.core.rounds.stopwatch import Stopwatch
 from sunder.harness.core.session import Session
+from sunder.harness.core.spec.guarantees import compares_replicas
+from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS
 from sunder.history.cluster_state import EXITED
 from sunder.history.generator import sequence, skip_operations
 from sunder.history.journal import read_journal

@@ -5,15 +5,15 @@ waits for service, compares all members, and reads the keys of this round and so
 """
 
 from sunder.harness.common import limits
-from sunder.harness.core.guarantees import compares_replicas
 from sunder.harness.core.keys import can_retire
 from sunder.harness.core.participant import Participant
-from sunder.harness.core.parts import Tolerance
 from sunder.harness.core.rounds.comparison import PATIENCE_NS, Comparison, InspectedComparison, KeyComparison
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.reads import audit
 from sunder.harness.core.rounds.stopwatch import Stopwatch
 from sunder.harness.core.session import Session
+from sunder.harness.core.spec.guarantees import compares_replicas
+from sunder.harness.core.spec.parts import Tolerance
 from sunder.history.cluster_state import EXITED
 from sunder.history.generator import SECOND
 from sunder.nemeses.fault import Evidence

@@ -4,7 +4,7 @@ import msgspec
 
 from sunder.checkers.health.resources import OBSERVATION, SAMPLED, Usage
 from sunder.harness.core.session import Session
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.test import Test
 
 SAMPLES_MAX = 1_000
 """The number of samples of each node that a long run records."""

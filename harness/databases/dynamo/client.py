@@ -7,8 +7,8 @@ from urllib.parse import quote
 
 import msgspec
 
-from sunder.harness.core.client import Client, Node
-from sunder.harness.core.transport import build_request, send_request, split_response
+from sunder.harness.core.spec.client import Client, Node
+from sunder.harness.core.spec.transport import build_request, send_request, split_response
 from sunder.harness.databases.dynamo.probe import BUCKET
 from sunder.workloads.connection import Definite, Indefinite, Siblings, Value
 from sunder.workloads.marks import earlier, operation

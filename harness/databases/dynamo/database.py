@@ -13,12 +13,12 @@ import msgspec
 from sunder import store
 from sunder.checkers.guarantees import ExpectedExit
 from sunder.harness.common.options import options_of, struct_of
-from sunder.harness.core.client import Node
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.database import Database
-from sunder.harness.core.declaration import DAMAGES
-from sunder.harness.core.guarantees import Checks, describe_to
-from sunder.harness.core.parts import (
+from sunder.harness.core.spec.client import Node
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.declaration import DAMAGES
+from sunder.harness.core.spec.guarantees import Checks, describe_to
+from sunder.harness.core.spec.parts import (
     Choices,
     Deployment,
     Diagnostics,

@@ -7,9 +7,9 @@ from typing import Any
 
 from sunder.harness.common.options import struct_of
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.inspector import OBSERVE_EVERY_NS, Inspector
-from sunder.harness.core.parts import Choices, Replication
-from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS, Inspector
+from sunder.harness.core.spec.parts import Choices, Replication
+from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.databases.dynamo.options import DynamoOptions
 from sunder.harness.databases.dynamo.probe import Probe
 from sunder.history.op import PROBE, Op

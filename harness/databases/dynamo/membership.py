@@ -7,8 +7,8 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.core.transport import Refused, Silence, build_request, split_response
-from sunder.harness.core.world import RunningWorld, Unsupported
+from sunder.harness.core.spec.running_world import RunningWorld, Unsupported
+from sunder.harness.core.spec.transport import Refused, Silence, build_request, split_response
 from sunder.nemeses.fault import Evidence, Join, Kill, Leave, Replace, Restart, SettleRing
 from sunder.nemeses.membership import RingFault
 

@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from sunder.harness.common.options import Help
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.test import Test
 from sunder.nemeses.fault import DESTRUCTIVE
 
 Mode = Literal["siblings", "lww"]

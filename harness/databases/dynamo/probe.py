@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from sunder.harness.core.transport import Silence, Transport, build_request, split_response
+from sunder.harness.core.spec.transport import Silence, Transport, build_request, split_response
 from sunder.workloads.body import id_of
 
 BUCKET = "b"

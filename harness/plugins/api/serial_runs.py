@@ -17,9 +17,9 @@ import msgspec
 
 from sunder.harness.core.interpreter import RETRY_NS, OwnClient, perform_all
 from sunder.harness.core.participant import Participant
-from sunder.harness.core.parts import Timing
 from sunder.harness.core.rounds.reads import begin_at
 from sunder.harness.core.session import Session
+from sunder.harness.core.spec.parts import Timing
 from sunder.harness.plugins.api.caller import Caller, CaseRun, Shared
 from sunder.harness.plugins.api.cases import (
     REREAD,

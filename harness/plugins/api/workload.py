@@ -25,7 +25,7 @@ from sunder.workloads.workload import Declaration, Options
 
 if TYPE_CHECKING:
     from sunder.harness.core.cluster.cluster import Cluster
-    from sunder.harness.core.test import Test
+    from sunder.harness.core.spec.test import Test
     from sunder.harness.plugins.api.caller import Caller
 
 CASES_PER_OPERATION = 0.5
@@ -51,7 +51,7 @@ class Api(PassThrough, frozen=True, kw_only=True):
         return find_signatures(client)
 
     def find_problems(self, test: Test) -> Iterator[str]:
-        from sunder.harness.core.declaration import list_workloads
+        from sunder.harness.core.spec.declaration import list_workloads
 
         database = test.database
         if test.workload.name != self.name:
@@ -93,7 +93,7 @@ class Api(PassThrough, frozen=True, kw_only=True):
 
     async def try_out(self, cluster: Cluster, node: str) -> str:
         """Calls each operation a few times, and counts them."""
-        from sunder.harness.core.guarantees import Checks
+        from sunder.harness.core.spec.guarantees import Checks
 
         test = replace(cluster.test, workload=self)
         if problem := next(iter(test.database.problems()), None):
@@ -113,7 +113,7 @@ class Api(PassThrough, frozen=True, kw_only=True):
         return f"{len(signatures)} operations"
 
     def connect(self, cluster: Cluster, node: str, process: str) -> Caller:
-        from sunder.harness.core.guarantees import Checks
+        from sunder.harness.core.spec.guarantees import Checks
         from sunder.harness.plugins.api.caller import Caller, Shared
 
         if Shared not in cluster.stash:

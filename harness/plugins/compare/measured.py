@@ -13,7 +13,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import declaration
+from sunder.harness.core.spec import declaration
 from sunder.harness.judging import run_files
 from sunder.harness.plugins.compare import measure
 from sunder.harness.plugins.compare.measure import Death, Partition, Unmeasured, WrongClock

@@ -10,7 +10,7 @@ from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import declaration
+from sunder.harness.core.spec import declaration
 
 WORKLOAD = "set"
 

@@ -20,7 +20,7 @@ import msgspec
 import urllib3
 
 from sunder.harness.common.errors import NodeProblem, UsageError
-from sunder.harness.core.world import Reply
+from sunder.harness.core.spec.running_world import Reply
 from sunder.harness.plugins.kubernetes import EVENT
 
 ANSWER_S = 10.0

@@ -13,7 +13,7 @@ from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.logs.log_lines import OPERATOR
-from sunder.harness.core.world import UNMOVABLE, Support
+from sunder.harness.core.spec.running_world import UNMOVABLE, Support
 from sunder.harness.plugins.kubernetes.cluster import Cluster, KubernetesProblem, Pod, open_cluster
 from sunder.harness.plugins.kubernetes.helpers import CUT_S, HEAL_S, START_S, Helpers
 from sunder.harness.plugins.kubernetes.node import PodNode, PodShell

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from sunder.harness.common.options import option
-from sunder.harness.core.database import Database
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.test import Test
 from sunder.harness.worlds.nodes.world import RealWorld
 
 if TYPE_CHECKING:

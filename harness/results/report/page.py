@@ -11,7 +11,7 @@ from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.samples import Sample
-from sunder.harness.core.world import SIMULATED_TIME
+from sunder.harness.core.spec.world import SIMULATED_TIME
 from sunder.harness.judging.result import Result, order_checks
 from sunder.harness.results import coverage, tally
 from sunder.harness.results.next_steps import Step

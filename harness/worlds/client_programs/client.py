@@ -15,9 +15,9 @@ from typing import Any, ClassVar
 import msgspec
 
 from sunder.harness.common.errors import UsageError, refuse_unknown
-from sunder.harness.core.client import Client
-from sunder.harness.core.maintenance import maintenance
-from sunder.harness.core.properties import always, sometimes
+from sunder.harness.core.spec.client import Client
+from sunder.harness.core.spec.maintenance import maintenance
+from sunder.harness.core.spec.properties import always, sometimes
 from sunder.harness.worlds.client_programs import local, protocol
 from sunder.harness.worlds.client_programs.protocol import ARGUMENTS, PAGE, Earlier, Hello, Operation
 from sunder.harness.worlds.nodes.client_processes import Launcher, ProcessClient, Surroundings

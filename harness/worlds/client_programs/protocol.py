@@ -10,7 +10,7 @@ import msgspec
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.client import Client, Node
+from sunder.harness.core.spec.client import Client, Node
 from sunder.harness.worlds.nodes.client_processes import Process
 from sunder.workloads.connection import Compacted, Definite, Position, Siblings
 

@@ -21,7 +21,7 @@ import docker.errors
 
 from sunder.checkers.health.crashes import FATAL_SIGNALS
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.world import Reply, State
+from sunder.harness.core.spec.running_world import Reply, State
 from sunder.harness.worlds.containers.compose import Service, unescape
 from sunder.harness.worlds.containers.engine import (
     ANSWER_S,

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any
 
 from sunder.harness.common import screen
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core import declaration
-from sunder.harness.core.database import Database
-from sunder.harness.core.parts import Deployment, Timing
-from sunder.harness.core.progress import Progress
-from sunder.harness.core.test import Test
-from sunder.harness.core.world import Check, Diagnosis, Tell
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.parts import Deployment, Timing
+from sunder.harness.core.spec.progress import Progress
+from sunder.harness.core.spec.test import Test
+from sunder.harness.core.spec.world import Check, Diagnosis, Tell
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.nodes.world import RealWorld

@@ -12,7 +12,8 @@ from pathlib import Path
 from sunder.harness.common import limits, scratch
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.world import Check, Diagnosis, Support
+from sunder.harness.core.spec.running_world import Support
+from sunder.harness.core.spec.world import Check, Diagnosis
 from sunder.harness.worlds.hosts import reservations
 from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.hosts.service import ServiceNode

@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core import declaration
-from sunder.harness.core.database import Database
-from sunder.harness.core.test import Test
-from sunder.harness.core.world import Diagnosis
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.test import Test
+from sunder.harness.core.spec.world import Diagnosis
 from sunder.harness.worlds.nodes.world import RealWorld
 
 if TYPE_CHECKING:

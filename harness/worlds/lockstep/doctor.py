@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 
 from sunder.harness.common import scratch
-from sunder.harness.core.world import Check, Diagnosis
+from sunder.harness.core.spec.world import Check, Diagnosis
 from sunder.harness.worlds.lockstep import roots
 from sunder.harness.worlds.lockstep.supports import SUPPORTS
 from sunder.harness.worlds.nodes.diagnosis import without

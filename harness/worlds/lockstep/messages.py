@@ -3,7 +3,7 @@
 import msgspec
 
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.progress import Progress
+from sunder.harness.core.spec.progress import Progress
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.compose import Project
 from sunder.lockstep.protocol import Blueprint

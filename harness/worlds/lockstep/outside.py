@@ -19,10 +19,10 @@ from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_settings, strip_config
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.parts import Releases
-from sunder.harness.core.progress import Progress
-from sunder.harness.core.test import Test
-from sunder.harness.core.world import Tell
+from sunder.harness.core.spec.parts import Releases
+from sunder.harness.core.spec.progress import Progress
+from sunder.harness.core.spec.test import Test
+from sunder.harness.core.spec.world import Tell
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.client_programs.client import ClientProgram, list_hellos, split_command

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.test import Test
 from sunder.workloads.several import parts_of
 
 

@@ -1,6 +1,6 @@
 """Says how lockstep injects each family of faults."""
 
-from sunder.harness.core.world import Support
+from sunder.harness.core.spec.running_world import Support
 from sunder.harness.worlds.nodes.diagnosis import ALWAYS
 from sunder.harness.worlds.nodes.mechanisms.points import MECHANISM
 from sunder.nemeses.fault import FAMILIES

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from sunder.harness.common.options import option
-from sunder.harness.core.database import Database
-from sunder.harness.core.progress import Progress
-from sunder.harness.core.test import Test
-from sunder.harness.core.world import Diagnosis, Tell
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.progress import Progress
+from sunder.harness.core.spec.test import Test
+from sunder.harness.core.spec.world import Diagnosis, Tell
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.lockstep.protocol import TRACE, Dump

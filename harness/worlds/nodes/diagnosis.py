@@ -1,6 +1,6 @@
 """Lists the ways to inject faults into real nodes, and finds out which of them work on a machine."""
 
-from sunder.harness.core.world import BY_THE_DATABASE, UNMOVABLE, Support
+from sunder.harness.core.spec.running_world import BY_THE_DATABASE, UNMOVABLE, Support
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.mechanisms.client_links import ClientLinks
 from sunder.harness.worlds.nodes.mechanisms.clocks import Clocks

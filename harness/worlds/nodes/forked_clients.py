@@ -31,9 +31,9 @@ from typing import Any, cast
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import signal_at_parent_exit
-from sunder.harness.core.client import Client, Node, describe
 from sunder.harness.core.cluster.connection import hide_messages
 from sunder.harness.core.cluster.slips import Slip, describe_slip
+from sunder.harness.core.spec.client import Client, Node, describe
 from sunder.harness.worlds.nodes import names
 from sunder.harness.worlds.nodes.client_processes import (
     ClientProcesses,

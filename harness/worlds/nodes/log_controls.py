@@ -17,10 +17,10 @@ from sunder.checkers.obligations import waiver_of
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.logs.alarms import scan
-from sunder.harness.core.logs.declared import Declared
-from sunder.harness.core.parts import Diagnostics
+from sunder.harness.core.spec.declared_lines import Declared
+from sunder.harness.core.spec.guarantees import Checks
+from sunder.harness.core.spec.parts import Diagnostics
 from sunder.harness.worlds.nodes.agents.logs import SPARED, UNREACHABLE, WRITTEN
 from sunder.harness.worlds.nodes.log_files import is_nowhere
 from sunder.harness.worlds.nodes.node import RunningNode

@@ -15,7 +15,7 @@ from operator import eq
 from pathlib import PurePosixPath
 from shlex import join, quote
 
-from sunder.harness.core.world import Output, Written
+from sunder.harness.core.spec.running_world import Output, Written
 from sunder.harness.worlds.nodes.remote import Remote
 
 FILES_MAX = 40

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar
 
 from sunder.harness.common.tasks import from_each
-from sunder.harness.core.world import Support
+from sunder.harness.core.spec.running_world import Support
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.history.cluster_state import Clock
 from sunder.nemeses.base import Link

@@ -16,7 +16,7 @@ from pathlib import PurePosixPath
 from typing import IO, Any, ClassVar, NamedTuple, get_args
 
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.world import IN_BACKGROUND, Reply, State
+from sunder.harness.core.spec.running_world import IN_BACKGROUND, Reply, State
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.nodes.agents.host import COMMANDS
 from sunder.harness.worlds.nodes.assertion_files import AssertionFiles, call_agent, list_paths

@@ -10,14 +10,14 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, TypeVar
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core import declaration
-from sunder.harness.core.client import Node, describe
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.database import Database
-from sunder.harness.core.declaration import DIRECTORY
-from sunder.harness.core.parts import Deployment, Diagnostics, Membership, Releases, Timing
-from sunder.harness.core.transport import build_request
-from sunder.harness.core.world import Unsupported
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.client import Node, describe
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.declaration import DIRECTORY
+from sunder.harness.core.spec.parts import Deployment, Diagnostics, Membership, Releases, Timing
+from sunder.harness.core.spec.running_world import Unsupported
+from sunder.harness.core.spec.transport import build_request
 from sunder.harness.worlds.nodes.node import ENDED, RunningNode, connection_problem
 from sunder.harness.worlds.nodes.program import (
     ASSERTIONS,

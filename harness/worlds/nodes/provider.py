@@ -14,7 +14,7 @@ from ipaddress import IPv4Network
 from pathlib import Path
 from typing import Any, TypeVar
 
-from sunder.harness.core.world import FIXED_ADDRESSES, Support, Unsupported
+from sunder.harness.core.spec.running_world import FIXED_ADDRESSES, Support, Unsupported
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.services import Service

@@ -8,7 +8,7 @@ import socket
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.world import Reply
+from sunder.harness.core.spec.running_world import Reply
 
 TIMEOUT_S = 20.0
 FINISH_S = 2.0

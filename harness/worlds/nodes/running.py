@@ -21,10 +21,9 @@ from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.processes import interruptible
 from sunder.harness.common.tasks import concurrently, explain_delay, from_each
-from sunder.harness.core.client import Client, Node
 from sunder.harness.core.session import Session
-from sunder.harness.core.transport import Refused, Silence
-from sunder.harness.core.world import (
+from sunder.harness.core.spec.client import Client, Node
+from sunder.harness.core.spec.running_world import (
     DatabaseFault,
     Output,
     Summary,
@@ -34,6 +33,7 @@ from sunder.harness.core.world import (
     Written,
     by_others,
 )
+from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.worlds.nodes import names, usage
 from sunder.harness.worlds.nodes.client_processes import ClientProcesses
 from sunder.harness.worlds.nodes.collection import Collection
@@ -81,7 +81,7 @@ SETTLE_S = 0.5
 
 
 class NodesWorld:
-    """Implements sunder.harness.core.world.RunningWorld."""
+    """Implements sunder.harness.core.spec.running_world.RunningWorld."""
 
     def __init__(
         self,
@@ -135,7 +135,7 @@ class NodesWorld:
         self._taken: dict[str, int] = {}
         """For each node, the number of assertions that `take_output` has returned."""
         self._injections = 0
-        """The number of injections in progress. The nemesis decides which may overlap (core/lanes.py)."""
+        """The number of injections in progress. The nemesis decides which may overlap (core/nemesis/lanes.py)."""
         self._started_ns: int | None = None
         self._answered_ns = NEVER
         """When all nodes had answered for the first time."""

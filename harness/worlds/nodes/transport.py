@@ -12,14 +12,14 @@ from typing import Any
 
 import httptools
 
-from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.worlds.nodes.program import Ready
 
 PING_NS = 1_000_000_000
 
 
 class NodeTransport:
-    """Implements sunder.harness.core.transport.Transport. Keeps the connection open between requests."""
+    """Implements sunder.harness.core.spec.transport.Transport. Keeps the connection open between requests."""
 
     def __init__(self, where: Callable[[], tuple[str, int]]) -> None:
         """`where` returns the host and the port.

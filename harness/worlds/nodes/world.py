@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, ClassVar
 from sunder.harness.common import processes, scratch
 from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core import declaration
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.database import Database
-from sunder.harness.core.parts import Deployment, Diagnostics, Releases
-from sunder.harness.core.test import Test
-from sunder.harness.core.world import World
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.parts import Deployment, Diagnostics, Releases
+from sunder.harness.core.spec.test import Test
+from sunder.harness.core.spec.world import World
 from sunder.harness.judging import run_files
 from sunder.harness.worlds.nodes.pool.placement import needs_processes
 

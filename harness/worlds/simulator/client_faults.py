@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from sunder.harness.core.transport import Refused, Silence, Transport
-from sunder.harness.core.world import RunningWorld
+from sunder.harness.core.spec.running_world import RunningWorld
+from sunder.harness.core.spec.transport import Refused, Silence, Transport
 from sunder.history.op import CLIENT_KILLED
 from sunder.nemeses.client import ClientFault, ClientLinkFault, CutOffClients, KillClients, PauseClients
 from sunder.nemeses.fault import Evidence
@@ -69,7 +69,7 @@ class ClientFaults:
 
 
 class Connection:
-    """A client's connection to one node. Implements sunder.harness.core.transport.Transport."""
+    """A client's connection to one node. Implements sunder.harness.core.spec.transport.Transport."""
 
     def __init__(self, faults: ClientFaults, transport: Transport, node: str, number: int) -> None:
         self._faults = faults

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from sunder.harness.common.draws import Draws, moment
 from sunder.harness.common.wallclock import Deviation
-from sunder.harness.core.world import FIXED_ADDRESSES, DatabaseFault, Unsupported, by_others
+from sunder.harness.core.spec.running_world import FIXED_ADDRESSES, DatabaseFault, Unsupported, by_others
 from sunder.harness.worlds.clocks import ClockFaults, ClockReading, ClockReport
 from sunder.harness.worlds.disks import DiskFaults
 from sunder.harness.worlds.link_quality import Quality, Train

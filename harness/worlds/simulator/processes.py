@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from sunder.harness.common.draws import Draws, moment
-from sunder.harness.core.transport import Refused, Silence, Transport
-from sunder.harness.core.world import State
+from sunder.harness.core.spec.running_world import State
+from sunder.harness.core.spec.transport import Refused, Silence, Transport
 from sunder.harness.worlds.processes import Signal, describe_signal
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network

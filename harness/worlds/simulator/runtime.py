@@ -10,7 +10,7 @@ import msgspec
 
 from sunder.harness.common.draws import Draws, Latencies, moment
 from sunder.harness.common.wallclock import TRUE
-from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.worlds.simulator.disk import Platter, SimDisk
 from sunder.harness.worlds.simulator.future import Future, Tasks
 from sunder.harness.worlds.simulator.loop import Gate, Handle, SimLoop
@@ -232,7 +232,7 @@ class SimRuntime:
 
 
 class SimTransport:
-    """One client's connection to one node. Implements sunder.harness.core.transport.Transport."""
+    """One client's connection to one node. Implements sunder.harness.core.spec.transport.Transport."""
 
     def __init__(
         self,

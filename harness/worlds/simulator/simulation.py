@@ -19,9 +19,8 @@ from sunder.checkers.health.resources import Usage
 from sunder.harness.common import capture
 from sunder.harness.common.draws import Draws, Latencies, table_of
 from sunder.harness.common.processes import handling, interruptible
-from sunder.harness.core.client import Client
-from sunder.harness.core.transport import Transport
-from sunder.harness.core.world import (
+from sunder.harness.core.spec.client import Client
+from sunder.harness.core.spec.running_world import (
     BY_THE_DATABASE,
     UNMOVABLE,
     NodeControl,
@@ -31,6 +30,7 @@ from sunder.harness.core.world import (
     Unsupported,
     Written,
 )
+from sunder.harness.core.spec.transport import Transport
 from sunder.harness.worlds.link_quality import Train, link_states
 from sunder.harness.worlds.simulator.client_faults import ClientFaults
 from sunder.harness.worlds.simulator.injector import MECHANISMS, NO_POINTS, FaultInjector
@@ -148,7 +148,7 @@ class Watcher:
 
 
 class SimWorld:
-    """Implements sunder.harness.core.world.RunningWorld. Each simulated world can run only once."""
+    """Implements sunder.harness.core.spec.running_world.RunningWorld. Each simulated world can run only once."""
 
     def __init__(
         self,

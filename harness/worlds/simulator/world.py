@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.database import Database
-from sunder.harness.core.following import is_followed
-from sunder.harness.core.test import Test
-from sunder.harness.core.world import Diagnosis, World
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.live_judging import is_followed
+from sunder.harness.core.spec.test import Test
+from sunder.harness.core.spec.world import Diagnosis, World
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.simulation import SimWorld, Watcher, find_support
 from sunder.nemeses.fault import FAMILIES

@@ -41,7 +41,7 @@ from sunder.harness.config import plugins
 from sunder.harness.config.configuration import variables
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES, Databases, MissingDriver
-from sunder.harness.core.database import Database
+from sunder.harness.core.spec.database import Database
 from sunder.harness.judging.result import Result
 
 REALLY = pool.run_jobs

@@ -14,9 +14,9 @@ from sunder.databases import Etcd
 from sunder.harness.campaign.reach import list_situations
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
-from sunder.harness.core import declaration
 from sunder.harness.core.cluster.backup import Backup
-from sunder.harness.core.plan import plan_faults
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.planning import plan_faults
 from sunder.nemeses import MEMBERSHIP
 from sunder.nemeses.fault import tag_of
 

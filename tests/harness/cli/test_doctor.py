@@ -9,7 +9,8 @@ from docker_nodes import docker_engine
 
 from sunder import Docker
 from sunder.harness.common.processes import unique_id
-from sunder.harness.core.world import Check, Diagnosis, Support
+from sunder.harness.core.spec.running_world import Support
+from sunder.harness.core.spec.world import Check, Diagnosis
 from sunder.harness.worlds.containers.engine import OWNER_LABEL
 from sunder.harness.worlds.nodes.mechanisms.clocks import Clocks
 from sunder.nemeses.fault import FAMILIES

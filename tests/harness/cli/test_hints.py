@@ -9,7 +9,7 @@ import sunder
 from sunder.harness.cli.commands import run
 from sunder.harness.cli.main import call
 from sunder.harness.common import exits
-from sunder.harness.core.progress import Progress
+from sunder.harness.core.spec.progress import Progress
 from sunder.harness.reproduce import smallest
 from sunder.harness.reproduce.shrinking import Shrunk
 

@@ -19,7 +19,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import list_options, only_by_user, own_settings, resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import declaration
+from sunder.harness.core.spec import declaration
 from sunder.harness.judging import run_files
 from sunder.harness.reproduce import inputs
 from sunder.harness.results import run_folder

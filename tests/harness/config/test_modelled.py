@@ -15,8 +15,9 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import declaration, smoke_test
+from sunder.harness.core import smoke_test
 from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.spec import declaration
 from sunder.harness.judging.verdicts import judge
 from sunder.history.history import History
 from sunder.history.op import Header, Op
@@ -25,7 +26,7 @@ from sunder.workloads.workload import Options
 
 STACK = """
 import sunder
-from sunder.harness.core import declaration
+from sunder.harness.core.spec import declaration
 
 class Client(sunder.Client):
     port = 1
@@ -76,7 +77,7 @@ def test_a_client_file_with_a_model_tests_an_object_of_its_own(
 
 REGISTERS = """
 import sunder
-from sunder.harness.core import declaration
+from sunder.harness.core.spec import declaration
 
 class Client(sunder.Client):
     port = 1
@@ -153,7 +154,7 @@ def test_a_method_with_other_arguments_is_refused(tmp_path: Path) -> None:
 
 REGISTER = """
 import sunder
-from sunder.harness.core import declaration
+from sunder.harness.core.spec import declaration
 
 class Client(sunder.Client):
     def leader(self): return True

@@ -19,7 +19,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.database import Database
+from sunder.harness.core.spec.database import Database
 from sunder.harness.results import run_folder
 from sunder.harness.results.next_steps import after_run, loading
 from sunder.workloads import WORKLOADS

@@ -10,7 +10,7 @@ import yaml
 from containers import node_image
 
 import sunder
-from sunder.harness.core.fault import CUSTOM_FAULTS, add_fault
+from sunder.harness.core.spec.fault import CUSTOM_FAULTS, add_fault
 from sunder.nemeses.fault import FAMILY
 
 pytestmark = pytest.mark.docker

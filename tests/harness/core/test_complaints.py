@@ -11,8 +11,8 @@ from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.core.logs import alarms
 from sunder.harness.core.logs.assertions import read_assertions
-from sunder.harness.core.logs.declared import Declared
-from sunder.harness.core.world import Output, Written
+from sunder.harness.core.spec.declared_lines import Declared
+from sunder.harness.core.spec.running_world import Output, Written
 from sunder.history.alarms import Exit, Match
 
 SIMULATED = """\

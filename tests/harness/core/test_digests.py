@@ -11,9 +11,9 @@ from virtual_world import VirtualWorld
 
 import sunder
 from sunder.checkers.running import run_checker
-from sunder.harness.core import guarantees
 from sunder.harness.core.participants.digests import Digests
 from sunder.harness.core.session import open_session
+from sunder.harness.core.spec import guarantees
 from sunder.harness.results.report import progress
 from sunder.harness.results.tally import read_progress
 from sunder.history.journal import read_journal

@@ -12,9 +12,9 @@ from sim_toy import in_simulator, world
 from virtual_world import VirtualWorld
 
 import sunder
-from sunder.harness.core.nemesis import Nemesis
+from sunder.harness.core.nemesis.nemesis import Nemesis
+from sunder.harness.core.nemesis.targets import Targets
 from sunder.harness.core.session import open_session
-from sunder.harness.core.targets import Targets
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.history.generator import draws
 from sunder.history.journal import MemoryJournal

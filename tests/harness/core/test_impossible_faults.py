@@ -8,7 +8,7 @@ import pytest
 from commands import printed
 
 from sunder.harness.cli.main import call
-from sunder.harness.core.world import Support
+from sunder.harness.core.spec.running_world import Support
 from sunder.harness.worlds.simulator.simulation import SimWorld
 
 

@@ -16,9 +16,9 @@ from virtual_world import VirtualWorld
 import sunder
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.interpreter import Interpreter
-from sunder.harness.core.nemesis import Nemesis
+from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.session import open_session
-from sunder.harness.core.world import ON_STRIKE, Unsupported
+from sunder.harness.core.spec.running_world import ON_STRIKE, Unsupported
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import (
     MS,

@@ -27,7 +27,7 @@ from virtual_world import VirtualWorld
 import sunder
 from sunder.checkers.health.formation import connections_of
 from sunder.harness.core.participants.new_keys import NewKeyProof
-from sunder.harness.core.world import Summary
+from sunder.harness.core.spec.running_world import Summary
 from sunder.harness.judging import run_files
 from sunder.harness.worlds.nodes.client_processes import ClientProcesses
 from sunder.harness.worlds.nodes.forked_clients import fork_clients

@@ -14,8 +14,8 @@ from sunder.checkers.health.preload import Preload
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.config.registry import database_of
 from sunder.harness.core.participants.preload import preload, read_preloaded
-from sunder.harness.core.progress import Progress
 from sunder.harness.core.session import open_session
+from sunder.harness.core.spec.progress import Progress
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header
 from sunder.history.recorder import Recorder

@@ -16,7 +16,7 @@ from log_store import Client, EventualLogStore, LogStore
 import sunder
 from sunder.checkers.health.agreement import Bounds
 from sunder.harness.config.configuration import read_saved_settings
-from sunder.harness.core import following
+from sunder.harness.core.spec import live_judging
 from sunder.harness.results.report import agreement
 from sunder.harness.results.tally import make_tally, read_agreement, read_progress
 from sunder.history.op import SETTLE, is_auditor
@@ -382,7 +382,7 @@ def test_a_member_without_a_digest_delays_only_one_round() -> None:
 
 
 def test_in_a_soak_members_only_have_to_catch_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(following, "OPERATIONS_MIN", 0)
+    monkeypatch.setattr(live_judging, "OPERATIONS_MIN", 0)
     result = run(Digested(catch_up_ms=2000), RESTART, time_seconds=6)
     assert result.verdict == "valid", result
     assert read_progress(result.checks)["n3"][0].seconds == pytest.approx(2, abs=0.6)

@@ -15,7 +15,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import build_test
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES, usual_system
-from sunder.harness.core.parts import Tolerance
+from sunder.harness.core.spec.parts import Tolerance
 from sunder.harness.databases.txdb import TxdbClient
 from sunder.harness.reproduce.inputs import check_schedule, settings_of
 from sunder.harness.reproduce.regression import replay_in_test

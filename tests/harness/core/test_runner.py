@@ -17,12 +17,12 @@ from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.build import build_test, run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import nemesis
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.looks import RECENT_NS, Looks
-from sunder.harness.core.progress import Progress
+from sunder.harness.core.nemesis import nemesis
+from sunder.harness.core.nemesis.probes import RECENT_NS, Looks
 from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
+from sunder.harness.core.spec.progress import Progress
 from sunder.harness.databases.dynamo.database import Dynamo
 from sunder.harness.databases.dynamo.probe import Probe
 from sunder.harness.judging.verdicts import judge

@@ -33,12 +33,12 @@ from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.options import Help, options_of, struct_of
 from sunder.harness.config.configuration import encode_settings, flags, resolve
 from sunder.harness.config.registry import DATABASES, database_of
-from sunder.harness.core import declaration
 from sunder.harness.core.cluster import formation
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.core.parts import Choices
 from sunder.harness.core.session import open_session
-from sunder.harness.core.world import Reply
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.parts import Choices
+from sunder.harness.core.spec.running_world import Reply
 from sunder.harness.databases import etcd, redis
 from sunder.harness.worlds.nodes.programs import Programs
 from sunder.history.journal import read_journal

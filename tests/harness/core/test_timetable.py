@@ -16,7 +16,7 @@ from virtual_world import VirtualWorld
 import sunder
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.session import Session, open_session
-from sunder.harness.core.world import ON_STRIKE
+from sunder.harness.core.spec.running_world import ON_STRIKE
 from sunder.harness.reproduce import long_runs
 from sunder.history.cluster_state import ClusterState
 from sunder.history.generator import MS, NEVER, SECOND

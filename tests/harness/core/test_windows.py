@@ -21,10 +21,11 @@ from waiting import wait_for
 
 import sunder
 from sunder.checkers import running
-from sunder.harness.core import following, keys
+from sunder.harness.core import keys
 from sunder.harness.core.execution import run as run_test
-from sunder.harness.core.progress import Progress
 from sunder.harness.core.rounds import comparison
+from sunder.harness.core.spec import live_judging
+from sunder.harness.core.spec.progress import Progress
 from sunder.harness.judging import outline, run_files
 from sunder.harness.reproduce import inputs, long_runs
 from sunder.history.journal import Journal, read_journal, read_text
@@ -41,7 +42,7 @@ SIMULATED = "run --workload register --nemesis partition,kill --time 8s --seed 1
 def _short_windows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(keys, "GENERATION_NS", 200_000_000)
-    monkeypatch.setattr(following, "OPERATIONS_MIN", 0)
+    monkeypatch.setattr(live_judging, "OPERATIONS_MIN", 0)
     monkeypatch.setattr(comparison, "PATIENCE_NS", 0)
     yield
     Losing.lost.clear()

@@ -10,7 +10,7 @@ from sunder.checkers.isolation_levels import forbidden
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core import declaration
+from sunder.harness.core.spec import declaration
 from sunder.harness.databases.txdb import Txdb
 
 

@@ -25,7 +25,7 @@ from sunder.harness.config.objects import make_settings, make_test
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.test import Test
 from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce import (
     emitting,

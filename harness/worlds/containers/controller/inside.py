@@ -18,9 +18,9 @@ from sunder.harness.config.build import label
 from sunder.harness.config.objects import make_test
 from sunder.harness.core import execution
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.database import Database
 from sunder.harness.core.smoke_test import try_database
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.test import Test
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.controller import messages
 from sunder.harness.worlds.containers.controller.messages import Answer, Diagnose, Event, Record, Try

@@ -3,8 +3,8 @@
 import msgspec
 
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.progress import Progress
-from sunder.harness.core.world import Diagnosis
+from sunder.harness.core.spec.progress import Progress
+from sunder.harness.core.spec.world import Diagnosis
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.compose import Project
 

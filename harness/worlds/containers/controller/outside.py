@@ -20,10 +20,10 @@ from sunder.harness.common import processes, scratch, screen
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_settings
-from sunder.harness.core.parts import Releases
-from sunder.harness.core.progress import Progress
-from sunder.harness.core.test import Test
-from sunder.harness.core.world import Diagnosis, Tell
+from sunder.harness.core.spec.parts import Releases
+from sunder.harness.core.spec.progress import Progress
+from sunder.harness.core.spec.test import Test
+from sunder.harness.core.spec.world import Diagnosis, Tell
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers import compose, image
 from sunder.harness.worlds.containers.controller import messages

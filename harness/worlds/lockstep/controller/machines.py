@@ -11,8 +11,8 @@ from itertools import count
 from pathlib import Path, PurePosixPath
 
 from sunder.harness.common.tasks import from_each
-from sunder.harness.core.test import Test
-from sunder.harness.core.world import Support
+from sunder.harness.core.spec.running_world import Support
+from sunder.harness.core.spec.test import Test
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.lifecycle import adapt_program
 from sunder.harness.worlds.link_quality import link_states

@@ -16,12 +16,12 @@ from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import label
 from sunder.harness.config.objects import make_test
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.database import Database
-from sunder.harness.core.plan import Seeds, list_seeds
 from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
 from sunder.harness.core.smoke_test import try_database
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.planning import Seeds, list_seeds
+from sunder.harness.core.spec.test import Test
 from sunder.harness.worlds.client_programs.client import HELLOS
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.lockstep import messages, own_classes

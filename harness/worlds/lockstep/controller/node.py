@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
-from sunder.harness.core.world import Output, Reply, State, Written
+from sunder.harness.core.spec.running_world import Output, Reply, State, Written
 from sunder.harness.worlds.nodes.agents.logs import UNREACHABLE, WRITTEN
 from sunder.harness.worlds.nodes.assertion_files import list_paths
 from sunder.harness.worlds.nodes.callers import Callers

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from sunder.harness.common.tasks import concurrently, from_each
-from sunder.harness.core.world import Support
+from sunder.harness.core.spec.running_world import Support
 from sunder.harness.worlds.nodes.mechanisms.links import Firewall, create_chain, sources_of, tables
 from sunder.harness.worlds.nodes.node import SILENT, RunningNode, connection_problem
 from sunder.nemeses.client import ClientLinkFault, CutOffClients

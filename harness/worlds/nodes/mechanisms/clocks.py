@@ -11,7 +11,7 @@ import msgspec
 
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.common.wallclock import TRUE, Deviation
-from sunder.harness.core.world import Support
+from sunder.harness.core.spec.running_world import Support
 from sunder.harness.worlds.clocks import ClockFaults, ClockReport, with_fault
 from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.agents import clock as program

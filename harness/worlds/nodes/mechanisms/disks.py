@@ -12,7 +12,7 @@ import msgspec
 
 from sunder.checkers.health.faults import UNCONFIRMED, WHOLE_DISK
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.world import Support
+from sunder.harness.core.spec.running_world import Support
 from sunder.harness.worlds.disks import DiskFaults
 from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.agents.disk.fuse import SUBTYPE

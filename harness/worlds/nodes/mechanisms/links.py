@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable
 from typing import ClassVar, NamedTuple
 
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.world import Support
+from sunder.harness.core.spec.running_world import Support
 from sunder.harness.worlds.links import Mode, PartitionFaults
 from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.agents.traffic import TRAIN_PORT

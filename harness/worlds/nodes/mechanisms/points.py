@@ -14,7 +14,7 @@ from sunder.checkers.health.faults import CANDIDATES, STRIKE, UNCONFIRMED
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.world import Support, Unsupported
+from sunder.harness.core.spec.running_world import Support, Unsupported
 from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.agents.points.calls import match_any
 from sunder.harness.worlds.nodes.mechanism import Mechanism

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.world import Support, Unsupported
+from sunder.harness.core.spec.running_world import Support, Unsupported
 from sunder.harness.worlds.link_quality import Quality, Train, train_ms
 from sunder.harness.worlds.links import Impairments
 from sunder.harness.worlds.nodes.agent import Agent

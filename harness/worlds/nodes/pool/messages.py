@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from sunder.harness.core.client import Node
+from sunder.harness.core.spec.client import Node
 from sunder.workloads.workload import Options
 
 

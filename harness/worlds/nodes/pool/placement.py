@@ -2,8 +2,8 @@
 
 import sys
 
-from sunder.harness.core.client import has_method
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec.client import has_method
+from sunder.harness.core.spec.test import Test
 from sunder.workloads import BUILT_IN_WORKLOADS, WATCH
 from sunder.workloads.several import parts_of
 

@@ -17,11 +17,11 @@ import msgspec
 from msgspec.structs import force_setattr
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.client import Client, Node, describe
 from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.connection import NO_LEADER, POLL_S, DriverConnection
 from sunder.harness.core.interpreter import Backoff, Worker
-from sunder.harness.core.transport import Transport
+from sunder.harness.core.spec.client import Client, Node, describe
+from sunder.harness.core.spec.transport import Transport
 from sunder.harness.worlds.nodes.pool.messages import (
     CONNECTING,
     ENDED,

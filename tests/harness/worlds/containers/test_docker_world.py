@@ -14,7 +14,7 @@ from containers import contained, node_image
 from docker_nodes import ANSWERS_PINGS, Run, stub_world
 
 from sunder.harness.core.samples import parse_metrics
-from sunder.harness.core.world import Reply, Unsupported
+from sunder.harness.core.spec.running_world import Reply, Unsupported
 from sunder.harness.worlds.nodes.mechanisms import links
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode
 from sunder.harness.worlds.nodes.running import NodesWorld

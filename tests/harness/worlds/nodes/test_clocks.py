@@ -21,7 +21,7 @@ from docker_nodes import stub_store
 from waiting import wait_for
 
 from sunder.harness.common.wallclock import TRUE, Deviation
-from sunder.harness.core.world import Unsupported
+from sunder.harness.core.spec.running_world import Unsupported
 from sunder.harness.worlds.nodes.agents import clock as agent
 from sunder.harness.worlds.nodes.mechanisms.clocks import Clocks
 from sunder.harness.worlds.nodes.running import NodesWorld

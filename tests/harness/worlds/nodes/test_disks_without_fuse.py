@@ -10,7 +10,7 @@ import pytest
 from cluster import Cluster
 from containers import contained, node_image
 
-from sunder.harness.core.world import Unsupported
+from sunder.harness.core.spec.running_world import Unsupported
 from sunder.harness.worlds.nodes.mechanisms.disks import Disks
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import (

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.worlds.nodes.transport import NodeTransport
 
 ASK = b"GET / HTTP/1.1\r\nHost: node\r\n\r\n"

@@ -13,7 +13,7 @@ from local_shell import LocalShell
 from scenes import scene
 
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.world import Reply
+from sunder.harness.core.spec.running_world import Reply
 from sunder.harness.worlds.nodes import remote
 from sunder.harness.worlds.nodes.remote import RemoteBroken, write_file
 

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from local_shell import LocalShell
 
-from sunder.harness.core.world import IN_BACKGROUND
+from sunder.harness.core.spec.running_world import IN_BACKGROUND
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.nodes import agent, programs
 from sunder.harness.worlds.nodes import node as nodes

@@ -12,7 +12,7 @@ import pytest
 from scenes import scene
 from sim_toy import MS, NODES, OK, SECOND, Toy, ask, in_simulator, play, world
 
-from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.history.stored import without_gc
 from sunder.nemeses.fault import (

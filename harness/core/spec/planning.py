@@ -3,9 +3,9 @@
 from collections.abc import Iterable, Iterator
 
 from sunder.harness.common.draws import Draws
-from sunder.harness.core import declaration
-from sunder.harness.core.parts import Replication, Tolerance
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.parts import Replication, Tolerance
+from sunder.harness.core.spec.test import Test
 from sunder.history.generator import SECOND
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.dense import DenseStrikes

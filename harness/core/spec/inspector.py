@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from sunder.harness.core.world import Unsupported
+from sunder.harness.core.spec.running_world import Unsupported
 from sunder.history.recorder import Recorder
 
 if TYPE_CHECKING:

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING
 
 from sunder.checkers.obligations import checker_of, waiver_of
 from sunder.checkers.registry import find_checker
-from sunder.harness.core import guarantees
-from sunder.harness.core.guarantees import Checks
+from sunder.harness.core.spec import guarantees
+from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.judging.resource_limits import free_bytes
 from sunder.harness.judging.verdicts import prepare_header
 from sunder.history.op import BACKUP, Header
 from sunder.history.stored import EVENT_BYTES
 
 if TYPE_CHECKING:
-    from sunder.harness.core.test import Test
+    from sunder.harness.core.spec.test import Test
 
 OPERATIONS_MIN = 200_000
 """A run that plans more operations is judged while it lasts, if it can be."""

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 
 from sunder.harness.common import options
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core import declaration
-from sunder.harness.core.client import Client, Node, check_attributes
-from sunder.harness.core.guarantees import Checks
-from sunder.harness.core.maintenance import find_operations
-from sunder.harness.core.parts import (
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.client import Client, Node, check_attributes
+from sunder.harness.core.spec.guarantees import Checks
+from sunder.harness.core.spec.maintenance import find_operations
+from sunder.harness.core.spec.parts import (
     PARTS,
     RELEASE_OPTIONS,
     Backups,
@@ -32,7 +32,7 @@ from sunder.harness.core.parts import (
 
 if TYPE_CHECKING:
     from sunder.harness.core.cluster.cluster import Cluster
-    from sunder.harness.core.test import Test
+    from sunder.harness.core.spec.test import Test
 
 TOPICS = (Deployment, Timing, Replication, Tolerance, Diagnostics, Releases, Membership, Backups, Checks)
 

@@ -6,16 +6,16 @@ from sunder.checkers.health.errors import is_too_general
 from sunder.checkers.health.resources import RESOURCES
 from sunder.checkers.registry import find_checker
 from sunder.harness.common.errors import refuse_unknown
-from sunder.harness.core import declaration, following, guarantees
-from sunder.harness.core.client import Node, has_leader, takes
-from sunder.harness.core.declaration import DAMAGES
-from sunder.harness.core.fault import CUSTOM_FAULTS, command_that_heals
-from sunder.harness.core.following import is_long
-from sunder.harness.core.guarantees import Checks
-from sunder.harness.core.logs.declared import Declared
-from sunder.harness.core.parts import Backups, Deployment, Replication, Tolerance
-from sunder.harness.core.plan import list_targets
-from sunder.harness.core.test import Test
+from sunder.harness.core.spec import declaration, guarantees, live_judging
+from sunder.harness.core.spec.client import Node, has_leader, takes
+from sunder.harness.core.spec.declaration import DAMAGES
+from sunder.harness.core.spec.declared_lines import Declared
+from sunder.harness.core.spec.fault import CUSTOM_FAULTS, command_that_heals
+from sunder.harness.core.spec.guarantees import Checks
+from sunder.harness.core.spec.live_judging import is_long
+from sunder.harness.core.spec.parts import Backups, Deployment, Replication, Tolerance
+from sunder.harness.core.spec.planning import list_targets
+from sunder.harness.core.spec.test import Test
 from sunder.history.op import BACKUP, MAINTENANCE
 from sunder.nemeses.fault import FAMILIES, FAMILY
 from sunder.nemeses.membership import MEMBERS_MIN
@@ -37,7 +37,7 @@ def find_problems(test: Test) -> Iterator[str]:
     yield from _of_limits(test)
     if test.rounds > 1 and not test.can_have_rounds:
         yield "this run is one round: leave out --rounds; a written schedule can end a round with the step `settle`"
-    yield from following.find_problems(test)
+    yield from live_judging.find_problems(test)
 
 
 def _of_workload(test: Test) -> Iterator[str]:

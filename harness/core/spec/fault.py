@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option, collect_options
-from sunder.harness.core.client import Node
-from sunder.harness.core.world import World
+from sunder.harness.core.spec.client import Node
+from sunder.harness.core.spec.world import World
 from sunder.nemeses import custom
 from sunder.nemeses.fault import FAMILIES, FAMILY, FAULTS
 

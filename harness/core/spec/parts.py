@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 from sunder.checkers.guarantees import ExpectedExit
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import Option, collect_options, option
-from sunder.harness.core.client import Node, check_type
-from sunder.harness.core.inspector import Inspector
+from sunder.harness.core.spec.client import Node, check_type
+from sunder.harness.core.spec.inspector import Inspector
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.membership import RingFault
 
 if TYPE_CHECKING:
     from sunder.harness.core.cluster.cluster import Cluster
-    from sunder.harness.core.database import Database
+    from sunder.harness.core.spec.database import Database
 
 P = TypeVar("P", bound="Part")
 

@@ -13,12 +13,12 @@ from sunder.checkers.guarantees import ResourceGuarantee
 from sunder.checkers.verdict import Checker
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core import declaration
-from sunder.harness.core.client import has_method
-from sunder.harness.core.database import Database
-from sunder.harness.core.fault import Fault
-from sunder.harness.core.parts import Replication, Timing, Tolerance
-from sunder.harness.core.world import World
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.client import has_method
+from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.fault import Fault
+from sunder.harness.core.spec.parts import Replication, Timing, Tolerance
+from sunder.harness.core.spec.world import World
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.base import Family
 from sunder.nemeses.draw import Draw

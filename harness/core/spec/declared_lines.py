@@ -6,10 +6,10 @@ from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sunder.harness.core.parts import Diagnostics
+from sunder.harness.core.spec.parts import Diagnostics
 
 if TYPE_CHECKING:
-    from sunder.harness.core.test import Test
+    from sunder.harness.core.spec.test import Test
 
 _COMMON = (
     "ERROR FATAL WARNING error fatal",

@@ -5,7 +5,7 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Any, Literal
 
-from sunder.harness.core.world import RunningWorld
+from sunder.harness.core.spec.running_world import RunningWorld
 from sunder.history.op import MAINTENANCE, PROBE, Op
 from sunder.history.recorder import Recorder
 

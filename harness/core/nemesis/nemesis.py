@@ -18,14 +18,14 @@ import msgspec
 from sunder.harness.core.cluster.administrator import Administrator
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.custom_faults import inject_custom
-from sunder.harness.core.inspector import Inspector
-from sunder.harness.core.lanes import ALL, Lane, list_lanes
-from sunder.harness.core.looks import Looks
-from sunder.harness.core.parts import Membership, Replication
-from sunder.harness.core.plan import Budget, families_in
-from sunder.harness.core.targets import Targets
-from sunder.harness.core.unfinished import Unfinished
-from sunder.harness.core.world import ON_STRIKE, Unsupported
+from sunder.harness.core.nemesis.lanes import ALL, Lane, list_lanes
+from sunder.harness.core.nemesis.probes import Looks
+from sunder.harness.core.nemesis.targets import Targets
+from sunder.harness.core.nemesis.unfinished import Unfinished
+from sunder.harness.core.spec.inspector import Inspector
+from sunder.harness.core.spec.parts import Membership, Replication
+from sunder.harness.core.spec.planning import Budget, families_in
+from sunder.harness.core.spec.running_world import ON_STRIKE, Unsupported
 from sunder.history.generator import NEVER
 from sunder.history.op import BACKUP, ENDED_EARLY, LEFT_OUT, MAINTENANCE, NEMESIS, Op
 from sunder.history.recorder import Recorder

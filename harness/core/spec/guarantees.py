@@ -12,17 +12,17 @@ from sunder.checkers.guarantees import (
     ExpectedExit,
 )
 from sunder.checkers.health.faults import CRASH_AT_POINT
-from sunder.harness.core import declaration
-from sunder.harness.core.client import has_method, takes
-from sunder.harness.core.inspector import Inspector
-from sunder.harness.core.parts import Diagnostics, Part, Replication, Tolerance
-from sunder.harness.core.properties import properties_of
+from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.client import has_method, takes
+from sunder.harness.core.spec.inspector import Inspector
+from sunder.harness.core.spec.parts import Diagnostics, Part, Replication, Tolerance
+from sunder.harness.core.spec.properties import properties_of
 from sunder.nemeses.fault import FAMILIES, FAMILY
 from sunder.workloads.several import Several, parts_of
 from sunder.workloads.workload import Declaration, Workload
 
 if TYPE_CHECKING:
-    from sunder.harness.core.database import Database
+    from sunder.harness.core.spec.database import Database
 
 WHOLE_READS = ("get", "read", "txn", "balances")
 """The final reads that change nothing and return all data of a key. Only their answers can be compared."""

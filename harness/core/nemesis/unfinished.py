@@ -6,8 +6,8 @@ from contextlib import suppress
 
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.parts import Membership
-from sunder.harness.core.world import Unsupported
+from sunder.harness.core.spec.parts import Membership
+from sunder.harness.core.spec.running_world import Unsupported
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 from sunder.nemeses.custom import Custom, EndCustom

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option, collect_options, option
-from sunder.harness.core.transport import Transport
+from sunder.harness.core.spec.transport import Transport
 from sunder.workloads.connection import Definite
 
 SHARES = ("none", "half", "all")

@@ -4,8 +4,8 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
 from sunder.checkers.health.faults import UNAIMED
-from sunder.harness.core.inspector import Inspector
-from sunder.harness.core.world import RunningWorld
+from sunder.harness.core.spec.inspector import Inspector
+from sunder.harness.core.spec.running_world import RunningWorld
 from sunder.nemeses.draw import Draw, shuffle_items
 from sunder.nemeses.fault import Action, Disruption, HoldAtPoint, undo
 from sunder.nemeses.schedule import TimedFault

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from sunder.checkers.registry import find_checker
 from sunder.harness.common.options import Option
-from sunder.harness.core.client import Client, has_leader
-from sunder.harness.core.maintenance import Operation, find_operations
-from sunder.harness.core.parts import RELEASE_OPTIONS, Choices, Membership, Replication, Tolerance
+from sunder.harness.core.spec.client import Client, has_leader
+from sunder.harness.core.spec.maintenance import Operation, find_operations
+from sunder.harness.core.spec.parts import RELEASE_OPTIONS, Choices, Membership, Replication, Tolerance
 from sunder.workloads import WORKLOADS
 
 if TYPE_CHECKING:
-    from sunder.harness.core.database import Database
-    from sunder.harness.core.test import Test
+    from sunder.harness.core.spec.database import Database
+    from sunder.harness.core.spec.test import Test
 
 Declared: TypeAlias = "Database | type[Database]"
 

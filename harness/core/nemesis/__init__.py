@@ -1,0 +1,1 @@
+"""Injects the planned faults of a run. Start with `nemesis.py`."""

@@ -1,0 +1,1 @@
+"""What describes a test: its database, client, world and faults. Nothing here runs it."""

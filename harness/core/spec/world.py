@@ -1,0 +1,190 @@
+"""`sunder.World`: where the nodes of a database run. A world provides time and connections, and injects faults.
+
+A `World` is a plain description, such as `Docker(nodes=3)`. For each run, it opens a `RunningWorld` (running_world.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, ClassVar
+
+import msgspec
+
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common.options import Option, collect_options
+from sunder.harness.core.spec.progress import Progress
+from sunder.harness.core.spec.running_world import FIXED_ADDRESSES, RunningWorld, Support
+from sunder.harness.judging.result import Recorded
+
+if TYPE_CHECKING:
+    from sunder.harness.core.cluster.cluster import Cluster
+    from sunder.harness.core.spec.database import Database
+    from sunder.harness.core.spec.test import Test
+
+SIMULATED_TIME = "all times are simulated, and computing takes none"
+
+Tell = Callable[[bool, str], None]
+"""Receives whether a step of `sunder try` has passed, and what it found."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class World:
+    """Says where the nodes run. A new world needs `name` and `open`. For real processes, derive it from `RealWorld`."""
+
+    name: ClassVar[str] = ""
+    """The name for `--world`."""
+    simulated: ClassVar[bool] = False
+    """Whether the nodes run inside this process, in simulated time. Then waiting and observing cost nothing."""
+    deterministic: ClassVar[bool] = False
+    """Whether the same test always gives the same history, byte for byte."""
+    simulates_time: ClassVar[bool] = False
+    """Whether real programs run in simulated time, in which computing takes none. Reports then say so."""
+    confirmed_in: ClassVar[str] = ""
+    """The world in which to try a failure again, because only this world's model may have caused it."""
+    dumps_cores: ClassVar[bool] = False
+    """Whether the world has `dump_core`."""
+    compares_with: ClassVar[str] = ""
+    """The command of sunder that shows where two runs of one seed begin to differ, if there is one."""
+    where: ClassVar[str] = "on real nodes"
+    """The world in a sentence, such as "in containers"."""
+    is_disposable: ClassVar[bool] = False
+    """Whether sunder makes new machines for each run. Then several runs may go on at once."""
+    is_shared: ClassVar[bool] = False
+    """Whether the nodes run on machines that others may use too. Regression tests never touch those."""
+    restarts_nodes: ClassVar[bool] = False
+    """Whether the world starts killed nodes again by itself."""
+    orchestrator: ClassVar[str] = ""
+    """The system that manages the nodes, if there is one. Log lines with its events begin with its name in lower case and a colon."""
+    options: ClassVar[Mapping[str, Option]] = {}
+    """The fields that it declares with `sunder.option`. Each becomes an option of `sunder run`, which saved runs keep."""
+    measures: ClassVar[tuple[str, ...]] = ()
+    """What `RunningWorld.measure` can find out about a node: `memory`, `disk` and `files`."""
+
+    nodes: int = 5
+    """The number of nodes, unless the world finds them itself."""
+    spares: int = 0
+    """The number of further nodes that run from the start, and may join the cluster later."""
+
+    def __init_subclass__(cls) -> None:
+        cls.options = {**cls.options, **collect_options(cls)}
+
+    def open(self, cluster: Cluster, folder: Path | None) -> RunningWorld:
+        """Prepares the nodes of `cluster.test` without starting them. `folder` is for their logs."""
+        raise NotImplementedError
+
+    def name_nodes(self, database: Database) -> tuple[str, ...]:
+        """Returns the names of the nodes, without the spare ones."""
+        return tuple(f"n{i + 1}" for i in range(self.nodes))
+
+    def name_supporting_nodes(self, database: Database) -> tuple[str, ...]:
+        """Returns the names of further nodes that get faults but no clients, such as coordinators and proxies."""
+        return ()
+
+    def name_other_services(self, database: Database) -> tuple[str, ...]:
+        """Returns the names of services that get neither clients nor faults. Their exits and logs are judged too."""
+        return ()
+
+    def list_exclusions(self, database: Database) -> Mapping[str, set[str]]:
+        """Returns the families of faults that the user's description of each node rules out."""
+        return {}
+
+    def describe_nodes(self, database: Database) -> str:
+        """Says which nodes the world has chosen, if the user may have expected others."""
+        return ""
+
+    def name_spares(self) -> tuple[str, ...]:
+        return tuple(f"n{self.nodes + i + 1}" for i in range(self.spares))
+
+    def finds_running_nodes(self, database: Database) -> bool:
+        """Whether the nodes run before the test starts, and continue afterwards."""
+        return False
+
+    @property
+    def overlaps_faults(self) -> bool:
+        """Whether a step of the nemesis may begin before the last one has ended. If not, a run equals its replay."""
+        return not self.simulated
+
+    @property
+    def has_service(self) -> bool:
+        """Whether clients connect to a service that chooses a node for them."""
+        return False
+
+    def problems(self, test: Test) -> Iterator[str]:
+        """Yields the reasons why the test cannot run in this world. Each of them says what to do."""
+        yield from ()
+
+    def missing(self, database: Database) -> Iterator[str]:
+        """Yields what the user must still name before the nodes can start, such as hosts. Saved runs lack these things."""
+        yield from ()
+
+    def upgrade_problem(self, database: Database, version: str) -> str:
+        """Returns the reason why nodes cannot restart with this version of the database. Returns "" if they can."""
+        return f"the world {self.name} runs only one version of {database.name}: use real nodes for upgrades"
+
+    def address_problem(self, database: Database) -> str:
+        """Returns the reason why nodes cannot return with new addresses. Returns "" if they can."""
+        return f"{FIXED_ADDRESSES}: leave out new-address, or choose such a world"
+
+    def diagnose(self) -> Diagnosis:
+        """Finds out which faults work on this machine, for `sunder doctor`. Raises UsageError if it cannot."""
+        raise UsageError(
+            f"doctor cannot examine the world {self.name}: `sunder run` tries each fault before the test begins"
+        )
+
+    def record(
+        self,
+        test: Test,
+        folder: Path | None,
+        progress: Callable[[Progress], None] | None,
+        here: Callable[[], Recorded],
+    ) -> Recorded:
+        """Records a run. `here` does that in this process. A world may run the harness somewhere else instead."""
+        return here()
+
+    def try_database(self, test: Test, tell: Tell, here: Callable[[], list[str]]) -> list[str]:
+        """Takes the steps of `sunder try`, and returns the workloads that work. `here` does that in this process."""
+        return here()
+
+    @classmethod
+    def why_unavailable(cls) -> str:
+        """Returns why this machine cannot run the world, so that optional tests are skipped. Returns "" if it can."""
+        return ""
+
+    @classmethod
+    def runs_max(cls) -> int:
+        """Returns how many runs fit on this machine at once. Campaigns ask only deterministic worlds of real nodes."""
+        return 1
+
+    def find_evidence(self, folder: Path) -> list[Path]:
+        """Returns the large files in a run folder that show where two runs of one seed begin to differ."""
+        return []
+
+    def discard_evidence(self, folder: Path) -> None:
+        """Deletes these files. Called if the run was not invalid, or if its seed is enough to repeat it."""
+        for file in self.find_evidence(folder):
+            file.unlink()
+
+    def dump_core(self, test: Test, node: str, wall_ns: int, folder: Path) -> Recorded:
+        """Runs the test, and dumps each process of a node at this time. Called only if the world `dumps_cores`.
+
+        Each process gets a folder in `folder`, with the files `core` and `program`, and with its libraries.
+        """
+        raise NotImplementedError
+
+
+class Check(msgspec.Struct, frozen=True):
+    """The result of checking one requirement of a world, such as disk space. `advice` says how to solve a problem."""
+
+    what: str
+    found: str
+    advice: str = ""
+
+
+class Diagnosis(msgspec.Struct, frozen=True):
+    """The families of faults that a world supports, and the requirements that were checked."""
+
+    supports: dict[str, Support]
+    checks: tuple[Check, ...]
+    """The requirements that were checked. For hosts, there is one check for each host."""
