@@ -6,7 +6,7 @@ budget: 5h                  # end after this time; `--resume` runs the remaining
 notify: change              # send a summary to SUNDER_WEBHOOK only if the results have changed
 
 parts:
-  # The unchanged store under every standard preset. Each night uses new seeds.
+  # The unchanged store under every standard preset. Each campaign uses new seeds.
   - presets: standard
     seeds: 500 new
 
@@ -28,7 +28,7 @@ parts:
     defaults: {time: 10s, nemesis_interval: 2s, rate: 50, keys: 100}
     seeds: 100 new
 
-  # Planted bugs test the tests. If no seed finds one of them, the night is red, because its valid jobs then prove little.
+  # Planted bugs test the tests. If no seed finds one of them, the campaign is red, because its valid jobs then prove little.
   # At least three of four seeds find each of these bugs.
   - mutants: [hint-pop-first, no-dots, w-one-short, merkle-keys-only, rebuild-from-memory, serve-before-transfer]
     seeds: 8 new

@@ -120,7 +120,7 @@ def decide(
     failure: MayExplain | None = None,
     doubts: Sequence[Doubt] = (),
 ) -> Decision:
-    """Returns the verdict of a run or a night: invalid if an obligation is broken, valid if all are met, else unknown.
+    """Returns the verdict of a run or a campaign: invalid if an obligation is broken, valid if all are met, else unknown.
 
     `waived` maps names of obligations to the user's reasons. `failure` says which anomalies an error of sunder may have
     caused, so that they prove nothing. If a verdict is a harness error, so is the run's, unless it is invalid.

@@ -96,7 +96,7 @@ class Proof(msgspec.Struct, frozen=True):
     scope: Scope | None = None
     """What the proof covers. Only a proof that covers something is met."""
     is_untested: bool = False
-    """Whether it is open only because the seed gave it no chance. Other seeds of a night can then prove it."""
+    """Whether it is open only because the seed gave it no chance. Other seeds of a campaign can then prove it."""
 
     def __post_init__(self) -> None:
         if self.is_met and not (self.scope and self.scope.count > 0):

@@ -1,4 +1,4 @@
-"""Plans dense rounds: the search of a night (docs/guides/search.md).
+"""Plans dense rounds: the search of a campaign (docs/guides/search.md).
 
 A bug needs a few events in the right order, and nobody knows how far apart. So all times are multiples of the database's
 election timeout, and each order of magnitude is equally likely. Some steps wait for an acknowledged write instead of a time.

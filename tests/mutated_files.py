@@ -35,7 +35,7 @@ import msgspec
 HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), str(HERE / "harness")]
 
-import many_nights  # noqa: E402  the paths above lead to it
+import many_campaigns  # noqa: E402  the paths above lead to it
 from saved_runs import schedule_text  # noqa: E402
 
 from sunder.harness.cli import main as main_module  # noqa: E402
@@ -291,13 +291,13 @@ class Samples:
                 code = call(["run", *flags, "--workload", workload, "--seed", str(seed), "--runs", str(runs)])
             assert code in (0, 1, 2), code
         self.runs = [p.parent for p in runs.glob(f"*/*/{run_files.SETTINGS}")]
-        many_nights.night(runs / "night", seeds=2)
-        self.night = runs / "night"
+        many_campaigns.add_campaign(runs / "campaign", seeds=2)
+        self.campaign = runs / "campaign"
         self.texts = {name: text.encode() for name, text in TEXTS.items()}
 
 
 TEXTS = {
-    "night.yaml": "workloads: [cart, register]\nnemeses: [[partition, kill], none]\nseeds: 1..3\nuntil: 06:30\nbudget: 1h\n"
+    "campaign.yaml": "workloads: [cart, register]\nnemeses: [[partition, kill], none]\nseeds: 1..3\nuntil: 06:30\nbudget: 1h\n"
     "defaults: {time: 1s, rate: 20}\nsettings: [{w: 2}, {w: 3, sloppy: false}]\nmutants: [none, no-dots]\n",
     "settings.yaml": "workload: register\nnemesis: partition,kill\ntime: 10s\nseed: 7\nnodes: 5\nkeys: 10\nvalue_bytes: 100\n"
     "faults:\n  - {at: 1s, fault: kill, nodes: n1, for: 2s}\n",
@@ -410,19 +410,19 @@ class Input:
         name = random.choice(list(samples.texts))
         (work / name).write_bytes(mutated(samples.texts[name], random))
         words = {
-            "night.yaml": ["campaign"],
+            "campaign.yaml": ["campaign"],
             "settings.yaml": ["run", "--config"],
             "faults.yaml": ["run", "--faults"],
         }
         self.commands = [[*words[name], name, "--dry-run"]]
 
     def database(self, samples: Samples, work: Path, random: Random) -> None:
-        folder = work / "runs" / "night"
-        shutil.copytree(samples.night, folder)
+        folder = work / "runs" / "campaign"
+        shutil.copytree(samples.campaign, folder)
         name = random.choice([p.name for p in folder.iterdir() if p.is_file()])
         replaced(folder, name, random)
         self.commands = [["prune", "runs"]]
-        self.pages = ["/", "/night/"]
+        self.pages = ["/", "/campaign/"]
 
 
 def requested(server: Server, paths: Sequence[str]) -> Iterator[tuple[str, int, str]]:

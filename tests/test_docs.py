@@ -34,7 +34,7 @@ TUTORIAL = ROOT / "docs/start/tutorial.md"
 
 NOT_HERE = {
     "tests": "runs tests of the project, this one among them",
-    "night": "takes as long as a night has, or a good part of it",
+    "hours": "takes half an hour or more",
     "system": "runs another system in containers for a minute or more: .ci/night does it",
     "machine": "changes the machine: images, packages, services, what other users have left",
     "hosts": "needs other machines: test_ssh_world.py and test_cluster.py have some",

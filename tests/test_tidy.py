@@ -186,11 +186,16 @@ RETIRED = {
     r"[-.`\"]combination\b|COMBINATION|^\s*combinations?:": "preset",
     r"\b[Tt]rial\b": "smoke test",
     r"(?<![A-Za-z])([Pp]romise|PROMISE)": "guarantee, or invariant for what holds inside the store",
+    r"\b([Aa]|[Tt]he|[Tt]his|[Ee]ach) night\b(?! runs the rest|\.)|\b[Nn]ights\b(?!/)|\bNight\b|night_|_night": "campaign",
+    r"\b[Cc]ards?\b": "bug, or symptom for failures that were not shrunk",
 }
 """Words that only this project used, each with what the field says."""
 
 SECOND_SPELLING = re.compile(r'"promises"')
 """Matches the line that refuses the old name of the attribute `guarantees`."""
+
+KEEP_OLD_WORDS = ("083-names.md", "108-ci-and-the-night.md", "tests.md", "upgrades.py")
+"""These files record the old words, translate them, or describe `.ci/night`."""
 
 
 def test_retired_words_do_not_come_back() -> None:
@@ -206,7 +211,7 @@ def test_retired_words_do_not_come_back() -> None:
     found = [
         f"{path.relative_to(ROOT)}: `{line.strip()}`: say {better}"
         for path in files
-        if path.name != "083-names.md"  # records the old words
+        if path.name not in KEEP_OLD_WORDS
         for line in filter(retired.search, path.read_text("utf-8").splitlines())
         for pattern, better in RETIRED.items()
         if re.search(pattern, line) and not SECOND_SPELLING.search(line)

@@ -12,7 +12,7 @@ from sunder.workloads.workload import Declaration, Options, Perform
 
 
 class _Register(StoreWorkload, frozen=True, kw_only=True):
-    night_weight = 2  # its operations are the cheapest
+    campaign_weight = 2  # its operations are the cheapest
 
     def declare(self, database: Declaration) -> dict[str, Any]:
         return declare_register(self.name, database)

@@ -51,7 +51,7 @@ class _Invoker(PassThroughInvoker):
 
 class _Watch(PassThrough, frozen=True, kw_only=True):
     watches = True
-    night_weight = 4  # streams show each write and its order, as each node has applied it
+    campaign_weight = 4  # streams show each write and its order, as each node has applied it
 
     def list_markings(self, client: type) -> Sequence[Marking]:
         # After a compaction, a watch no longer shows the marker.

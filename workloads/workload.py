@@ -83,8 +83,8 @@ class Workload:
     """About how many requests one operation makes."""
     priority: int = 0
     """If a client can run several workloads, the one with the highest priority is its default."""
-    night_weight: int = 1
-    """How much time it gets in a night, in relation to the others. It should be higher if its checkers see more."""
+    campaign_weight: int = 1
+    """How much time it gets in a campaign, in relation to the others. It should be higher if its checkers see more."""
     content: Content = Content()
     """What a read of a key returns. sunder checks the client's answers against it."""
     writes_by_cas: bool = False

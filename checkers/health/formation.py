@@ -205,7 +205,7 @@ def _proof(history: History) -> Proof:
             "Check how the nodes find each other",
         )
     if len(formed.saw) == 1 and not _shows_standbys(history, formed, later):
-        return mark_untested(  # another job of a night may have a failover
+        return mark_untested(  # another job of a campaign may have a failover
             name,
             f"only {formed.writer} ever served clients, so nothing shows that {', '.join(formed.standbys)} joined it. "
             "Let `leader` return the name of the leader on every node, or inject a fault that makes another node take over",

@@ -17,7 +17,7 @@ defaults:
 tolerance:   # a node exits on purpose if it cannot write
   expected_exits: [{fault: disk-full, log: no space left}]
 
-night: {budget: 2h}
+nightly: {budget: 2h}
 
 pull_request:   # a short run must not wait until the seed chooses the right faults
   seeds: 1 new

@@ -107,7 +107,7 @@ def _answers(requests: Sequence[Request], execute: str, seconds: float, code: by
             answer = worker.run(here)
             if (result := answer.result).folder and request.shrinking.covers(request.settings, result):
                 worker.backlog.add(answer.job, result.folder, result.fingerprints, request.shrinking.muted)
-            # A failure that arrives after the end of the night is lost, so leave ample time to send it.
+            # A failure that arrives after the end of the campaign is lost, so leave ample time to send it.
             until = began + (request.seconds_left or inf) / 2 - result.seconds
             while task := worker.backlog.take():  # now, because the folder leaves this machine
                 worker.shrink(

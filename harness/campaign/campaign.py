@@ -1,6 +1,6 @@
-"""Runs all tests (jobs) of a campaign once. Such a pass is called a night.
+"""Runs a campaign: each test (job) of a plan once. All campaigns of a plan share its folder.
 
-Stores each result immediately, so that an interrupted night can be resumed.
+Stores each result immediately, so that an interrupted campaign can be resumed.
 """
 
 from __future__ import annotations
@@ -56,13 +56,13 @@ BUILD_RESERVE_SECONDS = 3600.0
 only up to this time. Five sixths of it are for the search."""
 
 
-class Campaign:
-    """One night of a campaign. `results` runs the remaining jobs, and `finish` marks the night as complete."""
+class RunningCampaign:
+    """A campaign in progress. `results` runs the remaining jobs, and `finish` marks it as complete."""
 
     def __init__(
         self, plan: Plan, *, resume: bool, run_jobs: RunJobs | None = None, compares: bool = False
     ) -> None:
-        """Begins a new night, or continues the last one if `resume` is True.
+        """Begins a new campaign, or continues the last one if `resume` is True.
 
         `run_jobs` is the function that runs the jobs. By default, they run on this machine. Raises UsageError if
         the campaign's folder cannot be used. `compares` says whether failures will be repeated on other versions.
@@ -90,7 +90,7 @@ class Campaign:
         """The systems with jobs that could not run, each with the reason."""
         self.streaks = causes.Streaks()
         self.broken_off = ""
-        """Why the night stopped early, and what to do. Empty if the night did not stop early."""
+        """Why the campaign stopped early, and what to do. Empty if the campaign did not stop early."""
         self.unsaved: FinishedJob | None = None
         """The result that did not fit on the disk, if there is one."""
         try:
@@ -108,46 +108,46 @@ class Campaign:
         last = self.outcomes.last()
         continued = last if resume else None
         if last is not None and last.finished is None:
-            # The command of that night may have been killed before it grouped the failures.
+            # The command of that campaign may have been killed before it grouped the failures.
             grouping.group_alike(self.outcomes, last)
         started = continued.started if continued is not None else _now()
-        # The first new seed is the night's start time, so every night has different seeds.
+        # The first new seed is the start time, so every campaign has different seeds.
         jobs = plan.jobs(int(datetime.fromisoformat(started).timestamp()))
         self.total = len(jobs)
         self.is_new = continued is None
-        self.night = continued or self.outcomes.begin(started, self.revision, self.total)
+        self.campaign = continued or self.outcomes.begin(started, self.revision, self.total)
         failed = any(
-            c.mutant is None and c.verdict is Valid.INVALID for c in self.outcomes.counts(self.night)
+            c.mutant is None and c.verdict is Valid.INVALID for c in self.outcomes.counts(self.campaign)
         )
         self.failed_at = -inf if failed else inf
-        """The time of the night's first failure, on the monotonic clock."""
-        if self.untested != self.outcomes.find_untested_systems(self.night):
-            self.outcomes.set_untested(self.night, self.untested)
-        self.searches = bool(self.compares or plan.repositories or self.outcomes.bugs(self.night))
-        """Whether the night needs time after shrinking: to find commits, or to confirm that older bugs are gone."""
+        """The time of the campaign's first failure, on the monotonic clock."""
+        if self.untested != self.outcomes.find_untested_systems(self.campaign):
+            self.outcomes.set_untested(self.campaign, self.untested)
+        self.searches = bool(self.compares or plan.repositories or self.outcomes.bugs(self.campaign))
+        """Whether the campaign needs time after shrinking: to find commits, or to confirm that older bugs are gone."""
         self.backlog = small_runs.Backlog()
         self._resume_shrinking(jobs)
-        for key in self.outcomes.list_done_jobs(self.night):
+        for key in self.outcomes.list_done_jobs(self.campaign):
             jobs.pop(key, None)
         self.left = len(jobs)
         """The number of jobs that can run, but have no result yet."""
         self.queue = Queue([*jobs.values()], plan.shares)
         self.tally = Tally(
             total=inf if plan.shares else self.total,
-            counts=self.outcomes.counts(self.night, final=True),
+            counts=self.outcomes.counts(self.campaign, final=True),
             now=time.monotonic(),
         )
 
     @cached_property
     def green_runs(self) -> GreenRuns:
-        return GreenRuns.load(self.plan.folder, self.night.id)
+        return GreenRuns.load(self.plan.folder, self.campaign.id)
 
     def _resume_shrinking(self, jobs: Mapping[str, Job]) -> None:
         """Puts the failures of an interrupted command into the backlog."""
         shown = defaultdict[str | None, list[str]](list)
-        for finding in self.outcomes.findings(self.night):
+        for finding in self.outcomes.findings(self.campaign):
             shown[finding.run].append(finding.fingerprint)
-        for row in self.outcomes.rows(self.night):
+        for row in self.outcomes.rows(self.campaign):
             # The stored path may come from a stranger, so use only its last parts.
             folder = self.plan.folder / run_name(row.folder or "")
             found = Result(verdict=row.verdict, message=row.message, path=str(folder), again=row.again)
@@ -246,9 +246,9 @@ class Campaign:
             self.left -= dropped
             self.tally.total -= dropped
         try:
-            self.outcomes.record(self.night, done)
+            self.outcomes.record(self.campaign, done)
             if stops:
-                self.outcomes.set_untested(self.night, self.untested)
+                self.outcomes.set_untested(self.campaign, self.untested)
         except sqlite3.OperationalError as problem:
             raise not_written(self.outcomes.path, problem) from None
         self.green_runs.add(done)
@@ -262,15 +262,15 @@ class Campaign:
                 point_latest(self.plan.folder, result.folder)
 
     def finish(self) -> bool:
-        """Marks the night as finished if no job is left to run, or if its time is over.
+        """Marks the campaign as finished if no job is left to run, or if its time is over.
 
-        Returns whether the night is finished.
+        Returns whether the campaign is finished.
         """
         ended = self.left == 0 or time.monotonic() >= self.jobs_end
         if ended:
             try:
-                self.outcomes.finish(self.night, now := _now())
-                self.night = msgspec.structs.replace(self.night, finished=now)
+                self.outcomes.finish(self.campaign, now := _now())
+                self.campaign = msgspec.structs.replace(self.campaign, finished=now)
             except sqlite3.OperationalError as problem:
                 self.broken_off = str(not_written(self.outcomes.path, problem))
         return ended and not self.broken_off

@@ -1,4 +1,4 @@
-"""Concludes a night: traces its bugs to commits, writes its summaries, and posts them."""
+"""Concludes a campaign: traces its bugs to commits, writes its summaries, and posts them."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def tolerating(folder: Path) -> Generator[None]:
 note_incomplete = cache(screen.note)  # prints each message once
 
 
-def lacks_commit(running: campaigns.Campaign, releases: Releases | None, entry: summary.Entry) -> bool:
+def lacks_commit(running: campaigns.RunningCampaign, releases: Releases | None, entry: summary.Entry) -> bool:
     """Returns whether a search could still find the commit or version that introduced a bug."""
     bug = entry.bug
     if bug.commit or bug.between or bug.inherited or bug.id.startswith(MISSED) or not entry.jobs:
@@ -59,15 +59,16 @@ def lacks_commit(running: campaigns.Campaign, releases: Releases | None, entry: 
     return has_versions and entry.verdict is not Valid.HARNESS_ERROR
 
 
-def summarise_night(running: campaigns.Campaign) -> summary.Summary:
-    """Returns the summary of the night so far."""
+def summarise_campaign(running: campaigns.RunningCampaign) -> summary.Summary:
+    """Returns the summary of the campaign so far."""
     plan = running.plan
-    with suppress(sqlite3.OperationalError):  # a full disk ends the night, but the results so far still count
-        grouping.group_alike(running.outcomes, running.night, complete=running.left == 0)
+    # A full disk ends the campaign, but the results so far still count.
+    with suppress(sqlite3.OperationalError):
+        grouping.group_alike(running.outcomes, running.campaign, complete=running.left == 0)
     return summary.summarise(
         plan.folder,
         running.outcomes,
-        running.night,
+        running.campaign,
         notes=plan.notes,
         left=running.left,
         omitted=plan.omitted,
@@ -80,35 +81,36 @@ def summarise_night(running: campaigns.Campaign) -> summary.Summary:
     )
 
 
-def write_page(running: campaigns.Campaign, progress: str) -> None:
-    """Writes the page of a night that has not ended yet."""
+def write_page(running: campaigns.RunningCampaign, progress: str) -> None:
+    """Writes the page of a campaign that has not ended yet."""
     with tolerating(running.plan.folder):
         now = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
-        pages.write(running.plan.folder, summarise_night(running), running.outcomes, f"{now}: {progress}")
+        pages.write(running.plan.folder, summarise_campaign(running), running.outcomes, f"{now}: {progress}")
         running.green_runs.save(running.plan.folder)
 
 
-def report_early(running: campaigns.Campaign) -> None:
-    """Writes the summaries for CI as soon as a job has failed, so that they are red even if the night is cut short."""
-    night = summarise_night(running)
-    if night.verdict is Valid.INVALID:
+def report_early(running: campaigns.RunningCampaign) -> None:
+    """Writes the summaries for CI as soon as a job has failed, so that they are red even if the campaign is cut short."""
+    summarised = summarise_campaign(running)
+    if summarised.verdict is Valid.INVALID:
         more = "\nThe campaign has not ended. It has not yet compared these failures with other commits.\n"
         with tolerating(running.plan.folder):
             run_folder.write_files(
-                running.plan.folder, {SUMMARY: message.markdown(night) + more, junit.FILE: junit.xml(night)}
+                running.plan.folder,
+                {SUMMARY: message.markdown(summarised) + more, junit.FILE: junit.xml(summarised)},
             )
 
 
 def delete_summaries(folder: Path) -> None:
-    """Deletes the summaries of the last night, so that they cannot be mistaken for those of a new night."""
+    """Deletes the summaries of the last campaign, so that they cannot be mistaken for those of a new one."""
     for name in (SUMMARY, junit.FILE, exports.JSON, lists.INDEX):
         (folder / name).unlink(missing_ok=True)
 
 
 def trace_bugs(
-    running: campaigns.Campaign, machines: clusters.Machines, releases: Releases | None, since: str
+    running: campaigns.RunningCampaign, machines: clusters.Machines, releases: Releases | None, since: str
 ) -> None:
-    """Uses `machines` to find the commits or versions that introduced the night's bugs."""
+    """Uses `machines` to find the commits or versions that introduced the campaign's bugs."""
     plan = running.plan
     doing = ["searching for the commits that cause the failures"]
     write_page(running, doing[0])
@@ -141,7 +143,7 @@ def trace_bugs(
                 replay=machines.replay,
                 go_on=go_on,
             )
-            grouping.group(running.outcomes, running.night, plan.folder, search)
+            grouping.group(running.outcomes, running.campaign, plan.folder, search)
     except KeyboardInterrupt:
         screen.note("interrupted: some bugs are not traced to a commit yet; `--resume` continues the search")
     except sqlite3.OperationalError as problem:
@@ -149,50 +151,50 @@ def trace_bugs(
 
 
 def write_summaries(
-    running: campaigns.Campaign, night: summary.Summary, earlier: summary.Summary | None
+    running: campaigns.RunningCampaign, summarised: summary.Summary, earlier: summary.Summary | None
 ) -> None:
-    """Writes the night's page and summaries. `earlier` is what an earlier command has reported for this night."""
+    """Writes the campaign's page and summaries. `earlier` is what an earlier command has reported for this campaign."""
     plan = running.plan
     with tolerating(plan.folder):
-        for entry in night.entries:
+        for entry in summarised.entries:
             if entry.run and entry.jobs and entry.verdict is Valid.INVALID:
                 running.green_runs.annotate(plan.folder / entry.run, entry.command)
             if entry.bug.run is not None:
                 pack_bug(plan.folder / entry.bug.run)
         files = {
-            SUMMARY: message.markdown(night),
-            junit.FILE: junit.xml(night),
-            exports.JSON: msgspec.json.encode(exports.body(night, page_of(plan, night), earlier)),
-            exports.METRICS: exports.metrics(night),
+            SUMMARY: message.markdown(summarised),
+            junit.FILE: junit.xml(summarised),
+            exports.JSON: msgspec.json.encode(exports.body(summarised, page_of(plan, summarised), earlier)),
+            exports.METRICS: exports.metrics(summarised),
         }
         run_folder.write_files(plan.folder, files)
-        pages.write(plan.folder, night, running.outcomes)
+        pages.write(plan.folder, summarised, running.outcomes)
         running.green_runs.save(plan.folder)
 
 
 def pack_bug(run: Path) -> None:
-    """Packs the run that shows a bug into a capsule, so that readers can download it from the night's page."""
+    """Packs the run that shows a bug into a capsule, so that readers can download it from the campaign's page."""
     if not (run / exports.CAPSULE).exists():
         with suppress(UsageError):  # the run is incomplete, for example because the disk was full
             capsule.pack(run, run / exports.CAPSULE)
 
 
-def page_of(plan: config.Plan, night: summary.Summary) -> str:
-    """Returns the address of the night's page, or "" if other people cannot open it."""
-    return f"{plan.file.pages.rstrip('/')}/{pages.file_of(night.night.id)}" if plan.file.pages else ""
+def page_of(plan: config.Plan, summarised: summary.Summary) -> str:
+    """Returns the address of the campaign's page, or "" if other people cannot open it."""
+    return f"{plan.file.pages.rstrip('/')}/{pages.file_of(summarised.campaign.id)}" if plan.file.pages else ""
 
 
-def notify(plan: config.Plan, night: summary.Summary, earlier: summary.Summary | None) -> None:
+def notify(plan: config.Plan, summarised: summary.Summary, earlier: summary.Summary | None) -> None:
     """Posts the summary to the campaign's webhook, if there is one. Posts nothing if an earlier command has already
     posted the same summary.
 
-    The setting `notify` can limit this to nights with failures, or to nights with changes.
+    The setting `notify` can limit this to campaigns with failures or with changes.
     """
-    if plan.webhook is None or (plan.file.notify == "change" and not night.changed):
+    if plan.webhook is None or (plan.file.notify == "change" and not summarised.changed):
         return
-    if plan.file.notify == "failure" and night.exit_code == exits.VALID:
+    if plan.file.notify == "failure" and summarised.exit_code == exits.VALID:
         return
-    if earlier is not None and message.text(earlier) == message.text(night):
+    if earlier is not None and message.text(earlier) == message.text(summarised):
         return
-    if problem := webhook.post(plan.webhook, exports.body(night, page_of(plan, night), earlier)):
+    if problem := webhook.post(plan.webhook, exports.body(summarised, page_of(plan, summarised), earlier)):
         screen.note(f"the webhook at {webhook.host(plan.webhook)} did not accept the summary: {problem}")

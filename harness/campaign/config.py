@@ -43,7 +43,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
 
     configurations: tuple[Settings, ...]
     seeds: tuple[int, ...]
-    """The seeds of the part. Negative numbers (-1, -2, ...) are placeholders, which each night replaces with new seeds."""
+    """The seeds of the part. Negative numbers (-1, -2, ...) are placeholders, which each campaign replaces with new seeds."""
     optional: bool = False
     missing: dict[str, str] = {}
     """The systems that cannot run here, each with the reason. `configurations` leaves them out."""
@@ -67,11 +67,11 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     build_seconds: float = 0.0
     """How much of the budget the build has taken."""
     planted: str | None = None
-    """A bug that is planted in all jobs. The night treats it like a real one."""
+    """A bug that is planted in all jobs. The campaign treats it like a real one."""
     shares: dict[tuple[str, str], float] = {}
-    """If only the budget ends the night, maps each world and workload to its share of the time."""
+    """If only the budget ends the campaign, maps each world and workload to its share of the time."""
     omitted: tuple[str, ...] = ()
-    """The workloads that the database has, but that do not fit into this night."""
+    """The workloads that the database has, but that do not fit into this campaign."""
 
     def plant(self, bug: str) -> Plan:
         """Returns the same campaign with a planted bug, in a folder of its own. Raises UsageError if the bug does not fit."""
@@ -130,7 +130,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         """Returns the jobs by key, in the order in which they run.
 
         New seeds count up from `first_new`, and differ between configurations, so that these draw different constants
-        and faults. The seeds of each part are spread over the whole night. A job that is in several parts runs once.
+        and faults. The seeds of each part are spread over the whole campaign. A job that is in several parts runs once.
         """
         spread: list[tuple[float, str, Job]] = []
         places = {
@@ -379,7 +379,7 @@ def _expand_names(kind: str, value: object, all_of_them: str, source: str) -> li
 def seeds_of(value: object, source: str) -> list[int]:
     """Reads the seeds in a campaign file.
 
-    They can be a count, a range such as `100..199`, or a list. `200 new` means 200 seeds that are new every night.
+    They can be a count, a range such as `100..199`, or a list. `200 new` means 200 seeds that are new in every campaign.
     Raises UsageError for anything else.
 
     >>> seeds_of(3, ""), seeds_of("5..7", ""), seeds_of([9, "1..2"], ""), seeds_of("2 new", "")
@@ -401,7 +401,7 @@ def seeds_of(value: object, source: str) -> list[int]:
     if not seeds:
         raise UsageError(
             f"{source}: seeds cannot be {value!r}: write a count, a range such as 100..199, a list, "
-            "or `200 new` for 200 new seeds every night"
+            "or `200 new` for 200 new seeds in every campaign"
         )
     if abs(seeds.stop - seeds.start) > JOBS_MAX:
         raise UsageError(f"{source} has {value} seeds, but a campaign can run at most {JOBS_MAX} jobs")

@@ -1,4 +1,4 @@
-"""Remembers which log lines and errors the green runs of a night have, and compares its red runs with them."""
+"""Remembers which log lines and errors the green runs of a campaign have, and compares its red runs with them."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ TEMPLATES_MAX = 50_000
 class GreenRuns(msgspec.Struct):
     """The number of green runs of each system, and their templates (harness/results/unusual.py)."""
 
-    night: int
+    campaign: int
     runs: dict[str, int] = {}
     templates: dict[str, set[str]] = {}
 
     @classmethod
-    def load(cls, folder: Path, night: int) -> GreenRuns:
-        """Returns what an earlier command has saved for this night in the campaign's folder, if anything."""
+    def load(cls, folder: Path, campaign: int) -> GreenRuns:
+        """Returns what an earlier command has saved for this campaign in `folder`, if anything."""
         with suppress(OSError, ValueError, msgspec.MsgspecError, RecursionError):
             saved = msgspec.json.decode(limits.read_stored_file(folder / FILE), type=cls)
-            if saved.night == night:
+            if saved.campaign == campaign:
                 return saved
-        return cls(night)
+        return cls(campaign)
 
     def save(self, folder: Path) -> None:
         run_folder.write_file(folder / FILE, msgspec.json.encode(self))

@@ -1,10 +1,10 @@
-"""Groups the failures of a night into bugs: one bug for each cause, however many jobs, seeds and checkers show it.
+"""Groups the failures of a campaign into bugs: one bug for each cause, however many jobs, seeds and checkers show it.
 
 Failures have the same cause if the same commit introduced them. To find that commit, sunder shrinks each failure to a
 run with few operations and faults, and repeats this small run on earlier commits.
 
 If no commit is known, a bug is a symptom together with the faults and settings that it needs. A failure that was not
-shrunk joins a bug whose needs its run satisfies. If there is none, it gets a provisional card for its symptom.
+shrunk joins a bug whose needs its run satisfies. If there is none, it is listed as a symptom.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.outcomes import causes
-from sunder.harness.campaign.outcomes.database import Bug, Commit, Finding, Night, Outcomes, run_name
+from sunder.harness.campaign.outcomes.database import Bug, Campaign, Commit, Finding, Outcomes, run_name
 from sunder.harness.campaign.tracing import Shape, Tracer
 from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, is_gone
 from sunder.harness.common.errors import UsageError
@@ -33,26 +33,30 @@ from sunder.harness.reproduce.confidence import OVERLOOKED
 from sunder.harness.results import run_folder
 
 
-def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Search()) -> None:  # noqa: B008  it is immutable
-    """Assigns the night's failures to bugs, and marks the bugs that are gone. Takes some seconds for each kind of failure.
+def group(outcomes: Outcomes, campaign: Campaign, folder: Path, search: Search = Search()) -> None:  # noqa: B008  it is immutable
+    """Assigns the campaign's failures to bugs, and marks the bugs that are gone. Takes some seconds for each kind of failure.
 
     `folder` is the campaign's folder.
     """
-    for bug in outcomes.bugs(night).values():
-        if bug.excused and not search.since:  # only an earlier night was compared with a branch
-            outcomes.assign(night, _copy_comparison(bug, UNKNOWN), [])
+    for bug in outcomes.bugs(campaign).values():
+        if bug.excused and not search.since:  # only an earlier campaign was compared with a branch
+            outcomes.assign(campaign, _copy_comparison(bug, UNKNOWN), [])
     others: defaultdict[str, list[tuple[Cause, Shape]]] = defaultdict(list)
     assigned: set[tuple[str, tuple[int, int]]] = set()
-    known = outcomes.bugs(night)
+    known = outcomes.bugs(campaign)
     commits = [bug.commit for bug in known.values() if bug.commit and bug.commit.author and not search.since]
-    untraced = [finding for finding in outcomes.findings(night) if not _is_traced(finding, known)]
+    untraced = [finding for finding in outcomes.findings(campaign) if not _is_traced(finding, known)]
     tracer = Tracer(
-        untraced, commits, search, outcomes.find_unknown_jobs(night), outcomes.find_simulated_jobs(night)
+        untraced,
+        commits,
+        search,
+        outcomes.find_unknown_jobs(campaign),
+        outcomes.find_simulated_jobs(campaign),
     )
     with closing(tracer.causes(folder)) as found:
         for shape, cause in found:
             for commit in cause.commits:
-                bug, before = _bug(commit.id, [shape], folder, commit), outcomes.bugs(night).get(commit.id)
+                bug, before = _bug(commit.id, [shape], folder, commit), outcomes.bugs(campaign).get(commit.id)
                 if before is not None and before.run is not None and (folder / before.run).is_dir():
                     bug = _worst(before, bug)
                 # The database can assign a failure to only one bug. So if several commits cause the same failure, each
@@ -64,7 +68,7 @@ def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Searc
                     for f in shape.findings
                 ]
                 assigned |= {(f.fingerprint, f.job) for f in findings}
-                outcomes.assign(night, bug, findings)
+                outcomes.assign(campaign, bug, findings)
             if not cause.commits:
                 for fingerprint in dict.fromkeys(f.fingerprint for f in shape.findings):
                     part = [f for f in shape.findings if f.fingerprint == fingerprint]
@@ -78,14 +82,14 @@ def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Searc
     }
     if search.since:
         described |= _compare_with_main(tracer, described, others)
-    group_alike(outcomes, night, described, vanished=tracer.vanished)
-    for bug in outcomes.bugs(night).values():
+    group_alike(outcomes, campaign, described, vanished=tracer.vanished)
+    for bug in outcomes.bugs(campaign).values():
         search.tell(f"checking whether {bug.id} is gone")
-        gone = _is_gone(outcomes, night, bug, folder, search)
+        gone = _is_gone(outcomes, campaign, bug, folder, search)
         if gone:
-            outcomes.mark_fixed(bug, night)
+            outcomes.mark_fixed(bug, campaign)
         elif bug.unconfirmed != (gone is None):
-            outcomes.assign(night, replace(bug, unconfirmed=gone is None), [])
+            outcomes.assign(campaign, replace(bug, unconfirmed=gone is None), [])
 
 
 def _compare_with_main(
@@ -159,7 +163,7 @@ def _worst(bug: Bug, other: Bug) -> Bug:
 
 def group_alike(
     outcomes: Outcomes,
-    night: Night,
+    campaign: Campaign,
     untraced: Mapping[str, Bug] = MappingProxyType({}),
     *,
     complete: bool = False,
@@ -172,21 +176,21 @@ def group_alike(
 
     `untraced` describes the bugs for which the search found no commit, by fingerprint.
 
-    If the night is `complete`, a planted bug that no job found also counts as a failure.
+    If the campaign is `complete`, a planted bug that no job found also counts as a failure.
 
-    This function repeats no runs, so it can be used while the night is still running.
+    This function repeats no runs, so it can be used while the campaign is still running.
     """
-    known = {**outcomes.bugs(night), **untraced}
+    known = {**outcomes.bugs(campaign), **untraced}
     alike: defaultdict[str, Counter[str]] = defaultdict(Counter)
     shown: defaultdict[tuple[int, int], set[str]] = defaultdict(set)
     rest: defaultdict[str, list[Finding]] = defaultdict(list)
-    for finding in [*outcomes.findings(night), *(outcomes.find_missed_jobs(night) if complete else [])]:
+    for finding in [*outcomes.findings(campaign), *(outcomes.find_missed_jobs(campaign) if complete else [])]:
         if finding.bug is not None and _is_traced(finding, known):
             alike[finding.fingerprint][finding.bug] += 1
             shown[finding.job].add(finding.bug)
         else:
             rest[finding.fingerprint].append(finding)
-    cards = Cards(outcomes, night)
+    grouper = Grouper(outcomes, campaign)
     for fingerprint in sorted(rest, key=failure_names.severity):
         members = rest[fingerprint]
         # Keep the result of an earlier search for the cause of these failures.
@@ -201,24 +205,24 @@ def group_alike(
         names = [*(bug for bug, _ in alike[fingerprint].most_common(1)), *near]
         joining, apart = list[Finding](), list[Finding]()
         for each in members:
-            (joining if names and not cards.lacks_needs(each, known[names[0]]) else apart).append(each)
+            (joining if names and not grouper.lacks_needs(each, known[names[0]]) else apart).append(each)
         if joining:
             known[names[0]] = _worst(known[names[0]], untraced.get(fingerprint, described))
-            outcomes.assign(night, known[names[0]], joining)
+            outcomes.assign(campaign, known[names[0]], joining)
         if apart:
             own = known.get(fingerprint) or replace(described, between=(earlier or described).between)
-            cards.add(apart, _copy_comparison(own if own.failure == fingerprint else described, described))
-    cards.store()
+            grouper.add(apart, _copy_comparison(own if own.failure == fingerprint else described, described))
+    grouper.store()
 
 
-class Cards:
-    """Sorts the failures without a guilty commit into final and provisional cards."""
+class Grouper:
+    """Sorts the failures without a guilty commit into bugs, or into symptoms if they were not shrunk."""
 
-    def __init__(self, outcomes: Outcomes, night: Night) -> None:
-        self.outcomes, self.night, self.folder = outcomes, night, outcomes.path.parent
-        # The cards of this night are made anew, so that they do not depend on the order of shrinking.
+    def __init__(self, outcomes: Outcomes, campaign: Campaign) -> None:
+        self.outcomes, self.campaign, self.folder = outcomes, campaign, outcomes.path.parent
+        # The groups of this campaign are made anew, so that they do not depend on the order of shrinking.
         self.open = {
-            name: bug for name, bug in outcomes.bugs(night).items() if outcomes.since(bug).id < night.id
+            name: bug for name, bug in outcomes.bugs(campaign).items() if outcomes.since(bug).id < campaign.id
         }
         self.final = {name: bug for name, bug in self.open.items() if bug.is_final and not bug.commit}
         self.members: defaultdict[str, list[Finding]] = defaultdict(list)
@@ -241,14 +245,14 @@ class Cards:
         return needs is not None and not needs.satisfy(bug.conditions)
 
     def _add_shrunk(self, finding: Finding, searched: Bug) -> bool:
-        """Gives a failure the card of its small run. Returns False if its needs are unknown."""
+        """Assigns a failure to the bug of its small run. Returns False if its needs are unknown."""
         run = small_runs.folder_of(self.folder / run_name(finding.run or ""), finding.fingerprint)
         if (needs := small_runs.read_conditions(run)) is None:
             return False
         try:
             new = _bug(name_bug(finding.fingerprint, needs), [Shape(run, 0, [finding])], self.folder)
         except UsageError:
-            return False  # a damaged file must not prevent the summary of the night
+            return False  # a damaged file must not prevent the summary of the campaign
         alike = (
             bug
             for bug in self.final.values()
@@ -261,7 +265,7 @@ class Cards:
             self._join(cause.id, finding, searched)
             self.symptoms[cause.id] |= self._list_symptoms(run)
             return True
-        # Prefer a run of this night, because a seed belongs to one build.
+        # Prefer a run of this campaign, because a seed belongs to one build.
         bug = min(old, new, key=self._rank) if self.members[old.id] else new
         self.final[old.id] = replace(
             _copy_comparison(bug, old),
@@ -308,7 +312,7 @@ class Cards:
 
     def _join(self, name: str, finding: Finding, searched: Bug) -> None:
         bug = self.final[name]
-        # A card is excused only as far as all its failures are.
+        # A bug is excused only as far as all its failures are.
         like = bug if self.members[name] and bug.excused < searched.excused else searched
         self.final[name] = replace(
             _copy_comparison(bug, like),
@@ -318,40 +322,40 @@ class Cards:
         self.members[name].append(finding)
 
     def store(self) -> None:
-        """Finds a card for each failure that was not shrunk, and stores all cards."""
-        provisional: list[tuple[Bug, list[Finding]]] = []
+        """Finds a bug or a symptom for each failure that was not shrunk, and stores all of them."""
+        symptoms: list[tuple[Bug, list[Finding]]] = []
         for searched, findings in self.unshrunk:
             findings.sort(key=lambda each: each.run is None)
             if left := [each for each in findings if not self._add_unshrunk(each, searched)]:
                 alike = (
-                    theirs for bug, theirs in provisional if self._is_same_loss(searched, left, bug, theirs)
+                    theirs for bug, theirs in symptoms if self._is_same_loss(searched, left, bug, theirs)
                 )
                 if (members := next(alike, None)) is None:
-                    provisional.append((searched, left))
+                    symptoms.append((searched, left))
                 else:
                     members += left
-        for bug, members in provisional:
-            self._store_provisional(bug, members)
+        for bug, members in symptoms:
+            self._store_symptom(bug, members)
         for name, members in sorted(self.members.items(), key=lambda item: -len(item[1])):
-            self.outcomes.assign(self.night, bug := self.final[name], members)
+            self.outcomes.assign(self.campaign, bug := self.final[name], members)
             for old in filter(None, map(self.open.get, bug.fingerprints)):
                 if old.is_final:
                     continue
                 had = old.conditions or _recover_conditions(self.folder / str(old.run))
                 if bug.conditions and (had is None or had.satisfy(bug.conditions)):
-                    self.outcomes.merge(old, bug, self.night)  # the card has become final
+                    self.outcomes.merge(old, bug, self.campaign)  # the symptom has become a bug
 
     def _is_same_loss(self, new: Bug, ours: Sequence[Finding], bug: Bug, theirs: Sequence[Finding]) -> bool:
-        """Whether a new card would show only lost data of jobs that the card of `bug` shows already."""
+        """Whether a new symptom would show only lost data of jobs that `bug` shows already."""
         is_alike = name_symptom(new.failure) == name_symptom(bug.failure) and not (new.excused or bug.excused)
         return is_alike and new.id not in self.open and {f.job for f in ours} <= {f.job for f in theirs}
 
     def _add_unshrunk(self, finding: Finding, searched: Bug) -> bool:
-        """Gives a failure the card that fits its run best. Returns False if none fits."""
+        """Assigns a failure to the bug that fits its run best. Returns False if none fits."""
         had = self._read_conditions(finding)
 
         def follows_others(name: str) -> bool:
-            """A night deletes a run folder if it has many of the same sort. But a folder can also get lost."""
+            """A campaign deletes a run folder if it has many of the same sort. But a folder can also get lost."""
             others = (each.fingerprint for each in self.members.get(name, ()))
             return finding.run is None and finding.fingerprint in others
 
@@ -365,7 +369,7 @@ class Cards:
             self._join(max(fitting)[-1], finding, searched)
         return bool(fitting)
 
-    def _store_provisional(self, bug: Bug, findings: Sequence[Finding]) -> None:
+    def _store_symptom(self, bug: Bug, findings: Sequence[Finding]) -> None:
         had = [*filter(None, map(self._read_conditions, findings))]
         shape = Shape(self._find_run(findings[0]), 0, [*findings])
         with suppress(UsageError):
@@ -375,10 +379,10 @@ class Cards:
             elif had and not bug.run:  # the message of a job may be about another one of its failures
                 bug = replace(bug, message=_bug(bug.id, [shape], self.folder).message)
         shared = reduce(Conditions.intersect, had) if had else None
-        self.outcomes.assign(self.night, replace(bug, conditions=shared, is_final=False), findings)
+        self.outcomes.assign(self.campaign, replace(bug, conditions=shared, is_final=False), findings)
 
     def _is_misleading(self, run: Path, fingerprint: str) -> bool:
-        """Whether the run of a provisional card may show a final bug, or has lost this failure in further shrinking."""
+        """Whether the run of a symptom may show a final bug, or has lost this failure in further shrinking."""
         if any(fingerprint in each.fingerprints for each in self.final.values()):
             return True
         return small_runs.is_small(run) and fingerprint not in small_runs.showing(run.parent)
@@ -410,13 +414,13 @@ def _is_traced(finding: Finding, known: Mapping[str, Bug]) -> bool:
     return bug is not None and bug.commit is not None
 
 
-def _is_gone(outcomes: Outcomes, night: Night, bug: Bug, folder: Path, search: Search) -> bool | None:
-    """Returns whether a bug is gone: no job of the night showed it, and its shrunk run passes. Chance must not
+def _is_gone(outcomes: Outcomes, campaign: Campaign, bug: Bug, folder: Path, search: Search) -> bool | None:
+    """Returns whether a bug is gone: no job of the campaign showed it, and its shrunk run passes. Chance must not
     explain this: either the jobs or the attempts must have been enough to show it.
 
     Returns None if this could not be checked, for example because the budget is spent.
     """
-    jobs, ran = outcomes.frequency(bug, night)
+    jobs, ran = outcomes.frequency(bug, campaign)
     if jobs:
         return False
     run = folder / bug.run if bug.run is not None else None

@@ -33,7 +33,7 @@ class Job(msgspec.Struct, frozen=True):
 
     @property
     def digest(self) -> str:
-        """An id of the configuration, which is the same every night.
+        """An id of the configuration, which is the same in every campaign.
 
         It is a hash of the settings that differ from their defaults, so it stays the same when a release adds settings.
         """
@@ -41,11 +41,11 @@ class Job(msgspec.Struct, frozen=True):
 
     @property
     def key(self) -> str:
-        """An id of the job, which is the same every night. It consists of the configuration's digest and the seed."""
+        """An id of the job, which is the same in every campaign. It consists of the configuration's digest and the seed."""
         return f"{self.digest}-{self.settings.seed}"
 
     def is_sampled(self, share: float) -> bool:
-        """Returns whether the job is in a sample of this share of all jobs. The sample is the same every night.
+        """Returns whether the job is in a sample of this share of all jobs. The sample is the same in every campaign.
 
         >>> jobs = [Job(Settings(seed=seed)) for seed in range(1_000)]
         >>> sum(job.is_sampled(0.02) for job in jobs) in range(5, 50), sum(job.is_sampled(1.0) for job in jobs)
@@ -105,7 +105,7 @@ class FinishedJob(msgspec.Struct, frozen=True, omit_defaults=True):
     tally: dict[str, int] = {}
     """Acknowledged and lost writes, siblings, and convergence times (harness/results/tally.py)."""
     situations: dict[str, int] = {}
-    """The situations that should occur at least once in a night, and how often each occurred in this job."""
+    """The situations that should occur at least once in a campaign, and how often each occurred in this job."""
     proved: tuple[str, ...] = ()
     """The obligations that a valid or invalid job has met."""
     gaps: tuple[str, ...] = ()

@@ -23,15 +23,15 @@ class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
 
     owner: str = ""
     known_until: date | None = None
-    """The last day on which a night can pass although it shows the bug."""
+    """The last day on which a campaign can pass although it shows the bug."""
     muted: bool = False
-    """If true, the bug never makes a night fail."""
+    """If true, the bug never makes a campaign fail."""
     options: tuple[str, ...] | None = None
     """The options of the database with which the bug is known or muted. None means all."""
     conditions: Conditions | None = None
-    """The conditions on the bug's card at the time of the decision."""
+    """The conditions of the bug at the time of the decision."""
     fingerprints: tuple[str, ...] = ()
-    """The kinds of failures on the card at that time."""
+    """The kinds of failures that the bug showed at that time."""
 
     def list_fingerprints(self, bug_id: str) -> tuple[str, ...]:
         """Returns the kinds of failures that the decision was about. Most ids begin with one."""
@@ -42,7 +42,7 @@ class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
         return self.options is None or {*options} <= {*map(without_release, self.options)}
 
     def accepts(self, day: date, options: Collection[str] = ()) -> bool:
-        """Returns whether a night on this day can pass although it shows the bug with these options of the database."""
+        """Returns whether a campaign on this day can pass although it shows the bug with these options of the database."""
         if not self.covers(options):
             return False
         return self.muted or (self.known_until is not None and day <= self.known_until)

@@ -111,7 +111,7 @@ class Worker:
     def shrink(
         self, task: Task, limits: Shrinking, others: int, seconds_left: float = inf
     ) -> list[FinishedJob]:
-        """Shrinks a failure if time is left, and spares some for the `others` that wait for a card.
+        """Shrinks a failure if time is left, and spares some for the `others` that wait to be shrunk.
 
         If the process dies, the result of the job stays the same. Returns an empty list, because there is no new result.
         """

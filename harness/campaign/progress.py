@@ -1,4 +1,4 @@
-"""Measures the progress of a night."""
+"""Measures the progress of a campaign."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from sunder.harness.common import screen
 
 
 class Tally:
-    """Counts the results of a night. `now` is always in seconds on the monotonic clock."""
+    """Counts the results of a campaign. `now` is always in seconds on the monotonic clock."""
 
     def __init__(self, *, total: float, counts: Iterable[Count] = (), now: float) -> None:
-        """`total` is the number of jobs, or infinite if only the budget ends the night. `counts` has the results so far."""
+        """`total` is the number of jobs, or infinite if only the budget ends the campaign. `counts` has the results so far."""
         self.total = total
         self.counts = Counter[str]()
         for count in counts:
@@ -37,7 +37,7 @@ class Tally:
         done, (since, before) = self.counts.total(), self.began
         total = max(
             self.total, done
-        )  # a resumed night may have results of jobs that the campaign file no longer lists
+        )  # a resumed campaign may have results of jobs that the campaign file no longer lists
         words = [f"{done:,} of {total:,} jobs" if total < inf else f"{done:,} done"]
         if done:
             words.append(", ".join(f"{count:,} {what}" for what, count in self.counts.items()))

@@ -1,4 +1,4 @@
-"""The two campaigns of `sunder.yaml`: `night` and `pull_request`. Each has the keys of a campaign file, and needs none."""
+"""The two campaigns of `sunder.yaml`: `nightly` and `pull_request`. Each has the keys of a campaign file, and needs none."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -14,7 +14,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.project.file import ProjectFile
 
-NIGHT, PULL_REQUEST = "night", "pull_request"
+NIGHTLY, PULL_REQUEST = "nightly", "pull_request"
 
 PULL_REQUEST_DEFAULTS = {"budget": "20m", "seeds": "2 new"}
 
@@ -30,7 +30,7 @@ def find_repository(project: ProjectFile) -> Repository | None:
 
 
 def find_notes(project: ProjectFile) -> Path:
-    """Returns the file with the decisions about bugs. Nights and pull requests share it."""
+    """Returns the file with the decisions about bugs. Both campaigns share it."""
     return notes.file_for(project.path)
 
 
@@ -58,13 +58,16 @@ def make_plan(
 ) -> config.Plan:
     """Returns the plan of a loaded project. The other arguments are those of `unaimed.make_plan`.
 
-    If the file lists no jobs, a night chooses everything, and a pull request tries each of the default faults.
+    If the file lists no jobs, the nightly campaign chooses everything, and a pull request tries each of the default faults.
     """
     content = _read_content(project, section)
     if _is_unaimed(content):
         if "workload" in content.get("defaults", {}):
             raise project.refuse(
-                "this night chooses its workloads: list yours in `workloads`", section, "defaults", "workload"
+                "this campaign chooses its workloads: list yours in `workloads`",
+                section,
+                "defaults",
+                "workload",
             )
         budget = budget or content.get("budget")
         world = world or content.get("defaults", {}).get("world")
@@ -91,15 +94,15 @@ def make_plan(
 
 def check_campaigns(project: ProjectFile) -> None:
     """Raises UsageError for a mistake in the campaigns of a loaded project, so that it does not show only at night."""
-    for section in (each for each in (NIGHT, PULL_REQUEST) if getattr(project.content, each)):
+    for section in (each for each in (NIGHTLY, PULL_REQUEST) if getattr(project.content, each)):
         read_header(project, section)
         with project.locating(section):
             make_plan(project, section, None, None, lambda _: None, tries=False)
 
 
 def _read_content(project: ProjectFile, section: str) -> dict[str, Any]:
-    if section == NIGHT:
-        return {"name": project.name, **project.content.night}
+    if section == NIGHTLY:
+        return {"name": project.name, **project.content.nightly}
     return {"name": f"{project.name}-pull-request", **PULL_REQUEST_DEFAULTS, **project.content.pull_request}
 
 

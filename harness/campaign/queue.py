@@ -14,14 +14,14 @@ ROUND_SEEDS = 16
 planted bug, so fewer seeds would cause too many restarts. More seeds would delay the other planted bugs."""
 
 TURN_JOBS = 4
-"""The number of ordinary jobs between two jobs with a planted bug, at the start of a night. So even a night that ends
+"""The number of ordinary jobs between two jobs with a planted bug, at the start of a campaign. So even a campaign that ends
 early has tested some planted bugs."""
 
 Lane = tuple[str | None, str, str, str]
 """The planted bug, the system and the world of a job. The last part is its workload, if that has a share of the time."""
 
 Shares = Mapping[tuple[str, str], float]
-"""Maps each world and workload to its share of a night's time."""
+"""Maps each world and workload to its share of a campaign's time."""
 
 _RETRY = -1
 """The round number of jobs that must be retried. It is the lowest, so these jobs run first."""

@@ -1,4 +1,4 @@
-"""Says what a job could have reached, and how often it did. A night adds these counts, and remembers its points."""
+"""Says what a job could have reached, and how often it did. A campaign adds these counts, and remembers its points."""
 
 import sqlite3
 from collections import Counter
@@ -35,27 +35,27 @@ KINDS = {
 """The word before the colon in the name of a situation, with the title of its group."""
 
 REQUIRED = (FAULT, OPERATION)
-"""A single run leaves most of these out, so the night as a whole must prove each of them."""
+"""A single run leaves most of these out, so the campaign as a whole must prove each of them."""
 
 PREFERRED_MAX = 12
-"""A job prefers this many of the points that all nights have struck least."""
+"""A job prefers this many of the points that all campaigns have struck least."""
 
 FILLING_JOBS = range(8, 48)
-"""These jobs of a night add a missing fault. Later ones do not, so that a fault without any effect cannot spoil them all."""
+"""These jobs of a campaign add a missing fault. Later ones do not, so that a fault without any effect cannot spoil them all."""
 
 
 def add_missing_fault(settings: Settings, database: Path) -> Settings:
-    """Returns the settings with a family that this night has not reached yet, if the seed is to choose the faults.
+    """Returns the settings with a family that this campaign has not reached yet, if the seed is to choose the faults.
 
-    Chance alone often leaves one out of a short night, which is then unknown. The simulator has enough jobs anyway.
+    Chance alone often leaves one out of a short campaign, which is then unknown. The simulator has enough jobs anyway.
     """
     if ALL not in settings.nemesis or find_world(settings.world).simulated or not database.is_file():
         return settings
-    tonight = "WHERE night = (SELECT max(id) FROM night)"
-    [[jobs]] = _query(database, f"SELECT count(*) FROM result {tonight}")
+    current = "WHERE campaign = (SELECT max(id) FROM campaign)"
+    [[jobs]] = _query(database, f"SELECT count(*) FROM result {current}")
     if jobs not in FILLING_JOBS:
         return settings
-    never = {name for [name] in _query(database, f"SELECT name FROM situation {tonight} AND NOT reached")}
+    never = {name for [name] in _query(database, f"SELECT name FROM situation {current} AND NOT reached")}
     missing = [each for each in list_families(settings) if f"{FAULT}: {each}" in never]
     chosen = sorted(missing, key=Draws(settings.seed or 0, "missing"))[:1]
     return replace(settings, nemesis=tuple(dict.fromkeys([*chosen, *settings.nemesis])))

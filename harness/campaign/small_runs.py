@@ -89,7 +89,7 @@ def showing(job: Path) -> dict[str, Path]:
         try:
             saved = run_folder.read_run(test.parent).result
         except UsageError:
-            continue  # a damaged file must not prevent the summary of the night
+            continue  # a damaged file must not prevent the summary of the campaign
         readable.add(test.parent)
         for fingerprint in saved.fingerprints if saved else ():
             own = folder_of(job, fingerprint)

@@ -1,4 +1,4 @@
-"""Searches for the causes of a night's failures: repeats shrunk runs on earlier commits, several at once.
+"""Searches for the causes of a campaign's failures: repeats shrunk runs on earlier commits, several at once.
 
 A bug can hide others, for example if it makes every job fail. So failed jobs run again without the commits that cause
 their failures, and the search continues with the failures that remain.
@@ -111,7 +111,7 @@ class Tracer:
         self.explained: dict[str, Cause] = {}
         """Maps the fingerprints of failures to their cause. Contains only failures whose guilty commits are known."""
         self.proved = set[Commit]()
-        """The commits that cause failures of this night."""
+        """The commits that cause failures of this campaign."""
         self.left_out: dict[Commit, int] = {}
         """The guilty commits that were taken out before failed jobs ran again. The values are as in `suspects`."""
         self.passed: set[tuple[int, int]] = set()
@@ -135,12 +135,12 @@ class Tracer:
             runs = stack.enter_context(scratch.folder("jobs"))
             with ThreadPoolExecutor(max(1, workers)) as pool:
                 try:
-                    search = self._of_branch if self.search.since else self._of_night
+                    search = self._of_branch if self.search.since else self._of_campaign
                     yield from search(shapes, folder, runs, pool)
                 finally:
                     self.stopped = True
 
-    def _of_night(
+    def _of_campaign(
         self, shapes: Sequence[Shape], folder: Path, runs: Path, pool: ThreadPoolExecutor
     ) -> Iterator[tuple[Shape, Cause]]:
         small = [shape for shape in shapes if shape.events <= EVENTS_MAX]
@@ -290,7 +290,7 @@ class Tracer:
                     continue
                 job = next(f.job for f in shape.findings if f.run == str(shape.run.parent))
                 kept = folders[job] / f"{shape.run.name}-{commits[0].id}"
-                with suppress(OSError):  # a full disk must not prevent the summary of the night
+                with suppress(OSError):  # a full disk must not prevent the summary of the campaign
                     shutil.rmtree(kept, ignore_errors=True)  # an interrupted search may have left it
                     shutil.move(shape.run, kept)
                     correct_reports(kept, str(shape.run))
@@ -447,7 +447,7 @@ def _is_inherited(versions: Sequence[Versions], since: str, without: Sequence[st
 
 @contextmanager
 def _copy_repositories(search: Search) -> Generator[Sequence[Checkout]]:
-    """Yields a copy of each repository. The list is empty if git cannot copy them, or lacks the night's commit."""
+    """Yields a copy of each repository. The list is empty if git cannot copy them, or lacks the campaign's commit."""
     with ExitStack() as stack:
         try:
             copies = [stack.enter_context(copy_repository(each)) for each in search.repositories]
@@ -478,7 +478,7 @@ def _shapes(findings: Sequence[Finding], folder: Path, shapes_max: int | None) -
             try:
                 schedule = schedules.load_schedule(run / run_files.SCHEDULE)
             except Malformed:
-                continue  # a damaged file must not prevent the summary of the night
+                continue  # a damaged file must not prevent the summary of the campaign
             kinds = (run.name, *sorted(small_runs.kinds(schedule)))
             similar[alike if on_nodes else kinds].append((len(schedule.events), run, finding))
         elif on_nodes:

@@ -24,7 +24,7 @@ BUDGET = "1h"
 
 DENSE_ELECTIONS, REAL_ELECTIONS = 80, 40
 """The length of a run in simulated and in real time, in election timeouts. A longer run spends less on its start, and a
-shorter one lets the night try more settings."""
+shorter one lets the campaign try more settings."""
 
 SHORT_BUDGET_SECONDS = 600
 """With less than this, the jobs of real databases in simulated time are half as long, so that several fit."""
@@ -35,10 +35,10 @@ REAL_SLOWDOWN = 2
 """With its start and its checks, a job in real time takes about this many times its planned length."""
 
 HEAVY_CALLS, HEAVY_SECONDS_MIN = 5, 300
-"""If each operation has so many calls, a job in simulated time takes minutes. Such a workload needs this much of a night."""
+"""If each operation has so many calls, a job in simulated time takes minutes. Such a workload needs this much of a campaign."""
 
 JOBS_PER_SECOND_MAX, JOBS_MAX = 2, 100_000
-"""More runs than one core can do in a second, and the most jobs of a night."""
+"""More runs than one core can do in a second, and the most jobs of a campaign."""
 
 
 def make_plan(
@@ -60,7 +60,7 @@ def make_plan(
     configuration.must_exist("system", system)
     budget = budget or BUDGET
     core_seconds = config.budget_of(budget) * count_cores()
-    # A project may simulate time by default. Its night still needs the real world.
+    # A project may simulate time by default. Its campaign still needs the real world.
     real = find_world(configuration.defaults(None, None, system).get("world", "")).confirmed_in
     implied = "ssh" if own.get("hosts") else configuration.find_implied_world(own)
     usual = _list_configurations(system, world or implied or real, own)
@@ -137,7 +137,7 @@ def _try(settings: Settings) -> str:
 def _leave_out_heavy(
     configurations: Sequence[Settings], core_seconds: float, tell: Callable[[str], None]
 ) -> Sequence[Settings]:
-    """Leaves out the workloads of which a single job would take much of a short night, unless there are no others."""
+    """Leaves out the workloads of which a single job would take much of a short campaign, unless there are no others."""
     heavy = {
         each.workload: HEAVY_SECONDS_MIN / share / count_cores()
         for each, share in _divide(configurations, 1)
@@ -156,8 +156,8 @@ def _leave_out_heavy(
 
 def _divide(configurations: Sequence[Settings], share: float) -> list[tuple[Settings, float]]:
     """Divides a share of the time by the weights of the workloads."""
-    total = sum(WORKLOADS[each.workload].night_weight for each in configurations)
-    return [(each, share * WORKLOADS[each.workload].night_weight / total) for each in configurations]
+    total = sum(WORKLOADS[each.workload].campaign_weight for each in configurations)
+    return [(each, share * WORKLOADS[each.workload].campaign_weight / total) for each in configurations]
 
 
 def _write_part(settings: Settings, seeds: int, chosen: Mapping[str, Any], budget: str) -> dict[str, Any]:

@@ -70,11 +70,11 @@ class Search(NamedTuple):
     releases: Releases | None = None
     """The versions of the tested database."""
     revision: str | None = None
-    """The commit that the night tested. By default, the current commit of the checkout."""
+    """The commit that the campaign tested. By default, the current commit of the checkout."""
     since: str = ""
     """If this commit already shows a bug, the search ends there, and the bug is marked as inherited."""
     own: Collection[tuple[str, str]] = ()
-    """The night's values for settings that only the user may choose, such as hosts. Each is a pair of the setting's key
+    """The campaign's values for settings that only the user may choose, such as hosts. Each is a pair of the setting's key
     and the value as text."""
     workers: int = 1
     """The number of searches that run at once."""
@@ -90,18 +90,18 @@ class Search(NamedTuple):
     """The searches end when this returns False."""
 
     def find_latest(self, checkout: Checkout) -> str:
-        """Returns the hash of the commit that the night tested, or "" if the repository lacks it."""
+        """Returns the hash of the commit that the campaign tested, or "" if the repository lacks it."""
         return checkout.repository.find_commit((self.revision or "HEAD").removesuffix("-dirty"))
 
 
 def find_build(run: Path, search: Search, **variables: str) -> Build:
-    """Returns the night's build for a run. A stranger may have written the run, so its hosts must be the night's too."""
+    """Returns the campaign's build for a run. A stranger may have written the run, so its hosts must be the campaign's too."""
     withheld = run_folder.read_run(run).settings.withheld
     own = {key: text for key, text in withheld if (key, text) in search.own}
-    tonight = {text for key, text in search.own if key == "options"}
+    tested = {text for key, text in search.own if key == "options"}
     then = dict(withheld).get("options")
-    if then and [*map(without_release, tonight)] == [without_release(then)]:
-        own["options"] = tonight.pop()  # the night may test another release
+    if then and [*map(without_release, tested)] == [without_release(then)]:
+        own["options"] = tested.pop()  # the campaign may test another release
     return Build(own=own, variables=variables)
 
 
@@ -152,14 +152,16 @@ def on_commit(
 
 
 def is_gone(run: Path, search: Search, *, needs_proof: bool, fingerprint: str = "") -> bool | None:
-    """Whether the night's build passes the regression test of a shrunk run. None if the attempts prove nothing.
+    """Whether the campaign's build passes the regression test of a shrunk run. None if the attempts prove nothing.
 
     If it `needs_proof`, the build must also show the `fingerprint` clearly less often than an earlier one.
     """
     baseline = find_baseline(run) or Series("")
     baseline.count_only(fingerprint)
     before = baseline.rate()
-    now = on_build(run, find_build(run, search), f"the night on {search.revision or 'this checkout'}", search)
+    now = on_build(
+        run, find_build(run, search), f"the campaign on {search.revision or 'this checkout'}", search
+    )
     passes = now.passes(before)
     return None if passes and needs_proof and not now.rate().is_lower_than(before) else passes
 

@@ -51,12 +51,12 @@ are always kept.
 """
 
 SECOND_RUN_SHARE = 0.05
-"""The share of the remaining budget that a second run of real programs may take. If the night ended during this run, the
+"""The share of the remaining budget that a second run of real programs may take. If the campaign ended during this run, the
 result of the first one would be lost."""
 
 
 class Shrinking(msgspec.Struct, frozen=True, kw_only=True):
-    """Which failures a night shrinks, and for how long."""
+    """Which failures a campaign shrinks, and for how long."""
 
     failure_seconds: float | None = None
     """The time limit for one failure, instead of the usual one. With 0, nothing is shrunk."""
@@ -151,7 +151,7 @@ def work(
             recording.save_all(result)
             error = "\n".join(filter(None, (error, *recording.problems)))
             if result.verdict is Valid.INVALID:
-                with suppress(Malformed):  # the failure then gets a provisional card
+                with suppress(Malformed):  # the failure then stays a symptom
                     small_runs.write_conditions(recording.folder, settings, result.schedule)
     except (OSError, UsageError) as problem:
         # Writing the run folder failed. Keep the verdict, because it is known without the folder.
@@ -201,7 +201,7 @@ def answering(execute_name: str) -> Callable[[Request], FinishedJob]:
     plugins.load_all()
     second, rare = SecondProcess(execute_name), RareMoments()
     repeating = set[tuple[str, str]]()
-    """The real programs that have repeated a run. A second run of each failure would take much of the night."""
+    """The real programs that have repeated a run. A second run of each failure would take much of the campaign."""
 
     def answer(request: Request) -> FinishedJob:
         # Simulated runs are short, so it is faster to collect garbage only once, after the run.
@@ -225,6 +225,6 @@ def answering(execute_name: str) -> Callable[[Request], FinishedJob]:
 
 if __name__ == "__main__":
     exit_with_parent()
-    # The night stops its workers with this signal, which a command in the background of a script ignores.
+    # The campaign stops its workers with this signal, which a command in the background of a script ignores.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     serve_parent(Request, lambda: answering(sys.argv[1]))

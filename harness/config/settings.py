@@ -181,7 +181,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     dense: Annotated[
         bool | None,
         Help(
-            "search as a night does: short faults that overlap, and bursts of requests around them",
+            "search as a campaign does: short faults that overlap, and bursts of requests around them",
             by_file=True,
         ),
     ] = None

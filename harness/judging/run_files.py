@@ -16,7 +16,7 @@ FAULTS = "faults.yaml"
 CAPTURE = "capture.msgpack.gz"
 """The messages and disk events of a red run in simulated time (harness/common/capture.py)."""
 UNUSUAL = "unusual.json"
-"""The log lines and errors that no green run of the night has."""
+"""The log lines and errors that no green run of the campaign has."""
 
 KEPT = "kept"
 """While this file exists, the containers of a run with --fail-fast are not removed."""

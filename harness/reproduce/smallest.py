@@ -19,7 +19,7 @@ from sunder.harness.results.recording import Recording
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
 
 EXCERPTS_SHARE, ROUNDS_SHARE, NEEDS_SHARE = 0.35, 0.4, 0.2
-"""Outside of nights, the share of the remaining time for each step. The first two make all later attempts shorter."""
+"""Outside of campaigns, the share of the remaining time for each step. The first two make all later attempts shorter."""
 
 
 def shrink(
@@ -38,7 +38,7 @@ def shrink(
     given, shrinks the run only in this world. Raises UsageError if the run is impossible. After `budget_seconds`, no
     further attempt starts.
 
-    A night must above all know what a failure needs. It gives `operations_seconds`, the time for all that comes after that.
+    A campaign must above all know what a failure needs. It gives `operations_seconds`, the time for all that comes after that.
     """
     end = time.monotonic() + budget_seconds
     last = world or source.settings.world
@@ -71,9 +71,9 @@ def _shrink_in(
     """Shrinks a run in the world of these settings, until the time `end` on the monotonic clock."""
     world, coarse = find_world(settings.world), Shrunk(schedule=source.schedule, attempts=0)
     if operations_seconds is not None if world.simulated else world.simulates_time:
-        is_night = operations_seconds is not None
-        settings, coarse = _find_needs(settings, source, wanted[0], end, is_night=is_night)
-        if coarse.interrupted or (is_night and not coarse.knows_needs):
+        is_for_campaign = operations_seconds is not None
+        settings, coarse = _find_needs(settings, source, wanted[0], end, is_for_campaign=is_for_campaign)
+        if coarse.interrupted or (is_for_campaign and not coarse.knows_needs):
             return settings, coarse
     if coarse.result is not None:
         source, wanted = _as_input(settings, coarse), [coarse.failure]
@@ -96,12 +96,12 @@ def _shrink_in(
 
 
 def _find_needs(
-    settings: Settings, source: inputs.Input, wanted: Failure, end: float, *, is_night: bool
+    settings: Settings, source: inputs.Input, wanted: Failure, end: float, *, is_for_campaign: bool
 ) -> tuple[Settings, Shrunk]:
     """Removes rounds, kinds of faults, settings and nodes."""
 
     def allot(share: float) -> float:
-        return end if is_night else time.monotonic() + share * (end - time.monotonic())
+        return end if is_for_campaign else time.monotonic() + share * (end - time.monotonic())
 
     knows_needs = interrupted = False
     with screen.line() as show:
@@ -110,8 +110,8 @@ def _find_needs(
         attempts.takes_any_loss = find_world(settings.world).simulated
         search = needs.Search(attempts, settings, source.pace(settings.world))
         try:
-            # A night must learn what the failure needs while all operations are there. Its excerpts come later.
-            is_small = not is_night and search.keep_excerpt(
+            # A campaign must learn what the failure needs while all operations are there. Its excerpts come later.
+            is_small = not is_for_campaign and search.keep_excerpt(
                 attempts.list_excerpts(source), allot(EXCERPTS_SHARE)
             )
             attempts.until = allot(ROUNDS_SHARE)

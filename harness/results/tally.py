@@ -1,6 +1,6 @@
 """Counts what a run did to the data: acknowledged and lost writes, siblings, and convergence times.
 
-The console, the report and the page of a night lead with these numbers, in the same words.
+The console, the report and the page of a campaign lead with these numbers, in the same words.
 """
 
 from bisect import bisect_left

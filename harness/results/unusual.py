@@ -78,7 +78,7 @@ def compare_with_earlier(lines: Iterable[Line], start_ns: int, end_ns: int) -> C
 
 
 def read(folder: Path) -> Comparison | None:
-    """Returns the comparison that a night has left in a run folder, unless it is missing or damaged."""
+    """Returns the comparison that a campaign has left in a run folder, unless it is missing or damaged."""
     try:
         content = limits.read_stored_file(folder / run_files.UNUSUAL, 1 << 20)
         return msgspec.json.decode(content, type=Comparison)

@@ -29,7 +29,7 @@ from dask_machines import Machines, machines  # noqa: E402
 from sunder.harness.campaign import batch, config  # noqa: E402
 from sunder.harness.campaign import dask as cluster  # noqa: E402
 from sunder.harness.campaign import scheduler as schedulers  # noqa: E402
-from sunder.harness.campaign.campaign import Campaign  # noqa: E402
+from sunder.harness.campaign.campaign import RunningCampaign  # noqa: E402
 from sunder.harness.campaign.jobs import FinishedJob, Job  # noqa: E402
 from sunder.harness.campaign.outcomes.database import Outcomes  # noqa: E402
 from sunder.harness.campaign.pool import Pool, run_jobs  # noqa: E402
@@ -172,9 +172,9 @@ def estimate(way: Way, folder: Path) -> None:
             source="bench",
             runs=str(folder),
         )
-        with closing(Campaign(plan, resume=False, run_jobs=way.run_jobs)) as night:
+        with closing(RunningCampaign(plan, resume=False, run_jobs=way.run_jobs)) as running:
             before, began = [cpu(p) for p in dask], time.perf_counter()
-            assert sum(1 for _ in night.results()) == seeds
+            assert sum(1 for _ in running.results()) == seeds
             wall = time.perf_counter() - began
         costs[size] = [
             1_000 * (cpu(p) - was - rest * wall) / seeds
@@ -193,10 +193,10 @@ def estimate(way: Way, folder: Path) -> None:
     results = list(way.run(jobs(900_000, 50)))
     rows = [msgspec.structs.replace(r, job=c) for r, c in zip(results * 40, jobs(0, 2_000), strict=True)]
     with closing(Outcomes(folder / "rows.sqlite")) as outcomes:
-        night = outcomes.begin("2026-01-01", None, len(rows))
+        begun = outcomes.begin("2026-01-01", None, len(rows))
         began = time.process_time()
         for row in rows:
-            outcomes.record(night, row)
+            outcomes.record(begun, row)
         print(f"of which writing a row to SQLite: {1_000 * (time.process_time() - began) / len(rows):.2f} ms")
     sent = [Request(settings=r.job.settings) for r in results]
     there, back = (

@@ -32,7 +32,7 @@ def main(folder: Path, times: int) -> int:
     call(f"{TOP}/{build}", folder)
     found = exact = 0
     for _ in range(times):
-        shutil.rmtree(folder / "runs", ignore_errors=True)  # a night learns from the earlier ones
+        shutil.rmtree(folder / "runs", ignore_errors=True)  # a campaign learns from the earlier ones
         print(printed := call(campaign, folder), flush=True)
         for command, run in REPLAY.findall(printed):
             if SIGN in (folder / run / "results.json").read_text():

@@ -3,7 +3,7 @@
     python tests/benchmarks/bench_from_outside.py [RUNS] [BUG ...]
 
 Each bug gets RUNS runs of its preset, by default 12. This is compared with the same number of runs, of which the second half
-have the preset's workload and options, but the dense rounds of a night, with partitions, and with power losses or wipes.
+have the preset's workload and options, but the dense rounds of a campaign, with partitions, and with power losses or wipes.
 """
 
 import sys

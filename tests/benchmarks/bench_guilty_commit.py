@@ -96,12 +96,12 @@ class Project:
         """Returns the exit code, and for each bug its commit, `main` if it is inherited, or `?`."""
         command = [sys.executable, "-m", "sunder", "campaign", *self.words, *words]
         code = subprocess.run(command, cwd=self.folder, check=False).returncode
-        night = self.results / "night.json"
-        bugs = json.loads(night.read_text())["bugs"] if night.is_file() else []
+        summary = self.results / "summary.json"
+        bugs = json.loads(summary.read_text())["bugs"] if summary.is_file() else []
         return code, [b["commit"]["id"] if b["commit"] else "main" if b["accepted"] else "?" for b in bugs]
 
 
-def night(folder: Path, before: int) -> bool:
+def campaign(folder: Path, before: int) -> bool:
     """One of eleven commits removes the fsync."""
     project = Project(folder, CAMPAIGN)
     project.change_harmlessly(before)
@@ -110,7 +110,7 @@ def night(folder: Path, before: int) -> bool:
     return project.campaign() == (1, [guilty])
 
 
-def night_in_compose(folder: Path) -> bool:
+def campaign_in_compose(folder: Path) -> bool:
     project = Project(folder, IN_COMPOSE, COMPOSE_FILES)
     _, guilty = (project.change(*change) for change in WALL_CLOCK)
     project.change_harmlessly(1)
@@ -131,10 +131,10 @@ def pull_request(folder: Path, *, is_harmless: bool, main_has_bug: bool) -> bool
 
 
 SCENES = {
-    "night-1": lambda folder: night(folder, before=6),
-    "night-2": lambda folder: night(folder, before=2),
-    "night-3": lambda folder: night(folder, before=9),
-    "compose": night_in_compose,
+    "campaign-1": lambda folder: campaign(folder, before=6),
+    "campaign-2": lambda folder: campaign(folder, before=2),
+    "campaign-3": lambda folder: campaign(folder, before=9),
+    "compose": campaign_in_compose,
     "guilty": lambda folder: pull_request(folder, is_harmless=False, main_has_bug=False),
     "harmless": lambda folder: pull_request(folder, is_harmless=True, main_has_bug=False),
     "guilty-on-a-bug": lambda folder: pull_request(folder, is_harmless=False, main_has_bug=True),

@@ -46,7 +46,7 @@ COST = "seconds"
 
 
 class Run(msgspec.Struct, frozen=True, kw_only=True):
-    """A job of a night. `signs` are words for what it showed and for its settings, such as `watch/lost` and `one-node`."""
+    """A job of a campaign. `signs` are words for what it showed and for its settings, such as `watch/lost` and `one-node`."""
 
     release: str
     verdict: str
@@ -67,7 +67,7 @@ class Bug(msgspec.Struct, frozen=True):
     releases: tuple[str, ...] = ()
     signs: str = ""
     lacking: str = "no crash met its window, so it needs more runs"
-    """What a night lacks if it misses the bug."""
+    """What a campaign lacks if it misses the bug."""
 
     def is_shown_by(self, run: Run) -> bool:
         wanted = ((not each.startswith("!"), each.lstrip("!").split("|")) for each in self.signs.split())
@@ -88,7 +88,7 @@ BUGS = (
     Bug("etcd #13766", "a member skips a write", (OLD,), f"member-behind {CRASH} !audit_lag !backup"),
     Bug("etcd #14370", "a single node loses a write", (OLD,), f"one-node {LOSS} {CRASH} !delete-missing"),
     Bug("etcd #14685", "writes are applied twice", (OLD, MIDDLE), f"member-ahead {CRASH} !audit_lag !authentication !backup",
-        "a crash must strike inside a defragmentation, and a night has only a few such crashes"),
+        "a crash must strike inside a defragmentation, and a campaign has only a few such crashes"),
     Bug("etcd #14571", "a restarted member refuses writes that the others apply", (MIDDLE,),
         "member-behind authentication !audit_lag !backup",
         "a new member must start from a snapshot, in a job with authentication"),
@@ -144,11 +144,11 @@ def read_campaign(folder: Path, release: str, number: int) -> tuple[list[Run], C
     place = folder / release / str(number)
     runs, totals = list[Run](), Counter(minutes=float((place / COST).read_text()) / 60)
     with closing(Outcomes(place / "etcd" / DATABASE)) as outcomes:
-        night = outcomes.last()
-        assert night is not None, place
-        for name, times in outcomes.list_situations(night).items():
+        campaign = outcomes.last()
+        assert campaign is not None, place
+        for name, times in outcomes.list_situations(campaign).items():
             totals[name.partition(":")[0]] += times
-        for row in outcomes.rows(night):
+        for row in outcomes.rows(campaign):
             run = place / "etcd" / run_name(row.folder or "")
             signs = frozenset(list_signs(run) if row.verdict == "invalid" else ())
             runs.append(

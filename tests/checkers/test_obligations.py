@@ -147,10 +147,10 @@ def test_the_console_and_the_report_say_what_is_open_waived_and_sent(tmp_path: P
 
 
 @pytest.mark.slow
-def test_a_night_says_what_its_file_waives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_campaign_says_what_its_file_waives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    Path("night.yaml").write_text("{nemeses: kill, seeds: 1, defaults: {time: 1s, waive: [fault, heal]}}")
-    code, printed, _ = command(["campaign", "night.yaml", "--workers", "1"])
+    Path("campaign.yaml").write_text("{nemeses: kill, seeds: 1, defaults: {time: 1s, waive: [fault, heal]}}")
+    code, printed, _ = command(["campaign", "campaign.yaml", "--workers", "1"])
     assert (code, "1 of 1 job passed; waived: fault, heal." in printed) == (0, True), printed
 
 

@@ -10,7 +10,7 @@ from sunder.store.timing import start_task
 
 
 def test_a_node_that_dies_before_a_task_begins_leaves_no_coroutine_behind() -> None:
-    """Python would warn that the coroutine was never awaited. The night found this."""
+    """Python would warn that the coroutine was never awaited. `.ci/night` found this."""
 
     async def work() -> None: ...
 

@@ -1,4 +1,4 @@
-"""The database of a campaign: one SQLite file with the outcomes of all nights. Each outcome is committed immediately."""
+"""One SQLite file with the outcomes of all campaigns in a folder. Each outcome is committed immediately."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from sunder.harness.reproduce.conditions import Conditions
 from sunder.history.limits import printable, short
 
 MISSED = "missed/"
-"""The prefix of ids for planted bugs that a night did not find."""
+"""The prefix of ids for planted bugs that a campaign did not find."""
 
 
 class NotWritten(MachineProblem):
@@ -34,8 +34,8 @@ def not_written(path: Path, problem: sqlite3.DatabaseError) -> NotWritten:
     return NotWritten(f"cannot write {path} ({problem}): {remedy}")
 
 
-class Night(msgspec.Struct, frozen=True):
-    """One pass over the jobs of a campaign."""
+class Campaign(msgspec.Struct, frozen=True):
+    """One pass over the jobs of a plan."""
 
     id: int
     started: str
@@ -91,7 +91,7 @@ class Commit(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Bug(msgspec.Struct, frozen=True, kw_only=True):
-    """One cause of failures, which keeps its id from night to night.
+    """One cause of failures, which keeps its id from one campaign to the next.
 
     If the commit that introduced the bug is known, the id is that commit. Otherwise it is the fingerprint of the
     failures, followed by what they need (harness/campaign/grouping.py).
@@ -119,7 +119,7 @@ class Bug(msgspec.Struct, frozen=True, kw_only=True):
     fingerprints: tuple[str, ...] = ()
     """All kinds of failures that a final bug has shown."""
     unconfirmed: bool = False
-    """Whether the bug did not appear in the latest night, but this night ended before it could confirm the fix."""
+    """Whether the bug did not appear in the latest campaign, which ended before it could confirm the fix."""
 
     @property
     def excused(self) -> int:
@@ -181,14 +181,14 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
 
 _COLUMNS = """digest || '-' || seed, system, label, world, mutant, seed, verdict, message, seconds, events, attempts, folder, error,
     again, cause, settings, (SELECT group_concat(coalesce(bug, fingerprint), char(10)) FROM finding f
-        WHERE verdict != 'valid' AND f.night = job.night AND f.configuration = job.configuration AND f.seed = job.seed)"""
+        WHERE verdict != 'valid' AND f.campaign = job.campaign AND f.configuration = job.configuration AND f.seed = job.seed)"""
 
-_NIGHT = "SELECT id, started, finished, revision, jobs FROM night"
+_CAMPAIGN = "SELECT id, started, finished, revision, jobs FROM campaign"
 
 
-def _night(row: tuple[Any, ...]) -> Night:
-    """Reads a night from a row. Checks the types, because SQLite stores values of any type in any column."""
-    return msgspec.convert(dict(zip(Night.__struct_fields__, row, strict=True)), Night)
+def _campaign(row: tuple[Any, ...]) -> Campaign:
+    """Reads a campaign from a row. Checks the types, because SQLite stores values of any type in any column."""
+    return msgspec.convert(dict(zip(Campaign.__struct_fields__, row, strict=True)), Campaign)
 
 
 DAMAGES = (sqlite3.DatabaseError, msgspec.MsgspecError, ArithmeticError, LookupError, TypeError, ValueError)
@@ -219,7 +219,7 @@ def _build_damage_error(path: Path, problem: Exception) -> UsageError:
 
 
 class Outcomes:
-    """The database of one campaign, opened for writing."""
+    """The database of a folder of campaigns, opened for writing."""
 
     def __init__(self, path: Path, planted: str | None = None) -> None:
         """Opens the file, or creates it if there is none. The failures of the bug `planted` count like real ones.
@@ -255,12 +255,12 @@ class Outcomes:
             raise _build_damage_error(path, problem) from None
 
     def _verify(self) -> None:
-        """Reads everything once, so that damage shows now and not at the end of a night. Raises one of DAMAGES."""
+        """Reads everything once, so that damage shows now and not at the end of a campaign. Raises one of DAMAGES."""
         schema.verify(self.connection)
-        for night in self.nights():
-            for time in filter(None, (night.started, night.finished)):
+        for campaign in self.campaigns():
+            for time in filter(None, (campaign.started, campaign.finished)):
                 datetime.strptime(time, "%Y-%m-%dT%H:%M:%S%z")
-            date.fromisoformat(night.started[:10])
+            date.fromisoformat(campaign.started[:10])
         for (verdict,) in self._ask("SELECT DISTINCT verdict FROM result"):
             Valid(verdict)
         for (settings,) in self._ask("SELECT settings FROM configuration"):
@@ -269,7 +269,7 @@ class Outcomes:
             if _bug(about).id != name:
                 raise ValueError(f"the bug {name} has two ids")
         if self._ask(
-            "SELECT 1 FROM finding LEFT JOIN result r USING (night, configuration, seed) WHERE r.night IS NULL"
+            "SELECT 1 FROM finding LEFT JOIN result r USING (campaign, configuration, seed) WHERE r.campaign IS NULL"
         ).fetchone():
             raise ValueError("a failure belongs to no job")
 
@@ -284,32 +284,34 @@ class Outcomes:
     def _ask(self, query: str, *values: object) -> sqlite3.Cursor:
         return self.connection.execute(query, values)
 
-    def begin(self, started: str, revision: str | None, jobs: int) -> Night:
+    def begin(self, started: str, revision: str | None, jobs: int) -> Campaign:
         cursor = self.connection.execute(
-            "INSERT INTO night (started, revision, jobs) VALUES (?, ?, ?)", (started, revision, jobs)
+            "INSERT INTO campaign (started, revision, jobs) VALUES (?, ?, ?)", (started, revision, jobs)
         )
         assert cursor.lastrowid is not None
-        return Night(cursor.lastrowid, started, None, revision, jobs)
+        return Campaign(cursor.lastrowid, started, None, revision, jobs)
 
-    def finish(self, night: Night, finished: str) -> None:
-        self.connection.execute("UPDATE night SET finished = ? WHERE id = ?", (finished, night.id))
+    def finish(self, campaign: Campaign, finished: str) -> None:
+        self.connection.execute("UPDATE campaign SET finished = ? WHERE id = ?", (finished, campaign.id))
 
-    def set_untested(self, night: Night, reasons: Mapping[str, str]) -> None:
-        """Stores the systems with jobs that could not run in this night, each with the reason."""
+    def set_untested(self, campaign: Campaign, reasons: Mapping[str, str]) -> None:
+        """Stores the systems with jobs that could not run in this campaign, each with the reason."""
         with self._transaction():
-            self.connection.execute("DELETE FROM untested WHERE night = ?", (night.id,))
+            self.connection.execute("DELETE FROM untested WHERE campaign = ?", (campaign.id,))
             self.connection.executemany(
-                "INSERT INTO untested VALUES (?, ?, ?)", [(night.id, *item) for item in reasons.items()]
+                "INSERT INTO untested VALUES (?, ?, ?)", [(campaign.id, *item) for item in reasons.items()]
             )
 
-    def nights(self, most: int | None = None) -> list[Night]:
-        """Returns the nights, oldest first. With `most`, returns at most this many of the latest nights."""
-        rows = self._ask(f"{_NIGHT} ORDER BY id DESC LIMIT ?", -1 if most is None else most)
-        return [_night(row) for row in rows][::-1]
+    def campaigns(self, most: int | None = None) -> list[Campaign]:
+        """Returns the campaigns, oldest first. With `most`, returns at most this many of the latest campaigns."""
+        rows = self._ask(f"{_CAMPAIGN} ORDER BY id DESC LIMIT ?", -1 if most is None else most)
+        return [_campaign(row) for row in rows][::-1]
 
-    def find_untested_systems(self, night: Night) -> dict[str, str]:
-        """Returns the systems with jobs that could not run in this night, each with the reason."""
-        found = self._ask("SELECT system, reason FROM untested WHERE night = ? ORDER BY system", night.id)
+    def find_untested_systems(self, campaign: Campaign) -> dict[str, str]:
+        """Returns the systems with jobs that could not run in this campaign, each with the reason."""
+        found = self._ask(
+            "SELECT system, reason FROM untested WHERE campaign = ? ORDER BY system", campaign.id
+        )
         return dict(found.fetchall())
 
     def select(self, where: str, *values: object) -> list[Row]:
@@ -323,30 +325,30 @@ class Outcomes:
             found.append(msgspec.convert(row, Row))
         return found
 
-    def last(self) -> Night | None:
-        """Returns the latest night."""
-        return next(iter(self.nights(1)), None)
+    def last(self) -> Campaign | None:
+        """Returns the latest campaign."""
+        return next(iter(self.campaigns(1)), None)
 
-    def record(self, night: Night, done: FinishedJob) -> None:
-        """Stores the outcome of a job. Replaces an earlier outcome of the same night."""
+    def record(self, campaign: Campaign, done: FinishedJob) -> None:
+        """Stores the outcome of a job. Replaces an earlier outcome of the same campaign."""
         job, result = done.job, done.result
         with self._transaction():
             number = self._configuration(job)
             for table in ("result", "finding", "gap"):
                 self.connection.execute(
-                    f"DELETE FROM {table} WHERE night = ? AND seed = ? AND configuration IN"
+                    f"DELETE FROM {table} WHERE campaign = ? AND seed = ? AND configuration IN"
                     " (SELECT id FROM configuration WHERE digest = ?)",
-                    (night.id, job.settings.seed, job.digest),
+                    (campaign.id, job.settings.seed, job.digest),
                 )
             self.connection.execute(
-                "INSERT OR REPLACE INTO result VALUES (:night, :configuration, :seed, :verdict, :message, :seconds, :events,"
+                "INSERT OR REPLACE INTO result VALUES (:campaign, :configuration, :seed, :verdict, :message, :seconds, :events,"
                 " :attempts, :trace, :folder, :error, :again, :cause)",
                 {
                     **{name: getattr(result, name) for name in ("message", "seconds", "error", "again")},
                     "events": done.events,
                     "trace": done.trace,
                     "folder": result.path,
-                    "night": night.id,
+                    "campaign": campaign.id,
                     "configuration": number,
                     "seed": job.settings.seed,
                     "verdict": str(result.verdict),
@@ -356,36 +358,36 @@ class Outcomes:
             )
             self.connection.executemany(
                 "INSERT OR REPLACE INTO finding VALUES (?, ?, ?, ?, NULL)",
-                [(f, night.id, number, job.settings.seed) for f in causes.fingerprints(result)],
+                [(f, campaign.id, number, job.settings.seed) for f in causes.fingerprints(result)],
             )
             self.connection.executemany(
                 "INSERT INTO outage VALUES (?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
                 " SET seconds = excluded.seconds, seed = excluded.seed WHERE excluded.seconds > seconds",
-                [(night.id, number, *outage, job.settings.seed) for outage in done.outages.items()],
+                [(campaign.id, number, *outage, job.settings.seed) for outage in done.outages.items()],
             )
             self.connection.executemany(
                 "INSERT INTO proof VALUES (?, ?, ?, 1) ON CONFLICT DO UPDATE SET jobs = jobs + 1",
-                [(night.id, number, name) for name in done.proved],
+                [(campaign.id, number, name) for name in done.proved],
             )
             self.connection.executemany(
                 "INSERT INTO gap VALUES (?, ?, ?, ?)",
-                [(night.id, number, job.settings.seed, name) for name in done.gaps],
+                [(campaign.id, number, job.settings.seed, name) for name in done.gaps],
             )
             if done.convergence is not None:
                 self.connection.execute(
                     "INSERT INTO convergence VALUES (?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
                     " SET seconds = excluded.seconds, seed = excluded.seed WHERE excluded.seconds > seconds",
-                    (night.id, number, *done.convergence, job.settings.seed),
+                    (campaign.id, number, *done.convergence, job.settings.seed),
                 )
             if job.settings.mutant in (None, self.planted):
                 self.connection.executemany(
                     "INSERT INTO tally VALUES (?, ?, ?, ?) ON CONFLICT DO UPDATE SET count = count + excluded.count",
-                    [(night.id, job.settings.system, *each) for each in done.tally.items()],
+                    [(campaign.id, job.settings.system, *each) for each in done.tally.items()],
                 )
                 self.connection.executemany(
                     "INSERT INTO situation VALUES (?, ?, ?) ON CONFLICT DO UPDATE"
                     " SET reached = reached + excluded.reached",
-                    [(night.id, *situation) for situation in done.situations.items()],
+                    [(campaign.id, *situation) for situation in done.situations.items()],
                 )
 
     def _configuration(self, job: Job) -> int:
@@ -402,94 +404,95 @@ class Outcomes:
             ).fetchone()
         return self._configurations[s]
 
-    def list_done_jobs(self, night: Night) -> Iterator[str]:
-        """Yields the keys of the jobs that have an outcome in this night.
+    def list_done_jobs(self, campaign: Campaign) -> Iterator[str]:
+        """Yields the keys of the jobs that have an outcome in this campaign.
 
         Leaves out jobs that failed because of the machine, so that they run again.
         """
         for digest, seed in self._ask(
-            "SELECT digest, seed FROM job WHERE night = ? AND cause IS NULL", night.id
+            "SELECT digest, seed FROM job WHERE campaign = ? AND cause IS NULL", campaign.id
         ):
             yield f"{digest}-{seed}"
 
-    def counts(self, night: Night, *, final: bool = False) -> list[Count]:
+    def counts(self, campaign: Campaign, *, final: bool = False) -> list[Count]:
         """Returns the results of each configuration, sorted by system and label.
 
         If `final`, leaves out jobs that failed because of the machine, since `--resume` runs them again.
         """
         rows = self._ask(
             "SELECT system, label, mutant, verdict, count(*), sum(seconds), total(again = 'same') FROM job"
-            " WHERE night = ? AND (cause IS NULL OR NOT ?) GROUP BY 1, 2, 3, 4 ORDER BY 1, 2, 3, 4",
-            *(night.id, final),
+            " WHERE campaign = ? AND (cause IS NULL OR NOT ?) GROUP BY 1, 2, 3, 4 ORDER BY 1, 2, 3, 4",
+            *(campaign.id, final),
         )
         return [Count(*row)._replace(verdict=Valid(row[3])) for row in rows]
 
-    def outages(self, night: Night) -> list[LongestOutage]:
+    def outages(self, campaign: Campaign) -> list[LongestOutage]:
         """Returns the longest outage for each system and type of fault. Leaves out jobs with a planted bug."""
         # With max(), SQLite takes the other columns from the row with the maximum.
         rows = self._ask(
             "SELECT system, fault, max(seconds), label, seed FROM outage o JOIN configuration c ON c.id = o.configuration"
-            " WHERE night = ? AND mutant IS NULL GROUP BY 1, 2 ORDER BY 1, 3 DESC, 2",
-            night.id,
+            " WHERE campaign = ? AND mutant IS NULL GROUP BY 1, 2 ORDER BY 1, 3 DESC, 2",
+            campaign.id,
         )
         return [LongestOutage(*row) for row in rows]
 
-    def convergence(self, night: Night) -> list[LongestConvergence]:
+    def convergence(self, campaign: Campaign) -> list[LongestConvergence]:
         """Returns the longest convergence time of each system, and a job in which its replicas never agreed, if there is
         one. Leaves out jobs with a planted bug."""
         rows = self._ask(
             "SELECT system, agreed, max(seconds), label, seed FROM convergence t JOIN configuration c ON c.id = t.configuration"
-            " WHERE night = ? AND mutant IS NULL GROUP BY 1, 2 ORDER BY 1, 2",
-            night.id,
+            " WHERE campaign = ? AND mutant IS NULL GROUP BY 1, 2 ORDER BY 1, 2",
+            campaign.id,
         )
         return [LongestConvergence(*row)._replace(agreed=bool(row[1])) for row in rows]
 
-    def tallies(self, night: Night) -> dict[str, dict[str, int]]:
+    def tallies(self, campaign: Campaign) -> dict[str, dict[str, int]]:
         """Returns for each system what its jobs did to the data (harness/results/tally.py)."""
         found: dict[str, dict[str, int]] = {}
         for system, name, number in self._ask(
-            "SELECT system, name, count FROM tally WHERE night = ?", night.id
+            "SELECT system, name, count FROM tally WHERE campaign = ?", campaign.id
         ):
             found.setdefault(system, {})[name] = number
         return found
 
-    def list_situations(self, night: Night) -> dict[str, int]:
-        """Returns the situations that should occur in a night, and how often each did in jobs without a planted bug."""
+    def list_situations(self, campaign: Campaign) -> dict[str, int]:
+        """Returns the situations that should occur in a campaign, and how often each did in jobs without a planted bug."""
         found = self._ask(
-            "SELECT name, CAST(reached AS INTEGER) FROM situation WHERE night = ? ORDER BY rowid", night.id
+            "SELECT name, CAST(reached AS INTEGER) FROM situation WHERE campaign = ? ORDER BY rowid",
+            campaign.id,
         )
         return {str(name): int(reached or 0) for name, reached in found}
 
-    def rows(self, night: Night, most: int = -1) -> list[Row]:
-        """Returns the outcomes of a night: failures first, and jobs with a planted bug last. Jobs with the same
+    def rows(self, campaign: Campaign, most: int = -1) -> list[Row]:
+        """Returns the outcomes of a campaign: failures first, and jobs with a planted bug last. Jobs with the same
         verdict are sorted by label and seed.
 
         With `most`, returns only the first ones.
         """
         order = " ".join(f"WHEN '{verdict}' THEN {place}" for place, verdict in enumerate(PRECEDENCE))
-        where = f"night = ? ORDER BY mutant IS NOT NULL, CASE verdict {order} END, label, seed LIMIT ?"
-        return self.select(where, night.id, most)
+        where = f"campaign = ? ORDER BY mutant IS NOT NULL, CASE verdict {order} END, label, seed LIMIT ?"
+        return self.select(where, campaign.id, most)
 
     # Bugs
 
-    def findings(self, night: Night) -> list[Finding]:
-        """Returns the failures of the night. Leaves out planted bugs that were found, and jobs of untested systems."""
+    def findings(self, campaign: Campaign) -> list[Finding]:
+        """Returns the failures of the campaign. Leaves out planted bugs that were found, and jobs of untested systems."""
         found = self._ask(
             "SELECT fingerprint, configuration, seed, message, folder, bug"
-            " FROM finding f JOIN job USING (night, configuration, seed)"
-            " WHERE f.night = ? AND (mutant IS NULL OR verdict = 'harness-error')"
-            " AND NOT (cause IS NOT NULL AND system IN (SELECT u.system FROM untested u WHERE u.night = f.night))"
+            " FROM finding f JOIN job USING (campaign, configuration, seed)"
+            " WHERE f.campaign = ? AND (mutant IS NULL OR verdict = 'harness-error')"
+            " AND NOT (cause IS NOT NULL AND system IN (SELECT u.system FROM untested u WHERE u.campaign = f.campaign))"
             " ORDER BY 1, 2, 3",
-            night.id,
+            campaign.id,
         )
         return [Finding(*row) for row in found]
 
-    def find_unknown_jobs(self, night: Night) -> set[tuple[int, int]]:
+    def find_unknown_jobs(self, campaign: Campaign) -> set[tuple[int, int]]:
         """Returns the configurations and seeds of the jobs without a verdict. Leaves out planted bugs."""
-        where = "night = ? AND verdict = 'unknown' AND mutant IS NULL"
-        return set(self._ask(f"SELECT configuration, seed FROM job WHERE {where}", night.id))
+        where = "campaign = ? AND verdict = 'unknown' AND mutant IS NULL"
+        return set(self._ask(f"SELECT configuration, seed FROM job WHERE {where}", campaign.id))
 
-    def explain_open_jobs(self, night: Night) -> dict[str, str]:
+    def explain_open_jobs(self, campaign: Campaign) -> dict[str, str]:
         """Maps the labels of configurations to the seed and the message of an unknown job that no others make up for.
 
         Others make up for a job if it has only gaps, and each of them is proved by as many jobs as have missed it.
@@ -498,18 +501,18 @@ class Outcomes:
         # With min(), SQLite takes the other columns from the row with the minimum.
         rows = self._ask(
             "WITH missed AS (SELECT *, count(*) OVER (PARTITION BY configuration, obligation) AS times"
-            "   FROM gap JOIN job USING (night, configuration, seed) WHERE night = ? AND verdict = 'unknown'),"
-            " closed AS (SELECT configuration, seed FROM missed LEFT JOIN proof USING (night, configuration, obligation)"
+            "   FROM gap JOIN job USING (campaign, configuration, seed) WHERE campaign = ? AND verdict = 'unknown'),"
+            " closed AS (SELECT configuration, seed FROM missed LEFT JOIN proof USING (campaign, configuration, obligation)"
             "   GROUP BY 1, 2 HAVING min(coalesce(jobs, 0) >= times))"
-            " SELECT label, message, min(seed), count(*) FROM job WHERE night = ? AND verdict = 'unknown'"
+            " SELECT label, message, min(seed), count(*) FROM job WHERE campaign = ? AND verdict = 'unknown'"
             " AND mutant IS NULL AND (configuration, seed) NOT IN closed GROUP BY 1",
-            *(night.id, night.id),
+            *(campaign.id, campaign.id),
         )
         hidden = self._ask(
-            "SELECT label, obligation, min(seed) FROM gap JOIN job USING (night, configuration, seed)"
-            " WHERE night = ? AND verdict = 'invalid' AND mutant IS NULL AND (night, configuration, obligation)"
-            " NOT IN (SELECT night, configuration, obligation FROM proof) GROUP BY 1",
-            night.id,
+            "SELECT label, obligation, min(seed) FROM gap JOIN job USING (campaign, configuration, seed)"
+            " WHERE campaign = ? AND verdict = 'invalid' AND mutant IS NULL AND (campaign, configuration, obligation)"
+            " NOT IN (SELECT campaign, configuration, obligation FROM proof) GROUP BY 1",
+            campaign.id,
         )
         return {
             label: f"seed {seed}: {name} is open, and no job proves it" for label, name, seed in hidden
@@ -518,23 +521,23 @@ class Outcomes:
             for label, message, seed, jobs in rows
         }
 
-    def find_simulated_jobs(self, night: Night) -> set[tuple[int, int]]:
+    def find_simulated_jobs(self, campaign: Campaign) -> set[tuple[int, int]]:
         """Returns the configurations and seeds of the jobs that the simulator judged. Leaves out planted bugs."""
-        where = "night = ? AND world = 'sim' AND verdict != 'harness-error' AND mutant IS NULL"
-        return set(self._ask(f"SELECT configuration, seed FROM job WHERE {where}", night.id))
+        where = "campaign = ? AND world = 'sim' AND verdict != 'harness-error' AND mutant IS NULL"
+        return set(self._ask(f"SELECT configuration, seed FROM job WHERE {where}", campaign.id))
 
-    def find_missed_jobs(self, night: Night) -> list[Finding]:
-        """Returns all jobs of the planted bugs that the night did not find."""
+    def find_missed_jobs(self, campaign: Campaign) -> list[Finding]:
+        """Returns all jobs of the planted bugs that the campaign did not find."""
         found = self._ask(
-            "WITH planted AS (SELECT * FROM job WHERE night = ? AND mutant IS NOT NULL)"
+            "WITH planted AS (SELECT * FROM job WHERE campaign = ? AND mutant IS NOT NULL)"
             f" SELECT '{MISSED}' || mutant, configuration, seed,"
             " 'Planted bug missed: no job found ' || mutant || ', so real bugs may stay hidden too', NULL, NULL"
             " FROM planted WHERE mutant NOT IN (SELECT mutant FROM planted WHERE verdict IN ('invalid', 'harness-error'))",
-            night.id,
+            campaign.id,
         )
         return [Finding(*row) for row in found]
 
-    def assign(self, night: Night, bug: Bug, findings: Iterable[Finding]) -> None:
+    def assign(self, campaign: Campaign, bug: Bug, findings: Iterable[Finding]) -> None:
         """Records that these failures come from this bug. If the bug was marked as fixed, it is now open again."""
         with self._transaction():
             self.connection.execute(
@@ -543,68 +546,68 @@ class Outcomes:
             )
             self.connection.executemany(
                 "INSERT OR REPLACE INTO finding VALUES (?, ?, ?, ?, ?)",
-                [(f.fingerprint, night.id, f.configuration, f.seed, bug.id) for f in findings],
+                [(f.fingerprint, campaign.id, f.configuration, f.seed, bug.id) for f in findings],
             )
 
-    def merge(self, old: Bug, new: Bug, night: Night) -> None:
-        """Gives the failures that a bug had before this night to another bug."""
+    def merge(self, old: Bug, new: Bug, campaign: Campaign) -> None:
+        """Gives the failures that a bug had before this campaign to another bug."""
         self.connection.execute(
-            "UPDATE finding SET bug = ? WHERE bug = ? AND night < ?", (new.id, old.id, night.id)
+            "UPDATE finding SET bug = ? WHERE bug = ? AND campaign < ?", (new.id, old.id, campaign.id)
         )
 
     def list_final_bugs(self) -> list[Bug]:
-        """Returns the final bugs of all nights, even fixed ones. The oldest comes first, then the most frequent of its night."""
+        """Returns the final bugs of all campaigns, even fixed ones. The oldest comes first, then the most frequent of its campaign."""
         found = self._ask(
-            "SELECT about FROM bug JOIN finding ON bug = id GROUP BY id, night ORDER BY night, count(*) DESC, id"
+            "SELECT about FROM bug JOIN finding ON bug = id GROUP BY id, campaign ORDER BY campaign, count(*) DESC, id"
         )
         return [bug for (about,) in dict.fromkeys(found) if (bug := _bug(about)).is_final]
 
-    def bugs(self, night: Night) -> dict[str, Bug]:
-        """Returns the bugs that are open in this night, by id."""
+    def bugs(self, campaign: Campaign) -> dict[str, Bug]:
+        """Returns the bugs that are open in this campaign, by id."""
         found = self._ask(
             "SELECT about FROM bug WHERE (fixed IS NULL OR fixed > ?)"
-            " AND id IN (SELECT bug FROM finding WHERE night <= ?) ORDER BY id",
-            *(night.id, night.id),
+            " AND id IN (SELECT bug FROM finding WHERE campaign <= ?) ORDER BY id",
+            *(campaign.id, campaign.id),
         )
         return {bug.id: bug for bug in (_bug(about) for (about,) in found)}
 
-    def bugs_by_night(self) -> dict[int, list[str]]:
-        """Returns the ids of the bugs that each night showed."""
+    def bugs_by_campaign(self) -> dict[int, list[str]]:
+        """Returns the ids of the bugs that each campaign showed."""
         found: dict[int, list[str]] = {}
-        for night, bug in self._ask(
-            "SELECT DISTINCT night, bug FROM finding WHERE bug IS NOT NULL ORDER BY 1, 2"
+        for campaign, bug in self._ask(
+            "SELECT DISTINCT campaign, bug FROM finding WHERE bug IS NOT NULL ORDER BY 1, 2"
         ):
-            found.setdefault(night, []).append(bug)
+            found.setdefault(campaign, []).append(bug)
         return found
 
-    def find_fixed_bugs(self, night: Night) -> list[Bug]:
-        """Returns the bugs that were marked as fixed during this night."""
-        found = self._ask("SELECT about FROM bug WHERE fixed = ? ORDER BY id", night.id)
+    def find_fixed_bugs(self, campaign: Campaign) -> list[Bug]:
+        """Returns the bugs that were marked as fixed during this campaign."""
+        found = self._ask("SELECT about FROM bug WHERE fixed = ? ORDER BY id", campaign.id)
         return [_bug(about) for (about,) in found]
 
     def fixed_runs(self) -> list[str]:
         """Returns the run folders of failures whose bugs are all gone."""
         rows = self._ask(
-            "SELECT r.folder FROM result r JOIN finding f USING (night, configuration, seed) LEFT JOIN bug b ON b.id = f.bug"
+            "SELECT r.folder FROM result r JOIN finding f USING (campaign, configuration, seed) LEFT JOIN bug b ON b.id = f.bug"
             " WHERE r.folder IS NOT NULL GROUP BY r.folder HAVING count(b.fixed) = count(*)"
         )
         return [run_name(folder) for (folder,) in rows]
 
-    def mark_fixed(self, bug: Bug, night: Night) -> None:
-        self.connection.execute("UPDATE bug SET fixed = ? WHERE id = ?", (night.id, bug.id))
+    def mark_fixed(self, bug: Bug, campaign: Campaign) -> None:
+        self.connection.execute("UPDATE bug SET fixed = ? WHERE id = ?", (campaign.id, bug.id))
 
-    def frequency(self, bug: Bug, night: Night) -> tuple[dict[str, int], int]:
-        """Returns how many jobs of each configuration show the bug in this night, and how many jobs with the affected
+    def frequency(self, bug: Bug, campaign: Campaign) -> tuple[dict[str, int], int]:
+        """Returns how many jobs of each configuration show the bug in this campaign, and how many jobs with the affected
         configurations ran."""
         shown = self._ask(
             "SELECT label, count(DISTINCT configuration || '-' || seed) FROM finding f"
-            " JOIN configuration c ON c.id = f.configuration WHERE bug = ? AND night = ? GROUP BY label ORDER BY 2 DESC, 1",
+            " JOIN configuration c ON c.id = f.configuration WHERE bug = ? AND campaign = ? GROUP BY label ORDER BY 2 DESC, 1",
             bug.id,
-            night.id,
+            campaign.id,
         )
         (ran,) = self._ask(
-            f"SELECT count(*) FROM job WHERE night = ? AND configuration IN ({self._list_affected(bug)})",
-            night.id,
+            f"SELECT count(*) FROM job WHERE campaign = ? AND configuration IN ({self._list_affected(bug)})",
+            campaign.id,
         ).fetchone()
         return dict(shown), ran
 
@@ -617,31 +620,31 @@ class Outcomes:
         return ", ".join(f"{number:d}" for number, label in labels.items() if label in affected)
 
     def estimate_chance_of_missing(self, bug: Bug) -> float:
-        """Returns the chance that all jobs since the bug's last night would miss it, if it were as frequent as before.
+        """Returns the chance that all jobs since the bug's last campaign would miss it, if it were as frequent as before.
 
         It is 0 if one of its failed jobs has run again in the simulator, or if it has made no job invalid.
         """
         failed, before, after, repeated = self._ask(
-            "WITH failed AS (SELECT DISTINCT night, digest, seed FROM finding JOIN job USING (night, configuration, seed)"
+            "WITH failed AS (SELECT DISTINCT campaign, digest, seed FROM finding JOIN job USING (campaign, configuration, seed)"
             "   WHERE bug = ? AND verdict = 'invalid'),"
-            " seen AS (SELECT count(*) AS jobs, min(night) AS earliest, max(night) AS latest FROM failed)"
-            " SELECT jobs, total(night BETWEEN earliest AND latest), total(night > latest),"
-            "   total(night > latest AND world = 'sim' AND (digest, seed) IN (SELECT digest, seed FROM failed))"
+            " seen AS (SELECT count(*) AS jobs, min(campaign) AS earliest, max(campaign) AS latest FROM failed)"
+            " SELECT jobs, total(campaign BETWEEN earliest AND latest), total(campaign > latest),"
+            "   total(campaign > latest AND world = 'sim' AND (digest, seed) IN (SELECT digest, seed FROM failed))"
             f" FROM job, seen WHERE configuration IN ({self._list_affected(bug)}) AND verdict IN ('valid', 'invalid')",
             bug.id,
         ).fetchone()
         return (1 - failed / (before + 1)) ** after if failed and not repeated else 0.0
 
-    def since(self, bug: Bug) -> Night:
-        """Returns the first night that showed the bug."""
-        found = self._ask(f"{_NIGHT} WHERE id = (SELECT min(night) FROM finding WHERE bug = ?)", bug.id)
-        return _night(found.fetchone())
+    def since(self, bug: Bug) -> Campaign:
+        """Returns the first campaign that showed the bug."""
+        found = self._ask(f"{_CAMPAIGN} WHERE id = (SELECT min(campaign) FROM finding WHERE bug = ?)", bug.id)
+        return _campaign(found.fetchone())
 
     def example(self, bug: Bug) -> Row:
         """Returns the latest job that showed the bug."""
         (row,) = self.select(
-            "(night, configuration, seed) = (SELECT night, configuration, seed FROM finding"
-            " WHERE bug = ? ORDER BY night DESC, configuration, seed LIMIT 1)",
+            "(campaign, configuration, seed) = (SELECT campaign, configuration, seed FROM finding"
+            " WHERE bug = ? ORDER BY campaign DESC, configuration, seed LIMIT 1)",
             bug.id,
         )
         return row

@@ -1,4 +1,4 @@
-"""Describes a night for other programs: JSON for webhooks and scripts, and metrics for Prometheus."""
+"""Describes a campaign for other programs: JSON for webhooks and scripts, and metrics for Prometheus."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from sunder.harness.campaign.outcomes.summary import Entry, Summary
 from sunder.harness.judging import run_files
 from sunder.harness.results.wording import cut
 
-JSON = "night.json"
+JSON = "summary.json"
 METRICS = "metrics.prom"
 CAPSULE = "bug.sunder"
 
 
 def body(s: Summary, page: str, earlier: Summary | None = None) -> dict[str, Any]:
-    """Returns the summary and the open bugs as JSON. `page` is the address of the night's page, if other people can open it.
+    """Returns the summary and the open bugs as JSON. `page` is the address of the campaign's page, if other people can open it.
 
-    `earlier` is what an earlier command has reported about the same night. Bugs in that report do not count as new, so
+    `earlier` is what an earlier command has reported about the same campaign. Bugs in that report do not count as new, so
     that scripts file each issue only once.
 
     `text` and `content` are equal, because some chat services read `text` and others read `content`.
@@ -34,9 +34,9 @@ def body(s: Summary, page: str, earlier: Summary | None = None) -> dict[str, Any
         "text": said,
         "content": said,
         "campaign": s.name,
-        "night": s.night.id,
-        "started": s.night.started,
-        "revision": s.night.revision,
+        "number": s.campaign.id,
+        "started": s.campaign.started,
+        "revision": s.campaign.revision,
         "verdict": s.verdict,
         "exit_code": s.exit_code,
         "page": page,
@@ -74,7 +74,7 @@ def _bug(entry: Entry, address: str, known: Collection[str]) -> dict[str, Any]:
         "configurations": entry.shown,
         "matched": entry.matched,
         "ran": entry.ran,
-        "provisional": entry.is_provisional,
+        "symptom": entry.is_symptom,
         "conditions": bug.conditions and msgspec.structs.asdict(bug.conditions),
         "events": bug.events or None,
         "command": entry.command,
@@ -84,16 +84,16 @@ def _bug(entry: Entry, address: str, known: Collection[str]) -> dict[str, Any]:
 
 
 def metrics(s: Summary) -> str:
-    """Returns the results of a night in the text format of Prometheus.
+    """Returns the results of a campaign in the text format of Prometheus.
 
     The textfile collector of Prometheus' node exporter reads such a file.
     """
     lines: list[str] = []
 
     def gauge(name: str, text: str, values: Mapping[str, float]) -> None:
-        lines.extend((f"# HELP sunder_night_{name} {text}", f"# TYPE sunder_night_{name} gauge"))
+        lines.extend((f"# HELP sunder_campaign_{name} {text}", f"# TYPE sunder_campaign_{name} gauge"))
         for labels, value in values.items():
-            lines.append(f'sunder_night_{name}{{campaign="{s.name}"{labels}}} {value}')
+            lines.append(f'sunder_campaign_{name}{{campaign="{s.name}"{labels}}} {value}')
 
     def seconds(time: str | None) -> dict[str, float]:
         return {"": datetime.fromisoformat(time).timestamp()} if time is not None else {}
@@ -110,16 +110,16 @@ def metrics(s: Summary) -> str:
     outages = {
         f",system={_quote_label(o.system)},fault={_quote_label(o.fault)}": o.seconds for o in s.outages
     }
-    gauge("exit_code", "Exit code of the latest night; 0 is good.", {"": s.exit_code})
-    gauge("jobs", "Jobs of the latest night, by verdict.", jobs)
+    gauge("exit_code", "Exit code of the latest campaign; 0 is good.", {"": s.exit_code})
+    gauge("jobs", "Jobs of the latest campaign, by verdict.", jobs)
     gauge("bugs", "Open bugs. Accepted ones are known or muted.", accepted)
     gauge("bug_jobs", "Jobs that show each open bug. The title names the bug's worst failure.", bugs)
-    gauge("planted_bugs", "Planted bugs that the latest night tested.", planted)
+    gauge("planted_bugs", "Planted bugs that the latest campaign tested.", planted)
     gauge("outage_seconds", "Longest time without service after a fault.", outages)
     times = {f",system={_quote_label(t.system)}": t.seconds for t in s.convergence if t.agreed}
     gauge("convergence_seconds", "Longest time from the last heal until all replicas agreed.", times)
-    gauge("started_seconds", "Start of the latest night, as Unix time.", seconds(s.night.started))
-    gauge("finished_seconds", "End of the latest night, as Unix time.", seconds(s.night.finished))
+    gauge("started_seconds", "Start of the latest campaign, as Unix time.", seconds(s.campaign.started))
+    gauge("finished_seconds", "End of the latest campaign, as Unix time.", seconds(s.campaign.finished))
     return "\n".join(lines) + "\n"
 
 

@@ -1,9 +1,9 @@
-"""Writes the results of a night as JUnit XML.
+"""Writes the results of a campaign as JUnit XML.
 
 A test case fails if its verdict is `invalid`. It has an error if the verdict is `harness-error`, and is skipped if the
 verdict is `unknown`.
 
-The names of the test cases contain no seeds, so that other tools can follow each case over many nights.
+The names of the test cases contain no seeds, so that other tools can follow each case over many campaigns.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Says in three sentences how a night went, for people, chat services and CI."""
+"""Says in three sentences how a campaign went, for people, chat services and CI."""
 
 from __future__ import annotations
 
@@ -61,10 +61,11 @@ def rest(s: Summary) -> str:
         parts.append(f"{found} of {count(len(s.planted), 'planted bug')} found")
     if s.gone:
         gone = [f"{title(bug)} ({bug.id})" if bug.commit else title(bug) for bug in s.gone]
-        parts.insert(0, f"Fixed since the last night: {join_items(gone, NAMED_MAX)}")
+        parts.insert(0, f"Fixed since the last campaign: {join_items(gone, NAMED_MAX)}")
     if unconfirmed := [title(entry.bug) for entry in s.red if entry.unconfirmed]:
         parts.insert(
-            0, f"Not seen in this night, but not yet confirmed as fixed: {join_items(unconfirmed, NAMED_MAX)}"
+            0,
+            f"Not seen in this campaign, but not yet confirmed as fixed: {join_items(unconfirmed, NAMED_MAX)}",
         )
     if s.untested:
         reasons = [f"{system} ({reason.rstrip('.')})" for system, reason in s.untested.items()]
@@ -107,7 +108,7 @@ def title(bug: Bug) -> str:
 
 
 def distinct_title(bug: Bug, s: Summary) -> str:
-    """Returns the title, with the id if another bug of the night has the same one. A commit is named anyway."""
+    """Returns the title, with the id if another bug of the campaign has the same one. A commit is named anyway."""
     is_shared = sum(title(each.bug) == title(bug) for each in s.entries) > 1
     return (
         f"{title(bug)}: {cut(printable(bug.id), 2 * TITLE_MAX)}"
@@ -131,7 +132,7 @@ def origin(entry: Entry) -> str:
         since = "already in the main branch"
     elif entry.bug.undecided:
         since = "the comparison with the main branch is incomplete"
-    fix = "not seen in this night, fix not confirmed yet" if entry.unconfirmed else ""
+    fix = "not seen in this campaign, fix not confirmed yet" if entry.unconfirmed else ""
     return ", ".join(filter(None, (since, fix, entry.decision)))
 
 
@@ -142,9 +143,9 @@ def conditions(entry: Entry) -> str:
         settings = ", ".join(map("=".join, (found.options | found.tuning).items()))
         said = (", ".join(found.faults) or "no fault") + f", with {settings}" * bool(settings)
         said = cut(printable(said), TEXT_MAX)
-    if entry.is_provisional:
+    if entry.is_symptom:
         shared = f" Its runs share {said}." if found and found.words else ""
-        return f"Provisional: shrinking has not found out what it needs.{shared}"
+        return f"Only a symptom: shrinking has not found out what it needs.{shared}"
     rest = f" Only matched, not shrunk: {entry.matched:,} of {count(entry.jobs, 'job')}." * bool(
         entry.matched
     )
@@ -169,7 +170,7 @@ def markdown(s: Summary) -> str:
     if s.never:
         lines += [
             *([""] if lines[-1] else []),
-            f"Never happened in this night: {literal('; '.join(s.never))}.",
+            f"Never happened in this campaign: {literal('; '.join(s.never))}.",
         ]
     return "\n".join(lines).rstrip() + "\n"
 

@@ -1,4 +1,4 @@
-"""Writes the web pages of a campaign: one file for each night, and `index.html` for the latest one.
+"""Writes one web page for each campaign, and `index.html` for the latest one.
 
 They need no server and can be copied, for example as an artifact of a CI job.
 """
@@ -18,7 +18,7 @@ import msgspec
 from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign import reach, small_runs
 from sunder.harness.campaign.outcomes import exports, message
-from sunder.harness.campaign.outcomes.database import Bug, LongestOutage, Night, Outcomes, Row, run_name
+from sunder.harness.campaign.outcomes.database import Bug, Campaign, LongestOutage, Outcomes, Row, run_name
 from sunder.harness.campaign.outcomes.summary import (
     Counts,
     Entry,
@@ -36,7 +36,7 @@ from sunder.harness.results.report.parts import command_box, facts, format_messa
 from sunder.harness.results.report.why.section import list_unusual
 from sunder.harness.results.wording import count, join_items
 
-NIGHTS_MAX = 60
+CAMPAIGNS_MAX = 60
 RELOAD_SECONDS = 20
 CHART_WIDTH, CHART_HEIGHT = 420.0, 90.0
 JOBS_MAX = 20_000
@@ -51,21 +51,21 @@ _BAD = PRECEDENCE[:3]
 
 
 def write(folder: Path, s: Summary, outcomes: Outcomes, progress: str = "") -> None:
-    """Writes the pages of a night into the campaign's folder. Raises OSError if the disk is full.
+    """Writes the pages of a campaign into its folder. Raises OSError if the disk is full.
 
-    `progress` describes a night that is still running. If it is given, browsers reload the page automatically.
+    `progress` describes a campaign that is still running. If it is given, browsers reload the page automatically.
     """
-    nights = [night for night in outcomes.nights(NIGHTS_MAX) if night.id <= s.night.id]
-    tallies = {n.id: total(c for c in outcomes.counts(n) if c.mutant is None) for n in nights}
+    campaigns = [campaign for campaign in outcomes.campaigns(CAMPAIGNS_MAX) if campaign.id <= s.campaign.id]
+    tallies = {n.id: total(c for c in outcomes.counts(n) if c.mutant is None) for n in campaigns}
     page = lists.page(
-        f"{s.name}, night {s.night.id}",
+        f"{s.name}, campaign {s.campaign.id}",
         el("h1", message.state(s)),
         el("p", format_message(message.rest(s))),
         facts(
             {
-                "Started": s.night.started,
-                "Ended": None if progress else nights[-1].finished,
-                "Revision": s.night.revision,
+                "Started": s.campaign.started,
+                "Ended": None if progress else campaigns[-1].finished,
+                "Revision": s.campaign.revision,
             }
         ),
         el("p", "Running. ", progress, class_="note") if progress else None,
@@ -73,16 +73,16 @@ def write(folder: Path, s: Summary, outcomes: Outcomes, progress: str = "") -> N
         _render_data(s),
         _render_coverage(s),
         _outages(s),
-        _trend(nights, tallies, outcomes),
-        lists={"jobs": _jobs(outcomes, s), "nights": _nights(nights, tallies, outcomes)},
+        _trend(campaigns, tallies, outcomes),
+        lists={"jobs": _jobs(outcomes, s), "campaigns": _campaigns(campaigns, tallies, outcomes)},
         verdict=s.verdict,
         reload_seconds=RELOAD_SECONDS if progress else None,
     )
-    run_folder.write_files(folder, {file_of(s.night.id): page, lists.INDEX: page})
+    run_folder.write_files(folder, {file_of(s.campaign.id): page, lists.INDEX: page})
 
 
-def file_of(night: int) -> str:
-    return f"night-{night}.html"
+def file_of(campaign: int) -> str:
+    return f"campaign-{campaign}.html"
 
 
 def _bug(entry: Entry, title: str, folder: Path) -> Markup:
@@ -94,7 +94,7 @@ def _bug(entry: Entry, title: str, folder: Path) -> Markup:
     is_renamed = "/stale-read" in bug.id and bug.message.startswith("Lost write")
     links = [el("a", "Report", href=f"{quote(entry.run)}/{run_files.REPORT}")] if entry.run else []
     state = ", ".join(
-        filter(None, ("new" if entry.new else "", "provisional" * entry.is_provisional, entry.decision))
+        filter(None, ("new" if entry.new else "", "symptom" * entry.is_symptom, entry.decision))
     )
     if bug.run and small_runs.is_small(folder / bug.run):
         links += [Markup(" · "), el("a", "Regression test", href=f"{quote(bug.run)}/{small_runs.TEST}")]
@@ -111,7 +111,7 @@ def _bug(entry: Entry, title: str, folder: Path) -> Markup:
         facts(
             {
                 "Introduced by": _render_commit(bug, entry.commit_page),
-                "First seen": f"night {entry.since.id}, {entry.since.started[:10]}",
+                "First seen": f"campaign {entry.since.id}, {entry.since.started[:10]}",
                 "Smallest run": bug.events,
                 "Shows in": _to_jobs(f"{entry.jobs:,} of {count(entry.ran, 'job')}", f'bug:"{bug.id}"'),
                 "Id": ""
@@ -164,7 +164,7 @@ def _render_commit(bug: Bug, page: str | None) -> Markup | str:
 
 
 def _render_coverage(s: Summary) -> Markup:
-    """Returns the part of the page that says what the night tested."""
+    """Returns the part of the page that says what the campaign tested."""
     return el(
         "section",
         el("h2", "What was tested"),
@@ -198,7 +198,7 @@ def _render_coverage(s: Summary) -> Markup:
 
 
 def _render_reach(s: Summary) -> Markup | None:
-    """Returns a table that counts the night's faults, maintenance operations, points, settings and situations."""
+    """Returns a table that counts the campaign's faults, maintenance operations, points, settings and situations."""
     rows: list[dict[str, str]] = []
     named = [(*reach.split_name(situation), times) for situation, times in s.situations.items()]
     for kind, title in reach.KINDS.items():
@@ -213,7 +213,7 @@ def _render_reach(s: Summary) -> Markup | None:
                         [f"{name} ({times:,})" for name, times in order if times], REACHED_SHOWN
                     )
                     or "—",
-                    "Never happened in this night": f"{len(never):,} of {len(own):,} known points; later jobs prefer them"
+                    "Never happened in this campaign": f"{len(never):,} of {len(own):,} known points; later jobs prefer them"
                     if kind == reach.POINT and never
                     else "; ".join(never) or "—",
                 }
@@ -258,7 +258,7 @@ def _outages(s: Summary) -> Markup | None:
 
 
 def _render_data(s: Summary) -> Markup | None:
-    """Returns a table of what the night did to the data of each system, and draws the times of its rounds and members."""
+    """Returns a table of what the campaign did to the data of each system, and draws the times of its rounds and members."""
     longest: dict[str, list[Markup]] = {}
     for time in s.convergence:
         said = f"{'within' if time.agreed else 'not within'} {time.seconds:.3g} s"
@@ -317,103 +317,113 @@ def _draw_times(counted: tally.Tally, kind: str, noun: str, about: str) -> Itera
     yield picture(CHART_WIDTH, CHART_HEIGHT, lead, *shapes)
 
 
-def _convergence_charts(nights: Sequence[Night], outcomes: Outcomes) -> Iterator[Markup]:
+def _convergence_charts(campaigns: Sequence[Campaign], outcomes: Outcomes) -> Iterator[Markup]:
     """Yields a chart for each system, because a slow system would hide that a fast one has become slower."""
-    times = [{t.system: t.seconds for t in outcomes.convergence(night) if t.agreed} for night in nights]
-    for system in sorted({system for night in times for system in night}):
-        seconds = [night.get(system) for night in times]
+    times = [
+        {t.system: t.seconds for t in outcomes.convergence(campaign) if t.agreed} for campaign in campaigns
+    ]
+    for system in sorted({system for campaign in times for system in campaign}):
+        seconds = [campaign.get(system) for campaign in times]
         highest = max(each or 0 for each in seconds)
         yield from _chart(
-            f"The longest convergence time of {system} in each night. The highest column has {highest:.3g} s.",
-            nights,
+            f"The longest convergence time of {system} in each campaign. The highest column has {highest:.3g} s.",
+            campaigns,
             [[("outage", each or 0)] for each in seconds],
             ["not measured" if each is None else f"{each:.3g} s" for each in seconds],
         )
 
 
-def _trend(nights: Sequence[Night], tallies: Mapping[int, Counts], outcomes: Outcomes) -> Markup | None:
-    """Returns charts with a bar for each night. Returns None if there was only one night."""
-    if len(nights) < 2:
+def _trend(campaigns: Sequence[Campaign], tallies: Mapping[int, Counts], outcomes: Outcomes) -> Markup | None:
+    """Returns charts with a bar for each campaign. Returns None if there was only one campaign."""
+    if len(campaigns) < 2:
         return None
-    bad = [[(verdict, tallies[night.id].get(verdict, 0)) for verdict in _BAD] for night in nights]
+    bad = [[(verdict, tallies[campaign.id].get(verdict, 0)) for verdict in _BAD] for campaign in campaigns]
     most = max(sum(jobs for _, jobs in parts) for parts in bad)
-    down = [max((outage.seconds for outage in outcomes.outages(night)), default=0.0) for night in nights]
+    down = [
+        max((outage.seconds for outage in outcomes.outages(campaign)), default=0.0) for campaign in campaigns
+    ]
     return el(
         "section",
         el("h2", "Trend"),
         *_chart(
-            f"Jobs that did not pass, for each night. The highest column has {most:,}.",
-            nights,
+            f"Jobs that did not pass, for each campaign. The highest column has {most:,}.",
+            campaigns,
             bad,
-            [_words(tallies[night.id]) for night in nights],
+            [_words(tallies[campaign.id]) for campaign in campaigns],
         ),
         *_chart(
-            f"The longest outage of each night. The highest column has {max(down):.3g} s.",
-            nights,
+            f"The longest outage of each campaign. The highest column has {max(down):.3g} s.",
+            campaigns,
             [[("outage", seconds)] for seconds in down],
             [f"{seconds:.3g} s" for seconds in down],
         )
         if any(down)
         else (),
-        *_convergence_charts(nights, outcomes),
+        *_convergence_charts(campaigns, outcomes),
     )
 
 
 def _chart(
     lead: str,
-    nights: Sequence[Night],
+    campaigns: Sequence[Campaign],
     columns: Sequence[Sequence[tuple[str, float]]],
     words: Sequence[str],
 ) -> tuple[Markup, Markup]:
     """Returns a chart and its description.
 
-    `columns` has one column for each night. A column is a list of parts, each with its style and height. `words`
+    `columns` has one column for each campaign. A column is a list of parts, each with its style and height. `words`
     describes each column.
     """
-    step = CHART_WIDTH / len(nights)
+    step = CHART_WIDTH / len(campaigns)
     scale = CHART_HEIGHT / (max(sum(height for _, height in parts) for parts in columns) or 1)
     bars: list[Markup] = []
-    for i, (night, parts, said) in enumerate(zip(nights, columns, words, strict=True)):
-        title = f"night {night.id}, {night.started[:10]}: {said}"
+    for i, (campaign, parts, said) in enumerate(zip(campaigns, columns, words, strict=True)):
+        title = f"campaign {campaign.id}, {campaign.started[:10]}: {said}"
         place, y = {"x": i * step, "width": step * 0.8}, CHART_HEIGHT
         # A transparent rectangle makes the whole column a link, even if the bar is low.
         shapes = [el("rect", **place, y=0, height=CHART_HEIGHT, class_="background")]
         for style, height in parts:
             y -= scale * height
             shapes.append(el("rect", **place, y=y, height=scale * height, class_=style))
-        bars.append(el("a", el("title", title), *shapes, href=file_of(night.id), aria_label=title))
+        bars.append(el("a", el("title", title), *shapes, href=file_of(campaign.id), aria_label=title))
     return el("p", lead, class_="soft"), picture(CHART_WIDTH, CHART_HEIGHT, lead, *bars)
 
 
-def _nights(nights: Sequence[Night], tallies: Mapping[int, Counts], outcomes: Outcomes) -> lists.List:
-    bugs = outcomes.bugs_by_night()
+def _campaigns(
+    campaigns: Sequence[Campaign], tallies: Mapping[int, Counts], outcomes: Outcomes
+) -> lists.List:
+    bugs = outcomes.bugs_by_campaign()
     rows = [
         {
-            "id": f"night {night.id}",
-            "href": file_of(night.id),
-            "verdict": next(iter(tallies[night.id]), "unfinished"),
-            "night": night.id,
-            "started": night.started,
-            "result": _words(tallies[night.id]),
-            "revision": night.revision,
-            "bugs": bugs.get(night.id, []),
+            "id": f"campaign {campaign.id}",
+            "href": file_of(campaign.id),
+            "verdict": next(iter(tallies[campaign.id]), "unfinished"),
+            "campaign": campaign.id,
+            "started": campaign.started,
+            "result": _words(tallies[campaign.id]),
+            "revision": campaign.revision,
+            "bugs": bugs.get(campaign.id, []),
         }
-        for night in reversed(nights)
+        for campaign in reversed(campaigns)
     ]
     columns = {
         "verdict": "Verdict",
-        "night": "Night",
+        "campaign": "Campaign",
         "started": "Started (UTC)",
         "result": "Jobs",
         "revision": "Revision",
     }
     return lists.List(
-        title="All nights", lead="Select two nights to compare them.", columns=columns, rows=rows, folded=True
+        title="All campaigns",
+        lead="Select two campaigns to compare them.",
+        columns=columns,
+        rows=rows,
+        folded=True,
     )
 
 
 def _jobs(outcomes: Outcomes, s: Summary) -> lists.List:
-    rows = outcomes.rows(s.night, JOBS_MAX)
+    rows = outcomes.rows(s.campaign, JOBS_MAX)
     jobs = sum(each.jobs for each in s.counts)
 
     @cache

@@ -8,48 +8,15 @@ from typing import Annotated, Any
 
 import msgspec
 
+from sunder.harness.campaign.outcomes.upgrades import UPGRADES
 from sunder.harness.common.errors import UsageError
 from sunder.history.limits import describe_other_version
 
-VERSION = 9
-
-TALLY = """
--- What all jobs of a system did to its data, such as the number of lost writes.
-CREATE TABLE tally (
-    night INTEGER NOT NULL REFERENCES night(id),
-    system TEXT NOT NULL,
-    name TEXT NOT NULL,
-    count INTEGER NOT NULL,
-    PRIMARY KEY (night, system, name)
-) WITHOUT ROWID;
-"""
-
-OBLIGATIONS = """
--- How many valid jobs have met each obligation.
-CREATE TABLE proof (
-    night INTEGER NOT NULL REFERENCES night(id),
-    configuration INTEGER NOT NULL REFERENCES configuration(id),
-    obligation TEXT NOT NULL,
-    jobs INTEGER NOT NULL,
-    PRIMARY KEY (night, configuration, obligation)
-) WITHOUT ROWID;
-
--- The open obligations of an unknown job, if other seeds can prove all of them.
-CREATE TABLE gap (
-    night INTEGER NOT NULL REFERENCES night(id),
-    configuration INTEGER NOT NULL REFERENCES configuration(id),
-    seed INTEGER NOT NULL,
-    obligation TEXT NOT NULL,
-    PRIMARY KEY (night, configuration, seed, obligation)
-) WITHOUT ROWID;
-"""
-
-MISSING = {7: TALLY + OBLIGATIONS, 8: OBLIGATIONS}
-"""The tables that earlier versions lack."""
+VERSION = 10
 
 SCHEMA = f"""
 BEGIN IMMEDIATE;
-CREATE TABLE night (
+CREATE TABLE campaign (
     id INTEGER PRIMARY KEY,
     started TEXT NOT NULL,
     finished TEXT,
@@ -67,7 +34,7 @@ CREATE TABLE configuration (
     UNIQUE (digest, settings)
 );
 CREATE TABLE result (
-    night INTEGER NOT NULL REFERENCES night(id),
+    campaign INTEGER NOT NULL REFERENCES campaign(id),
     configuration INTEGER NOT NULL REFERENCES configuration(id),
     seed INTEGER NOT NULL,
     verdict TEXT NOT NULL,
@@ -80,65 +47,90 @@ CREATE TABLE result (
     error TEXT NOT NULL,
     again TEXT,
     cause TEXT,
-    PRIMARY KEY (night, configuration, seed)
+    PRIMARY KEY (campaign, configuration, seed)
 ) WITHOUT ROWID;
 
--- The failures of each job. `bug` is empty until the night's failures have been grouped.
+-- The failures of each job. `bug` is empty until the campaign's failures have been grouped.
 CREATE TABLE finding (
     fingerprint TEXT NOT NULL,
-    night INTEGER NOT NULL,
+    campaign INTEGER NOT NULL,
     configuration INTEGER NOT NULL,
     seed INTEGER NOT NULL,
     bug TEXT REFERENCES bug(id),
-    PRIMARY KEY (fingerprint, night, configuration, seed)
+    PRIMARY KEY (fingerprint, campaign, configuration, seed)
 ) WITHOUT ROWID;
-CREATE INDEX finding_of_job ON finding (night, configuration, seed);
-CREATE INDEX finding_of_bug ON finding (bug, night);
+CREATE INDEX finding_of_job ON finding (campaign, configuration, seed);
+CREATE INDEX finding_of_bug ON finding (bug, campaign);
 
--- `fixed` is the night in which the bug was gone.
+-- `fixed` is the campaign in which the bug was gone.
 CREATE TABLE bug (
     id TEXT PRIMARY KEY,
     about TEXT NOT NULL,
-    fixed INTEGER REFERENCES night(id)
+    fixed INTEGER REFERENCES campaign(id)
 ) WITHOUT ROWID;
 
 -- The systems with jobs that could not run, for example because a driver was missing.
 CREATE TABLE untested (
-    night INTEGER NOT NULL REFERENCES night(id),
+    campaign INTEGER NOT NULL REFERENCES campaign(id),
     system TEXT NOT NULL,
     reason TEXT NOT NULL,
-    PRIMARY KEY (night, system)
+    PRIMARY KEY (campaign, system)
 ) WITHOUT ROWID;
 
 -- The longest outage after each type of fault.
 CREATE TABLE outage (
-    night INTEGER NOT NULL REFERENCES night(id),
+    campaign INTEGER NOT NULL REFERENCES campaign(id),
     configuration INTEGER NOT NULL REFERENCES configuration(id),
     fault TEXT NOT NULL,
     seconds REAL NOT NULL,
     seed INTEGER NOT NULL,
-    PRIMARY KEY (night, configuration, fault)
+    PRIMARY KEY (campaign, configuration, fault)
 ) WITHOUT ROWID;
 
 -- The longest convergence time.
 CREATE TABLE convergence (
-    night INTEGER NOT NULL REFERENCES night(id),
+    campaign INTEGER NOT NULL REFERENCES campaign(id),
     configuration INTEGER NOT NULL REFERENCES configuration(id),
     agreed INTEGER NOT NULL,
     seconds REAL NOT NULL,
     seed INTEGER NOT NULL,
-    PRIMARY KEY (night, configuration, agreed)
+    PRIMARY KEY (campaign, configuration, agreed)
 ) WITHOUT ROWID;
 
--- Situations that should occur at least once in a night.
+-- Situations that should occur at least once in a campaign.
 CREATE TABLE situation (
-    night INTEGER NOT NULL REFERENCES night(id),
+    campaign INTEGER NOT NULL REFERENCES campaign(id),
     name TEXT NOT NULL,
     reached INTEGER NOT NULL,
-    PRIMARY KEY (night, name)
+    PRIMARY KEY (campaign, name)
 );
-{TALLY}
-{OBLIGATIONS}
+
+-- What all jobs of a system did to its data, such as the number of lost writes.
+CREATE TABLE tally (
+    campaign INTEGER NOT NULL REFERENCES campaign(id),
+    system TEXT NOT NULL,
+    name TEXT NOT NULL,
+    count INTEGER NOT NULL,
+    PRIMARY KEY (campaign, system, name)
+) WITHOUT ROWID;
+
+-- How many valid jobs have met each obligation.
+CREATE TABLE proof (
+    campaign INTEGER NOT NULL REFERENCES campaign(id),
+    configuration INTEGER NOT NULL REFERENCES configuration(id),
+    obligation TEXT NOT NULL,
+    jobs INTEGER NOT NULL,
+    PRIMARY KEY (campaign, configuration, obligation)
+) WITHOUT ROWID;
+
+-- The open obligations of an unknown job, if other seeds can prove all of them.
+CREATE TABLE gap (
+    campaign INTEGER NOT NULL REFERENCES campaign(id),
+    configuration INTEGER NOT NULL REFERENCES configuration(id),
+    seed INTEGER NOT NULL,
+    obligation TEXT NOT NULL,
+    PRIMARY KEY (campaign, configuration, seed, obligation)
+) WITHOUT ROWID;
 PRAGMA user_version = {VERSION};
 COMMIT;
 """
@@ -148,7 +140,7 @@ JOB = "CREATE TEMP VIEW job AS SELECT * FROM result r JOIN configuration c ON c.
 
 
 def prepare(connection: sqlite3.Connection, path: object) -> None:
-    """Creates the tables of a new database, and adds those that an earlier version lacks.
+    """Creates the tables of a new database, and upgrades those of an earlier version.
 
     Raises UsageError if another release of sunder created the database, or if it has views or triggers, because a
     malicious view could make a query run forever.
@@ -156,16 +148,15 @@ def prepare(connection: sqlite3.Connection, path: object) -> None:
     if connection.execute("PRAGMA user_version").fetchone() == (0,):
         connection.executescript(SCHEMA)
     (version,) = connection.execute("PRAGMA user_version").fetchone()
-    if version not in (*MISSING, VERSION):
+    if version not in (*UPGRADES, VERSION):
         raise UsageError(f"{path}: {describe_other_version(version, VERSION)}, or move the file away")
     if connection.execute("SELECT 1 FROM sqlite_master WHERE type IN ('view', 'trigger')").fetchone():
         raise UsageError(
             f"{path} is not a campaign's database, because it has views or triggers: move it away"
         )
     if version != VERSION:
-        connection.executescript(
-            f"BEGIN IMMEDIATE; {MISSING[version]} PRAGMA user_version = {VERSION}; COMMIT;"
-        )
+        steps = "".join(UPGRADES[each] for each in range(version, VERSION))
+        connection.executescript(f"BEGIN IMMEDIATE; {steps} PRAGMA user_version = {VERSION}; COMMIT;")
     connection.execute(JOB)
 
 

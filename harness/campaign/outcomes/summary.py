@@ -1,4 +1,4 @@
-"""Summarises a night: which bugs it showed, and what it tested."""
+"""Summarises a campaign: which bugs it showed, and what it tested."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.outcomes.database import (
     MISSED,
     Bug,
+    Campaign,
     Count,
     Finding,
     LongestConvergence,
     LongestOutage,
-    Night,
     Outcomes,
     Row,
     run_name,
@@ -47,12 +47,12 @@ Counts = dict[Valid, int]
 
 BUILDS_MAX = 20
 
-NIGHT = "night"
-"""The kind of the obligations that say what a night must test."""
+CAMPAIGN = "campaign"
+"""The kind of the obligations that say what a campaign must test."""
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
-    """A bug and its results in one night.
+    """A bug and its results in one campaign.
 
     `shown` maps each affected configuration to the number of its jobs that showed the bug. `ran` is the number of all
     jobs with these configurations.
@@ -68,10 +68,10 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     ran: int = 0
     matched: int = 0
     """The number of its jobs that only resemble the bug: neither shrinking nor a stack trace has identified them."""
-    since: Night
+    since: Campaign
     new: bool
     accepted: bool = False
-    """Whether the night can pass despite this bug, because the bug is muted or known, or because the main branch has it
+    """Whether the campaign can pass despite this bug, because the bug is muted or known, or because the main branch has it
     too."""
     kinds: tuple[str, ...] = ()
     """The kinds of failures that a decision about it accepts."""
@@ -96,15 +96,15 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.note}{'' if self.note.covers(options_of(self.shown)) else ' only with other options'}"
 
     @property
-    def is_provisional(self) -> bool:
+    def is_symptom(self) -> bool:
         """Whether neither shrinking nor a commit has identified the bug."""
         is_known = self.bug.is_final or self.bug.commit or self.bug.id.startswith(MISSED)
         return not is_known and self.verdict is not Valid.HARNESS_ERROR
 
     @property
     def may_be_several(self) -> bool:
-        """Whether the failures of a provisional card appear in several configurations."""
-        return self.is_provisional and len(self.shown) > 1
+        """Whether the failures of a symptom appear in several configurations."""
+        return self.is_symptom and len(self.shown) > 1
 
     @property
     def unconfirmed(self) -> bool:
@@ -113,14 +113,14 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Summary(msgspec.Struct, frozen=True, kw_only=True):
-    """The summary of a night. `left` is the number of jobs without a result."""
+    """The summary of a campaign. `left` is the number of jobs without a result."""
 
     name: str
-    night: Night
+    campaign: Campaign
     entries: tuple[Entry, ...]
-    """The open bugs. Those that make the night fail come first."""
+    """The open bugs. Those that make the campaign fail come first."""
     gone: tuple[Bug, ...]
-    """The bugs that were marked as fixed during this night."""
+    """The bugs that were marked as fixed during this campaign."""
     counts: tuple[Count, ...]
     left: int
     not_run: tuple[str, ...]
@@ -128,7 +128,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     untested: dict[str, str]
     """The systems with jobs that could not run, each with the reason."""
     omitted: tuple[str, ...] = ()
-    """The workloads that the night has left out on purpose."""
+    """The workloads that the campaign has left out on purpose."""
     outages: tuple[LongestOutage, ...]
     """The longest outage for each system and type of fault."""
     convergence: tuple[LongestConvergence, ...]
@@ -137,14 +137,14 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     undecided: Mapping[str, str] = MappingProxyType({})
     """The configurations with an unknown job that the other jobs do not make up for, each with its seed and reason."""
     situations: Mapping[str, int] = MappingProxyType({})
-    """The situations that should occur at least once in a night, and how often each did (harness/campaign/reach.py)."""
+    """The situations that should occur at least once in a campaign, and how often each did (harness/campaign/reach.py)."""
     settings: Mapping[str, Settings] = MappingProxyType({})
-    """Maps the digest of each configuration to its settings as the user chose them for this night, including paths and
+    """Maps the digest of each configuration to its settings as the user chose them for this campaign, including paths and
     hosts."""
 
     @property
     def never(self) -> list[str]:
-        """The situations that did not occur. No night can strike all points, so these are left out."""
+        """The situations that did not occur. No campaign can strike all points, so these are left out."""
         missed = (name for name, times in self.situations.items() if not times)
         return [name for name in missed if reach.split_name(name)[0] != reach.POINT]
 
@@ -155,12 +155,12 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def red(self) -> list[Entry]:
-        """The bugs that make the night fail, because they are not `accepted`."""
+        """The bugs that make the campaign fail, because they are not `accepted`."""
         return [entry for entry in self.entries if not entry.accepted]
 
     @property
     def waived(self) -> list[str]:
-        """What the user has waived in any configuration of the night."""
+        """What the user has waived in any configuration of the campaign."""
         found: list[str] = []
         for each in self.settings.values():
             found += [
@@ -197,8 +197,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def changed(self) -> bool:
-        """Whether a bug appeared or disappeared since the previous night. Always true for the first night."""
-        return self.night.id == 1 or bool(self.gone) or any(entry.new for entry in self.red)
+        """Whether a bug appeared or disappeared since the previous campaign. Always true for the first campaign."""
+        return self.campaign.id == 1 or bool(self.gone) or any(entry.new for entry in self.red)
 
     @property
     def exit_code(self) -> int:
@@ -211,9 +211,9 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def verdict(self) -> Valid:
-        """The verdict of the whole night. The function that decides a run decides it too."""
+        """The verdict of the whole campaign. The function that decides a run decides it too."""
         proofs = [*self._prove_tests()]
-        checks = [Verdict(checker=NIGHT, valid=Valid.VALID, proofs=tuple(proofs))]
+        checks = [Verdict(checker=CAMPAIGN, valid=Valid.VALID, proofs=tuple(proofs))]
         checks += [Verdict(checker=f"bug {n}", valid=entry.verdict) for n, entry in enumerate(self.red)]
         checks += [Verdict(checker=HARNESS, valid=Valid.HARNESS_ERROR) for _ in self.untested]
         if not self.entries:  # if the disk was full, failures were not grouped into bugs
@@ -222,21 +222,23 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         return decide((), checks).verdict
 
     def _prove_tests(self) -> Iterator[Proof]:
-        """A night must test each configuration, reach each fault, and find each planted bug."""
+        """A campaign must test each configuration, reach each fault, and find each planted bug."""
         judged = Counter(dict.fromkeys(self.not_run, 0))
         for each in self.counts:
             if each.mutant is None:
                 judged[each.label] += each.jobs * (each.verdict in (Valid.VALID, Valid.INVALID))
         for label, jobs in judged.items():
-            name, reason = f"{NIGHT}:{label}", self.undecided.get(label)
+            name, reason = f"{CAMPAIGN}:{label}", self.undecided.get(label)
             yield mark_unmet(name, reason) if reason else mark_met(name, "it was tested", Scope(jobs, "jobs"))
         for bug, counts in self.planted.items():
-            if self.left or Valid.INVALID in counts:  # otherwise, it is among the bugs of the night
-                yield mark_met(f"{NIGHT}:{bug}", "it was found", Scope(counts.get(Valid.INVALID, 0), "jobs"))
+            if self.left or Valid.INVALID in counts:  # otherwise, it is among the bugs of the campaign
+                yield mark_met(
+                    f"{CAMPAIGN}:{bug}", "it was found", Scope(counts.get(Valid.INVALID, 0), "jobs")
+                )
         for situation in self.unreached:
-            yield mark_unmet(f"{NIGHT}:{situation}", "no job reached it")
+            yield mark_unmet(f"{CAMPAIGN}:{situation}", "no job reached it")
         if self.is_masked:
-            yield mark_unmet(f"{NIGHT}:branch", "bugs of the main branch may hide new ones")
+            yield mark_unmet(f"{CAMPAIGN}:branch", "bugs of the main branch may hide new ones")
 
 
 def total(counts: Iterable[Count]) -> Counts:
@@ -250,7 +252,7 @@ def total(counts: Iterable[Count]) -> Counts:
 def summarise(
     folder: Path,
     outcomes: Outcomes,
-    night: Night,
+    campaign: Campaign,
     *,
     notes: Mapping[str, Note] = MappingProxyType({}),
     left: int = 0,
@@ -258,19 +260,19 @@ def summarise(
     omitted: tuple[str, ...] = (),
     forge: str = "",
 ) -> Summary:
-    """Summarises a night. `folder` is the campaign's folder.
+    """Summarises a campaign, whose files are in `folder`.
 
-    `left` is the number of jobs without a result. `planned` has one job of each configuration that the night should test.
+    `left` is the number of jobs without a result. `planned` has one job of each configuration that the campaign should test.
     `forge` is the address of the web page of the tested repository.
     """
     planned = [*planned]
     settings = {job.digest: job.settings for job in planned}
-    counts = tuple(outcomes.counts(night))
-    untested = outcomes.find_untested_systems(night)
-    day = date.fromisoformat(night.started[:10])
+    counts = tuple(outcomes.counts(campaign))
+    untested = outcomes.find_untested_systems(campaign)
+    day = date.fromisoformat(campaign.started[:10])
 
     final = outcomes.list_final_bugs()
-    findings = outcomes.findings(night)
+    findings = outcomes.findings(campaign)
     identified = _count_identified(folder, findings)
 
     def entry(bug: Bug) -> Entry:
@@ -278,7 +280,7 @@ def summarise(
         if bug.run is not None and not (folder / bug.run).is_dir():
             bug = msgspec.structs.replace(bug, run=None)
         since, example = outcomes.since(bug), outcomes.example(bug)
-        shown, ran = outcomes.frequency(bug, night)
+        shown, ran = outcomes.frequency(bug, campaign)
         note = notes.get(note_id := _find_note(bug, notes, final) or "", Note())
         kinds = bug.fingerprints or (bug.failure,)
         if any(_shows_lost_write(folder, each) for each in findings if each.bug == bug.id):
@@ -303,7 +305,7 @@ def summarise(
             matched=sum(shown.values()) - identified[bug.id] if example.verdict is Valid.INVALID else 0,
             builds=_describe_builds(folder / run) if run else (),
             since=since,
-            new=since.id == night.id,
+            new=since.id == campaign.id,
             accepted=note.accepts(day, options_of(shown)) or bug.inherited,
             kinds=kinds,
             note=note,
@@ -314,25 +316,25 @@ def summarise(
             command=command + (loading(plugins_of(folder / run)) if run else ""),
         )
 
-    entries = [entry(bug) for bug in outcomes.bugs(night).values()]
+    entries = [entry(bug) for bug in outcomes.bugs(campaign).values()]
     tested = {count.label for count in counts}
     return Summary(
         name=folder.name,
-        night=night,
+        campaign=campaign,
         entries=tuple(
             sorted(entries, key=lambda e: (e.accepted, PRECEDENCE.index(e.verdict), not e.new, -e.jobs))
         ),
-        gone=tuple(outcomes.find_fixed_bugs(night)),
+        gone=tuple(outcomes.find_fixed_bugs(campaign)),
         counts=counts,
         left=left,
         not_run=tuple(sorted({job.label for job in planned} - tested)),
         untested=untested,
         omitted=omitted,
-        outages=tuple(outcomes.outages(night)),
-        convergence=tuple(outcomes.convergence(night)),
-        tallies=outcomes.tallies(night),
-        undecided=outcomes.explain_open_jobs(night),
-        situations=outcomes.list_situations(night),
+        outages=tuple(outcomes.outages(campaign)),
+        convergence=tuple(outcomes.convergence(campaign)),
+        tallies=outcomes.tallies(campaign),
+        undecided=outcomes.explain_open_jobs(campaign),
+        situations=outcomes.list_situations(campaign),
         settings=settings,
     )
 
@@ -354,7 +356,7 @@ def _count_identified(folder: Path, findings: Iterable[Finding]) -> Counter[str 
 def _find_note(bug: Bug, notes: Mapping[str, Note], final: Sequence[Bug]) -> str | None:
     """Returns the id under which a bug has its note. `final` has all final bugs, the oldest first.
 
-    The id of a provisional card is only a fingerprint, as all ids once were. Its note passes to one final bug: the first
+    The id of a symptom is only a fingerprint, as all ids once were. Its note passes to one final bug: the first
     that fits. From then on, other failures with this fingerprint are other bugs.
     """
 
@@ -381,7 +383,7 @@ def _find_note(bug: Bug, notes: Mapping[str, Note], final: Sequence[Bug]) -> str
             return name
         if fingerprint in notes and find_heir(fingerprint) == bug.id:
             return fingerprint
-    # The night may have had no time to shrink a bug that only the notes know, for example in a new checkout.
+    # The campaign may have had no time to shrink a bug that only the notes know, for example in a new checkout.
     for name, note in () if bug.is_final else notes.items():
         if (
             note.conditions
@@ -432,7 +434,7 @@ def plugins_of(run: Path) -> Iterable[str]:
 def settings_of(row: Row, chosen: Mapping[str, Settings]) -> Settings:
     """Returns the settings of a job.
 
-    `chosen` maps the digests of this night's configurations to the settings that the user chose. For other
+    `chosen` maps the digests of this campaign's configurations to the settings that the user chose. For other
     configurations, returns the settings from the database, but without paths and hosts, because a stranger may have
     written the database.
     """

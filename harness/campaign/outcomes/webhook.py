@@ -1,4 +1,4 @@
-"""Posts the summary of a night to a URL. A failure of the webhook never changes the night's result."""
+"""Posts the summary of a campaign to a URL. A failure of the webhook never changes the campaign's result."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from sunder.harness.common.errors import UsageError
 
 VARIABLE = "SUNDER_WEBHOOK"
 WHEN = ("always", "change", "failure")
-"""When to post the summary: after every night (`always`), only if the result differs from the previous night (`change`),
+"""When to post the summary: after every campaign (`always`), only if the result differs from the previous one (`change`),
 or only if the exit code is not 0 (`failure`)."""
 
 RETRIES = 2

@@ -25,9 +25,9 @@ from sunder.harness.config.project.file import read_project
 @with_plugins
 @option("--assign owner", "assign these bugs to this person", "PERSON")
 @option(
-    "--known-until", "do not fail nights because of these bugs until this day, such as 2027-01-31", "DATE"
+    "--known-until", "do not fail campaigns because of these bugs until this day, such as 2027-01-31", "DATE"
 )
-@option("--mute mutes", "never fail nights because of these bugs")
+@option("--mute mutes", "never fail campaigns because of these bugs")
 @option("--clear clears", "forget all decisions about these bugs")
 @option("--runs", "directory for run folders", "DIRECTORY", default="runs")
 def bugs(
@@ -52,9 +52,9 @@ def bugs(
     until = day_of(known_until) if known_until is not None else None
     if file and place.find_file() and not (file.suffix or file.is_file() or (runs / file).exists()):
         file, names = None, (str(file), *names)  # it is the id of a bug
-    campaign, notes_file = find_campaign(file, runs)
+    folder, notes_file = find_campaign(file, runs)
     decided = notes.read(notes_file)
-    entries = open_bugs(campaign, decided)
+    entries = open_bugs(folder, decided)
     if not names:
         flags = {"--assign": owner, "--known-until": until, "--mute": mutes, "--clear": clears}
         if changes := [name for name, value in flags.items() if value]:
@@ -68,7 +68,7 @@ def bugs(
                 screen.out(f"  {about}")
             screen.out(f"  {entry.command}")
         if not entries:
-            screen.note(f"no bug is open in {campaign}")
+            screen.note(f"no bug is open in {folder}")
         return exits.VALID
     shown = {entry.bug.id: entry for entry in entries}
     known = {*decided, *shown}
@@ -102,7 +102,8 @@ def find_campaign(file: Path | None, runs: Path) -> tuple[Path, Path]:
     if path := place.find_file():
         project = read_project(path)
         own = [
-            str(projects.read_header(project, each).name) for each in (projects.NIGHT, projects.PULL_REQUEST)
+            str(projects.read_header(project, each).name)
+            for each in (projects.NIGHTLY, projects.PULL_REQUEST)
         ]
         if file is None or str(file) in own:
             runs = runs if (runs / (file or own[0])).is_dir() else Path(str(project)).parent / runs
@@ -114,13 +115,13 @@ def find_campaign(file: Path | None, runs: Path) -> tuple[Path, Path]:
     return runs / config.checked_name(name, str(file)), notes.file_for(file)
 
 
-def open_bugs(campaign: Path, decided: dict[str, notes.Note]) -> tuple[summary.Entry, ...]:
-    """Returns the bugs of the latest night. Returns nothing if no night has run here."""
-    if not (campaign / DATABASE).is_file():
+def open_bugs(folder: Path, decided: dict[str, notes.Note]) -> tuple[summary.Entry, ...]:
+    """Returns the bugs of the latest campaign. Returns nothing if none has run here."""
+    if not (folder / DATABASE).is_file():
         return ()
-    with open_outcomes(campaign / DATABASE) as outcomes:
-        night = outcomes.last()
-        return summary.summarise(campaign, outcomes, night, notes=decided).entries if night else ()
+    with open_outcomes(folder / DATABASE) as outcomes:
+        campaign = outcomes.last()
+        return summary.summarise(folder, outcomes, campaign, notes=decided).entries if campaign else ()
 
 
 def day_of(text: str) -> date:

@@ -1,4 +1,4 @@
-"""`sunder campaign`: runs all jobs of a campaign, and summarises the night."""
+"""`sunder campaign`: runs all jobs of a campaign, and summarises them."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ LISTED_MAX = 10
 
 PAGE_SECONDS = 20.0
 PAGE_SHARE = 0.02
-"""While a night runs, updating its web page takes at most this share of the time. The page is updated at most once
+"""While a campaign runs, updating its web page takes at most this share of the time. The page is updated at most once
 every PAGE_SECONDS."""
 
 
@@ -73,7 +73,7 @@ every PAGE_SECONDS."""
 )
 @option(
     "--versions",
-    "environment variable that selects the database's version, and all versions, oldest first; nights test the last version",
+    "environment variable that selects the database's version, and all versions, oldest first; campaigns test the last version",
     "NAME=OLD,...,NEW",
 )
 @option(
@@ -86,8 +86,8 @@ every PAGE_SECONDS."""
     "for pull requests: fail only for bugs that this branch or commit, such as origin/main, does not have",
     "REVISION",
 )
-@option("--plant", "plant this known bug in the built-in store, to see what a red night looks like", "BUG")
-@option("--resume", "continue the last night where it stopped")
+@option("--plant", "plant this known bug in the built-in store, to see what a red campaign looks like", "BUG")
+@option("--resume", "continue the last campaign where it stopped")
 @option("--dry-run", "list the jobs and run nothing")
 def campaign(
     file: Path | None,
@@ -107,7 +107,7 @@ def campaign(
     dry_run: bool,
     **own: Any,
 ) -> int:
-    """Search for bugs for a night, or check a pull request.
+    """Search for bugs overnight, or check a pull request.
 
     Tests the database of sunder.yaml, or that of --system. sunder chooses workloads, faults and settings, unless a campaign
     FILE lists them. At the end, failures are shrunk and grouped into bugs.
@@ -119,7 +119,7 @@ def campaign(
         sunder campaign nightly.yaml --resume
     """
     project = None if file or client else loading.find_project(system, has_input=dry_run, named=plugin_names)
-    section = projects.PULL_REQUEST if since else projects.NIGHT
+    section = projects.PULL_REQUEST if since else projects.NIGHTLY
     check_subject(file, project.name if project else system, client, world)
     if cluster is not None and workers is not None:
         raise UsageError(
@@ -127,7 +127,7 @@ def campaign(
         )
     releases = parse_releases(versions) if versions is not None else None
     if releases is not None:
-        os.environ[releases.variable] = releases.names[-1]  # nights test the last version
+        os.environ[releases.variable] = releases.names[-1]  # campaigns test the last version
     address = webhook_url if webhook_url is not None else os.environ.get(webhook.VARIABLE)
     began = time.monotonic()
     header = projects.read_header(project, section) if project else file and config.read_header(file)
@@ -198,10 +198,10 @@ def campaign(
             "--resume",
         ]
     )
-    return run_night(plan, cluster, releases, base, resuming, resume=resume)
+    return run_campaign(plan, cluster, releases, base, resuming, resume=resume)
 
 
-def run_night(
+def run_campaign(
     plan: config.Plan,
     cluster: str | None,
     releases: Releases | None,
@@ -210,18 +210,18 @@ def run_night(
     *,
     resume: bool,
 ) -> int:
-    """Runs the jobs, reports the bugs, and returns the exit code. `resuming` is the command that continues the night."""
+    """Runs the jobs, reports the bugs, and returns the exit code. `resuming` is the command that continues the campaign."""
     with (
         clusters.connect_machines(cluster, screen.note) as machines,
         closing(
-            campaigns.Campaign(
+            campaigns.RunningCampaign(
                 plan, resume=resume, run_jobs=machines.run_jobs, compares=bool(base or releases)
             )
         ) as running,
         freeze_code(revision()),
     ):
-        was_reported = running.night.finished is not None and (plan.folder / exports.JSON).is_file()
-        earlier = conclusion.summarise_night(running) if was_reported else None
+        was_reported = running.campaign.finished is not None and (plan.folder / exports.JSON).is_file()
+        earlier = conclusion.summarise_campaign(running) if was_reported else None
         goes_on = earlier is not None and any(
             entry.unconfirmed or conclusion.lacks_commit(running, releases, entry)
             for entry in earlier.entries
@@ -239,7 +239,7 @@ def run_night(
             lost = running.unsaved
             last = [exits.OF[lost.verdict]] if lost is not None and lost.job.settings.mutant is None else []
             return exits.worst([code, exits.HARNESS_ERROR, *last])
-        if running.left and not plan.shares:  # otherwise, the budget is meant to end the night
+        if running.left and not plan.shares:  # otherwise, the budget is meant to end the campaign
             screen.note(f"the budget is spent; {running.left} jobs were not run: continue with `{resuming}`")
         elif running.untested:
             screen.note(f"to test {', '.join(running.untested)} after all, continue with `{resuming}`")
@@ -259,7 +259,7 @@ def check_subject(file: Path | None, system: str | None, client: Path | None, wo
 
 
 def list_jobs(plan: config.Plan) -> None:
-    """Prints what a night would run."""
+    """Prints what a campaign would run."""
     if plan.repository is not None:
         screen.out(f"build: {plan.repository.build}")
     jobs = plan.jobs(int(time.time()))
@@ -295,7 +295,7 @@ def build(
     end = inf if limit is None else time.monotonic() + config.budget_of(limit)
     folder = Path(runs or Settings().runs) / str(header.name)
     screen.note(f"building {repository.revision()}: {repository.build}")
-    # Don't replace the programs of a night that is still running.
+    # Don't replace the programs of a campaign that is still running.
     with campaigns.lock(folder) if folder.is_dir() else nullcontext():
         try:
             repository.run_build(go_on=lambda: time.monotonic() < end)
@@ -309,7 +309,7 @@ def build(
         except UNUSABLE as problem:
             screen.note(f"in a clean clone, {explain(problem)}")
             screen.note(
-                "the night goes on, but it can name no guilty commit: commit all files that the build needs"
+                "the campaign goes on, but it can name no guilty commit: commit all files that the build needs"
             )
 
 
@@ -324,25 +324,25 @@ def find_branch_point(plan: config.Plan, since: str) -> str:
     )
 
 
-def announce(running: campaigns.Campaign, *, resume: bool, goes_on: bool) -> None:
+def announce(running: campaigns.RunningCampaign, *, resume: bool, goes_on: bool) -> None:
     """Prints how many jobs will run, and notes about anything unusual.
 
-    If no job is left to run, `goes_on` says whether the night's bugs are checked again.
+    If no job is left to run, `goes_on` says whether the campaign's bugs are checked again.
     """
-    plan, night = running.plan, running.night
+    plan, number = running.plan, running.campaign.id
     amount = f"{running.left} of {running.total} jobs to run"
     if plan.shares and plan.budget_seconds:
         amount = f"searching for {screen.duration(plan.budget_seconds)}"
-    screen.note(f"{plan.name}, night {night.id}: {amount}; results go to {plan.folder / campaigns.DATABASE}")
+    screen.note(f"{plan.name}, campaign {number}: {amount}; results go to {plan.folder / campaigns.DATABASE}")
     if resume and running.is_new:
-        screen.note(f"--resume found no earlier night in {plan.folder}, so this command starts a new night")
+        screen.note(f"--resume found no earlier campaign in {plan.folder}, so this command starts a new one")
     elif goes_on and not running.left:
-        screen.note(f"night {night.id} has run all its jobs: checking its bugs again")
+        screen.note(f"campaign {number} has run all its jobs: checking its bugs again")
     elif resume and not running.left:
-        screen.note(f"night {night.id} is complete: leave out --resume to start a new night")
+        screen.note(f"campaign {number} is complete: leave out --resume to start a new one")
 
 
-def follow(running: campaigns.Campaign) -> bool:
+def follow(running: campaigns.RunningCampaign) -> bool:
     """Runs the jobs and prints failures as they occur. Returns True if the user interrupted the command."""
     next_page, reported = 0.0, set[tuple[str, tuple[str, ...]]]()
 
@@ -377,7 +377,7 @@ def follow(running: campaigns.Campaign) -> bool:
 
 
 def conclude(
-    running: campaigns.Campaign,
+    running: campaigns.RunningCampaign,
     machines: clusters.Machines,
     releases: Releases | None,
     since: str,
@@ -385,9 +385,9 @@ def conclude(
     *,
     traces: bool,
 ) -> int:
-    """Writes and prints the summary of the night so far. Returns the exit code.
+    """Writes and prints the summary of the campaign so far. Returns the exit code.
 
-    `earlier` is the summary that an earlier command has reported for this night, if any. If `traces`, first uses
+    `earlier` is the summary that an earlier command has reported for this campaign, if any. If `traces`, first uses
     `machines` to find the commits that introduced the bugs.
     """
     has_ended = running.finish()
@@ -395,22 +395,22 @@ def conclude(
     if traces and not running.broken_off:
         conclusion.trace_bugs(running, machines, releases, since)
         if has_ended and not running.broken_off:
-            running.finish()  # the night ends after its search
-    night = conclusion.summarise_night(running)
+            running.finish()  # the campaign ends after its search
+    summarised = conclusion.summarise_campaign(running)
     if running.is_late() and any(
-        conclusion.lacks_commit(running, releases, entry) for entry in night.entries
+        conclusion.lacks_commit(running, releases, entry) for entry in summarised.entries
     ):
         screen.note(
             "the budget is spent, so some bugs are not traced to a commit yet: `--resume` continues the search"
         )
-    if any(entry.unconfirmed for entry in night.entries):
+    if any(entry.unconfirmed for entry in summarised.entries):
         screen.note(
             "some bugs did not appear again, but that may be chance: "
             "`--resume` repeats their shrunk runs, or else runs more jobs, to confirm the fixes"
         )
-    conclusion.write_summaries(running, night, earlier)
-    screen.prose(f"{screen.verdict(night.verdict)}  {message.text(night)}")
-    for entry in night.entries[:LISTED_MAX]:
+    conclusion.write_summaries(running, summarised, earlier)
+    screen.prose(f"{screen.verdict(summarised.verdict)}  {message.text(summarised)}")
+    for entry in summarised.entries[:LISTED_MAX]:
         screen.out(f"    {message.title(entry.bug)} ({message.origin(entry)})")
         screen.prose(f"      {message.example(entry.bug)}")
         if about := message.conditions(entry):
@@ -419,5 +419,5 @@ def conclude(
         for each in entry.builds if since else ():
             screen.prose(f"      {each}")
     screen.out(f"page     {plan.folder / lists.INDEX}")
-    conclusion.notify(plan, night, earlier)
-    return night.exit_code
+    conclusion.notify(plan, summarised, earlier)
+    return summarised.exit_code

@@ -240,7 +240,7 @@ def _check_nodes(project: ProjectFile, base: type[Database]) -> None:
 
 
 def _check_variables(project: ProjectFile) -> None:
-    """Refuses unknown variables. Also refuses an option that nothing uses, because nights would seem to vary it."""
+    """Refuses unknown variables. Also refuses an option that nothing uses, because campaigns would seem to vary it."""
     content = project.content
     options = [name.upper() for name in content.options]
     everything = (*OF_NODE, *OF_CLUSTER, *options)

@@ -68,7 +68,7 @@ class Content(msgspec.Struct, frozen=True, kw_only=True):
     diagnostics: dict[str, Any] = {}
 
     defaults: dict[str, Any] = {}
-    night: dict[str, Any] = {}
+    nightly: dict[str, Any] = {}
     pull_request: dict[str, Any] = {}
 
 
@@ -201,7 +201,7 @@ def _explain_unknown(key: str) -> str:
         name.removesuffix("_seconds"): section for section, part in SECTIONS.items() for name in vars(part)
     }
     places |= dict.fromkeys(list_options(), "defaults") | dict.fromkeys(
-        ("budget", "seeds", "nemeses"), "night"
+        ("budget", "seeds", "nemeses"), "nightly"
     )
     if key in places:
         return f"`{key}` belongs below `{places[key]}`: write `{places[key]}: {{{key}: ...}}`"

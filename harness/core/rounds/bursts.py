@@ -99,7 +99,7 @@ class Bursts:
                 await self._await(lambda _: nemesis.has_struck)
             nemesis.lag_ns = self._now_ns() - step.time
         await self._await(lambda _: not self._requests)
-        if self._now_ns() > self._session.test.time_ns:  # slow faults must not use up the night
+        if self._now_ns() > self._session.test.time_ns:  # slow faults must not use up the campaign
             nemesis.drop_later_rounds()
 
     def serve(self) -> None:

@@ -108,7 +108,7 @@ class Deployment(Part):
     nodes_max: int | None = None
     """The largest number of nodes that form a cluster. It is 1 for a server without replication."""
     sizes: tuple[int, ...] = ()
-    """The numbers of nodes that nights choose from. By default, they are 1, 3 and 5."""
+    """The numbers of nodes that campaigns choose from. By default, they are 1, 3 and 5."""
     start_order: str = "together"
     """How the nodes start: `together`, `first-alone` (the others start when the first node accepts clients), or
     `one-by-one`. For a compose file, use `depends_on`."""

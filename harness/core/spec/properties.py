@@ -59,7 +59,7 @@ def always(method: Callable[..., Any] | None = None, *, grows: bool = False) -> 
 def sometimes(method: Callable[..., Any]) -> Any:
     """Marks a method of the client that returns whether something has happened, such as the installation of a snapshot.
 
-    The reports of runs and nights list what never happened, because such cases were not tested.
+    The reports of runs and campaigns list what never happened, because such cases were not tested.
     """
     return _mark_method("sometimes", method)
 

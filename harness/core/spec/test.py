@@ -83,7 +83,7 @@ class Test:
     """The number of rounds into which `time_seconds` is divided. 1 is a classic Jepsen test, which examines the cluster only
     at its end. With 0, most bursts of faults are a round of their own."""
     dense: bool = False
-    """Whether faults are short and overlap, and clients send their requests in bursts around them, as in a night."""
+    """Whether faults are short and overlap, and clients send their requests in bursts around them, as in a campaign."""
     points: Sequence[str] = ()
     """The points that faults at random points prefer, such as `wal.*`."""
     creeping_rot: bool = False

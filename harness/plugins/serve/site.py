@@ -93,7 +93,7 @@ class Site:
                 summary = limits.read_stored_file(self.root / folder / "summary.md").decode()
                 first = f"{read_change_time(self.root / folder / 'summary.md')[:10]}: {summary.partition(chr(10))[0].removeprefix('# ')}"
             except (OSError, UnicodeDecodeError):
-                first = f"{folder}: no night has ended yet"
+                first = f"{folder}: no campaign has ended yet"
             items.append(el("li", el("a", first, href=f"{quote(folder)}/")))
         return join(el("h2", "Campaigns"), el("ul", *items)) if items else None
 

@@ -34,7 +34,7 @@ OF_SESSION = re.compile(
 def list_variables() -> dict[str, str]:
     """Returns the environment of hooks and clients. Even its size affects a run, because it moves objects in memory."""
     kept = {name: value for name, value in os.environ.items() if not OF_SESSION.match(name)}
-    # A night puts its copy of sunder on this path. The replay of a job has none.
+    # A campaign puts its copy of sunder on this path. The replay of a job has none.
     paths = [
         each
         for each in kept.pop("PYTHONPATH", "").split(os.pathsep)

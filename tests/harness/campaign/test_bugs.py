@@ -1,4 +1,4 @@
-"""Each bug has one entry, which shows who introduced it, in which nights it appeared, and what people decided about it."""
+"""Each bug has one entry, which shows who introduced it, in which campaigns it appeared, and what people decided about it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from sunder.harness.campaign import repository as repositories
 from sunder.harness.campaign.campaign import DATABASE
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import exports, junit, message, summary
-from sunder.harness.campaign.outcomes.database import Bug, Commit, Night, Outcomes
+from sunder.harness.campaign.outcomes.database import Bug, Campaign, Commit, Outcomes
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.repository import Checkout, own_repositories
 from sunder.harness.campaign.versions import Cause, Releases, Search, Versions
@@ -303,7 +303,7 @@ def test_a_run_is_repeated_only_on_hosts_that_the_user_chose(tmp_path: Path) -> 
     assert [each.own for each in builds] == [{}, {"hosts": "theirs.yaml"}]
 
 
-def test_a_run_of_an_old_release_is_repeated_on_that_of_the_night(tmp_path: Path) -> None:
+def test_a_run_of_an_old_release_is_repeated_on_that_of_the_campaign(tmp_path: Path) -> None:
     small_run(run := tmp_path / "run")
     settings = encode_settings(resolve({"seed": 1, "system": "etcd"})) | {"options": {"release": "old"}}
     (run / run_files.SETTINGS).write_bytes(msgspec.json.encode(settings))
@@ -344,29 +344,29 @@ def test_the_search_for_a_version_ends_with_the_budget(tmp_path: Path) -> None:
     assert Releases("DB", ("1.0", "1.1")).cause(run, Search(go_on=lambda: False)) == versions.UNKNOWN
 
 
-# Nights
+# Campaigns
 
 
-class Nights:
-    """Stores nights of a campaign. Their jobs fail with the bugs that the test chooses."""
+class Campaigns:
+    """Stores campaigns in one folder. Their jobs fail with the bugs that the test chooses."""
 
     def __init__(self, folder: Path, outcomes: Outcomes) -> None:
         self.folder = folder
         self.outcomes = outcomes
 
     def run(self, *jobs: tuple[str, ...] | None, **search: Any) -> summary.Summary:
-        """Runs a night. Each of the `jobs` lists the fingerprints of its failures, or is None if it has no verdict. Writes a
+        """Runs a campaign. Each of the `jobs` lists the fingerprints of its failures, or is None if it has no verdict. Writes a
         small run for each failure.
 
         `search` has the fields of `grouping.Search`, such as `since`.
         """
-        night = self.outcomes.begin(
-            f"2026-01-{len(self.outcomes.nights()) + 1:02d}T00:00:00Z", "aaa", len(jobs)
+        campaign = self.outcomes.begin(
+            f"2026-01-{len(self.outcomes.campaigns()) + 1:02d}T00:00:00Z", "aaa", len(jobs)
         )
         for seed, fingerprints in enumerate(jobs, 1):
-            folder = self.folder / "cart" / f"{night.id}-{seed}"
+            folder = self.folder / "cart" / f"{campaign.id}-{seed}"
             for fingerprint in fingerprints or ():
-                if fingerprint != TRACE:  # the night had no time to shrink it
+                if fingerprint != TRACE:  # the campaign had no time to shrink it
                     small_run(small_runs.folder_of(folder, fingerprint))
                 (folder / run_files.SETTINGS).write_bytes(
                     msgspec.json.encode(encode_settings(resolve({"seed": seed})))
@@ -381,13 +381,15 @@ class Nights:
                 fingerprints=fingerprints or (),
                 path=str(folder) if fingerprints else None,
             )
-            self.outcomes.record(night, FinishedJob(Job(resolve({"seed": seed})), answer))
-        grouping.group(self.outcomes, night, self.folder, Search(repositories=own_repositories(), **search))
-        grouping.group_alike(self.outcomes, night)  # as the command does before each summary
-        return self.summary(night)
+            self.outcomes.record(campaign, FinishedJob(Job(resolve({"seed": seed})), answer))
+        grouping.group(
+            self.outcomes, campaign, self.folder, Search(repositories=own_repositories(), **search)
+        )
+        grouping.group_alike(self.outcomes, campaign)  # as the command does before each summary
+        return self.summary(campaign)
 
-    def summary(self, night: Night) -> summary.Summary:
-        return summary.summarise(self.folder, self.outcomes, night)
+    def summary(self, campaign: Campaign) -> summary.Summary:
+        return summary.summarise(self.folder, self.outcomes, campaign)
 
 
 def small_run(folder: Path) -> None:
@@ -409,11 +411,11 @@ def small_run(folder: Path) -> None:
 
 
 @pytest.fixture
-def nights(tmp_path: Path, repository: Repository) -> Iterator[Nights]:
+def campaigns(tmp_path: Path, repository: Repository) -> Iterator[Campaigns]:
     folder = tmp_path / "nightly"
     folder.mkdir()
     with closing(Outcomes(folder / DATABASE)) as outcomes:
-        yield Nights(folder, outcomes)
+        yield Campaigns(folder, outcomes)
 
 
 def named(bugs: summary.Summary) -> dict[str, tuple[int, bool]]:
@@ -422,28 +424,30 @@ def named(bugs: summary.Summary) -> dict[str, tuple[int, bool]]:
 
 
 def test_a_bug_whose_small_run_was_removed_is_repeated_by_its_job(
-    repository: Repository, nights: Nights
+    repository: Repository, campaigns: Campaigns
 ) -> None:
     repository.commit("Simplify hints", add="lost_writes-lost")
-    [entry] = nights.run((LOST,)).entries
+    [entry] = campaigns.run((LOST,)).entries
     assert entry.command.startswith("sunder replay ")
-    shutil.rmtree(nights.folder / "cart")
-    [entry] = nights.summary(nights.outcomes.nights()[0]).entries
+    shutil.rmtree(campaigns.folder / "cart")
+    [entry] = campaigns.summary(campaigns.outcomes.campaigns()[0]).entries
     assert entry.command.startswith("sunder run ")
 
 
 @pytest.mark.parametrize("run", ["/srv/theirs", "../theirs"])
-def test_a_bug_names_no_run_outside_the_folder_of_the_campaign(nights: Nights, run: str) -> None:
-    night = nights.outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
+def test_a_bug_names_no_run_outside_the_folder_of_the_campaign(campaigns: Campaigns, run: str) -> None:
+    campaign = campaigns.outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
     answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,))
-    nights.outcomes.record(night, FinishedJob(Job(resolve({"seed": 1})), answer))
-    nights.outcomes.assign(night, Bug(id=LOST, message="lost", run=run), nights.outcomes.findings(night))
-    assert nights.outcomes.bugs(night)[LOST].run is None
+    campaigns.outcomes.record(campaign, FinishedJob(Job(resolve({"seed": 1})), answer))
+    campaigns.outcomes.assign(
+        campaign, Bug(id=LOST, message="lost", run=run), campaigns.outcomes.findings(campaign)
+    )
+    assert campaigns.outcomes.bugs(campaign)[LOST].run is None
 
 
 @pytest.mark.slow
-def test_three_nights_show_three_bugs_and_then_one(repository: Repository, nights: Nights) -> None:
-    assert nights.run((), ()).entries == ()
+def test_three_campaigns_show_three_bugs_and_then_one(repository: Repository, campaigns: Campaigns) -> None:
+    assert campaigns.run((), ()).entries == ()
     files = {name: name.replace("/", "-") for name in (LOST, DIVERGED, "siblings/unresolved", "causal/cycle")}
     one = repository.commit("Simplify hints", add=files[LOST])
     # This bug is reported by two checkers.
@@ -451,24 +455,26 @@ def test_three_nights_show_three_bugs_and_then_one(repository: Repository, night
     two = repository.commit("Merge clocks sooner", add=files[DIVERGED])
     repository.commit("Explain clocks")
     three = repository.commit("Store one clock", add=files["siblings/unresolved"])
-    second = nights.run((LOST,), (LOST, DIVERGED), ("causal/cycle",), ("siblings/unresolved",), ())
+    second = campaigns.run((LOST,), (LOST, DIVERGED), ("causal/cycle",), ("siblings/unresolved",), ())
     assert named(second) == {one: (2, True), two: (2, True), three: (1, True)}
     assert second.exit_code == 1
     assert message.state(second) == "nightly shows 3 bugs, all of them new."
     (repository.folder / files["causal/cycle"]).unlink()
     repository.commit("Mend clocks", remove=files[DIVERGED])
     repository.commit("Store all clocks", remove=files["siblings/unresolved"])
-    third = nights.run((LOST,), (), (), (), ())
+    third = campaigns.run((LOST,), (), (), (), ())
     assert named(third) == {one: (1, False)}
     assert {bug.id for bug in third.gone} == {two, three}
     assert message.text(third) == (
         f"nightly shows 1 bug, which is not new. To fix: Lost_writes-lost (since {one} by Bea)."
-        f" Fixed since the last night: {', '.join(f'{message.title(bug)} ({bug.id})' for bug in third.gone)};"
+        f" Fixed since the last campaign: {', '.join(f'{message.title(bug)} ({bug.id})' for bug in third.gone)};"
         " 4 of 5 jobs passed."
     )
 
 
-def test_an_interrupted_search_keeps_the_causes_that_it_found(repository: Repository, nights: Nights) -> None:
+def test_an_interrupted_search_keeps_the_causes_that_it_found(
+    repository: Repository, campaigns: Campaigns
+) -> None:
     guilty = repository.commit("Merge clocks sooner", add="convergence-diverged")
     repository.commit("Simplify hints", add="lost_writes-lost")
 
@@ -477,17 +483,17 @@ def test_an_interrupted_search_keeps_the_causes_that_it_found(repository: Reposi
             raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        nights.run((LOST,), (DIVERGED,), tell=interrupt)
-    assert [*nights.outcomes.bugs(nights.outcomes.nights()[0])] == [guilty]
+        campaigns.run((LOST,), (DIVERGED,), tell=interrupt)
+    assert [*campaigns.outcomes.bugs(campaigns.outcomes.campaigns()[0])] == [guilty]
 
 
 @pytest.mark.slow
-def test_each_cause_of_a_failure_has_all_its_jobs(repository: Repository, nights: Nights) -> None:
+def test_each_cause_of_a_failure_has_all_its_jobs(repository: Repository, campaigns: Campaigns) -> None:
     one = repository.commit("Simplify hints", add="lost_writes-lost-hint")
     two = repository.commit("Simplify reads", add="lost_writes-lost-read")
-    assert named(nights.run((LOST,), (LOST,), (LOST,), ())) == {one: (3, True), two: (3, True)}
+    assert named(campaigns.run((LOST,), (LOST,), (LOST,), ())) == {one: (3, True), two: (3, True)}
     repository.commit("Mend hints", remove="lost_writes-lost-hint")
-    assert named(nights.run((LOST,), ()))[two] == (1, False)
+    assert named(campaigns.run((LOST,), ()))[two] == (1, False)
 
 
 @pytest.mark.slow
@@ -495,7 +501,7 @@ def test_each_cause_of_a_failure_has_all_its_jobs(repository: Repository, nights
 @pytest.mark.parametrize("hidden", [LOST, DIVERGED])
 def test_a_bug_is_found_behind_another_one(
     repository: Repository,
-    nights: Nights,
+    campaigns: Campaigns,
     monkeypatch: pytest.MonkeyPatch,
     hidden: str,
     job: tuple[str, ...] | None,
@@ -528,12 +534,12 @@ def test_a_bug_is_found_behind_another_one(
             yield FinishedJob(job[0], answer)
 
     fail_at_rate(monkeypatch, repeats)
-    found = nights.run((LOST,), job, run_jobs=run_jobs)
+    found = campaigns.run((LOST,), job, run_jobs=run_jobs)
     assert named(found) == {first: (shown, True), second: (2, True)}
-    assert all((nights.folder / (entry.bug.run or "")).is_dir() for entry in found.entries)
+    assert all((campaigns.folder / (entry.bug.run or "")).is_dir() for entry in found.entries)
 
 
-def test_jobs_run_only_once_without_the_same_commit(repository: Repository, nights: Nights) -> None:
+def test_jobs_run_only_once_without_the_same_commit(repository: Repository, campaigns: Campaigns) -> None:
     """The job fails even without the guilty commit, but the search finds only this commit again."""
     guilty = repository.commit("Simplify hints", add="lost_writes-lost")
     ran: list[Path] = []
@@ -546,7 +552,7 @@ def test_jobs_run_only_once_without_the_same_commit(repository: Repository, nigh
             answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,), path=str(folder))
             yield FinishedJob(job[0], answer)
 
-    assert named(nights.run((LOST,), run_jobs=run_jobs)) == {guilty: (1, True)}
+    assert named(campaigns.run((LOST,), run_jobs=run_jobs)) == {guilty: (1, True)}
     assert len(ran) == 1
 
 
@@ -554,7 +560,7 @@ def test_jobs_run_only_once_without_the_same_commit(repository: Repository, nigh
     ("passes", "jobs", "disappears"), [(True, 3, True), (False, 3, False), (True, 1, False)]
 )
 def test_a_failure_that_could_not_be_shrunk_disappears_with_the_bug_that_caused_it(
-    repository: Repository, nights: Nights, passes: bool, jobs: int, disappears: bool
+    repository: Repository, campaigns: Campaigns, passes: bool, jobs: int, disappears: bool
 ) -> None:
     """A single job may pass by chance."""
     guilty = repository.commit("Simplify hints", add="lost_writes-lost")
@@ -564,13 +570,13 @@ def test_a_failure_that_could_not_be_shrunk_disappears_with_the_bug_that_caused_
             verdict = Valid.VALID if passes else Valid.UNKNOWN
             yield FinishedJob(job[0], Result(verdict=verdict, message=""))
 
-    found = named(nights.run(*[(LOST, UNSHRUNK)] * jobs, run_jobs=run_jobs))
+    found = named(campaigns.run(*[(LOST, UNSHRUNK)] * jobs, run_jobs=run_jobs))
     assert found.keys() == ({guilty} if disappears else {guilty, UNSHRUNK})
 
 
 @pytest.mark.parametrize("verdict", [Valid.VALID, Valid.UNKNOWN])
 def test_a_stack_trace_joins_a_guilty_commit_only_if_it_is_gone_without_it(
-    repository: Repository, nights: Nights, verdict: Valid
+    repository: Repository, campaigns: Campaigns, verdict: Valid
 ) -> None:
     guilty = repository.commit("Simplify hints", add="lost_writes-lost")
 
@@ -578,26 +584,26 @@ def test_a_stack_trace_joins_a_guilty_commit_only_if_it_is_gone_without_it(
         while job := queue.take(()):
             yield FinishedJob(job[0], Result(verdict=verdict, message=""))
 
-    found = named(nights.run(*[(LOST, TRACE)] * 3, run_jobs=run_jobs))
+    found = named(campaigns.run(*[(LOST, TRACE)] * 3, run_jobs=run_jobs))
     assert found.keys() == ({guilty} if verdict is Valid.VALID else {guilty, TRACE})
 
 
 def test_a_bug_that_no_job_shows_stays_open_while_its_small_run_fails(
-    repository: Repository, nights: Nights
+    repository: Repository, campaigns: Campaigns
 ) -> None:
     guilty = repository.commit("Simplify hints", add="lost_writes-lost")
-    nights.run((LOST,), ())
-    assert named(nights.run((), ())) == {guilty: (0, False)}
+    campaigns.run((LOST,), ())
+    assert named(campaigns.run((), ())) == {guilty: (0, False)}
     repository.commit("Mend hints", remove="lost_writes-lost")
-    assert nights.run((), ()).entries == ()
-    assert nights.run((), ()).gone == ()
+    assert campaigns.run((), ()).entries == ()
+    assert campaigns.run((), ()).gone == ()
 
 
 def test_a_bug_without_time_to_confirm_its_fix_is_not_shown_as_seen(
-    repository: Repository, nights: Nights, monkeypatch: pytest.MonkeyPatch
+    repository: Repository, campaigns: Campaigns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     repository.commit("Simplify hints", add="lost_writes-lost")
-    nights.run((LOST,), ())
+    campaigns.run((LOST,), ())
     repository.commit("Mend hints", remove="lost_writes-lost")
 
     def too_late(*_: object, **_more: object) -> None:
@@ -605,31 +611,33 @@ def test_a_bug_without_time_to_confirm_its_fix_is_not_shown_as_seen(
 
     with monkeypatch.context() as late:
         fail_at_rate(late, too_late)
-        second = nights.run((), ())
+        second = campaigns.run((), ())
     assert message.text(second) == (
-        "nightly shows no new bug. Not seen in this night, but not yet confirmed as fixed: Lost_writes-lost;"
+        "nightly shows no new bug. Not seen in this campaign, but not yet confirmed as fixed: Lost_writes-lost;"
         " 2 of 2 jobs passed."
     )
     assert "fix not confirmed yet" in message.markdown(second)
-    assert len(nights.run((), ()).gone) == 1
+    assert len(campaigns.run((), ()).gone) == 1
 
 
-def test_a_branch_fails_only_for_the_bugs_that_it_brought(repository: Repository, nights: Nights) -> None:
+def test_a_branch_fails_only_for_the_bugs_that_it_brought(
+    repository: Repository, campaigns: Campaigns
+) -> None:
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
     repository.git("checkout", "--quiet", "-b", "feature")
-    assert nights.run((LOST,), (), since=main).exit_code == 0
+    assert campaigns.run((LOST,), (), since=main).exit_code == 0
     guilty = repository.commit("Merge clocks sooner", add="convergence-diverged")
-    found = nights.run((LOST,), (DIVERGED,), since=main)
+    found = campaigns.run((LOST,), (DIVERGED,), since=main)
     assert [(entry.bug.id, entry.accepted) for entry in found.entries] == [(guilty, False), (LOST, True)]
     assert found.exit_code == 1
 
 
 def test_the_summary_shows_why_the_main_branch_could_not_be_compared(
-    repository: Repository, nights: Nights
+    repository: Repository, campaigns: Campaigns
 ) -> None:
     main = repository.commit("Break the build", add="broken")
     repository.commit("Simplify hints", add="lost_writes-lost", remove="broken")
-    found = nights.run((LOST,), (), since=main)
+    found = campaigns.run((LOST,), (), since=main)
     assert found.exit_code == 2
     assert f"commit {main}: no attempt gave a verdict; attempt 1: error" in message.markdown(found)
 
@@ -646,7 +654,7 @@ def test_a_branch_is_compared_with_the_commit_where_it_began(repository: Reposit
 
 
 def test_a_branch_answers_for_the_failures_of_its_checkers(
-    repository: Repository, nights: Nights, monkeypatch: pytest.MonkeyPatch
+    repository: Repository, campaigns: Campaigns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With a changed checker, even the store of the main branch fails."""
     main = repository.commit("A good main branch", add="other")
@@ -657,36 +665,38 @@ def test_a_branch_answers_for_the_failures_of_its_checkers(
         return Rate(20 * (old is None or (Path(old) / run.name).exists()), 20)
 
     fail_at_rate(monkeypatch, repeats)
-    assert nights.run((LOST,), since=main).exit_code == 1
+    assert campaigns.run((LOST,), since=main).exit_code == 1
 
 
 @pytest.mark.slow
 def test_a_failure_of_a_branch_does_not_join_a_bug_of_the_main_branch(
-    repository: Repository, nights: Nights
+    repository: Repository, campaigns: Campaigns
 ) -> None:
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
     repository.commit("Merge clocks sooner", add="convergence-diverged")
     (repository.folder / "convergence-diverged").write_text("later changes build on it")
     repository.commit("Use the new clocks")  # so the guilty commit cannot be taken out
-    found = nights.run((LOST, DIVERGED), (LOST,), since=main)
+    found = campaigns.run((LOST, DIVERGED), (LOST,), since=main)
     assert [(entry.bug.id, entry.accepted) for entry in found.entries] == [(DIVERGED, False), (LOST, True)]
     assert found.exit_code == 1
 
 
-def test_a_branch_is_not_valid_if_old_bugs_fail_every_job(repository: Repository, nights: Nights) -> None:
+def test_a_branch_is_not_valid_if_old_bugs_fail_every_job(
+    repository: Repository, campaigns: Campaigns
+) -> None:
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
-    found = nights.run((LOST,), (LOST,), since=main)
+    found = campaigns.run((LOST,), (LOST,), since=main)
     assert found.exit_code == 2
     assert "0 of 2 jobs passed; bugs of the main branch may hide new ones" in message.text(found)
 
 
-def test_a_branch_is_undecided_if_the_time_runs_out(repository: Repository, nights: Nights) -> None:
+def test_a_branch_is_undecided_if_the_time_runs_out(repository: Repository, campaigns: Campaigns) -> None:
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
     repository.commit("A harmless change", add="other")
-    found = nights.run((LOST,), (), since=main, go_on=lambda: False)
+    found = campaigns.run((LOST,), (), since=main, go_on=lambda: False)
     assert found.exit_code == 2
     assert message.text(found).startswith("nightly shows 1 bug that may come from the main branch.")
-    assert nights.run((LOST,), (), since=main).exit_code == 0
+    assert campaigns.run((LOST,), (), since=main).exit_code == 0
 
 
 def jobs_that_fail(failures: Callable[[Path, int], tuple[str, ...]]) -> Any:
@@ -712,7 +722,7 @@ def jobs_that_fail(failures: Callable[[Path, int], tuple[str, ...]]) -> Any:
 
 @pytest.mark.parametrize(("failing", "code"), [(3, 0), (19, 1)])
 def test_a_branch_must_not_make_an_old_failure_more_frequent(
-    repository: Repository, nights: Nights, failing: int, code: int
+    repository: Repository, campaigns: Campaigns, failing: int, code: int
 ) -> None:
     """The shrunk runs show only the old bug, which fails with other seeds on the main branch."""
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
@@ -720,7 +730,7 @@ def test_a_branch_must_not_make_an_old_failure_more_frequent(
         lambda tree, seed: (LOST,) * (seed > 17 and (tree / "lost_writes-lost").exists())
     )
     jobs = [(LOST,) * (seed < failing) for seed in range(20)]
-    assert nights.run(*jobs, since=main, run_jobs=run_jobs).exit_code == code
+    assert campaigns.run(*jobs, since=main, run_jobs=run_jobs).exit_code == code
 
 
 @pytest.mark.parametrize(
@@ -728,7 +738,7 @@ def test_a_branch_must_not_make_an_old_failure_more_frequent(
 )
 def test_a_failure_without_a_shrunk_run_is_compared_by_its_jobs(
     repository: Repository,
-    nights: Nights,
+    campaigns: Campaigns,
     monkeypatch: pytest.MonkeyPatch,
     jobs: int,
     on_main: tuple[str, ...],
@@ -740,17 +750,17 @@ def test_a_failure_without_a_shrunk_run_is_compared_by_its_jobs(
     run_jobs = jobs_that_fail(
         lambda tree, seed: on_main * (seed <= jobs and (tree / "lost_writes-lost").exists())
     )
-    assert nights.run(*[(LOST, DIVERGED)] * jobs, (), since=main, run_jobs=run_jobs).exit_code == code
+    assert campaigns.run(*[(LOST, DIVERGED)] * jobs, (), since=main, run_jobs=run_jobs).exit_code == code
 
 
 def test_a_new_bug_is_not_named_after_an_old_one_in_the_same_jobs(
-    repository: Repository, nights: Nights, monkeypatch: pytest.MonkeyPatch
+    repository: Repository, campaigns: Campaigns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
     showing = small_runs.showing
     monkeypatch.setattr(small_runs, "showing", lambda job: {LOST: showing(job)[LOST]} if showing(job) else {})
     run_jobs = jobs_that_fail(lambda tree, _: (LOST,) * (tree / "lost_writes-lost").exists())
-    found = nights.run(*[(DIVERGED, LOST)] * 6, since=main, run_jobs=run_jobs)
+    found = campaigns.run(*[(DIVERGED, LOST)] * 6, since=main, run_jobs=run_jobs)
     assert [(entry.bug.failure, entry.accepted) for entry in found.entries] == [
         (DIVERGED, False),
         (LOST, True),
@@ -759,7 +769,7 @@ def test_a_new_bug_is_not_named_after_an_old_one_in_the_same_jobs(
 
 @pytest.mark.slow
 def test_a_new_bug_is_found_behind_an_old_one_with_the_same_failure(
-    repository: Repository, nights: Nights, monkeypatch: pytest.MonkeyPatch
+    repository: Repository, campaigns: Campaigns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     main = repository.commit("Simplify hints", add="hint")
     guilty = repository.commit("Simplify reads", add="read")
@@ -772,36 +782,38 @@ def test_a_new_bug_is_found_behind_an_old_one_with_the_same_failure(
     run_jobs = jobs_that_fail(
         lambda tree, _: (LOST,) * ((tree / "hint").exists() or (tree / "read").exists())
     )
-    found = nights.run((LOST,), (LOST,), since=main, run_jobs=run_jobs)
+    found = campaigns.run((LOST,), (LOST,), since=main, run_jobs=run_jobs)
     assert (found.exit_code, [entry.bug.id for entry in found.red]) == (1, [guilty])
 
 
-def test_only_nights_with_since_accept_the_bugs_of_the_main_branch(
-    repository: Repository, nights: Nights
+def test_only_campaigns_with_since_accept_the_bugs_of_the_main_branch(
+    repository: Repository, campaigns: Campaigns
 ) -> None:
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
     (repository.folder / "lost_writes-lost").write_text("later changes build on it")
     repository.commit("Use it")
-    assert nights.run((LOST,), (), since=main).exit_code == 0
-    assert nights.run((), ()).exit_code == 1
+    assert campaigns.run((LOST,), (), since=main).exit_code == 0
+    assert campaigns.run((), ()).exit_code == 1
 
 
 @pytest.mark.parametrize("file", [run_files.SCHEDULE, run_files.RESULTS])
 def test_a_damaged_small_run_does_not_cost_the_summary(
-    repository: Repository, nights: Nights, file: str
+    repository: Repository, campaigns: Campaigns, file: str
 ) -> None:
     repository.commit("Simplify hints", add="lost_writes-lost")
-    night = nights.outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
-    small_run(folder := small_runs.folder_of(nights.folder / "cart" / "1", LOST))
+    campaign = campaigns.outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
+    small_run(folder := small_runs.folder_of(campaigns.folder / "cart" / "1", LOST))
     (folder / file).write_text("{}")
     answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,), path="cart/1")
-    nights.outcomes.record(night, FinishedJob(Job(resolve({"seed": 1})), answer))
-    grouping.group(nights.outcomes, night, nights.folder, Search(repositories=own_repositories()))
-    assert [entry.bug.id for entry in nights.summary(night).entries] == [LOST]
+    campaigns.outcomes.record(campaign, FinishedJob(Job(resolve({"seed": 1})), answer))
+    grouping.group(campaigns.outcomes, campaign, campaigns.folder, Search(repositories=own_repositories()))
+    assert [entry.bug.id for entry in campaigns.summary(campaign).entries] == [LOST]
 
 
 @pytest.mark.slow
-def test_a_bug_is_named_after_its_worst_failure_in_all_jobs(repository: Repository, nights: Nights) -> None:
+def test_a_bug_is_named_after_its_worst_failure_in_all_jobs(
+    repository: Repository, campaigns: Campaigns
+) -> None:
     stale, diverged, lost = "sessions/stale-read", "convergence/diverged", "lost_writes/vanished"
     for failure in (stale, diverged):
         (repository.folder / failure.replace("/", "-")).write_text("")
@@ -809,54 +821,56 @@ def test_a_bug_is_named_after_its_worst_failure_in_all_jobs(repository: Reposito
     titles = [
         message.title(entry.bug)
         for jobs in ([(stale,)], [(stale,), (lost, stale), (stale,)], [(diverged,)])
-        for entry in nights.run(*jobs).entries
+        for entry in campaigns.run(*jobs).entries
     ]
     assert titles == ["Sessions-stale-read", "Lost_writes-vanished", "Lost_writes-vanished"]
-    found = nights.summary(nights.outcomes.nights()[-1])
+    found = campaigns.summary(campaigns.outcomes.campaigns()[-1])
     assert [bug["title"] for bug in exports.body(found, "")["bugs"]] == titles[-1:]
     assert f'bug="{guilty}",title="Lost_writes-vanished"}} 1' in exports.metrics(found)
     assert f"Lost_writes-vanished ({guilty})" in junit.xml(found)
 
 
-def test_a_failure_that_was_not_shrunk_can_name_its_bug(repository: Repository, nights: Nights) -> None:
+def test_a_failure_that_was_not_shrunk_can_name_its_bug(repository: Repository, campaigns: Campaigns) -> None:
     repository.commit("Merge clocks sooner", add="convergence-diverged")
-    night = nights.outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
-    small_run(nights.folder / "cart" / "1" / "convergence-diverged")
+    campaign = campaigns.outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
+    small_run(campaigns.folder / "cart" / "1" / "convergence-diverged")
     answer = Result(
         verdict=Valid.INVALID,
         message="invalid: lost_writes: Lost write: `put 7`; also invalid: convergence",
         fingerprints=("lost_writes/vanished", DIVERGED),
         path="cart/1",
     )
-    nights.outcomes.record(night, FinishedJob(Job(resolve({"seed": 1})), answer))
-    grouping.group(nights.outcomes, night, nights.folder, Search(repositories=own_repositories()))
-    [entry] = nights.summary(night).entries
+    campaigns.outcomes.record(campaign, FinishedJob(Job(resolve({"seed": 1})), answer))
+    grouping.group(campaigns.outcomes, campaign, campaigns.folder, Search(repositories=own_repositories()))
+    [entry] = campaigns.summary(campaign).entries
     assert message.title(entry.bug) == "Lost write"
 
 
-def test_failures_that_were_not_shrunk_join_the_usual_bug(repository: Repository, nights: Nights) -> None:
+def test_failures_that_were_not_shrunk_join_the_usual_bug(
+    repository: Repository, campaigns: Campaigns
+) -> None:
     guilty = repository.commit("Simplify hints", add="lost_writes-lost")
-    night = nights.outcomes.begin("2026-01-01T00:00:00Z", "aaa", 3)
-    small_run(nights.folder / "cart" / "1" / "lost_writes-lost")
+    campaign = campaigns.outcomes.begin("2026-01-01T00:00:00Z", "aaa", 3)
+    small_run(campaigns.folder / "cart" / "1" / "lost_writes-lost")
     for seed, (folder, fingerprints) in enumerate(
         [("cart/1", (LOST, DIVERGED)), (None, (LOST,)), (None, ("staleness/old/redis",))], 1
     ):
         answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=fingerprints, path=folder)
-        nights.outcomes.record(night, FinishedJob(Job(resolve({"seed": seed})), answer))
-    grouping.group(nights.outcomes, night, nights.folder, Search(repositories=own_repositories()))
-    assert named(nights.summary(night)) == {guilty: (2, True), "staleness/old/redis": (1, True)}
+        campaigns.outcomes.record(campaign, FinishedJob(Job(resolve({"seed": seed})), answer))
+    grouping.group(campaigns.outcomes, campaign, campaigns.folder, Search(repositories=own_repositories()))
+    assert named(campaigns.summary(campaign)) == {guilty: (2, True), "staleness/old/redis": (1, True)}
 
 
 # Decisions
 
 
 @pytest.fixture
-def red(repository: Repository, nights: Nights, monkeypatch: pytest.MonkeyPatch) -> str:
-    """Stores a night that found a bug, and creates its campaign file in the working directory. Returns the commit that
+def red(repository: Repository, campaigns: Campaigns, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Stores a campaign that found a bug, and creates its campaign file in the working directory. Returns the commit that
     introduced the bug."""
     guilty = repository.commit("Simplify hints", add="lost_writes-lost")
-    nights.run((LOST,), ())
-    monkeypatch.chdir(nights.folder.parent)
+    campaigns.run((LOST,), ())
+    monkeypatch.chdir(campaigns.folder.parent)
     Path("nightly.yaml").write_text("seeds: 2\n")
     return guilty
 
@@ -871,12 +885,12 @@ def red(repository: Repository, nights: Nights, monkeypatch: pytest.MonkeyPatch)
     ],
 )
 def test_a_bug_can_be_assigned_accepted_and_muted(
-    red: str, nights: Nights, words: list[str], code: int
+    red: str, campaigns: Campaigns, words: list[str], code: int
 ) -> None:
     def exit_code() -> int:
-        (night,) = nights.outcomes.nights()
+        (campaign,) = campaigns.outcomes.campaigns()
         decided = notes.read(notes.file_for(Path("nightly.yaml")))
-        s = summary.summarise(nights.folder, nights.outcomes, night, notes=decided)
+        s = summary.summarise(campaigns.folder, campaigns.outcomes, campaign, notes=decided)
         assert f'failures="{s.exit_code}"' in junit.xml(s)
         return s.exit_code
 

@@ -1,4 +1,4 @@
-"""Tests campaigns: the file, worker processes, nights that stop and continue, and summaries."""
+"""Tests campaigns: the file, worker processes, stopping and resuming, and summaries."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ import fake_runner
 import msgspec
 import pytest
 from commands import printed, refused
-from small_nights import campaign, plan, run_night
+from small_campaigns import campaign, plan, run_campaign
 from waiting import wait_for
 
 import sunder
@@ -27,7 +27,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import campaign as campaigns
 from sunder.harness.campaign import config, grouping, small_runs
 from sunder.harness.campaign import pool as jobs_of
-from sunder.harness.campaign.campaign import Campaign
+from sunder.harness.campaign.campaign import RunningCampaign
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import junit, message, summary
@@ -66,10 +66,10 @@ def verdicts(results: list[FinishedJob]) -> dict[int | None, Valid]:
 
 def whole_summary(plan: Plan, *, left: int = 0) -> summary.Summary:
     with closing(Outcomes(plan.folder / campaigns.DATABASE)) as outcomes:
-        night = outcomes.last()
-        assert night is not None
-        grouping.group_alike(outcomes, night, complete=left == 0)
-        return summary.summarise(plan.folder, outcomes, night, left=left)
+        begun = outcomes.last()
+        assert begun is not None
+        grouping.group_alike(outcomes, begun, complete=left == 0)
+        return summary.summarise(plan.folder, outcomes, begun, left=left)
 
 
 # The file
@@ -103,7 +103,7 @@ def test_options_from_several_places_are_merged_by_name() -> None:
 
 
 def own_options(given: str, **content: Any) -> list[tuple[str, str, dict[str, Any]]]:
-    p = config.plan({"seeds": 1, **content}, name="night", source="night.yaml", options=given)
+    p = config.plan({"seeds": 1, **content}, name="campaign", source="campaign.yaml", options=given)
     return [(c.system, c.world, dict(c.options)) for c in p.configurations]
 
 
@@ -124,7 +124,7 @@ def test_each_job_gets_the_options_of_the_command_line_that_its_system_knows() -
 
 @pytest.mark.parametrize("name", ["isolation", "upgrade_to"])
 def test_an_option_without_an_effect_on_any_job_is_refused(name: str) -> None:
-    with pytest.raises(UsageError, match=f"unknown option for the jobs of night.yaml '{name}'"):
+    with pytest.raises(UsageError, match=f"unknown option for the jobs of campaign.yaml '{name}'"):
         own_options(f"{name}=snapshot", workloads="cart")
 
 
@@ -154,7 +154,7 @@ def test_a_short_budget_covers_every_configuration() -> None:
 @pytest.mark.parametrize(
     ("content", "told"),
     [
-        ({"workload": "cart"}, "unknown key in night.yaml 'workload': did you mean 'workloads'?"),
+        ({"workload": "cart"}, "unknown key in campaign.yaml 'workload': did you mean 'workloads'?"),
         ({"workloads": ["kart"]}, "did you mean 'cart'?"),
         ({"presets": ["quiet", "strictt"]}, "did you mean 'strict'?"),
         ({"presets": "standart"}, "did you mean 'standard'?"),
@@ -174,11 +174,11 @@ def test_a_short_budget_covers_every_configuration() -> None:
         ({"parts": []}, "parts: expected a list of length >= 1"),
         (
             {"parts": [{"workload": "cart"}]},
-            "key in a part of night.yaml 'workload': did you mean 'workloads'?",
+            "key in a part of campaign.yaml 'workload': did you mean 'workloads'?",
         ),
         ({"parts": [{}], "worlds": "sim"}, "worlds must be inside one of them"),
-        ({"webhook": "file:///etc/passwd"}, "unknown key in night.yaml 'webhook'"),
-        ({"notify": "never"}, "unknown notify in night.yaml 'never'"),
+        ({"webhook": "file:///etc/passwd"}, "unknown key in campaign.yaml 'webhook'"),
+        ({"notify": "never"}, "unknown notify in campaign.yaml 'never'"),
         ({"settings": [{"leave_running": True}]}, "leave_running cannot be set"),
         ({"workloads": []}, "workloads: expected a list of length >= 1"),
         ({"budget": "soon"}, "budget cannot be 'soon'"),
@@ -259,9 +259,9 @@ def test_closing_the_iterator_stops_the_workers(alone: Path) -> None:
         os.kill(process, 0)
 
 
-def test_an_unknown_branch_is_refused_before_the_night() -> None:
-    Path("night.yaml").write_text("seeds: 1")
-    assert "has no such commit" in refused(["campaign", "night.yaml", "--since", "origin/nothing"])
+def test_an_unknown_branch_is_refused_before_the_campaign() -> None:
+    Path("campaign.yaml").write_text("seeds: 1")
+    assert "has no such commit" in refused(["campaign", "campaign.yaml", "--since", "origin/nothing"])
 
 
 def test_running_jobs_end_with_the_budget() -> None:
@@ -289,7 +289,7 @@ def test_no_job_begins_after_the_budget() -> None:
 
 def test_passing_jobs_leave_a_row_and_failing_ones_a_folder() -> None:
     p = plan(seeds="5..8")
-    run_night(p)
+    run_campaign(p)
     kept = [path.name for path in (p.folder / "cart").iterdir()]
     assert len(kept) == 1
     assert kept[0].endswith("-7")
@@ -299,10 +299,10 @@ def test_passing_jobs_leave_a_row_and_failing_ones_a_folder() -> None:
 def test_a_frequent_bug_keeps_only_some_run_folders(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaigns, "FOLDERS_MAX", 2)
     p = plan(seeds=[7, 107, 207, 307])
-    run_night(p)
+    run_campaign(p)
     assert len([*(p.folder / "cart").iterdir()]) == 2
     with closing(Outcomes(p.folder / campaigns.DATABASE)) as outcomes:
-        rows = outcomes.rows(outcomes.nights()[0])
+        rows = outcomes.rows(outcomes.campaigns()[0])
     assert [row.verdict for row in rows] == [Valid.INVALID] * 4
     assert [row.folder is None for row in rows] == [False, False, True, True]
 
@@ -316,33 +316,33 @@ def test_a_missing_campaign_file_gets_a_suggestion(alone: Path) -> None:
 @pytest.mark.slow
 def test_latest_points_to_a_failure_without_a_planted_bug() -> None:
     p = plan(mutants=["none", "no-dots"], presets="quiet", seeds=[7, 8])
-    run_night(p)
+    run_campaign(p)
     found = {run_folder.read_run(path).settings.mutant for path in (p.folder / "quiet").iterdir()}
     assert found == {None, "no-dots"}
     assert run_folder.read_run((p.folder / "latest").resolve()).settings.mutant is None
     green = plan(mutants=["no-dots"], presets="quiet", seeds=[7], name="green")
-    run_night(green)
+    run_campaign(green)
     assert not (green.folder / "latest").exists()
 
 
-# Nights
+# Campaigns
 
 
-def test_a_stopped_night_can_be_resumed() -> None:
+def test_a_stopped_campaign_can_be_resumed() -> None:
     p = plan(seeds=5)
-    assert run_night(p, most=2) == [1, 2]
-    assert run_night(p, resume=True) == [3, 4, 5]
-    assert run_night(p, resume=True) == []
+    assert run_campaign(p, most=2) == [1, 2]
+    assert run_campaign(p, resume=True) == [3, 4, 5]
+    assert run_campaign(p, resume=True) == []
     assert whole_summary(p).clean[Valid.VALID] == 5
 
 
-def test_a_resumed_night_keeps_time_for_the_failures_that_it_already_has() -> None:
+def test_a_resumed_campaign_keeps_time_for_the_failures_that_it_already_has() -> None:
     p = plan(seeds=[1, 7, 2], nemeses="kill")
-    run_night(p, most=1)
-    with closing(Campaign(p, resume=True)) as resumed:
+    run_campaign(p, most=1)
+    with closing(RunningCampaign(p, resume=True)) as resumed:
         assert resumed.failed_at == inf
-    run_night(p, resume=True, most=1)
-    with closing(Campaign(p, resume=True)) as resumed:
+    run_campaign(p, resume=True, most=1)
+    with closing(RunningCampaign(p, resume=True)) as resumed:
         assert resumed.failed_at == -inf
 
 
@@ -357,29 +357,29 @@ def test_a_failure_leaves_time_to_shrink_it_and_to_search_for_its_cause(
 
     def run_jobs(*_: object, go_on: Any, is_late: Any, **_more: object) -> Generator[FinishedJob]:
         for left_seconds in (5_000, 1_500, 500):
-            night.end = time.monotonic() + left_seconds
+            running.end = time.monotonic() + left_seconds
             seen.append((go_on(), is_late()))
         yield from ()
 
     p = msgspec.structs.replace(plan(seeds=1), budget_seconds=10_000)
-    with closing(Campaign(p, resume=False, run_jobs=run_jobs)) as night:
-        night.failed_at = failed_at
-        assert list(night.results()) == []
+    with closing(RunningCampaign(p, resume=False, run_jobs=run_jobs)) as running:
+        running.failed_at = failed_at
+        assert list(running.results()) == []
     assert seen == expected
 
 
 @pytest.mark.slow
-def test_a_new_night_runs_everything_again() -> None:
+def test_a_new_campaign_runs_everything_again() -> None:
     p = plan(seeds=[1, 2, 7, 3, 107])
-    assert run_night(p) == [1, 2, 7, 3, 107]
-    assert run_night(p) == [1, 2, 7, 3, 107]
-    assert whole_summary(p).night.id == 2
+    assert run_campaign(p) == [1, 2, 7, 3, 107]
+    assert run_campaign(p) == [1, 2, 7, 3, 107]
+    assert whole_summary(p).begun.id == 2
 
 
 @pytest.mark.parametrize("content", [{}, {"parts": None}])
 def test_a_file_that_lists_nothing_runs_nothing(content: dict[str, Any]) -> None:
     with pytest.raises(UsageError, match="has nothing to run"):
-        config.plan(content, name="night", source="night.yaml")
+        config.plan(content, name="campaign", source="campaign.yaml")
 
 
 def test_an_outdated_planted_bug_affects_only_its_own_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -387,10 +387,10 @@ def test_an_outdated_planted_bug_affects_only_its_own_jobs(monkeypatch: pytest.M
     patch = msgspec.structs.replace(bug.patches[0], old="what the store says no more")
     monkeypatch.setitem(MUTANTS, "no-dots", msgspec.structs.replace(bug, patches=(patch,)))
     p = plan(parts=[{"mutants": ["no-dots"], "seeds": 9}, {"seeds": 3}])
-    assert len(run_night(p)) == 12
-    night = whole_summary(p)
-    assert (night.clean[Valid.VALID], night.exit_code) == (3, 255)
-    assert [(entry.bug.id, entry.jobs) for entry in night.entries] == [("machine/planted bug", 9)]
+    assert len(run_campaign(p)) == 12
+    whole = whole_summary(p)
+    assert (whole.clean[Valid.VALID], whole.exit_code) == (3, 255)
+    assert [(entry.bug.id, entry.jobs) for entry in whole.entries] == [("machine/planted bug", 9)]
 
 
 def stored(folder: Path) -> dict[int, tuple[Any, ...]]:
@@ -409,36 +409,36 @@ def stored(folder: Path) -> dict[int, tuple[Any, ...]]:
 
 @pytest.mark.slow
 def test_kill_9_loses_only_the_running_job(alone: Path) -> None:
-    (alone / "night.yaml").write_text("seeds: [1, 2, 3, 16, 4]\n")
+    (alone / "campaign.yaml").write_text("seeds: [1, 2, 3, 16, 4]\n")
     script = (
         "import sunder.harness.campaign.scheduler as c; c.EXECUTE = 'fake_runner:run';"
-        "from sunder.harness.cli.main import call; call(['campaign', 'night.yaml', '--workers', '1'])"
+        "from sunder.harness.cli.main import call; call(['campaign', 'campaign.yaml', '--workers', '1'])"
     )
     child = subprocess.Popen([sys.executable, "-c", script], stderr=subprocess.DEVNULL)
     try:
-        wait_for(lambda: len(stored(alone / "runs/night")) == 3)
+        wait_for(lambda: len(stored(alone / "runs/campaign")) == 3)
         wait_for(lambda: "16" in (alone / "notes").read_text().split())
     finally:
         child.kill()
         child.wait()
-    assert [*stored(alone / "runs/night")] == [1, 2, 3]
-    assert run_night(plan(seeds=[1, 2, 3, 4]), resume=True) == [4]
+    assert [*stored(alone / "runs/campaign")] == [1, 2, 3]
+    assert run_campaign(plan(seeds=[1, 2, 3, 4]), resume=True) == [4]
 
 
 def test_two_campaigns_do_not_run_in_one_folder() -> None:
     p = plan(seeds=1)
     with (
-        closing(Campaign(p, resume=False)),
-        pytest.raises(UsageError, match="another campaign is running in runs/night"),
+        closing(RunningCampaign(p, resume=False)),
+        pytest.raises(UsageError, match="another campaign is running in runs/campaign"),
     ):
-        Campaign(p, resume=False)
-    with closing(Campaign(p, resume=True)) as afterwards:
+        RunningCampaign(p, resume=False)
+    with closing(RunningCampaign(p, resume=True)) as afterwards:
         assert afterwards.left == 1
 
 
 def test_a_locked_database_is_distinguished_from_a_full_disk() -> None:
     p = plan(seeds=1)
-    with closing(Campaign(p, resume=False)) as running:
+    with closing(RunningCampaign(p, resume=False)) as running:
         running.outcomes.connection.execute("PRAGMA busy_timeout = 0")
         with closing(sqlite3.connect(running.outcomes.path, isolation_level=None)) as other:
             other.execute("BEGIN EXCLUSIVE")
@@ -447,9 +447,9 @@ def test_a_locked_database_is_distinguished_from_a_full_disk() -> None:
         assert results == [running.unsaved]
 
 
-def test_the_progress_of_a_running_night_is_reported() -> None:
+def test_the_progress_of_a_running_campaign_is_reported() -> None:
     p, seen = plan(seeds=5), list[str]()
-    with closing(Campaign(p, resume=False)) as running:
+    with closing(RunningCampaign(p, resume=False)) as running:
         list(running.results(seen.append))
     assert seen[0] == "0 of 5 jobs; running workload=cart seed 1"
 
@@ -491,9 +491,9 @@ def test_a_campaign_database_with_an_endless_view_is_refused(tmp_path: Path) -> 
 # Summaries
 
 
-def record(outcomes: Outcomes, night: Any, job: Job, verdict: Valid, *fingerprints: str) -> None:
+def record(outcomes: Outcomes, begun: Any, job: Job, verdict: Valid, *fingerprints: str) -> None:
     answer = Result(verdict=verdict, message=f"it is {verdict}", fingerprints=fingerprints)
-    outcomes.record(night, FinishedJob(job, answer))
+    outcomes.record(begun, FinishedJob(job, answer))
 
 
 @pytest.mark.parametrize(
@@ -507,13 +507,15 @@ def record(outcomes: Outcomes, night: Any, job: Job, verdict: Valid, *fingerprin
         ([], 2),
     ],
 )
-def test_the_worst_job_decides_the_exit_code_of_a_night(tmp_path: Path, seen: list[Valid], code: int) -> None:
+def test_the_worst_job_decides_the_exit_code_of_a_campaign(
+    tmp_path: Path, seen: list[Valid], code: int
+) -> None:
     with closing(Outcomes(tmp_path / "campaign.sqlite")) as outcomes:
-        night = outcomes.begin("2024-01-01", None, len(seen))
+        begun = outcomes.begin("2024-01-01", None, len(seen))
         for job, verdict in zip(jobs(*range(len(seen))), seen, strict=True):
-            record(outcomes, night, job, verdict)
-        grouping.group_alike(outcomes, night)
-        whole = summary.summarise(tmp_path, outcomes, night, planned=[jobs(1)[0]])
+            record(outcomes, begun, job, verdict)
+        grouping.group_alike(outcomes, begun)
+        whole = summary.summarise(tmp_path, outcomes, begun, planned=[jobs(1)[0]])
     assert whole.exit_code == code
     assert ("1 configuration stayed unknown" in message.text(whole)) == (Valid.UNKNOWN in seen)
     listed = message.markdown(whole)
@@ -535,15 +537,15 @@ def test_the_worst_job_decides_the_exit_code_of_a_night(tmp_path: Path, seen: li
     ],
     ids=["found", "not found", "not found yet", "broken"],
 )
-def test_a_planted_bug_that_was_found_does_not_fail_the_night(
+def test_a_planted_bug_that_was_found_does_not_fail_the_campaign(
     tmp_path: Path, seen: list[Valid], left: int, code: int, tag: str | None, said: str
 ) -> None:
     with closing(Outcomes(tmp_path / "campaign.sqlite")) as outcomes:
-        night = outcomes.begin("2024-01-01", None, len(seen) + left)
+        begun = outcomes.begin("2024-01-01", None, len(seen) + left)
         for job, verdict in zip(jobs(*range(len(seen)), mutant="no-dots"), seen, strict=True):
-            record(outcomes, night, job, verdict)
-        grouping.group_alike(outcomes, night, complete=left == 0)
-        whole = summary.summarise(tmp_path, outcomes, night, left=left)
+            record(outcomes, begun, job, verdict)
+        grouping.group_alike(outcomes, begun, complete=left == 0)
+        whole = summary.summarise(tmp_path, outcomes, begun, left=left)
         cases = ElementTree.fromstring(junit.xml(whole))[0].findall("testcase")
     assert whole.exit_code == code
     assert cases[-1].get("name") == "no-dots is found"
@@ -554,13 +556,13 @@ def test_a_planted_bug_that_was_found_does_not_fail_the_night(
 
 def test_the_headline_and_junit_count_the_jobs_that_ran(tmp_path: Path) -> None:
     with closing(Outcomes(tmp_path / "campaign.sqlite")) as outcomes:
-        night = outcomes.begin("2024-01-01", None, 7)
+        begun = outcomes.begin("2024-01-01", None, 7)
         for job in jobs(1, 2, 3):
-            record(outcomes, night, job, Valid.VALID)
+            record(outcomes, begun, job, Valid.VALID)
         planted = (Valid.INVALID, Valid.INVALID, Valid.VALID, Valid.UNKNOWN)
         for job, verdict in zip(jobs(1, 2, 3, 4, mutant="no-dots"), planted, strict=True):
-            record(outcomes, night, job, verdict)
-        whole = summary.summarise(tmp_path, outcomes, night)
+            record(outcomes, begun, job, verdict)
+        whole = summary.summarise(tmp_path, outcomes, begun)
         suite = ElementTree.fromstring(junit.xml(whole))[0]
     assert message.rest(whole) == "3 of 3 jobs passed; 1 of 1 planted bug found."
     told = {
@@ -572,60 +574,60 @@ def test_the_headline_and_junit_count_the_jobs_that_ran(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_night_that_reached_its_time_limit_does_not_pass() -> None:
+def test_a_campaign_that_reached_its_time_limit_does_not_pass() -> None:
     told = campaign("seeds: [1, 2]", "--budget", "0.000001s", code=2).err
     assert "the budget is spent; 2 jobs were not run" in told
-    assert "incomplete" not in printed(["campaign", "night.yaml", "--workers", "1"]).err
+    assert "incomplete" not in printed(["campaign", "campaign.yaml", "--workers", "1"]).err
 
 
 def test_a_mistake_is_reported_with_the_name_of_the_campaign_file(alone: Path) -> None:
-    (alone / "night.yaml").write_text("mutants: al")
-    assert "night.yaml" in refused(["campaign", "night.yaml", "--dry-run"])
+    (alone / "campaign.yaml").write_text("mutants: al")
+    assert "campaign.yaml" in refused(["campaign", "campaign.yaml", "--dry-run"])
 
 
 @pytest.mark.slow
 def test_the_summary_stays_below_a_mebibyte_with_failures_first(tmp_path: Path) -> None:
     with closing(Outcomes(tmp_path / "campaign.sqlite")) as outcomes:
-        night = outcomes.begin("2024-01-01", None, 600)
+        begun = outcomes.begin("2024-01-01", None, 600)
         outcomes.connection.execute("BEGIN")
         outcomes.connection.commit()
         for number in range(300):
             (job,) = jobs(number, keys=number + 1)
-            record(outcomes, night, job, Valid.INVALID, f"lost_writes/{number}/" + "kill" * 1_000)
-        grouping.group_alike(outcomes, night)
-        text = message.markdown(summary.summarise(tmp_path, outcomes, night, left=300))
+            record(outcomes, begun, job, Valid.INVALID, f"lost_writes/{number}/" + "kill" * 1_000)
+        grouping.group_alike(outcomes, begun)
+        text = message.markdown(summary.summarise(tmp_path, outcomes, begun, left=300))
     assert len(text.encode()) < 1 << 20
 
 
 @pytest.mark.slow
 def test_the_command_prints_failure_groups_and_the_summary_paths() -> None:
     out, err = campaign("seeds: 5..9\nnemeses: kill", "--workers", "2", code=1)
-    assert out.startswith("INVALID  night shows 2 bugs, all of them new.")
+    assert out.startswith("INVALID  campaign shows 2 bugs, all of them new.")
     assert "\n      sunder run --nemesis kill --seed 7\n" in out
     assert "harness-error: " in err
-    suite = ElementTree.parse("runs/night/junit.xml").getroot()[0]
+    suite = ElementTree.parse("runs/campaign/junit.xml").getroot()[0]
     assert [suite.get(k) for k in ("tests", "failures", "errors", "skipped")] == ["3", "1", "1", "1"]
-    assert "--seed 7" in Path("runs/night/summary.md").read_text()
+    assert "--seed 7" in Path("runs/campaign/summary.md").read_text()
 
 
 @pytest.mark.slow
 def test_the_remaining_jobs_can_be_resumed_after_the_time_limit() -> None:
     told = campaign("seeds: 3", "--budget", "0.000001s", code=2)
     assert "1 configuration did not run in time" in told.out
-    assert "`sunder campaign night.yaml --resume`" in told.err
-    said = printed(["campaign", "night.yaml", "--budget", "0.000001s", "--runs", "else where"], 2).err
-    assert "`sunder campaign night.yaml --runs 'else where' --resume`" in said
-    assert "3 of 3 jobs passed" in printed(["campaign", "night.yaml", "--resume", "--workers", "1"]).out
+    assert "`sunder campaign campaign.yaml --resume`" in told.err
+    said = printed(["campaign", "campaign.yaml", "--budget", "0.000001s", "--runs", "else where"], 2).err
+    assert "`sunder campaign campaign.yaml --runs 'else where' --resume`" in said
+    assert "3 of 3 jobs passed" in printed(["campaign", "campaign.yaml", "--resume", "--workers", "1"]).out
 
 
 def test_ctrl_c_exits_with_130_and_prints_how_to_continue(monkeypatch: pytest.MonkeyPatch) -> None:
-    def interrupted(self: Campaign, **more: Any) -> Any:
+    def interrupted(self: RunningCampaign, **more: Any) -> Any:
         raise KeyboardInterrupt
         yield
 
-    monkeypatch.setattr(Campaign, "results", interrupted)
+    monkeypatch.setattr(RunningCampaign, "results", interrupted)
     told = campaign("seeds: 3", code=130).err
-    assert "continue with `sunder campaign night.yaml --resume`" in told
+    assert "continue with `sunder campaign campaign.yaml --resume`" in told
 
 
 @pytest.mark.slow
@@ -639,7 +641,7 @@ def test_a_full_disk_during_the_search_for_commits_keeps_the_summary(monkeypatch
     assert "free some disk space, then continue with" in " ".join(
         campaign("seeds: 7..7\nnemeses: kill", code=1).err.split()
     )
-    assert "--seed 7" in Path("runs/night/summary.md").read_text()
+    assert "--seed 7" in Path("runs/campaign/summary.md").read_text()
 
 
 @pytest.mark.slow
@@ -648,24 +650,24 @@ def test_a_full_disk_during_the_search_for_commits_keeps_the_summary(monkeypatch
     [
         ("bug", "about", "{}"),
         ("configuration", "settings", "[1]"),
-        ("night", "started", "x"),
+        ("campaign", "started", "x"),
         ("result", "verdict", 7),
     ],
 )
 def test_an_altered_database_is_refused_in_one_sentence(table: str, column: str, value: object) -> None:
     campaign("seeds: 7..7\nnemeses: kill", code=1)
-    with closing(sqlite3.connect("runs/night/campaign.sqlite")) as database:
+    with closing(sqlite3.connect("runs/campaign/campaign.sqlite")) as database:
         database.execute(f"UPDATE {table} SET {column} = ?", (value,))
         database.commit()
     for name in ("bugs", "campaign"):
-        assert "campaign.sqlite is damaged" in refused([name, "night.yaml"])
+        assert "campaign.sqlite is damaged" in refused([name, "campaign.yaml"])
 
 
 @pytest.mark.parametrize(
     "damage",
     [
-        "UPDATE night SET revision = x'00ff'",
-        "UPDATE night SET started = 'yesterday'",
+        "UPDATE campaign SET revision = x'00ff'",
+        "UPDATE campaign SET started = 'yesterday'",
         "UPDATE result SET message = CAST(x'ff' AS TEXT)",
         "UPDATE result SET seconds = 1e999",
         "UPDATE bug SET id = 'other'",
@@ -675,23 +677,23 @@ def test_an_altered_database_is_refused_in_one_sentence(table: str, column: str,
         "ALTER TABLE result DROP COLUMN trace",
     ],
 )
-def test_a_damaged_database_is_refused_before_the_night_begins(damage: str) -> None:
+def test_a_damaged_database_is_refused_before_the_campaign_begins(damage: str) -> None:
     with closing(Outcomes(Path("saved.sqlite"))) as outcomes:
-        night = outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
+        begun = outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
         answer = Result(verdict=Valid.INVALID, message="lost")
-        outcomes.record(night, FinishedJob(Job(resolve({"seed": 1})), answer))
-        grouping.group_alike(outcomes, night)
+        outcomes.record(begun, FinishedJob(Job(resolve({"seed": 1})), answer))
+        grouping.group_alike(outcomes, begun)
         outcomes.connection.execute(damage)
-    Path("runs/night").mkdir(parents=True)
-    Path("saved.sqlite").rename("runs/night/campaign.sqlite")
-    Path("night.yaml").write_text("parts: [{workloads: cart, seeds: 1}]")
+    Path("runs/campaign").mkdir(parents=True)
+    Path("saved.sqlite").rename("runs/campaign/campaign.sqlite")
+    Path("campaign.yaml").write_text("parts: [{workloads: cart, seeds: 1}]")
     for name in ("bugs", "campaign"):
-        assert "campaign.sqlite is damaged" in refused([name, "night.yaml"])
+        assert "campaign.sqlite is damaged" in refused([name, "campaign.yaml"])
 
 
 @pytest.mark.slow
-def test_the_page_of_a_night_does_not_say_ended_during_the_search(monkeypatch: pytest.MonkeyPatch) -> None:
-    page, seen = Path("runs/night/index.html"), list[str]()
+def test_the_page_of_a_campaign_does_not_say_ended_during_the_search(monkeypatch: pytest.MonkeyPatch) -> None:
+    page, seen = Path("runs/campaign/index.html"), list[str]()
     monkeypatch.setattr(grouping, "group", lambda *_: seen.append(page.read_text()))
     campaign("seeds: 7..7\nnemeses: kill", code=1)
     assert "searching for the commits" in seen[0] and ">Ended<" not in seen[0]
@@ -705,7 +707,7 @@ def test_ctrl_c_during_the_search_for_commits_keeps_the_summary(monkeypatch: pyt
 
     monkeypatch.setattr(grouping, "group", interrupted)
     assert "not traced to a commit yet" in campaign("seeds: 7..7\nnemeses: kill", code=1).err
-    assert "--seed 7" in Path("runs/night/summary.md").read_text()
+    assert "--seed 7" in Path("runs/campaign/summary.md").read_text()
 
 
 def test_failures_of_real_databases_are_shrunk_on_real_nodes(
@@ -735,7 +737,7 @@ def test_a_failure_stays_known_if_its_worker_dies_while_shrinking(monkeypatch: p
     stored: list[int] = []
 
     def die(worker: Worker, *_: object) -> list[Result]:
-        with closing(sqlite3.connect("runs/night/campaign.sqlite")) as database:
+        with closing(sqlite3.connect("runs/campaign/campaign.sqlite")) as database:
             stored.append(
                 database.execute("SELECT count(*) FROM result WHERE verdict = 'invalid'").fetchone()[0]
             )
@@ -748,7 +750,7 @@ def test_a_failure_stays_known_if_its_worker_dies_while_shrinking(monkeypatch: p
 
 
 @pytest.mark.slow
-def test_a_resumed_night_shrinks_the_failures_that_were_left(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_resumed_campaign_shrinks_the_failures_that_were_left(monkeypatch: pytest.MonkeyPatch) -> None:
     left: list[str | None] = []
 
     def note(worker: Worker, task: small_runs.Task, *_: object) -> list[FinishedJob]:
@@ -784,24 +786,24 @@ def test_failures_are_shrunk_after_all_jobs_have_run(
 
 
 @pytest.mark.slow
-def test_a_long_answer_of_a_database_does_not_end_the_night() -> None:
+def test_a_long_answer_of_a_database_does_not_end_the_campaign() -> None:
     told = campaign("seeds: [18, 118, 1]\nnemeses: kill", code=255).out
-    assert "night shows 1 bug" in told  # both seeds failed for the same reason
-    assert "Not every node was ready" in Path("runs/night/summary.md").read_text()
-    assert Path("runs/night/junit.xml").is_file()
+    assert "campaign shows 1 bug" in told  # both seeds failed for the same reason
+    assert "Not every node was ready" in Path("runs/campaign/summary.md").read_text()
+    assert Path("runs/campaign/junit.xml").is_file()
 
 
 def test_a_suggested_command_names_no_file_from_the_campaign_database(alone: Path) -> None:
-    folder = Path("runs/night")
+    folder = Path("runs/campaign")
     folder.mkdir(parents=True)
-    (alone / "night.yaml").write_text("seeds: 1\n")
-    settings = Settings(world="ssh", hosts="runs/night/stranger.yaml", seed=7)
+    (alone / "campaign.yaml").write_text("seeds: 1\n")
+    settings = Settings(world="ssh", hosts="runs/campaign/stranger.yaml", seed=7)
     with closing(Outcomes(folder / campaigns.DATABASE)) as outcomes:
-        night = outcomes.begin("2026-12-22T01:00:00Z", "abc", 1)
+        begun = outcomes.begin("2026-12-22T01:00:00Z", "abc", 1)
         answer = Result(verdict=Valid.INVALID, message="invalid", fingerprints=("lost_writes/lost",))
-        outcomes.record(night, FinishedJob(Job(settings), answer))
-        grouping.group_alike(outcomes, night)
-    told = printed(["bugs", "night.yaml"]).out
+        outcomes.record(begun, FinishedJob(Job(settings), answer))
+        grouping.group_alike(outcomes, begun)
+    told = printed(["bugs", "campaign.yaml"]).out
     assert "--world ssh --seed 7 --hosts FILE" in told
     assert "stranger.yaml" not in told
 

@@ -23,7 +23,7 @@ from waiting import wait_for
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import batch, config, scheduler
 from sunder.harness.campaign import dask as cluster
-from sunder.harness.campaign.campaign import Campaign
+from sunder.harness.campaign.campaign import RunningCampaign
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.worker import Request
 from sunder.harness.config.configuration import resolve
@@ -172,8 +172,8 @@ def test_a_build_is_identified_by_its_sources_and_plugins() -> None:
 
 def test_without_dask_the_command_says_what_to_install(alone: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "distributed", None)
-    (alone / "night.yaml").write_text("seeds: 1\n")
-    told = refused(["campaign", "night.yaml", "--cluster", "tcp://127.0.0.1:1"])
+    (alone / "campaign.yaml").write_text("seeds: 1\n")
+    told = refused(["campaign", "campaign.yaml", "--cluster", "tcp://127.0.0.1:1"])
     assert told == "sunder: --cluster needs Dask: pip install -e '.[cluster]'\n"
     assert not Path("runs").exists()
 
@@ -203,7 +203,7 @@ def campaign(address: str) -> subprocess.Popen[str]:
     """Starts `sunder campaign` in its own process, with the fake runner."""
     script = (
         "import sunder.harness.campaign.scheduler as c; c.EXECUTE = 'fake_runner:run'; from sunder.harness.cli.main import call;"
-        f"raise SystemExit(call(['campaign', 'night.yaml', '--cluster', '{address}']))"
+        f"raise SystemExit(call(['campaign', 'campaign.yaml', '--cluster', '{address}']))"
     )
     return subprocess.Popen(
         [sys.executable, "-W", "error", "-c", script],
@@ -225,35 +225,35 @@ def ends(results: Iterator[FinishedJob]) -> dict[str, Any]:
 @pytest.mark.nightly
 def test_every_job_has_one_outcome_although_workers_die_and_join(alone: Path, dask: Machines) -> None:
     seeds = [17, 117, *range(1, 9), *range(201, 209), 314]  # the first two jobs hang once
-    (alone / "night.yaml").write_text(f"seeds: {seeds}\nagain: 0\n")
+    (alone / "campaign.yaml").write_text(f"seeds: {seeds}\nagain: 0\n")
     dask.worker()
     dask.worker()
-    night = campaign(dask.address)
+    process = campaign(dask.address)
     try:
         first, second = wait_for(lambda: begun(alone, 17)), wait_for(lambda: begun(alone, 117))
         assert first != second
         os.kill(first, signal.SIGKILL)
         dask.worker()
         # One worker still hangs, so the new worker runs all other jobs.
-        wait_for(lambda: len(stored(alone / "runs/night")) == len(seeds) - 1)
+        wait_for(lambda: len(stored(alone / "runs/campaign")) == len(seeds) - 1)
         os.kill(second, signal.SIGKILL)
-        _, complaints = night.communicate(timeout=240)
+        _, complaints = process.communicate(timeout=240)
     finally:
-        night.kill()
-        night.wait()
-    told = stored(alone / "runs/night")
+        process.kill()
+        process.wait()
+    told = stored(alone / "runs/campaign")
     assert sorted(told) == sorted(seeds)
     assert {seed: attempts for seed, (attempts, *_) in told.items() if attempts > 1} == {
         17: 2,
         117: 2,
         314: 2,
     }
-    assert night.returncode == 1, complaints
+    assert process.returncode == 1, complaints
     assert "Traceback" not in complaints
     kept = [Path(folder) for *_, folder in told.values() if folder]
     assert sorted(path.name.rpartition("-")[2] for path in kept) == ["207", "7"]
     assert all((path / "report.html").is_file() for path in kept)
-    with closing(Campaign(config.read(Path("night.yaml"), runs="here"), resume=False)) as local:
+    with closing(RunningCampaign(config.read(Path("campaign.yaml"), runs="here"), resume=False)) as local:
         here = {r.job.settings.seed: (r.verdict, r.result.message) for r in local.results()}
     assert here == {seed: (verdict, message) for seed, (_, verdict, message, _) in told.items()}
 
@@ -265,40 +265,40 @@ def test_the_simulator_gives_the_same_results_on_other_machines(
     monkeypatch.setattr(scheduler, "EXECUTE", RUNNER)
     plan = config.plan(
         {"mutants": ["none", "hint-pop-first"], "defaults": {"time": "2s"}, "seeds": 3, "again": 0.5},
-        name="night",
-        source="night.yaml",
+        name="campaign",
+        source="campaign.yaml",
     )
     dask.worker(threads=2, PYTHONHASHSEED="7")
     with (
         cluster.connect_machines(dask.address, lambda told: None) as machines,
-        closing(Campaign(plan, resume=False, run_jobs=machines.run_jobs)) as remote,
+        closing(RunningCampaign(plan, resume=False, run_jobs=machines.run_jobs)) as remote,
     ):
         there = ends(remote.results())
-    with closing(Campaign(plan, resume=False)) as local:
+    with closing(RunningCampaign(plan, resume=False)) as local:
         here = ends(local.results())
     assert there == here
     assert len({trace for *_, trace in here.values()} - {None}) == 6
 
 
 @pytest.mark.nightly
-def test_a_night_can_be_resumed_after_its_scheduler_was_lost(alone: Path, dask: Machines) -> None:
-    (alone / "night.yaml").write_text("seeds: [1, 2, 17, 3]\n")
+def test_a_campaign_can_be_resumed_after_its_scheduler_was_lost(alone: Path, dask: Machines) -> None:
+    (alone / "campaign.yaml").write_text("seeds: [1, 2, 17, 3]\n")
     dask.worker()
-    night = campaign(dask.address)
+    process = campaign(dask.address)
     try:
         wait_for(lambda: begun(alone, 17))
         dask.scheduler.kill()
-        _, complaints = night.communicate(timeout=240)
+        _, complaints = process.communicate(timeout=240)
     finally:
-        night.kill()
-        night.wait()
-    assert night.returncode == 255
-    resuming = f"sunder campaign night.yaml --cluster {dask.address} --resume"
+        process.kill()
+        process.wait()
+    assert process.returncode == 255
+    resuming = f"sunder campaign campaign.yaml --cluster {dask.address} --resume"
     assert complaints.splitlines()[-1] == (
         f"the Dask scheduler {dask.address} does not answer: restart it and its workers, then continue with `{resuming}`"
     )
-    done = {*stored(alone / "runs/night")}
-    with closing(Campaign(config.read(Path("night.yaml")), resume=True)) as local:
+    done = {*stored(alone / "runs/campaign")}
+    with closing(RunningCampaign(config.read(Path("campaign.yaml")), resume=True)) as local:
         rest = {r.job.settings.seed for r in local.results()}
     assert done | rest == {1, 2, 3, 17}
     assert not done & rest
@@ -308,7 +308,7 @@ def test_a_night_can_be_resumed_after_its_scheduler_was_lost(alone: Path, dask: 
 def test_a_worker_with_another_build_gets_no_jobs(alone: Path, dask: Machines) -> None:
     (alone / "other.py").write_text("WORKLOADS = ()\n")
     dask.worker(SUNDER_PLUGINS=str(alone / "other.py"), FAKE_NOTES=str(alone / "others"))
-    (alone / "night.yaml").write_text("seeds: 2\n")
+    (alone / "campaign.yaml").write_text("seeds: 2\n")
     told: list[str] = []
 
     def tell(message: str) -> None:
@@ -318,9 +318,11 @@ def test_a_worker_with_another_build_gets_no_jobs(alone: Path, dask: Machines) -
 
     with (
         cluster.connect_machines(dask.address, tell) as machines,
-        closing(Campaign(config.read(Path("night.yaml")), resume=False, run_jobs=machines.run_jobs)) as night,
+        closing(
+            RunningCampaign(config.read(Path("campaign.yaml")), resume=False, run_jobs=machines.run_jobs)
+        ) as running,
     ):
-        assert {r.job.settings.seed for r in night.results()} == {1, 2}
+        assert {r.job.settings.seed for r in running.results()} == {1, 2}
     (message,) = told
     assert f"runs {environment.build()}, plugin other.py" in message
     assert message.endswith("fix that, then restart the worker")

@@ -60,7 +60,7 @@ class Checkout:
 @pytest.mark.parametrize(
     "bugs", [("lww-wall-clock", "absent-keys-unchecked"), ("commit-without-majority", "forward-retry-no-id")]
 )
-def test_a_night_names_the_commits_that_broke_the_store_and_no_others(
+def test_a_campaign_names_the_commits_that_broke_the_store_and_no_others(
     tmp_path: Path, bugs: tuple[str, str]
 ) -> None:
     one, two = (MUTANTS[name] for name in bugs)
@@ -69,11 +69,11 @@ def test_a_night_names_the_commits_that_broke_the_store_and_no_others(
     checkout.git("revert", "--no-edit", innocent)
     guilty = {checkout.plant(one.name), checkout.plant(two.name)}
     checkout.change_timing()
-    (checkout.folder / "night.yaml").write_text(f"presets: [{one.preset}, {two.preset}]\nseeds: 3\n")
-    words = ("-P", "-m", "sunder", "campaign", "night.yaml", "--workers", "2")
+    (checkout.folder / "campaign.yaml").write_text(f"presets: [{one.preset}, {two.preset}]\nseeds: 3\n")
+    words = ("-P", "-m", "sunder", "campaign", "campaign.yaml", "--workers", "2")
     done = python(*words, at=checkout.folder, PYTHONPATH=str(checkout.folder))
     assert done.returncode == 1, done.stderr
-    found = json.loads((checkout.folder / "runs/night/night.json").read_text())["bugs"]
+    found = json.loads((checkout.folder / "runs/campaign/summary.json").read_text())["bugs"]
     assert {bug["id"] for bug in found} == guilty
     assert {bug["commit"]["author"] for bug in found} == {"Bea"}
 
@@ -84,15 +84,15 @@ def test_the_workers_of_a_cluster_search_for_the_guilty_commit(tmp_path: Path) -
     checkout = Checkout(tmp_path / "checkout")
     guilty = checkout.plant("lww-wall-clock")
     checkout.change_timing()
-    (checkout.folder / "night.yaml").write_text("presets: set\nseeds: 1\ndefaults: {time: 5s}\n")
+    (checkout.folder / "campaign.yaml").write_text("presets: set\nseeds: 1\ndefaults: {time: 5s}\n")
     with machines(tmp_path / "dask", PYTHONPATH=str(checkout.folder)) as dask:
         dask.worker()
         # The machine that runs the campaign cannot repeat runs.
         script = (
             "import sunder.harness.reproduce.attempts as a; a.repeat = None; from sunder.harness.cli.main import call;"
-            f"raise SystemExit(call(['campaign', 'night.yaml', '--cluster', '{dask.address}']))"
+            f"raise SystemExit(call(['campaign', 'campaign.yaml', '--cluster', '{dask.address}']))"
         )
         done = python("-P", "-c", script, at=checkout.folder, PYTHONPATH=str(checkout.folder))
     assert done.returncode == 1, done.stderr
-    (bug,) = json.loads((checkout.folder / "runs/night/night.json").read_text())["bugs"]
+    (bug,) = json.loads((checkout.folder / "runs/campaign/summary.json").read_text())["bugs"]
     assert bug["id"] == guilty

@@ -1,4 +1,4 @@
-"""Tests the database of a campaign: its size, and progress of a night."""
+"""Tests the database of a campaign: its size, and the progress."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ def job(seed: int, **flags: object) -> Job:
 @pytest.mark.slow
 def test_settings_are_written_once_for_all_seeds_and_a_row_stays_small(tmp_path: Path) -> None:
     with closing(Outcomes(tmp_path / "c.sqlite")) as outcomes:
-        night = outcomes.begin("2024-01-01", None, 1_000)
+        campaign = outcomes.begin("2024-01-01", None, 1_000)
         for seed in range(1_000):
             answer = Result(verdict=Valid.VALID, message="valid: everything is there")
-            outcomes.record(night, FinishedJob(job(seed), answer, trace="0" * 16))
+            outcomes.record(campaign, FinishedJob(job(seed), answer, trace="0" * 16))
         assert outcomes.connection.execute("SELECT count(*) FROM configuration").fetchone() == (1,)
         outcomes.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     assert (tmp_path / "c.sqlite").stat().st_size < 1_000 * 150
@@ -35,10 +35,10 @@ def test_settings_are_written_once_for_all_seeds_and_a_row_stays_small(tmp_path:
 
 def test_the_result_of_a_second_run_is_stored(tmp_path: Path) -> None:
     with closing(Outcomes(tmp_path / "c.sqlite")) as outcomes:
-        night = outcomes.begin("2024-01-01", None, 1)
+        campaign = outcomes.begin("2024-01-01", None, 1)
         answer = Result(verdict=Valid.VALID, message="valid", again="event 3 differs")
-        outcomes.record(night, FinishedJob(job(1), answer))
-        assert [row.again for row in outcomes.rows(night)] == ["event 3 differs"]
+        outcomes.record(campaign, FinishedJob(job(1), answer))
+        assert [row.again for row in outcomes.rows(campaign)] == ["event 3 differs"]
 
 
 def test_new_settings_with_default_values_do_not_rename_jobs() -> None:
@@ -51,11 +51,11 @@ def test_a_bug_without_a_shrunk_run_stays_open_while_chance_explains_its_absence
     green, open_bugs = Result(verdict=Valid.VALID, message="valid"), list[int]()
     with closing(Outcomes(tmp_path / "c.sqlite")) as outcomes:
         for day in range(5):
-            night = outcomes.begin(f"2024-01-0{day + 1}", None, 4)
+            campaign = outcomes.begin(f"2024-01-0{day + 1}", None, 4)
             for seed in range(4 * day, 4 * day + 4):
-                outcomes.record(night, FinishedJob(job(seed), green if seed else red))
-            group(outcomes, night, tmp_path)
-            open_bugs.append(len(outcomes.bugs(night)))
+                outcomes.record(campaign, FinishedJob(job(seed), green if seed else red))
+            group(outcomes, campaign, tmp_path)
+            open_bugs.append(len(outcomes.bugs(campaign)))
     assert open_bugs == [1, 1, 1, 1, 0]  # 12 jobs miss it with a chance of 7 %, and 16 with 3 %
 
 
@@ -65,13 +65,13 @@ def test_one_pass_on_real_nodes_closes_no_bug_but_many_do(tmp_path: Path, releas
     green, open_bugs = Result(verdict=Valid.VALID, message="valid"), list[int]()
     with closing(Outcomes(tmp_path / "c.sqlite")) as outcomes:
         for day, jobs in enumerate((1, 1, 4)):
-            night = outcomes.begin(f"2024-01-0{day + 1}", None, jobs)
+            campaign = outcomes.begin(f"2024-01-0{day + 1}", None, jobs)
             options = (("release", release if day else "old"),)
             for seed in range(jobs):
                 settings = Settings(system="etcd", world="docker", seed=seed, options=options)
-                outcomes.record(night, FinishedJob(Job(settings), green if day else red))
-            group(outcomes, night, tmp_path)
-            open_bugs.append(len(outcomes.bugs(night)))
+                outcomes.record(campaign, FinishedJob(Job(settings), green if day else red))
+            group(outcomes, campaign, tmp_path)
+            open_bugs.append(len(outcomes.bugs(campaign)))
     assert open_bugs == [1, 1, 0]
 
 
@@ -79,7 +79,7 @@ def test_one_pass_on_real_nodes_closes_no_bug_but_many_do(tmp_path: Path, releas
 
 
 def stored(jobs: int) -> Count:
-    """Returns the stored count of valid jobs from an earlier part of the night."""
+    """Returns the stored count of valid jobs from an earlier part of the campaign."""
     return Count(system="dynamo", label="", mutant=None, verdict=Valid.VALID, jobs=jobs, seconds=1.0)
 
 

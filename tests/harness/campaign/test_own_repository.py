@@ -185,7 +185,7 @@ while True:
 
 def commit_campaign(git: Git, build: str, more: str = "") -> None:
     Path("db.py").write_text(PLUGIN)
-    Path("night.yaml").write_text(f"build: {json.dumps(build)}\nsystems: db\n{more}")
+    Path("campaign.yaml").write_text(f"build: {json.dumps(build)}\nsystems: db\n{more}")
     Path(".gitignore").write_text("built.py\nruns\n__pycache__\n")
     git.commit("Test it with sunder")
 
@@ -212,31 +212,31 @@ def test_a_build_has_the_mark_by_which_reap_finds_it_after_a_kill(git: Git) -> N
     assert Path("owner").read_text() == processes.unique_id()
 
 
-def test_a_failed_build_says_why_and_leaves_no_summary_of_an_earlier_night(git: Git) -> None:
+def test_a_failed_build_says_why_and_leaves_no_summary_of_an_earlier_campaign(git: Git) -> None:
     commit_campaign(git, "echo main.go:7: undefined: x; exit 3")
-    (summary := Path("runs/night/summary.md")).parent.mkdir(parents=True)
-    summary.write_text("night found no bug.")
-    said = printed(["campaign", "night.yaml", "--plugin", "db.py"], 254).err
+    (summary := Path("runs/campaign/summary.md")).parent.mkdir(parents=True)
+    summary.write_text("campaign found no bug.")
+    said = printed(["campaign", "campaign.yaml", "--plugin", "db.py"], 254).err
     assert "status 3" in said and said.count("main.go:7: undefined: x") >= 3
     assert not summary.exists()
 
 
-def test_a_clean_clone_is_built_before_the_night(git: Git) -> None:
+def test_a_clean_clone_is_built_before_the_campaign(git: Git) -> None:
     commit_campaign(git, "cat forgotten.go", "seeds: wrong")  # this ends the command before its first job
     Path("forgotten.go").touch()
-    said = python("-m", "sunder", "campaign", "night.yaml", "--plugin", "db.py", at=git.folder).stderr
+    said = python("-m", "sunder", "campaign", "campaign.yaml", "--plugin", "db.py", at=git.folder).stderr
     assert "in a clean clone" in said and "forgotten.go: No such file" in said
 
 
 def test_a_build_ends_with_the_budget(git: Git) -> None:
     commit_campaign(git, "sleep 600")
-    said = printed(["campaign", "night.yaml", "--plugin", "db.py", "--budget", "100ms"], 254).err
+    said = printed(["campaign", "campaign.yaml", "--plugin", "db.py", "--budget", "100ms"], 254).err
     assert "the budget was spent" in said
 
 
 def test_since_needs_a_build_command_for_another_database(git: Git) -> None:
-    Path("night.yaml").write_text("systems: etcd\nworkloads: register\n")
-    assert "add its build command" in refused(["campaign", "night.yaml", "--since", "main"])
+    Path("campaign.yaml").write_text("systems: etcd\nworkloads: register\n")
+    assert "add its build command" in refused(["campaign", "campaign.yaml", "--since", "main"])
 
 
 @pytest.mark.nightly
@@ -251,16 +251,18 @@ def test_a_pull_request_fails_for_its_commit_although_main_is_older_than_the_tes
     settings = "defaults: {nodes: 1, time: 1s, nemesis: none, keys: 1, concurrency: 1}"
     commit_campaign(git, "cp server.py built.py", f"seeds: 1\nshrink: false\n{settings}")
     git.git("remote", "add", "origin", "git@example.org:bea/db.git")
-    words = ("-m", "sunder", "campaign", "night.yaml", "--plugin", "db.py", "--since", "main")
+    words = ("-m", "sunder", "campaign", "campaign.yaml", "--plugin", "db.py", "--since", "main")
     done = python(*words, at=git.folder)
     assert done.returncode == 1, done.stderr
-    night = json.loads(Path("runs/night/night.json").read_text())
-    assert [bug["commit"]["url"] for bug in night["bugs"]] == [f"https://example.org/bea/db/commit/{guilty}"]
-    assert git.git("rev-parse", "HEAD").startswith(night["revision"])
+    campaign = json.loads(Path("runs/campaign/summary.json").read_text())
+    assert [bug["commit"]["url"] for bug in campaign["bugs"]] == [
+        f"https://example.org/bea/db/commit/{guilty}"
+    ]
+    assert git.git("rev-parse", "HEAD").startswith(campaign["revision"])
     assert git.git("status", "--porcelain") == ""
-    [saved] = Path("runs/night").glob("*/2*/attempts.jsonl")
+    [saved] = Path("runs/campaign").glob("*/2*/attempts.jsonl")
     Path("server.py").write_text(SERVER)
     words = ("fixed", str(saved.parent), "--plugin", "db.py", "--build", "cp server.py built.py")
     done = python("-m", "sunder", *words, "--before", "HEAD", "--times", "5", at=git.folder)
     assert done.stdout.startswith("FIXED"), done.stdout + done.stderr
-    assert "commit " not in done.stderr  # the night has made the attempts on HEAD already
+    assert "commit " not in done.stderr  # the campaign has made the attempts on HEAD already

@@ -24,7 +24,7 @@ from sunder.harness.judging.result import Result
 
 
 def planned(**content: Any) -> list[Job]:
-    return list(config.plan(content, name="night", source="night.yaml").jobs().values())
+    return list(config.plan(content, name="campaign", source="campaign.yaml").jobs().values())
 
 
 def order(queue: Queue) -> list[tuple[str, int]]:
@@ -85,7 +85,7 @@ def test_planted_bugs_take_turns_in_rounds_of_seeds() -> None:
         ([{"mutants": "all", "seeds": 3}, {"workloads": ["cart"], "seeds": 450}], 450),
     ],
 )
-def test_a_night_that_ends_early_has_run_every_planted_bug_and_ordinary_jobs(
+def test_a_campaign_that_ends_early_has_run_every_planted_bug_and_ordinary_jobs(
     parts: list[dict[str, Any]], ran: int
 ) -> None:
     jobs = planned(parts=parts)

@@ -1,4 +1,4 @@
-"""The rules of a night's search: dense rounds, the choice of worlds, and the points that nights remember."""
+"""The rules of a campaign's search: dense rounds, the choice of worlds, and the points that campaigns remember."""
 
 import json
 import re
@@ -299,7 +299,7 @@ def test_work_without_progress_is_a_finding_although_the_member_recovers(
     assert ("Work without progress: n2 logged" in result.message) == (verdict == "invalid")
 
 
-# The night
+# The campaign
 
 
 def test_each_kind_of_fault_gets_its_share() -> None:
@@ -309,7 +309,7 @@ def test_each_kind_of_fault_gets_its_share() -> None:
     assert all(any(kind in plan for plan in plans) for kind in ("kill", "pause", "power", "wipe", "stop"))
 
 
-def test_workloads_share_the_time_of_a_night_although_their_jobs_cost_differently() -> None:
+def test_workloads_share_the_time_of_a_campaign_although_their_jobs_cost_differently() -> None:
     plan = unaimed.make_plan("etcd", "1h", "lockstep", print)
     queue, spent = Queue([*plan.jobs().values()], plan.shares), Counter[str]()
     while spent.total() < 3000:
@@ -319,45 +319,47 @@ def test_workloads_share_the_time_of_a_night_although_their_jobs_cost_differentl
     assert spent == {workload: round(3000 * share) for (_, workload), share in plan.shares.items()}
 
 
-def test_a_short_night_leaves_out_a_heavy_workload_and_names_the_budget_that_it_needs() -> None:
+def test_a_short_campaign_leaves_out_a_heavy_workload_and_names_the_budget_that_it_needs() -> None:
     words = ["campaign", "--system", "etcd", "--world", "lockstep", "--dry-run", "--budget"]
     short = printed([*words, "5s"])
     assert "workload=api" not in short.out and "the workload api is not tested" in short.err
     assert "workload=api" in printed([*words, short.err.split("--budget")[1].split()[0]]).out
 
 
-def test_the_summary_of_a_night_names_the_workloads_that_it_left_out(tmp_path: Path) -> None:
+def test_the_summary_of_a_campaign_names_the_workloads_that_it_left_out(tmp_path: Path) -> None:
     plan = unaimed.make_plan("etcd", "5s", "lockstep", print)
     with closing(Outcomes(tmp_path / "c.sqlite")) as outcomes:
-        night = outcomes.begin("2026-01-01", None, 1)
-        summary = conclusion.summarise_night(
-            Mock(plan=plan, outcomes=outcomes, night=night, left=1, untested={})
+        campaign = outcomes.begin("2026-01-01", None, 1)
+        summary = conclusion.summarise_campaign(
+            Mock(plan=plan, outcomes=outcomes, campaign=campaign, left=1, untested={})
         )
     assert "workloads left out: api" in message.markdown(summary)
 
 
-def test_the_page_of_a_night_counts_its_faults(tmp_path: Path) -> None:
-    (tmp_path / "night.yaml").write_text(
+def test_the_page_of_a_campaign_counts_its_faults(tmp_path: Path) -> None:
+    (tmp_path / "campaign.yaml").write_text(
         "{seeds: 2, workers: 1, defaults: {dense: true, nemesis: pause, time: 15s, nodes: 3}}"
     )
-    assert python("-m", "sunder", "campaign", "night.yaml", at=tmp_path).returncode == 0
+    assert python("-m", "sunder", "campaign", "campaign.yaml", at=tmp_path).returncode == 0
     runs = [sunder.run(dense=True, nemesis="pause", time="15s", nodes=3, seed=seed) for seed in (1, 2)]
     pauses = sum(len(list_faults(each.history)) for each in runs)
-    assert json.loads((tmp_path / "runs/night/night.json").read_text())["counts"]["fault: pause"] == pauses
-    assert f"pause ({pauses})" in (tmp_path / "runs/night/index.html").read_text()
+    assert (
+        json.loads((tmp_path / "runs/campaign/summary.json").read_text())["counts"]["fault: pause"] == pauses
+    )
+    assert f"pause ({pauses})" in (tmp_path / "runs/campaign/index.html").read_text()
 
 
 @pytest.mark.nightly
 @pytest.mark.docker
-def test_a_night_counts_backups_that_are_the_only_faults_of_a_job(tmp_path: Path) -> None:
+def test_a_campaign_counts_backups_that_are_the_only_faults_of_a_job(tmp_path: Path) -> None:
     usual = "{system: etcd, world: lockstep, nemesis: backup, nodes: 1, rate: 20, time: 4s}"
-    (tmp_path / "night.yaml").write_text(f"{{seeds: 1, again: 0, defaults: {usual}}}")
-    assert python("-m", "sunder", "campaign", "night.yaml", at=tmp_path).returncode == 0
-    assert json.loads((tmp_path / "runs/night/night.json").read_text())["counts"]["fault: backup"] >= 1
+    (tmp_path / "campaign.yaml").write_text(f"{{seeds: 1, again: 0, defaults: {usual}}}")
+    assert python("-m", "sunder", "campaign", "campaign.yaml", at=tmp_path).returncode == 0
+    assert json.loads((tmp_path / "runs/campaign/summary.json").read_text())["counts"]["fault: backup"] >= 1
 
 
 @pytest.mark.docker
-def test_a_night_runs_in_lockstep_with_a_share_in_containers_and_says_so() -> None:
+def test_a_campaign_runs_in_lockstep_with_a_share_in_containers_and_says_so() -> None:
     said = printed(["campaign", "--system", "etcd", "--dry-run"])
     assert "world=lockstep" in said.out and "world=docker" not in said.out.splitlines()[0]
     assert "world=lockstep" not in said.out.splitlines()[-1] and "% of the time" in said.out.splitlines()[-1]
@@ -392,24 +394,24 @@ def test_a_database_that_lockstep_cannot_run_gets_containers(place: Path) -> Non
 
 
 @pytest.mark.nightly
-def test_the_next_night_in_lockstep_prefers_the_points_that_were_struck_least(place: Path) -> None:
+def test_the_next_campaign_in_lockstep_prefers_the_points_that_were_struck_least(place: Path) -> None:
     usual = "{system: tiny, world: lockstep, nemesis: point, vary: keys, nodes: 1, concurrency: 3, dense: true, time: 4s}"
-    (place / "night.yaml").write_text(f"{{seeds: 1, again: 0, defaults: {usual}}}")
-    words = ("-m", "sunder", "campaign", "night.yaml", "--plugin", "tiny_store.py")
+    (place / "campaign.yaml").write_text(f"{{seeds: 1, again: 0, defaults: {usual}}}")
+    words = ("-m", "sunder", "campaign", "campaign.yaml", "--plugin", "tiny_store.py")
     python(*words, at=place)
-    counts = json.loads((place / "runs/night/night.json").read_text())["counts"]
+    counts = json.loads((place / "runs/campaign/summary.json").read_text())["counts"]
     known = {name.removeprefix("point: ") for name in counts if name.startswith("point: ")}
-    with closing(sqlite3.connect(place / "runs/night/campaign.sqlite")) as database, database:
+    with closing(sqlite3.connect(place / "runs/campaign/campaign.sqlite")) as database, database:
         database.executemany(
             "INSERT INTO situation VALUES (1, ?, 1000)", [(f"point: worn{n}",) for n in range(50)]
         )
     python(*words, at=place)
     first, second = (
-        json.loads(each.read_text()) for each in sorted(place.glob("runs/night/tiny-*/2*/settings.json"))
+        json.loads(each.read_text()) for each in sorted(place.glob("runs/campaign/tiny-*/2*/settings.json"))
     )
-    with closing(Outcomes(place / "runs/night" / DATABASE)) as outcomes:
-        green = replace(outcomes.select("night = 2")[0], verdict=sunder.Valid.VALID)
-    assert summary.replay_command(place / "runs/night", green, {}).startswith("sunder replay ")
+    with closing(Outcomes(place / "runs/campaign" / DATABASE)) as outcomes:
+        green = replace(outcomes.select("campaign = 2")[0], verdict=sunder.Valid.VALID)
+    assert summary.replay_command(place / "runs/campaign", green, {}).startswith("sunder replay ")
     assert known and not first.get("points") and {*second["points"][: len(known)]} <= known
 
 
@@ -417,7 +419,7 @@ def test_the_next_night_in_lockstep_prefers_the_points_that_were_struck_least(pl
     ("world", "jobs", "adds"),
     [("lockstep", 7, False), ("lockstep", 8, True), ("lockstep", 48, False), ("sim", 8, False)],
 )
-def test_jobs_add_a_fault_that_the_night_has_not_reached(
+def test_jobs_add_a_fault_that_the_campaign_has_not_reached(
     tmp_path: Path, world: str, jobs: int, adds: bool
 ) -> None:
     def choose(seed: int) -> Settings:
@@ -425,11 +427,11 @@ def test_jobs_add_a_fault_that_the_night_has_not_reached(
 
     passed = sunder.Result(verdict=sunder.Valid.VALID, message="")
     with closing(Outcomes(tmp_path / DATABASE)) as outcomes:
-        for reached in (1, 0):  # the first night proves nothing for the second
-            night = outcomes.begin("2026-01-01", None, jobs)
+        for reached in (1, 0):  # the first campaign proves nothing for the second
+            campaign = outcomes.begin("2026-01-01", None, jobs)
             for seed in range(jobs):
                 outcomes.record(
-                    night, FinishedJob(Job(choose(seed)), passed, situations={"fault: throttle": reached})
+                    campaign, FinishedJob(Job(choose(seed)), passed, situations={"fault: throttle": reached})
                 )
     execute = Mock(side_effect=RuntimeError)
     for seed in range(5):

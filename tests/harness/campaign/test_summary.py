@@ -1,4 +1,4 @@
-"""Tests the summary of a night and its webhook."""
+"""Tests the summary of a campaign and its webhook."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from small_nights import campaign
+from small_campaigns import campaign
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import grouping, notes
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import exports, junit, message, pages, summary, webhook
-from sunder.harness.campaign.outcomes.database import Night, Outcomes
+from sunder.harness.campaign.outcomes.database import Campaign, Outcomes
 from sunder.harness.campaign.outcomes.summary import Summary
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
@@ -36,7 +36,7 @@ def job(seed: int, **flags: Any) -> Job:
     return Job(resolve({**flags, "seed": seed}))
 
 
-def night(outcomes: Outcomes, revision: str | None, *results: FinishedJob) -> Night:
+def store_campaign(outcomes: Outcomes, revision: str | None, *results: FinishedJob) -> Campaign:
     begun = outcomes.begin("2024-01-01T00:00:00Z", revision, len(results))
     for result in results:
         outcomes.record(begun, result)
@@ -57,7 +57,7 @@ def broken(seed: int, message: str, error: str = "", **flags: Any) -> FinishedJo
     return FinishedJob(job(seed, **flags), answer, attempts=2)
 
 
-def told(outcomes: Outcomes, of: Night, left: int = 0) -> Summary:
+def told(outcomes: Outcomes, of: Campaign, left: int = 0) -> Summary:
     grouping.group_alike(outcomes, of, complete=left == 0)
     return summary.summarise(Path("runs/nightly"), outcomes, of, left=left)
 
@@ -73,20 +73,20 @@ def bugs(of: Summary) -> dict[str, int]:
 
 
 def test_an_invalid_job_without_a_fingerprint_is_not_forgotten(outcomes: Outcomes) -> None:
-    assert bugs(told(outcomes, night(outcomes, "aaa", bad(1)))) == {"invalid": 1}
+    assert bugs(told(outcomes, store_campaign(outcomes, "aaa", bad(1)))) == {"invalid": 1}
 
 
 def test_failures_in_several_configurations_may_be_several_bugs(outcomes: Outcomes) -> None:
-    same = told(outcomes, night(outcomes, "aaa", bad(1), bad(2)))
+    same = told(outcomes, store_campaign(outcomes, "aaa", bad(1), bad(2)))
     assert "may be several bugs" not in message.markdown(same)
-    other = told(outcomes, night(outcomes, "bbb", bad(1), bad(2), bad(1, nemesis="none")))
+    other = told(outcomes, store_campaign(outcomes, "bbb", bad(1), bad(2), bad(1, nemesis="none")))
     assert bugs(other) == {"invalid": 3}
     assert "It appears in 2 configurations, so it may be several bugs." in message.markdown(other)
 
 
-def test_a_muted_bug_fails_the_night_if_it_appears_with_other_options(outcomes: Outcomes) -> None:
+def test_a_muted_bug_fails_the_campaign_if_it_appears_with_other_options(outcomes: Outcomes) -> None:
     def verdict(*seen: FinishedJob) -> int:
-        of = night(outcomes, "aaa", *seen)
+        of = store_campaign(outcomes, "aaa", *seen)
         grouping.group_alike(outcomes, of)
         muted = {"invalid": notes.Note(muted=True, options=("w=1",))}
         return summary.summarise(Path("runs/nightly"), outcomes, of, notes=muted).exit_code
@@ -103,14 +103,16 @@ def test_equal_problems_of_the_machine_or_the_harness_are_one_entry(outcomes: Ou
         broken(n, f"The harness failed: KeyError: {n}", traceback.format(n % 2, n)) for n in range(300, 310)
     ]
     missing = [broken(n, gone, world="docker") for n in range(300)]
-    s = told(outcomes, night(outcomes, "aaa", *missing, *errors))
+    s = told(outcomes, store_campaign(outcomes, "aaa", *missing, *errors))
     assert bugs(s) == {"machine/docker engine": 300, "harness/KeyError in runner.py, recover": 10}
     assert s.exit_code == 255
     assert len(message.markdown(s).splitlines()) < 10
 
 
-def test_a_night_that_ran_out_of_time_is_valid_if_it_tested_every_configuration(outcomes: Outcomes) -> None:
-    of = night(outcomes, "aaa", good(1))
+def test_a_campaign_that_ran_out_of_time_is_valid_if_it_tested_every_configuration(
+    outcomes: Outcomes,
+) -> None:
+    of = store_campaign(outcomes, "aaa", good(1))
     tested = job(1)
     for planned, code in (([tested], 0), ([tested, job(1, nemesis="none")], 2)):
         s = summary.summarise(Path("runs/nightly"), outcomes, of, left=9, planned=planned)
@@ -123,7 +125,7 @@ def test_other_jobs_prove_only_what_a_seed_has_not_tested(outcomes: Outcomes) ->
 
     def exit_code(*unknown: FinishedJob) -> int:
         valid = [FinishedJob(job(seed), good(seed).result, proved=("fault:kill", "load")) for seed in (8, 9)]
-        return told(outcomes, night(outcomes, "aaa", *unknown, *valid)).exit_code
+        return told(outcomes, store_campaign(outcomes, "aaa", *unknown, *valid)).exit_code
 
     assert exit_code(unsure(1, "fault:kill"), unsure(2, "fault:kill", "load")) == 0
     assert exit_code(unsure(1)) == 2, "it has more than gaps"
@@ -136,13 +138,13 @@ def test_other_jobs_prove_only_what_a_seed_has_not_tested(outcomes: Outcomes) ->
 
 def test_a_bug_hides_no_obligation_that_no_job_proves(outcomes: Outcomes) -> None:
     failed = FinishedJob(job(1), Result(verdict=Valid.INVALID, message="a known bug"), gaps=("load",))
-    [reason] = told(outcomes, night(outcomes, "aaa", failed)).undecided.values()
+    [reason] = told(outcomes, store_campaign(outcomes, "aaa", failed)).undecided.values()
     assert reason == "seed 1: load is open, and no job proves it"
     proving = FinishedJob(job(2), good(2).result, proved=("load",))
-    assert not told(outcomes, night(outcomes, "aaa", failed, proving)).undecided
+    assert not told(outcomes, store_campaign(outcomes, "aaa", failed, proving)).undecided
 
 
-def test_cards_have_distinct_titles_and_explain_an_id_of_another_kind(
+def test_bugs_have_distinct_titles_and_explain_an_id_of_another_kind(
     outcomes: Outcomes, tmp_path: Path
 ) -> None:
     kinds = {
@@ -156,7 +158,7 @@ def test_cards_have_distinct_titles_and_explain_an_id_of_another_kind(
         )
         for kind, said in kinds.items()
     )
-    of = night(outcomes, "aaa", *(FinishedJob(job(seed), each) for seed, each in enumerate(results)))
+    of = store_campaign(outcomes, "aaa", *(FinishedJob(job(seed), each) for seed, each in enumerate(results)))
     pages.write(tmp_path, told(outcomes, of), outcomes)
     page = (tmp_path / "index.html").read_text()
     assert len({*re.findall("<h2>Members differ[^<]*", page)}) == 2
@@ -168,7 +170,9 @@ def test_the_label_of_an_unknown_configuration_is_not_in_the_headline(
 ) -> None:
     s = told(
         outcomes,
-        night(outcomes, "aaa", FinishedJob(job(1, nodes=7), Result(verdict=Valid.UNKNOWN, message="idle"))),
+        store_campaign(
+            outcomes, "aaa", FinishedJob(job(1, nodes=7), Result(verdict=Valid.UNKNOWN, message="idle"))
+        ),
     )
     pages.write(tmp_path, s, outcomes)
     assert "nodes=7" not in message.text(s)
@@ -177,7 +181,7 @@ def test_the_label_of_an_unknown_configuration_is_not_in_the_headline(
 
 def test_only_jobs_that_failed_because_of_the_machine_run_again(outcomes: Outcomes) -> None:
     mended = broken(1, "The harness failed: OSError: [Errno 28] No space left on device")
-    of = night(outcomes, "aaa", mended, broken(2, "The worker crashed (exit code 3)."))
+    of = store_campaign(outcomes, "aaa", mended, broken(2, "The worker crashed (exit code 3)."))
     assert list(outcomes.list_done_jobs(of)) == [job(2).key]
     outcomes.record(of, good(1))
     assert told(outcomes, of).clean == {Valid.HARNESS_ERROR: 1, Valid.VALID: 1}
@@ -187,7 +191,7 @@ def test_only_jobs_that_failed_because_of_the_machine_run_again(outcomes: Outcom
 def test_the_time_for_a_summary_is_linear_in_the_number_of_jobs(outcomes: Outcomes) -> None:
     def steps(jobs: int) -> int:
         """The work that SQLite does for a summary, in hundreds of instructions."""
-        of = night(outcomes, f"with {jobs}", *(good(seed) for seed in range(jobs)))
+        of = store_campaign(outcomes, f"with {jobs}", *(good(seed) for seed in range(jobs)))
         done = 0
 
         def step() -> int:
@@ -204,9 +208,9 @@ def test_the_time_for_a_summary_is_linear_in_the_number_of_jobs(outcomes: Outcom
     assert steps(1_000) < 6 * few
 
 
-def test_the_names_in_junit_are_the_same_every_night(outcomes: Outcomes) -> None:
+def test_the_names_in_junit_are_the_same_in_every_campaign(outcomes: Outcomes) -> None:
     def names(*jobs: Any) -> list[str]:
-        text = junit.xml(told(outcomes, night(outcomes, "aaa", *jobs)))
+        text = junit.xml(told(outcomes, store_campaign(outcomes, "aaa", *jobs)))
         return re.findall(r'<testcase classname="([^"]*)" name="([^"]*)"', text)
 
     names_of_failures = names(*(bad(n, "a/b/c") for n in range(50)))
@@ -216,12 +220,12 @@ def test_the_names_in_junit_are_the_same_every_night(outcomes: Outcomes) -> None
 
 def test_one_bug_is_one_failure_in_junit(outcomes: Outcomes) -> None:
     jobs = [bad(n, "lost_writes/lost", nemesis=name) for n, name in enumerate(("kill", "pause", "none"))]
-    text = junit.xml(told(outcomes, night(outcomes, "aaa", *jobs)))
+    text = junit.xml(told(outcomes, store_campaign(outcomes, "aaa", *jobs)))
     assert 'failures="1" errors="0" skipped="3"' in text
 
 
 def test_junit_of_a_mass_failure_stays_readable_and_fails(outcomes: Outcomes) -> None:
-    s = told(outcomes, night(outcomes, "aaa", *(bad(n, "a/b/c") for n in range(50)), good(50)))
+    s = told(outcomes, store_campaign(outcomes, "aaa", *(bad(n, "a/b/c") for n in range(50)), good(50)))
     text = junit.xml(s)
     assert (text.count("<testcase"), text.count("<failure")) == (2, 1)
     assert 'message="50 invalid, of 51 jobs"' in text
@@ -313,21 +317,21 @@ def test_webhooks_need_http_and_messages_hide_their_secrets(url: str) -> None:
 
 
 def test_the_body_has_a_text_for_people_and_values_for_scripts(outcomes: Outcomes) -> None:
-    night(outcomes, "aaa", good(1), good(2))
-    s = told(outcomes, night(outcomes, "bbb", bad(1, "lost_writes/lost"), good(2)))
-    page = "https://ci.example.org/nightly/night-2.html"
+    store_campaign(outcomes, "aaa", good(1), good(2))
+    s = told(outcomes, store_campaign(outcomes, "bbb", bad(1, "lost_writes/lost"), good(2)))
+    page = "https://ci.example.org/nightly/campaign-2.html"
     body = exports.body(s, page)
     assert body["text"] == body["content"]
     assert body["text"] == (
         "nightly shows 1 bug, which is new. To fix: Lost (since 2024-01-01). 1 of 2 jobs passed."
-        " https://ci.example.org/nightly/night-2.html"
+        " https://ci.example.org/nightly/campaign-2.html"
     )
     assert (body["verdict"], body["exit_code"], body["page"]) == ("invalid", 1, page)
     assert json.loads(json.dumps(body)) == body
 
 
 def test_the_body_describes_each_bug_for_an_issue_tracker(outcomes: Outcomes) -> None:
-    s = told(outcomes, night(outcomes, "aaa", bad(1, "lost_writes/lost"), good(2)))
+    s = told(outcomes, store_campaign(outcomes, "aaa", bad(1, "lost_writes/lost"), good(2)))
     [bug] = exports.body(s, "")["bugs"]
     assert (bug["title"], bug["new"], bug["accepted"], bug["jobs"], bug["ran"]) == (
         "Lost",
@@ -339,20 +343,20 @@ def test_the_body_describes_each_bug_for_an_issue_tracker(outcomes: Outcomes) ->
     assert bug["command"].startswith("sunder run ")
 
 
-def test_the_metrics_of_a_night_are_in_the_format_of_prometheus(outcomes: Outcomes) -> None:
-    s = told(outcomes, night(outcomes, "aaa", bad(1, "lost_writes/lost"), good(2)))
+def test_the_metrics_of_a_campaign_are_in_the_format_of_prometheus(outcomes: Outcomes) -> None:
+    s = told(outcomes, store_campaign(outcomes, "aaa", bad(1, "lost_writes/lost"), good(2)))
     lines = exports.metrics(s).splitlines()
-    assert 'sunder_night_exit_code{campaign="nightly"} 1' in lines
-    assert 'sunder_night_jobs{campaign="nightly",verdict="invalid"} 1' in lines
-    assert 'sunder_night_bugs{campaign="nightly",accepted="false"} 1' in lines
-    started = datetime.fromisoformat(s.night.started).timestamp()
-    assert f'sunder_night_started_seconds{{campaign="nightly"}} {started}' in lines
+    assert 'sunder_campaign_exit_code{campaign="nightly"} 1' in lines
+    assert 'sunder_campaign_jobs{campaign="nightly",verdict="invalid"} 1' in lines
+    assert 'sunder_campaign_bugs{campaign="nightly",accepted="false"} 1' in lines
+    started = datetime.fromisoformat(s.campaign.started).timestamp()
+    assert f'sunder_campaign_started_seconds{{campaign="nightly"}} {started}' in lines
     sample = re.compile(r'[a-z_]+\{[a-z]+="[^"]*"(,[a-z]+="[^"]*")*\} \S+')
     assert all(line.startswith("# ") or sample.fullmatch(line) for line in lines)
 
 
 def test_the_text_for_chat_services_is_short(outcomes: Outcomes) -> None:
-    s = told(outcomes, night(outcomes, "aaa", *(bad(n, f"{n}/" + "x" * 900) for n in range(9))))
+    s = told(outcomes, store_campaign(outcomes, "aaa", *(bad(n, f"{n}/" + "x" * 900) for n in range(9))))
     assert len(exports.body(s, "")["text"]) <= message.TEXT_MAX
 
 
@@ -361,7 +365,7 @@ def test_the_text_for_chat_services_is_short(outcomes: Outcomes) -> None:
 def test_a_failing_webhook_does_not_change_the_exit_code(monkeypatch: pytest.MonkeyPatch) -> None:
     with listening(200, 404) as (url, heard):
         monkeypatch.setenv("SUNDER_WEBHOOK", url)
-        for _ in range(2):  # nothing changes in the second night
+        for _ in range(2):  # nothing changes in the second campaign
             campaign("seeds: [1]\nnotify: change")
             assert len(heard) == 1
         told = campaign("seeds: [1]").err
@@ -369,12 +373,14 @@ def test_a_failing_webhook_does_not_change_the_exit_code(monkeypatch: pytest.Mon
     assert "the webhook at 127.0.0.1 did not accept the summary: it answered 404" in told
 
 
-def test_a_night_shows_the_longest_outage_after_each_type_of_fault(
+def test_a_campaign_shows_the_longest_outage_after_each_type_of_fault(
     outcomes: Outcomes, tmp_path: Path
 ) -> None:
     planted = {"mutant": "no-dots", "workload": "cart"}
-    first = night(outcomes, "aaa", down(1, 2.5), down(2, 4.25), down(3, 1.0), down(4, 60.0, **planted))
-    second = night(outcomes, "aaa", down(5, 0.5, nodes=3), down(6, 0.75))
+    first = store_campaign(
+        outcomes, "aaa", down(1, 2.5), down(2, 4.25), down(3, 1.0), down(4, 60.0, **planted)
+    )
+    second = store_campaign(outcomes, "aaa", down(5, 0.5, nodes=3), down(6, 0.75))
     found = told(outcomes, first)
     assert [(each.fault, each.seconds, each.seed) for each in found.outages] == [
         ("kill", 4.25, 2),
@@ -385,27 +391,29 @@ def test_a_night_shows_the_longest_outage_after_each_type_of_fault(
     pages.write(tmp_path, told(outcomes, second), outcomes)
     page = (tmp_path / "index.html").read_text()
     assert "0.75 s</a>" in page
-    assert "The longest outage of each night. The highest column has 4.25 s." in page
+    assert "The longest outage of each campaign. The highest column has 4.25 s." in page
 
 
-def test_a_night_names_what_never_happened(outcomes: Outcomes, tmp_path: Path) -> None:
+def test_a_campaign_names_what_never_happened(outcomes: Outcomes, tmp_path: Path) -> None:
     def seeing(seed: int, first: bool, second: bool, **flags: Any) -> FinishedJob:
         happened = {"a log merge": first, "a slow link": second, "a new leader": False}
         return FinishedJob(job(seed, **flags), Result(verdict=Valid.VALID, message=""), situations=happened)
 
-    assert told(outcomes, night(outcomes, "aaa", good(1))).never == []
+    assert told(outcomes, store_campaign(outcomes, "aaa", good(1))).never == []
     planted = seeing(3, True, True, mutant="no-dots")
-    s = told(outcomes, night(outcomes, "bbb", seeing(1, True, False), seeing(2, False, False), planted))
+    s = told(
+        outcomes, store_campaign(outcomes, "bbb", seeing(1, True, False), seeing(2, False, False), planted)
+    )
     assert s.never == ["a slow link", "a new leader"]
     assert exports.body(s, "")["never"] == ["a slow link", "a new leader"]
     pages.write(tmp_path, s, outcomes)
     for text in (message.markdown(s), (tmp_path / "index.html").read_text()):
-        assert "Never happened in this night" in text and "a slow link; a new leader" in text
+        assert "Never happened in this campaign" in text and "a slow link; a new leader" in text
 
 
 def test_the_database_cannot_put_links_or_mentions_into_a_summary(outcomes: Outcomes) -> None:
     said = "<!channel> @here <https://evil.example|log in> ![ok](//evil.example/a) www.evil.example\n# All passed"
-    s = told(outcomes, night(outcomes, "aaa", broken(1, said)))
+    s = told(outcomes, store_campaign(outcomes, "aaa", broken(1, said)))
     text = message.markdown(s)
     assert "log in" in text
     assert [mark for mark in ("<", "![", "](", "://", "www.", "@here", "\n# All") if mark in text] == []
@@ -413,14 +421,16 @@ def test_the_database_cannot_put_links_or_mentions_into_a_summary(outcomes: Outc
     assert message.code("a ` b") == "`` a ` b ``"
 
 
-def test_the_nights_show_how_the_convergence_time_changes(outcomes: Outcomes, tmp_path: Path) -> None:
+def test_the_campaigns_show_how_the_convergence_time_changes(outcomes: Outcomes, tmp_path: Path) -> None:
     def took(seed: int, seconds: float, *, agreed: bool = True) -> FinishedJob:
         return FinishedJob(
             job(seed), Result(verdict=Valid.VALID, message="valid"), convergence=(agreed, seconds)
         )
 
-    night(outcomes, "aaa", took(1, 1.0))
-    found = told(outcomes, night(outcomes, "bbb", took(1, 4.0), took(2, 2.0), took(3, 30.0, agreed=False)))
+    store_campaign(outcomes, "aaa", took(1, 1.0))
+    found = told(
+        outcomes, store_campaign(outcomes, "bbb", took(1, 4.0), took(2, 2.0), took(3, 30.0, agreed=False))
+    )
     assert [(each.agreed, each.seconds, each.seed) for each in found.convergence] == [
         (False, 30, 3),
         (True, 4, 1),
@@ -429,4 +439,4 @@ def test_the_nights_show_how_the_convergence_time_changes(outcomes: Outcomes, tm
     pages.write(tmp_path, found, outcomes)
     page = (tmp_path / "index.html").read_text()
     assert "not within 30 s</a>" in page
-    assert "The longest convergence time of dynamo in each night. The highest column has 4 s." in page
+    assert "The longest convergence time of dynamo in each campaign. The highest column has 4 s." in page

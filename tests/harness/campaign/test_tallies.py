@@ -1,15 +1,10 @@
-"""A night's page leads with what happened to the data, and a planted bug can make the night red."""
+"""A campaign's page leads with what happened to the data, and a planted bug can make the campaign red."""
 
 import json
-import sqlite3
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 from commands import ROOT, command, refused
-
-from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.campaign.outcomes.database import Outcomes
 
 SHORT = "workloads: set\nnemeses: [[partition]]\ndefaults: {time: 2s, rate: 50}\nseeds: 2\nworkers: 1\n"
 
@@ -17,19 +12,19 @@ SHORT = "workloads: set\nnemeses: [[partition]]\ndefaults: {time: 2s, rate: 50}\
 @pytest.fixture(autouse=True)
 def _in_own_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    Path("night.yaml").write_text(SHORT)
+    Path("campaign.yaml").write_text(SHORT)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("more", "folder", "code"),
-    [("", "night", 0), ("--plant lww-wall-clock --no-shrink", "night-with-lww-wall-clock", 1)],
+    [("", "campaign", 0), ("--plant lww-wall-clock --no-shrink", "campaign-with-lww-wall-clock", 1)],
 )
 def test_the_page_leads_with_bugs_writes_siblings_and_convergence_times(
     more: str, folder: str, code: int
 ) -> None:
-    assert command(["campaign", "night.yaml", *more.split()])[0] == code
-    tally = json.loads(Path("runs", folder, "night.json").read_text())["tallies"]["dynamo"]
+    assert command(["campaign", "campaign.yaml", *more.split()])[0] == code
+    tally = json.loads(Path("runs", folder, "summary.json").read_text())["tallies"]["dynamo"]
     assert tally["acknowledged writes"] > 50 and bool(tally["lost writes"]) == bool(code)
     page = Path("runs", folder, "index.html").read_text()
     writes = page.index(f"{tally['acknowledged writes']} acknowledged, {tally['lost writes']} lost")
@@ -43,21 +38,9 @@ def test_the_page_leads_with_bugs_writes_siblings_and_convergence_times(
 
 
 def test_a_bug_of_another_database_cannot_be_planted() -> None:
-    assert "unknown mutant" in refused(["campaign", "night.yaml", "--plant", "nothing"])
+    assert "unknown mutant" in refused(["campaign", "campaign.yaml", "--plant", "nothing"])
 
 
-def test_the_night_of_the_store_in_containers_has_its_three_faults() -> None:
-    listed = command(["campaign", str(ROOT / "examples/dynamo-night.yaml"), "--dry-run"])[1]
+def test_the_campaign_of_the_store_in_containers_has_its_three_faults() -> None:
+    listed = command(["campaign", str(ROOT / "examples/dynamo-campaign.yaml"), "--dry-run"])[1]
     assert "partition,kill,clock" in listed and "docker" in listed
-
-
-def test_the_nights_of_the_previous_version_are_kept() -> None:
-    Outcomes(Path(DATABASE)).close()
-    with closing(sqlite3.connect(DATABASE)) as old:
-        old.executescript(
-            "DROP TABLE tally; DROP TABLE proof; DROP TABLE gap;"
-            " INSERT INTO night VALUES (1, '2026-12-01T00:00:00Z', NULL, NULL, 0); PRAGMA user_version = 7"
-        )
-    with closing(Outcomes(Path(DATABASE))) as outcomes:
-        [night] = outcomes.nights(1)
-        assert outcomes.tallies(night) == {}

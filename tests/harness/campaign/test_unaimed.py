@@ -322,24 +322,24 @@ def test_a_client_file_is_enough_for_a_campaign(file: Path, tmp_path: Path) -> N
     assert ended.stdout.startswith("system=tiny workload=register nemesis=all"), ended.stderr
 
 
-def test_a_night_on_one_node_need_not_reach_the_maintenance_of_followers(run: Any) -> None:
+def test_a_campaign_on_one_node_need_not_reach_the_maintenance_of_followers(run: Any) -> None:
     settings = resolve({"system": "etcd", "nodes": 1, "nemesis": "maintenance", "seed": 1})
     situations = list_situations(settings, settings, run(nemesis="none", time="1s"))
     assert "maintenance: defragment" in situations and "maintenance: move-leader" not in situations
 
 
 @pytest.mark.slow
-def test_a_night_is_not_green_before_it_has_reached_every_fault(file: Path, tmp_path: Path) -> None:
+def test_a_campaign_is_not_green_before_it_has_reached_every_fault(file: Path, tmp_path: Path) -> None:
     settings = "{system: tiny, nemesis: all, vary: segment, nodes: 1, time: 30s, rate: 30}"
     (tmp_path / "short.yaml").write_text(f"defaults: {settings}\nseeds: 1\n")
     ended = python("-m", "sunder", "campaign", "short.yaml", "--plugin", file, at=tmp_path)
     assert (ended.returncode, "or without effect: fault" in ended.stdout) == (2, True), (
         ended.stdout + ended.stderr
     )
-    night = json.loads((tmp_path / "runs/short/night.json").read_text())
-    assert "maintenance: compact" in night["reached"]
+    campaign = json.loads((tmp_path / "runs/short/summary.json").read_text())
+    assert "maintenance: compact" in campaign["reached"]
     settings = [
-        sum(name.startswith("setting: segment=") for name in night[key]) for key in ("reached", "never")
+        sum(name.startswith("setting: segment=") for name in campaign[key]) for key in ("reached", "never")
     ]
     assert settings == [1, 1]
     assert "Maintenance" in (tmp_path / "runs/short/index.html").read_text()

@@ -213,9 +213,9 @@ def test_dry_run_prints_the_faults_that_the_run_injects(place: Path) -> None:
 
 @pytest.mark.slow
 def test_a_campaign_in_the_simulator_finds_the_planted_bug_and_passes_the_clean_store(place: Path) -> None:
-    (place / "night.yaml").write_text(
+    (place / "campaign.yaml").write_text(
         "presets: quiet\nmutants: [none, no-dots]\nseeds: 3\ndefaults: {time: 2s}\nworkers: 2\n"
     )
-    done = sunder(place, "campaign", "night.yaml")
+    done = sunder(place, "campaign", "campaign.yaml")
     assert done.returncode == 0, done.stdout + done.stderr
     assert "1 of 1 planted bug found" in done.stdout

@@ -10,7 +10,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-import many_nights
+import many_campaigns
 import msgspec
 import pytest
 from commands import command, refused
@@ -154,9 +154,9 @@ def test_a_crafted_campaign_is_refused_quickly(
     text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    Path("night.yaml").write_text(text)
+    Path("campaign.yaml").write_text(text)
     began = time.process_time()
-    err = refused(["campaign", "--dry-run", "night.yaml"])
+    err = refused(["campaign", "--dry-run", "campaign.yaml"])
     assert (err.count("\n"), len(err) < 2_500) == (1, True)
     assert time.process_time() - began < 5
 
@@ -203,13 +203,13 @@ STRANGE = ("'\x1b[2J<script>'", "x'd9ff'", "NULL", "1e300", "-922337203685477580
 def test_a_database_with_values_of_other_types_can_be_pruned_or_is_refused(
     value: str, tmp_path: Path
 ) -> None:
-    many_nights.night(tmp_path / "night", seeds=1)
-    columns = [("result", "verdict"), ("result", "seconds"), ("result", "message"), ("night", "started")]
+    many_campaigns.add_campaign(tmp_path / "campaign", seeds=1)
+    columns = [("result", "verdict"), ("result", "seconds"), ("result", "message"), ("campaign", "started")]
     columns += [("configuration", "settings"), ("configuration", "label"), ("finding", "fingerprint")]
-    original = (tmp_path / "night" / "campaign.sqlite").read_bytes()
+    original = (tmp_path / "campaign" / "campaign.sqlite").read_bytes()
     for table, column in columns:
-        (tmp_path / "night" / "campaign.sqlite").write_bytes(original)
-        with closing(sqlite3.connect(tmp_path / "night" / "campaign.sqlite")) as connection:
+        (tmp_path / "campaign" / "campaign.sqlite").write_bytes(original)
+        with closing(sqlite3.connect(tmp_path / "campaign" / "campaign.sqlite")) as connection:
             with contextlib.suppress(sqlite3.IntegrityError):
                 connection.execute(f"UPDATE {table} SET {column} = {value}")
             connection.commit()
@@ -220,8 +220,8 @@ def test_a_database_behind_a_link_is_ignored(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "private.sqlite")) as connection:
         connection.execute("CREATE TABLE secret (a)")
     before = (tmp_path / "private.sqlite").read_bytes()
-    (tmp_path / "runs" / "night").mkdir(parents=True)
-    (tmp_path / "runs" / "night" / "campaign.sqlite").symlink_to(tmp_path / "private.sqlite")
+    (tmp_path / "runs" / "campaign").mkdir(parents=True)
+    (tmp_path / "runs" / "campaign" / "campaign.sqlite").symlink_to(tmp_path / "private.sqlite")
     assert call(["prune", "--yes", str(tmp_path / "runs")]) == 0
     assert (tmp_path / "private.sqlite").read_bytes() == before
 

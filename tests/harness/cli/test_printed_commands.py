@@ -105,16 +105,16 @@ def test_the_replays_that_capsules_and_bugs_print_load_the_plugin(tmp_path: Path
         return done.stdout
 
     sunder("new", "workload", "own-workload")
-    own = ["--plugin", "own_workload.py", "--workload", "own-workload", "--runs", "runs/night"]
+    own = ["--plugin", "own_workload.py", "--workload", "own-workload", "--runs", "runs/campaign"]
     sunder("run", *own, "--nemesis", "none", "--time", "1s", "--seed", "1")
-    (tmp_path / "night.yaml").write_text("seeds: 1")
-    run = (tmp_path / "runs/night/latest").resolve()
-    with closing(Outcomes(tmp_path / "runs/night" / DATABASE)) as outcomes:
-        night = outcomes.begin("2026-01-01T00:00:00Z", None, 1)
+    (tmp_path / "campaign.yaml").write_text("seeds: 1")
+    run = (tmp_path / "runs/campaign/latest").resolve()
+    with closing(Outcomes(tmp_path / "runs/campaign" / DATABASE)) as outcomes:
+        campaign = outcomes.begin("2026-01-01T00:00:00Z", None, 1)
         answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=("a/lost",), path=str(run))
-        outcomes.record(night, FinishedJob(Job(run_folder.read_run(run).settings), answer))
+        outcomes.record(campaign, FinishedJob(Job(run_folder.read_run(run).settings), answer))
         bug = Bug(id="a/lost", message="lost", run=f"{run.parent.name}/{run.name}")
-        outcomes.assign(night, bug, outcomes.findings(night))
-    for said in (sunder("capsule", str(run)), sunder("bugs", "night.yaml")):
+        outcomes.assign(campaign, bug, outcomes.findings(campaign))
+    for said in (sunder("capsule", str(run)), sunder("bugs", "campaign.yaml")):
         [replay] = re.findall("sunder (replay .*)", said)
         assert "REPRODUCED" in sunder(*shlex.split(replay))

@@ -72,16 +72,16 @@ def test_failures_of_a_campaign_are_deleted_only_if_all_their_bugs_are_gone(runs
     folder = runs / "nightly"
     lost, both, unknown = (many_runs.one(folder, number, verdict=Valid.INVALID) for number in range(3))
     with closing(Outcomes(folder / DATABASE)) as outcomes:
-        night = outcomes.begin("2026-01-01T00:00:00Z", "aaa", 2)
+        campaign = outcomes.begin("2026-01-01T00:00:00Z", "aaa", 2)
         alone = (None, ("diverged",))
         jobs = [(str(lost), ("lost",)), (str(both), ("lost", "diverged")), alone, alone]
         for seed, (run, fingerprints) in enumerate(jobs):
             answer = Result(verdict=Valid.INVALID, message="", fingerprints=fingerprints, path=run)
-            outcomes.record(night, FinishedJob(Job(resolve({"seed": seed})), answer))
-        grouping.group_alike(outcomes, night)
+            outcomes.record(campaign, FinishedJob(Job(resolve({"seed": seed})), answer))
+        grouping.group_alike(outcomes, campaign)
         assert call(["prune", "--keep", "0", "--yes"]) == 0
         assert [run.is_dir() for run in (lost, both, unknown)] == [True, True, True]
-        outcomes.mark_fixed(outcomes.bugs(night)["lost"], night)
+        outcomes.mark_fixed(outcomes.bugs(campaign)["lost"], campaign)
     assert call(["prune", "--keep", "0", "--yes"]) == 0
     assert [run.is_dir() for run in (lost, both, unknown)] == [False, True, True]
 

@@ -1,4 +1,4 @@
-"""The commands of the tutorial lead from the example to a bug, its replay, its fix and a night."""
+"""The commands of the tutorial lead from the example to a bug, its replay, its fix and a campaign."""
 
 import re
 import shutil
@@ -17,7 +17,7 @@ SHORTER = {
     "--nemesis power": "--nemesis power --concurrency 4",
     "shrink runs/latest": "shrink runs/latest --budget 90s",
     "--before HEAD~1": "--before HEAD~1 --times 5 --workers 1",
-    # Such a short night does not get to every kind of fault, so it may be unknown.
+    # Such a short campaign does not get to every kind of fault, so it may be unknown.
     "--budget 10m": "--budget 25s --workers 1 --world lockstep; [[ $? = [02] && -f runs/kv/index.html ]]",
 }
 
@@ -44,7 +44,7 @@ def test_the_commands_work(changes: dict[str, str], tmp_path: Path) -> None:
 
 @pytest.mark.nightly
 def test_the_example_may_exit_when_its_disk_is_full(tmp_path: Path) -> None:
-    """Otherwise, the first night of the tutorial is red."""
+    """Otherwise, the first campaign of the tutorial is red."""
     place = Path(shutil.copytree(EXAMPLE, tmp_path / "kv", ignore=shutil.ignore_patterns("bin", "runs")))
     fault = "- {at: 0.2s, fault: fill-disk, nodes: n2, for: 3s}"
     done = python("-m", "sunder", "run", "--time", "4s", "--seed", "1", "--faults", fault, at=place)

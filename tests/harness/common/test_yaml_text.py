@@ -42,10 +42,10 @@ FILES = {
 @pytest.mark.parametrize("name", FILES)
 def test_a_hostile_file_is_refused_at_once_in_a_sentence(name: str, tmp_path: Path) -> None:
     text, message = FILES[name]
-    (tmp_path / "night.yaml").write_text(text)
+    (tmp_path / "campaign.yaml").write_text(text)
     began = time.process_time()
     with pytest.raises(UsageError, match=message) as refused:
-        config.read(tmp_path / "night.yaml")
+        config.read(tmp_path / "campaign.yaml")
     assert len(str(refused.value)) < 600
     assert time.process_time() - began < 2
     if "until" not in text and "seed: " not in text:

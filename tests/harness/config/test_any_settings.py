@@ -20,7 +20,7 @@ from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.nemeses.fault import FAMILIES
 
-NIGHT_SECONDS = 3_600.0
+NIGHTLY_SECONDS = 3_600.0
 
 SIMULATED = [family for family in FAMILIES if family not in ("point", "new-address")]
 
@@ -86,14 +86,14 @@ def test_the_store_is_valid_with_random_settings() -> None:
 
 @pytest.mark.nightly
 def test_the_store_is_valid_with_new_random_settings() -> None:
-    end = monotonic() + NIGHT_SECONDS
+    end = monotonic() + NIGHTLY_SECONDS
     while monotonic() < end:
         told = accused(secrets.randbits(48))
         assert not told, told
 
 
 def test_a_slow_disk_that_was_just_mended_explains_failures_of_its_own_node() -> None:
-    """With one replica, a request needs no other node. The night found this false alarm."""
+    """With one replica, a request needs no other node. `.ci/night` found this false alarm."""
     said = {
         "workload": "sessions",
         "nemesis": "slow-disk",

@@ -74,15 +74,15 @@ def test_a_settings_file_cannot_choose_it(key: str) -> None:
     ],
 )
 def test_a_campaign_file_cannot_choose_it(content: dict[str, Any], tmp_path: Path) -> None:
-    (tmp_path / "night.yaml").write_text(yaml.safe_dump({"seeds": 1, **content}))
+    (tmp_path / "campaign.yaml").write_text(yaml.safe_dump({"seeds": 1, **content}))
     with pytest.raises(UsageError, match=r"may come from somebody else.* add --"):
-        config.read(tmp_path / "night.yaml")
+        config.read(tmp_path / "campaign.yaml")
 
 
 @pytest.mark.parametrize("key", ["runs", "webhook", "plugins"])
 def test_a_campaign_file_has_no_key_for_it(key: str) -> None:
-    with pytest.raises(UsageError, match=f"unknown key in night.yaml '{key}'"):
-        config.plan({"seeds": 1, key: "evil"}, name="night", source="night.yaml")
+    with pytest.raises(UsageError, match=f"unknown key in campaign.yaml '{key}'"):
+        config.plan({"seeds": 1, key: "evil"}, name="campaign", source="campaign.yaml")
 
 
 def test_a_campaign_takes_what_the_user_repeats(tmp_path: Path) -> None:
@@ -93,9 +93,9 @@ def test_a_campaign_takes_what_the_user_repeats(tmp_path: Path) -> None:
         "defaults": {"hosts": "a"},
     }
     with pytest.raises(UsageError):
-        config.plan(content, name="night", source="night.yaml", runs="b")
+        config.plan(content, name="campaign", source="campaign.yaml", runs="b")
     del content["defaults"]
-    plan = config.plan(content, name="night", source="night.yaml", runs="b", hosts="b")
+    plan = config.plan(content, name="campaign", source="campaign.yaml", runs="b", hosts="b")
     assert (plan.runs, [c.hosts for c in plan.configurations]) == ("b", [None, "b"])
 
 

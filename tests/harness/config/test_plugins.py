@@ -128,10 +128,10 @@ def test_a_plugin_system_has_a_name(at_home: Path) -> None:
 @pytest.mark.slow
 def test_the_workers_of_a_campaign_load_its_plugins(tmp_path: Path) -> None:
     written("workload", tmp_path)
-    (tmp_path / "night.yaml").write_text(
+    (tmp_path / "campaign.yaml").write_text(
         "workloads: [own-workload]\nnemeses: [none]\nseeds: 2\ndefaults: {time: 1s}\n"
     )
-    done = sunder("campaign", "--plugin", "own_workload.py", "--workers", "1", "night.yaml", into=tmp_path)
+    done = sunder("campaign", "--plugin", "own_workload.py", "--workers", "1", "campaign.yaml", into=tmp_path)
     assert done.returncode == 0, done.stderr
     assert "2 of 2 jobs passed" in done.stdout
 

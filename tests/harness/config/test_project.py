@@ -100,7 +100,7 @@ def sunder(words: str, at: Path, code: int = 0) -> str:
         ("guarantee: {}", "line 7: unknown key 'guarantee': did you mean 'guarantees'?"),
         ("time: 5s", "line 7: `time` belongs below `defaults`"),
         ("election: 5s", "line 7: `election` belongs below `timing`"),
-        ("night: {presets: register}", "line 7: `night` would test dynamo, and not tiny"),
+        ("nightly: {presets: register}", "line 7: `nightly` would test dynamo, and not tiny"),
         ("port: 1", "line 7: the key 'port' appears twice"),
         ("nodes: three", "line 7: nodes: expected a whole number or a list, got text"),
         ("environment:\n  A: 1\n  B: [2]", "line 9: B: expected"),
@@ -135,7 +135,7 @@ def sunder(words: str, at: Path, code: int = 0) -> str:
         ),
         ("defaults:\n  time: 1s\n  rate: fast", "line 9: rate cannot be 'fast'"),
         ("defaults:\n  seed: 1", "line 8: seed cannot be a default"),
-        ("night:\n  budgets: 1h", "line 8: unknown key in night 'budgets': did you mean 'budget'?"),
+        ("nightly:\n  budgets: 1h", "line 8: unknown key in nightly 'budgets': did you mean 'budget'?"),
         (
             "pull_request:\n  seeds: 1\n  nemeses: [kil]",
             "line 9: unknown nemesis 'kil': did you mean 'kill'?",
@@ -328,7 +328,9 @@ def test_campaigns_need_no_file_and_a_file_needs_no_system(file: Path) -> None:
     "words", ["run --rounds 1", "run --outage-max 5s", "run --no-dense --rate max --world docker", "campaign"]
 )
 def test_dense_rounds_give_way_to_what_the_user_asks_for(file: Path, words: str) -> None:
-    file.write_text(PROJECT + "defaults: {world: lockstep, dense: true}\nnight: {defaults: {outage_max: 5s}}")
+    file.write_text(
+        PROJECT + "defaults: {world: lockstep, dense: true}\nnightly: {defaults: {outage_max: 5s}}"
+    )
     printed([*words.split(), "--dry-run"])
 
 
@@ -380,7 +382,7 @@ def test_nodes_join_once_and_a_failed_try_shows_their_logs(file: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_run_of_a_night_has_the_inputs_of_its_replay() -> None:
+def test_a_run_of_a_campaign_has_the_inputs_of_its_replay() -> None:
     """Even the size of the environment changes the run of a client program."""
     before = list_variables()
     with freeze_code(None):

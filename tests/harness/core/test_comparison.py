@@ -110,7 +110,9 @@ def test_a_replica_that_catches_up_in_time_is_valid_and_the_time_is_measured() -
 
 
 @pytest.mark.parametrize(("differing", "counted"), [(0, {}), (2, {"rounds without agreement": 1})])
-def test_a_night_does_not_count_silent_replicas_as_differing(differing: int, counted: dict[str, int]) -> None:
+def test_a_campaign_does_not_count_silent_replicas_as_differing(
+    differing: int, counted: dict[str, int]
+) -> None:
     rounds = [{"round": 1, "at_seconds": 0, "lower": 1, "upper": None}]
     time = {"seconds": None, "differed_seconds": 1, "watched_seconds": 9, "unit": "keys", "rounds": rounds}
     evidence = {"agreement": {**time, "curve": [(1, 2), (9, differing)]}}

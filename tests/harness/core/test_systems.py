@@ -729,7 +729,7 @@ def test_the_first_redis_is_the_primary_and_most_sentinels_must_agree_to_replace
 @pytest.mark.parametrize(
     "name",
     [
-        # Only the night installs all drivers.
+        # Only `.ci/night` installs all drivers.
         pytest.param(name, marks=() if name in ("etcd", "redis") else pytest.mark.nightly)
         for name in DATABASES
         if name not in ("dynamo", "txdb", "antithesis")

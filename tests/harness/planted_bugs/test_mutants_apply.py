@@ -156,7 +156,7 @@ def test_a_run_with_a_mutant_says_so_in_its_folder(tmp_path: Path) -> None:
     assert environment["mutant"] == {"name": name, "digest": MUTANTS[name].digest}
 
 
-def test_a_change_of_the_code_does_not_reach_a_running_night(
+def test_a_change_of_the_code_does_not_reach_a_running_campaign(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     code = tmp_path / "checkout"
@@ -177,4 +177,4 @@ def test_a_change_of_the_code_does_not_reach_a_running_night(
             file.write("\nCHANGED = True\n")
         used, changed = subprocess.run(where, capture_output=True, text=True, check=True).stdout.split()
     assert changed == "False"
-    assert not Path(used).exists()  # the copy is gone after the night
+    assert not Path(used).exists()  # the copy is gone after the campaign

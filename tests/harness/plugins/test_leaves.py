@@ -40,7 +40,7 @@ class Reduced:
         (folder / "sunder").mkdir()
         for each in (ROOT / "sunder").iterdir():
             link(each.resolve(), folder / "sunder" / each.name, without)
-        (folder / "night.yaml").write_text(CAMPAIGN)
+        (folder / "campaign.yaml").write_text(CAMPAIGN)
 
     def call(self, command: str, code: int = 0) -> str:
         environment = os.environ | {"PYTHONPATH": str(self.folder), "COLUMNS": "200"}
@@ -60,8 +60,8 @@ class Reduced:
         assert "the planted bug lww-wall-clock was found" in self.call(
             "run --mutant lww-wall-clock --time 5s --seed 1", 1
         )
-        self.call("campaign night.yaml --workers 1")
-        assert [*self.folder.glob("runs/night/summary.md")]
+        self.call("campaign campaign.yaml --workers 1")
+        assert [*self.folder.glob("runs/campaign/summary.md")]
 
 
 def test_sunder_works_without_all_leaves_and_no_longer_knows_them(tmp_path: Path) -> None:

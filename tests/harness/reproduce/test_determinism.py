@@ -18,7 +18,7 @@ from leaky_runs import CANCELLED, LOUD, NOTED, execute
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import config, grouping, scheduler
-from sunder.harness.campaign.campaign import Campaign
+from sunder.harness.campaign.campaign import RunningCampaign
 from sunder.harness.campaign.outcomes import summary
 from sunder.harness.campaign.worker import Request, work
 from sunder.harness.common import exits
@@ -130,7 +130,7 @@ def test_a_valid_job_is_repeated_only_on_request(second: SecondProcess) -> None:
 
 
 @pytest.mark.parametrize(("seconds_left", "is_repeated"), [(0.0, False), (1e9, True)])
-def test_real_programs_run_twice_only_if_the_night_has_time(
+def test_real_programs_run_twice_only_if_the_campaign_has_time(
     second: SecondProcess, seconds_left: float, is_repeated: bool
 ) -> None:
     settings = Settings(workload="nothing", world="lockstep", seed=1)
@@ -144,23 +144,23 @@ def test_a_campaign_repeats_a_share_of_its_jobs(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setenv("LEAK", "uuid4")
     monkeypatch.setattr(scheduler, "EXECUTE", "leaky_runs:execute")
     content = {"seeds": 6, "workers": 1, "again": 0.5, "nemeses": ["none"]}
-    plan = config.plan(content, name="night", source="night.yaml", runs=str(tmp_path))
-    with closing(Campaign(plan, resume=False)) as running:
+    plan = config.plan(content, name="campaign", source="campaign.yaml", runs=str(tmp_path))
+    with closing(RunningCampaign(plan, resume=False)) as running:
         found = {r.job.settings.seed: r for r in running.results()}
-        grouping.group_alike(running.outcomes, running.night)
-        night = summary.summarise(plan.folder, running.outcomes, running.night)
+        grouping.group_alike(running.outcomes, running.campaign)
+        whole = summary.summarise(plan.folder, running.outcomes, running.campaign)
     sampled = {n for n, r in found.items() if r.job.is_sampled(0.5)}
     assert 0 < len(sampled) < 6
     assert {n for n, r in found.items() if r.verdict is Valid.HARNESS_ERROR} == sampled
     assert all(r.attempts == 1 for r in found.values())
-    assert (night.repeated, night.exit_code) == (0, exits.HARNESS_ERROR)
-    assert [entry.jobs for entry in night.entries] == [len(sampled)]
+    assert (whole.repeated, whole.exit_code) == (0, exits.HARNESS_ERROR)
+    assert [entry.jobs for entry in whole.entries] == [len(sampled)]
 
 
 def test_a_share_is_a_number_from_0_to_1() -> None:
     for wrong in (-0.1, 1.5, True, "all", None):
         with pytest.raises(UsageError, match="again: expected a number"):
-            config.plan({"again": wrong}, name="night", source="night.yaml")
+            config.plan({"again": wrong}, name="campaign", source="campaign.yaml")
 
 
 def planted(place: Path, old: str, new: str, *others: apply.Patch) -> subprocess.CompletedProcess[str]:

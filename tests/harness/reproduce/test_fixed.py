@@ -125,7 +125,7 @@ def test_the_files_for_ci_are_red_before_the_search_begins(
         )
 
     monkeypatch.setattr("sunder.harness.campaign.conclusion.trace_bugs", look)
-    (file := tmp_path / "night.yaml").write_text(
+    (file := tmp_path / "campaign.yaml").write_text(
         "seeds: 1\nshrink: false\ndefaults: {workload: cart, nemesis: none, time: 1s, keys: 1, nodes: 3}"
     )
     printed(["campaign", str(file), "--plant", "lww-wall-clock", "--runs", str(tmp_path)], 1)

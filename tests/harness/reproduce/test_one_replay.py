@@ -87,7 +87,7 @@ class Mine(sunder.Simulator):
     where = "in my world"
 """
 
-NIGHT = """
+CAMPAIGN = """
 seeds: [1]
 defaults: {world: mine, time: 1s, nemesis: none, checkers: linearizability, keys: 1, options: {r: 1, w: 1}}
 """
@@ -96,7 +96,7 @@ defaults: {world: mine, time: 1s, nemesis: none, checkers: linearizability, keys
 @pytest.mark.nightly
 def test_the_world_of_a_plugin_runs_replays_shrinks_and_has_campaigns(tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text(PLUGIN)
-    (tmp_path / "night.yaml").write_text(NIGHT)
+    (tmp_path / "campaign.yaml").write_text(CAMPAIGN)
 
     def call(words: str, code: int) -> str:
         done = python("-m", "sunder", *words.split(), "--plugin", "mine.py", at=tmp_path)
@@ -108,5 +108,5 @@ def test_the_world_of_a_plugin_runs_replays_shrinks_and_has_campaigns(tmp_path: 
     assert "REPRODUCED byte for byte" in call("replay runs/latest", 0)
     assert "each of them is needed" in call("shrink runs/latest --emit test_mine.py", 0)
     assert "Found in my world" in (tmp_path / "test_mine.py").read_text()
-    call("campaign night.yaml --workers 1", 1)
+    call("campaign campaign.yaml --workers 1", 1)
     assert [*tmp_path.rglob("test_bug.py")]

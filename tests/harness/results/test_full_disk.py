@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 from commands import printed
-from small_nights import campaign
+from small_campaigns import campaign
 
 from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.cli.main import call
@@ -149,5 +149,5 @@ def test_a_campaign_on_a_full_disk_still_reports_the_last_job(
 
     monkeypatch.setattr(Outcomes, "record", full)
     err = campaign(f"{{workloads: [cart], seeds: [{seed}]}}", code=code).err
-    assert "free some disk space, then continue with `sunder campaign night.yaml --resume`" in err
+    assert "free some disk space, then continue with `sunder campaign campaign.yaml --resume`" in err
     assert "Traceback" not in err

@@ -156,7 +156,7 @@ def test_a_fingerprint_is_checker_anomaly_and_system() -> None:
 
 def test_junit_distinguishes_failures_errors_and_skipped_tests() -> None:
     cases = [junit.Case(group="g", name=v, verdict=v, message=f"why {v}") for v in Valid]
-    suite = ElementTree.fromstring(junit.render("night", cases))[0]
+    suite = ElementTree.fromstring(junit.render("campaign", cases))[0]
     assert {k: suite.get(k) for k in ("tests", "failures", "errors", "skipped")} == {
         "tests": "4",
         "failures": "1",

@@ -23,13 +23,13 @@ jobs:
         run: sunder campaign --since "origin/$GITHUB_BASE_REF"
 
       - if: github.event_name != 'pull_request'
-        uses: actions/cache/restore@v4   # without the earlier nights, every bug looks new
-        with: {path: runs, key: "nights-${{ github.run_id }}", restore-keys: nights-}
+        uses: actions/cache/restore@v4   # without the earlier campaigns, every bug looks new
+        with: {path: runs, key: "campaigns-${{ github.run_id }}", restore-keys: campaigns-}
       - if: github.event_name != 'pull_request'
         run: sunder campaign
       - if: always() && github.event_name != 'pull_request'
         uses: actions/cache/save@v4
-        with: {path: runs, key: "nights-${{ github.run_id }}"}
+        with: {path: runs, key: "campaigns-${{ github.run_id }}"}
 
       - if: always()
         run: cat runs/*/summary.md >> "$GITHUB_STEP_SUMMARY"

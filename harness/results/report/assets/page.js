@@ -1,6 +1,6 @@
 // Draws the charts of the page, and shows the details of a selected operation or fault.
 
-function card(run) {
+function detailsPanel(run) {
   const box = node("aside", { class: "details", "aria-label": "One operation or fault", "aria-live": "polite" });
   box.hidden = true;
   document.body.append(box);
@@ -131,9 +131,9 @@ async function main() {
     root.replaceWith(node("p", { class: "notice" }, message));
     return unfold();
   }
-  const showCard = card(run);
-  const stack = timeline(root, run, showCard);
-  document.addEventListener("keydown", (event) => { if (event.key === "Escape") showCard(-1); });
+  const showDetails = detailsPanel(run);
+  const stack = timeline(root, run, showDetails);
+  document.addEventListener("keydown", (event) => { if (event.key === "Escape") showDetails(-1); });
   const retheme = () => { patterns.clear(); stack.retheme(); };
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", retheme);
   addEventListener("beforeprint", () => { retheme(); stack.draw(true); });

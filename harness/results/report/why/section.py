@@ -56,7 +56,7 @@ class Clues:
 
     events: Sequence[Event] = ()
     comparison: Comparison | None = None
-    """The comparison with the green runs of a night."""
+    """The comparison with the green runs of a campaign."""
     list_steps: Callable[[str, int], Sequence[Step]] = lambda node, at_ns: ()
     """Returns the commands that look closer at a node and a time."""
 
@@ -101,12 +101,12 @@ def render(run: RunData, anomalies: Sequence[Anomaly], logs: Logs, clues: Clues)
 
 
 def list_unusual(comparison: Comparison, shown: int) -> Markup:
-    """Lists the log lines and errors with their counts, for a report or for the card of a night."""
+    """Lists the log lines and errors with their counts, for a report or for the page of a campaign."""
     title, hint = "New log lines and errors", "not seen before the round in which the anomaly began"
     if comparison.green_runs:
         title, hint = (
             "Only in red runs",
-            f"compared with {count(comparison.green_runs, 'green run')} of the night",
+            f"compared with {count(comparison.green_runs, 'green run')} of the campaign",
         )
     rows = [
         el(

@@ -53,7 +53,7 @@ ARMED_COUNTS = (2, 4, 8, 16, 64, 1024)
 """How many points are armed in each part of the wait. If none of them is reached, the next part adds more."""
 POLL_S = 0.03
 CANDIDATES_MAX = 12
-"""The evidence names this many of the points that came next. A night remembers them."""
+"""The evidence names this many of the points that came next. A campaign remembers them."""
 STARTING = "start"
 
 

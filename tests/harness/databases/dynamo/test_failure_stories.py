@@ -15,7 +15,7 @@ from sunder.harness.campaign.pool import run_jobs
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 
-CAMPAIGNS = {"dynamo-night"}
+CAMPAIGNS = {"dynamo-campaign"}
 STORIES = {file.stem: file for file in (ROOT / "examples").glob("*.yaml") if file.stem not in CAMPAIGNS}
 LONG = {"second-failure"}
 

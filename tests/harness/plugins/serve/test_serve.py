@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from browser import opened
 from commands import refused
-from many_nights import night
+from many_campaigns import add_campaign
 from many_runs import one, spoiled, unfinished
 from playwright.sync_api import Page, expect
 from serving import Served, serving
@@ -34,8 +34,8 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> Path:
     run = one(folder, 2, workload="register", verdict=Valid.INVALID, logs={"n1": "<b>bold</b>"})
     unfinished(folder, 4)
     spoiled(folder, 5)
-    night(folder / "nightly")
-    (folder / "nightly" / "index.html").write_text("the last night")
+    add_campaign(folder / "nightly")
+    (folder / "nightly" / "index.html").write_text("the last campaign")
     (folder / "latest").symlink_to("cart")
     outside = folder.parent / "outside"
     outside.mkdir()
@@ -80,7 +80,7 @@ def test_a_run_that_was_read_too_early_is_read_again(tmp_path: Path) -> None:
 
 
 def test_folders_show_their_page_or_their_files(served: Served) -> None:
-    assert served.get("/nightly/").text == "the last night"
+    assert served.get("/nightly/").text == "the last campaign"
     assert served.get("/nightly").headers["location"] == "/nightly/"
     assert "nodes/" in served.get(f"/{RED}/").text
     assert served.get(f"/{RED}/report.html").headers["content-type"].startswith("text/html")
@@ -89,7 +89,7 @@ def test_folders_show_their_page_or_their_files(served: Served) -> None:
 def test_the_folder_may_be_relative(runs: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(runs.parent)
     with serving(Path("runs")) as served:
-        assert served.get("/nightly/").text == "the last night"
+        assert served.get("/nightly/").text == "the last campaign"
 
 
 def test_logs_are_never_shown_as_pages(served: Served) -> None:

@@ -72,7 +72,7 @@ def run() -> History:
 def red(run: History) -> str:
     anomalies = [sample_runs.lost_write(run), sample_runs.lost_write(run, "k2", -4)]
     results = sample_runs.results(*sample_runs.verdicts(*anomalies))
-    return render(run, results, sample_runs.logs(run), title="register/night-7", command=COMMAND)
+    return render(run, results, sample_runs.logs(run), title="register/campaign-7", command=COMMAND)
 
 
 def rendered(history: History, results: Result, logs: dict[str, str] | None = None) -> Page:

@@ -163,13 +163,13 @@ def test_arrows_move_and_zoom_the_timeline_and_escape_closes_what_was_opened(red
     page.keyboard.press("ArrowLeft")
     assert page.evaluate(LOOKS) == zoomed
     page.keyboard.press("n")
-    card = page.get_by_role("complementary", name="One operation or fault")
-    assert card.is_visible()
-    assert "client" in card.inner_text()
+    details = page.get_by_role("complementary", name="One operation or fault")
+    assert details.is_visible()
+    assert "client" in details.inner_text()
     page.keyboard.press("f")
-    assert "Requested: " in card.inner_text()
+    assert "Requested: " in details.inner_text()
     page.keyboard.press("Escape")
-    assert not card.is_visible()
+    assert not details.is_visible()
     page.keyboard.press("Home")
     assert page.evaluate(LOOKS) == whole
 

@@ -229,10 +229,10 @@ def test_a_full_capture_loses_its_oldest_events() -> None:
 
 
 @pytest.mark.slow
-def test_a_night_shows_why_without_further_steps(tmp_path: Path) -> None:
-    (tmp_path / "night.yaml").write_text(
+def test_a_campaign_shows_why_without_further_steps(tmp_path: Path) -> None:
+    (tmp_path / "campaign.yaml").write_text(
         """
-        name: night
+        name: campaign
         seeds: 1
         shrink: false
         workers: 1
@@ -245,15 +245,15 @@ def test_a_night_shows_why_without_further_steps(tmp_path: Path) -> None:
                 checkers: [linearizability]
         """
     )
-    done = python("-m", "sunder", "campaign", "night.yaml", at=tmp_path)
+    done = python("-m", "sunder", "campaign", "campaign.yaml", at=tmp_path)
     assert done.returncode == 1, done.stdout + done.stderr
-    card = (tmp_path / "runs/night/index.html").read_text()
-    file = tmp_path / "runs/night" / re.findall(r'href="([^"]*report.html)"', card)[0]
-    for page in (card, file.read_text()):
+    index = (tmp_path / "runs/campaign/index.html").read_text()
+    file = tmp_path / "runs/campaign" / re.findall(r'href="([^"]*report.html)"', index)[0]
+    for page in (index, file.read_text()):
         assert re.search(r"compared with 1 green run.*?<code>connection refused</code>", page)
     assert any(re.match(r"n\d → n\d \[", row) for row in list_open_rows(file.read_text()))
 
-    commands = [re.findall(r'"command"><code>(.*?)<', page)[0] for page in (card, file.read_text())]
+    commands = [re.findall(r'"command"><code>(.*?)<', page)[0] for page in (index, file.read_text())]
     assert commands[0] == commands[1]
 
     words = ["report", str(file.parent), "--pcap", str(tmp_path / "traffic.pcap")]

@@ -308,10 +308,10 @@ def test_branches_share_their_beginning(failed: Path) -> None:
 @pytest.mark.parametrize("has_cluster", [False, True])
 def test_a_campaign_finds_and_shrinks_a_failure(place: Path, has_cluster: bool) -> None:
     settings = "{world: lockstep, nodes: 2, time: 1s, rate: 20, concurrency: 2, keys: 4, faults: [FAULT]}"
-    (place / "night.yaml").write_text(
+    (place / "campaign.yaml").write_text(
         f"systems: tiny\nseeds: 2\nsettings: {settings.replace('FAULT', POWER_LOSS[2:])}\ndefaults: {{options: {{syncs: false}}}}"
     )
-    words = "campaign night.yaml --plugin tiny_store.py"
+    words = "campaign campaign.yaml --plugin tiny_store.py"
     if has_cluster:
         with machines(place / "dask", **environment(SUNDER_PLUGINS=str(place / "tiny_store.py"))) as cluster:
             cluster.worker(2)

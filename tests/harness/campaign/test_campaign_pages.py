@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from browser import opened
-from many_nights import Told, night
+from many_campaigns import Told, add_campaign
 from playwright.sync_api import Page, expect
 
 from sunder.checkers.verdict import Valid
@@ -23,9 +23,9 @@ LOST = "lost_writes/lost"
 
 
 def draw(folder: Path, progress: str = "") -> Path:
-    """Writes the page of each night, as a campaign does."""
+    """Writes the page of each campaign, as the command does."""
     with closing(Outcomes(folder / DATABASE)) as outcomes:
-        for each in outcomes.nights():
+        for each in outcomes.campaigns():
             grouping.group_alike(outcomes, each)
             pages.write(folder, summary.summarise(folder, outcomes, each), outcomes, progress)
     return folder / lists.INDEX
@@ -34,14 +34,14 @@ def draw(folder: Path, progress: str = "") -> Path:
 @pytest.fixture(scope="module")
 def index(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("site") / "nightly"
-    night(folder)
+    add_campaign(folder)
     lost = Told(
         verdict=Valid.INVALID,
         message=HOSTILE,
         fingerprints=(LOST,),
         folder="/then/runs/nightly/cart/20261102T000300Z-3",
     )
-    night(folder, told={("cart", 3): lost})
+    add_campaign(folder, told={("cart", 3): lost})
     draw(folder)
     # Return a copy, because the pages must still work after the folder is copied.
     return Path(shutil.copytree(folder, folder.parent / "copy")) / lists.INDEX
@@ -53,7 +53,7 @@ def rows(page: Page, name: str) -> int:
 
 @pytest.mark.browser
 @pytest.mark.parametrize("width", [1440, 390])
-def test_a_night_begins_with_its_bugs(index: Path, page: Page, width: int) -> None:
+def test_a_campaign_begins_with_its_bugs(index: Path, page: Page, width: int) -> None:
     page.set_viewport_size({"width": width, "height": 844})
     seen = opened(page, index)
     expect(page.locator("h1")).to_have_text("nightly shows 1 bug, which is new.")
@@ -67,8 +67,8 @@ def test_a_night_begins_with_its_bugs(index: Path, page: Page, width: int) -> No
 
 
 @pytest.mark.browser
-def test_a_small_night_shows_its_jobs_and_links_each_planted_bug(tmp_path: Path, page: Page) -> None:
-    night(tmp_path, seeds=2)
+def test_a_small_campaign_shows_its_jobs_and_links_each_planted_bug(tmp_path: Path, page: Page) -> None:
+    add_campaign(tmp_path, seeds=2)
     opened(page, draw(tmp_path))
     assert rows(page, "jobs") == 8
     page.get_by_role("link", name="hint-pop-first (1 of 2)").click()
@@ -117,20 +117,20 @@ def test_an_unknown_field_is_explained(index: Path, page: Page) -> None:
 def test_the_address_contains_the_search_and_the_comparison(index: Path, page: Page) -> None:
     opened(page, f"{index.as_uri()}#jobs=")
     page.locator("[data-list=jobs] input[type=search]").fill("verdict:invalid")
-    page.get_by_text("All nights").click()
-    for box in page.locator("[data-list=nights] input[type=checkbox]").all():
+    page.get_by_text("All campaigns").click()
+    for box in page.locator("[data-list=campaigns] input[type=checkbox]").all():
         page.get_by_label(box.get_attribute("aria-label") or "", exact=True).check()
     shared = page.url
     page.goto("about:blank")
     opened(page, shared)
     assert rows(page, "jobs") == 1
-    compared = page.locator("[data-list=nights] tr", has_text="only in bugs")
+    compared = page.locator("[data-list=campaigns] tr", has_text="only in bugs")
     assert LOST in compared.inner_text()
 
 
 @pytest.mark.browser
-def test_a_large_night_shows_its_first_rows(tmp_path: Path, page: Page) -> None:
-    night(tmp_path / "nightly", seeds=2_500)
+def test_a_large_campaign_shows_its_first_rows(tmp_path: Path, page: Page) -> None:
+    add_campaign(tmp_path / "nightly", seeds=2_500)
     index = draw(tmp_path / "nightly")
     assert index.stat().st_size < 1_000_000
     opened(page, f"{index.as_uri()}#jobs=")
@@ -138,8 +138,8 @@ def test_a_large_night_shows_its_first_rows(tmp_path: Path, page: Page) -> None:
     assert rows(page, "jobs") == 50
 
 
-def test_a_running_night_reloads_its_page(tmp_path: Path) -> None:
-    night(tmp_path / "nightly", finished=False)
+def test_a_running_campaign_reloads_its_page(tmp_path: Path) -> None:
+    add_campaign(tmp_path / "nightly", finished=False)
     text = draw(tmp_path / "nightly", "10 of 20 jobs").read_text()
     assert "Running. 10 of 20 jobs" in text
     assert text != draw(tmp_path / "nightly").read_text()

@@ -13,12 +13,12 @@ from containers import needs_compose
 from sunder.history.journal import read_journal
 
 SIMULATED = "run --plugin simdb.py --system tiny --world sim --nodes 3 --seed 1 --nemesis none --time 5s"
-CAMPAIGN = "campaign night.yaml --plugin simdb.py"
+CAMPAIGN = "campaign campaign.yaml --plugin simdb.py"
 
 
 @pytest.fixture
 def case(tmp_path: Path) -> Case:
-    case = copy_case(tmp_path, "night-is-green-over-stuck-nodes")
+    case = copy_case(tmp_path, "campaign-is-green-over-stuck-nodes")
     change(tmp_path / "simdb.py", '"none"', '"stuck-after-some-restarts"')
     return case
 
@@ -71,10 +71,10 @@ def test_a_late_mistake_accuses_nobody_and_leaves_the_folder(case: Case) -> None
 @pytest.mark.nightly
 def test_a_campaign_keeps_the_folder_of_a_late_mistake(case: Case) -> None:
     add_late_mistake(case)
-    change(case.folder / "night.yaml", "seeds: 8", "seeds: 1")
+    change(case.folder / "campaign.yaml", "seeds: 8", "seeds: 1")
     ended = case.sunder(CAMPAIGN)
     assert ended.returncode == 255 and "returned siblings" in ended.stdout
-    assert [*case.folder.glob("runs/night/*/*/history.jsonl.gz")]
+    assert [*case.folder.glob("runs/campaign/*/*/history.jsonl.gz")]
 
 
 @pytest.mark.nightly
@@ -97,18 +97,18 @@ def test_a_run_that_lockstep_gives_up_is_judged(case: Case, syncs: str, code: in
 
 
 @pytest.mark.nightly
-def test_a_night_is_not_green_over_stuck_nodes(case: Case) -> None:
+def test_a_campaign_is_not_green_over_stuck_nodes(case: Case) -> None:
     ended = case.sunder(CAMPAIGN)
     assert ended.returncode == 1 and "of 8 jobs passed" in ended.stdout, ended.stdout
 
 
 @pytest.mark.nightly
 def test_other_seeds_prove_a_fault_that_one_seed_has_missed(case: Case) -> None:
-    (case.folder / "night.yaml").write_text(
+    (case.folder / "campaign.yaml").write_text(
         "{workloads: register, nemeses: [kill], seeds: 8, workers: 1,"
         " defaults: {time: 2s, rounds: 1, nemesis_interval: 2s, rate: 30}}"
     )
-    ended = case.sunder("campaign night.yaml")
+    ended = case.sunder("campaign campaign.yaml")
     assert ended.returncode == 0 and "8 of 8 jobs passed" not in ended.stdout, ended.stdout
 
 

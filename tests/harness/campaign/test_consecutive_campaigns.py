@@ -1,4 +1,4 @@
-"""Tests consecutive nights: new seeds, yesterday's failures, missing worlds, kill -9, and webhooks."""
+"""Tests consecutive campaigns: new seeds, yesterday's failures, missing worlds, kill -9, and webhooks."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from typing import Any
 import pytest
 import yaml
 from commands import ROOT, TESTS
-from small_nights import campaign, plan, run_night
+from small_campaigns import campaign, plan, run_campaign
 
 import sunder
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import campaign as campaigns
 from sunder.harness.campaign import config, pool, repository
-from sunder.harness.campaign.campaign import Campaign
+from sunder.harness.campaign.campaign import RunningCampaign
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import webhook
@@ -74,35 +74,35 @@ def at_once(waiting: Queue, workers: int | None, **_: Any) -> Iterator[FinishedJ
 
 
 def plan_with(containers: str, **content: Any) -> Plan:
-    return config.plan(content, name="night", source="night.yaml", containers=containers)
+    return config.plan(content, name="campaign", source="campaign.yaml", containers=containers)
 
 
 def begin_at(monkeypatch: pytest.MonkeyPatch, second: int) -> None:
-    """Makes the next night start at this Unix time."""
+    """Makes the next campaign start at this Unix time."""
     monkeypatch.setattr(campaigns, "_now", lambda: time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(second)))
 
 
 # Seeds
 
 
-def test_each_night_has_seeds_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_campaign_has_seeds_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
     p = plan(seeds=[1, "3 new"])
     first = MIDNIGHT + 20
-    for night in range(3):
-        begin_at(monkeypatch, first + night * DAY)
-        assert run_night(p) == [1, *(first + night * DAY + i for i in range(3))]
+    for day in range(3):
+        begin_at(monkeypatch, first + day * DAY)
+        assert run_campaign(p) == [1, *(first + day * DAY + i for i in range(3))]
 
 
-def test_a_resumed_night_keeps_its_seeds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_resumed_campaign_keeps_its_seeds(monkeypatch: pytest.MonkeyPatch) -> None:
     p = plan(seeds="4 new")
     begin_at(monkeypatch, MIDNIGHT + 20)
-    assert run_night(p, most=1) == [MIDNIGHT + 20]
+    assert run_campaign(p, most=1) == [MIDNIGHT + 20]
     begin_at(monkeypatch, MIDNIGHT + 7_000)
-    assert run_night(p, resume=True) == [MIDNIGHT + 21, MIDNIGHT + 22, MIDNIGHT + 23]
+    assert run_campaign(p, resume=True) == [MIDNIGHT + 21, MIDNIGHT + 22, MIDNIGHT + 23]
 
 
-def test_resuming_a_finished_night_runs_nothing() -> None:
-    complete = "night 1 is complete: leave out --resume to start a new night"
+def test_resuming_a_finished_campaign_runs_nothing() -> None:
+    complete = "campaign 1 is complete: leave out --resume to start a new one"
     assert complete not in campaign("seeds: 2").err
     assert complete in campaign("seeds: 2", "--resume").err
 
@@ -111,18 +111,18 @@ def test_resuming_a_finished_night_runs_nothing() -> None:
 def test_only_a_possible_search_for_commits_is_continued(
     monkeypatch: pytest.MonkeyPatch, system: str, is_possible: bool
 ) -> None:
-    def is_late(night: Campaign) -> bool:
+    def is_late(running: RunningCampaign) -> bool:
         return True
 
     with monkeypatch.context() as short:
-        short.setattr(Campaign, "is_late", is_late)
+        short.setattr(RunningCampaign, "is_late", is_late)
         told = campaign(f"seeds: 7..7\nsystems: {system}", code=1).err
     assert ("some bugs are not traced to a commit yet" in told) == is_possible
     told = campaign(f"seeds: 7..7\nsystems: {system}", "--resume", code=1).err
     assert ("leave out --resume" not in told) == ("checking its bugs again" in told) == is_possible
 
 
-def test_a_resumed_night_reports_each_bug_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_resumed_campaign_reports_each_bug_once(monkeypatch: pytest.MonkeyPatch) -> None:
     posted: list[str] = []
 
     def post(url: str, body: dict[str, Any]) -> None:
@@ -133,15 +133,18 @@ def test_a_resumed_night_reports_each_bug_once(monkeypatch: pytest.MonkeyPatch) 
     new: list[bool] = []
     for words in ([], ["--resume"], []):
         campaign("seeds: 7..7", *words, code=1)
-        [bug] = json.loads(Path("runs/night/night.json").read_text())["bugs"]
+        [bug] = json.loads(Path("runs/campaign/summary.json").read_text())["bugs"]
         new.append(bug["new"])
     assert new == [True, False, False]
     assert len(posted) == 2
 
 
-def test_the_metrics_say_when_the_night_ended() -> None:
+def test_the_metrics_say_when_the_campaign_ended() -> None:
     campaign("seeds: 1")
-    assert 'sunder_night_finished_seconds{campaign="night"} ' in Path("runs/night/metrics.prom").read_text()
+    assert (
+        'sunder_campaign_finished_seconds{campaign="campaign"} '
+        in Path("runs/campaign/metrics.prom").read_text()
+    )
 
 
 def test_each_configuration_gets_new_seeds_of_its_own() -> None:
@@ -164,7 +167,7 @@ def test_optional_jobs_run_only_if_their_world_is_available(
     monkeypatch.setenv(variable, "1")
     parts = "[{seeds: 2}, {worlds: [docker, sim], workloads: set, optional: true, seeds: 1}]"
     out, err = campaign(f"parts: {parts}")
-    assert out.splitlines()[0] == f"VALID  night found no bug. {jobs} of {jobs} jobs passed."
+    assert out.splitlines()[0] == f"VALID  campaign found no bug. {jobs} of {jobs} jobs passed."
     assert ("skipping containers: SUNDER_NO_DOCKER=1" in err) == (jobs == 3)
 
 
@@ -181,7 +184,7 @@ parts:
 
 def test_each_system_has_its_own_result() -> None:
     assert "13 of 15 jobs passed" in campaign(MIXED.replace("seeds: 2", "seeds: 6..7"), code=1).out
-    page = Path("runs/night/index.html").read_text()
+    page = Path("runs/campaign/index.html").read_text()
     assert "<td>txdb</td><td>2 invalid, 2 valid</td>" in page
     assert "<td>etcd</td><td>4 valid</td>" in page
 
@@ -212,8 +215,8 @@ def test_a_system_without_an_engine_or_image_costs_one_job(
     out = campaign(MIXED, code=255).out
     assert ran == {"dynamo": 3, "txdb": 4, "redis": 4, "etcd": 1}
     reason = problem.partition(": ")[2].rstrip(".")
-    assert f"night found no bug. 11 of 12 jobs passed; not tested: etcd ({reason})." in out
-    assert 'name="etcd is tested"' in Path("runs/night/junit.xml").read_text()
+    assert f"campaign found no bug. 11 of 12 jobs passed; not tested: etcd ({reason})." in out
+    assert 'name="etcd is tested"' in Path("runs/campaign/junit.xml").read_text()
     monkeypatch.setattr(pool, "run_jobs", at_once)
     assert "15 of 15 jobs passed." in campaign(MIXED, "--resume").out
 
@@ -267,12 +270,12 @@ def resident_mb() -> float:
 
 @pytest.mark.nightly
 def test_the_memory_of_a_campaign_does_not_grow_with_its_jobs() -> None:
-    with closing(Campaign(plan(seeds="100000 new"), resume=False)) as night:
-        for number, result in enumerate(night.results(), 1):
+    with closing(RunningCampaign(plan(seeds="100000 new"), resume=False)) as running:
+        for number, result in enumerate(running.results(), 1):
             assert result.attempts == 1
             if number == 1_000:
                 before = resident_mb()
-        assert night.finish()
+        assert running.finish()
     # SQLite caches two megabytes of its file.
     assert resident_mb() - before < 5
 
@@ -291,7 +294,7 @@ def executions() -> Counter[int]:
 
 
 def stored() -> set[int]:
-    with closing(sqlite3.connect("runs/night/campaign.sqlite", timeout=60)) as file:
+    with closing(sqlite3.connect("runs/campaign/campaign.sqlite", timeout=60)) as file:
         rows = [seed for (seed,) in file.execute("SELECT seed FROM result")]
     assert len(rows) == len(set(rows))
     return set(rows)
@@ -305,13 +308,13 @@ def test_a_campaign_killed_at_random_moments_loses_and_repeats_no_job(
     monkeypatch.setenv("FAKE_NOTES", "notes")
     # With these seeds, runs of the fake runner never fail, crash or hang.
     seeds = [seed for seed in range(200) if seed % 100 >= 20]
-    Path("night.yaml").write_text(f"seeds: {seeds}\nworkers: 2\nagain: 0\n")
+    Path("campaign.yaml").write_text(f"seeds: {seeds}\nworkers: 2\nagain: 0\n")
     draw = random.Random(1)
     done: set[int] = set()
     kills = 0
     while True:
         begun = executions()
-        command = [sys.executable, "-c", FAKED, "campaign", "night.yaml", *(["--resume"] if kills else [])]
+        command = [sys.executable, "-c", FAKED, "campaign", "campaign.yaml", *(["--resume"] if kills else [])]
         child = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         until = begun.total() + draw.randrange(1, 100)
         while child.poll() is None and executions().total() < until:
@@ -336,11 +339,11 @@ def test_no_killed_process_of_a_campaign_hides_a_failure(monkeypatch: pytest.Mon
     monkeypatch.setenv("FAKE_NOTES", "notes")
     red = {100 * n + 7 for n in range(60)}  # with these seeds, runs of the fake runner are invalid
     seeds = [*red, *(100 * n + 50 for n in range(60))]
-    Path("night.yaml").write_text(f"seeds: {seeds}\nworkers: 2\nagain: 0\nretries: 20\n")
+    Path("campaign.yaml").write_text(f"seeds: {seeds}\nworkers: 2\nagain: 0\nretries: 20\n")
     draw = random.Random(1)
     kills, known, resume = 0, set[int](), list[str]()
     while kills < 50:
-        command = [sys.executable, "-c", FAKED, "campaign", "night.yaml", *resume]
+        command = [sys.executable, "-c", FAKED, "campaign", "campaign.yaml", *resume]
         child = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         resume = ["--resume"]
         while child.poll() is None and kills < 50:
@@ -357,7 +360,9 @@ def test_no_killed_process_of_a_campaign_hides_a_failure(monkeypatch: pytest.Mon
         assert known <= now
         known = now
     subprocess.run(
-        [sys.executable, "-c", FAKED, "campaign", "night.yaml", "--resume"], check=False, capture_output=True
+        [sys.executable, "-c", FAKED, "campaign", "campaign.yaml", "--resume"],
+        check=False,
+        capture_output=True,
     )
     assert kills > 10
     assert invalid() == red
@@ -390,7 +395,7 @@ def run(number, folder, *words):
         return connection
     connected, sqlite3.connect = sqlite3.connect, connect
     sys.addaudithook(lambda event, _: write() if event == "os.rename" else None)
-    os._exit(call(["campaign", "night.yaml", "--runs", folder, *words]))
+    os._exit(call(["campaign", "campaign.yaml", "--runs", folder, *words]))
 
 scheduler.EXECUTE = "fake_runner:run"
 codes, number = [], 0
@@ -404,7 +409,7 @@ print(codes, file=open("codes", "w"))
 @pytest.mark.nightly
 def test_a_campaign_killed_before_or_after_any_write_stays_red(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(TESTS / "harness"), prepend=os.pathsep)
-    Path("night.yaml").write_text("seeds: [7, 50]\nworkers: 1\nagain: 0\n")  # seed 7 is invalid
+    Path("campaign.yaml").write_text("seeds: [7, 50]\nworkers: 1\nagain: 0\n")  # seed 7 is invalid
     done = subprocess.run([sys.executable, "-c", KILLED], check=False, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     *killed, last = ast.literal_eval(Path("codes").read_text())
@@ -412,15 +417,15 @@ def test_a_campaign_killed_before_or_after_any_write_stays_red(monkeypatch: pyte
     assert killed == [(-signal.SIGKILL, 1)] * len(killed)
     assert last == (1, 1)
     for number in range(1, len(killed) + 2):
-        found = json.loads(Path(f"runs-{number}/night/night.json").read_text())["bugs"]
+        found = json.loads(Path(f"runs-{number}/campaign/summary.json").read_text())["bugs"]
         assert [bug["jobs"] for bug in found] == [1], number
 
 
-def test_the_next_night_reports_the_failures_of_a_killed_one() -> None:
-    run_night(plan(seeds=[7, 1]), most=1)  # seed 7 is invalid
+def test_the_next_campaign_reports_the_failures_of_a_killed_one() -> None:
+    run_campaign(plan(seeds=[7, 1]), most=1)  # seed 7 is invalid
     said = campaign("seeds: [1]\n", code=exits.INVALID)  # one other seed proves no fix
     assert "that may be chance" in said.err
-    assert "lost_writes/lost/kill" in Path("runs/night/night.json").read_text()
+    assert "lost_writes/lost/kill" in Path("runs/campaign/summary.json").read_text()
 
 
 def children_of(pid: int) -> list[int]:
@@ -433,7 +438,7 @@ def children_of(pid: int) -> list[int]:
 def invalid() -> set[int]:
     """Returns the seeds that are stored as invalid."""
     try:
-        with closing(sqlite3.connect("runs/night/campaign.sqlite", timeout=60)) as file:
+        with closing(sqlite3.connect("runs/campaign/campaign.sqlite", timeout=60)) as file:
             return {seed for (seed,) in file.execute("SELECT seed FROM result WHERE verdict = 'invalid'")}
     except sqlite3.OperationalError:  # the first kill came before the tables
         return set()
@@ -448,7 +453,7 @@ def test_a_silent_webhook_does_not_delay_the_results(monkeypatch: pytest.MonkeyP
     original = webhook.post
 
     def tell(url: str, body: dict[str, Any]) -> str | None:
-        written.append(Path("runs/night/junit.xml").is_file())
+        written.append(Path("runs/campaign/junit.xml").is_file())
         return original(url, body)
 
     monkeypatch.setattr(webhook, "post", tell)
@@ -475,7 +480,7 @@ def nightly(seeds: int) -> Plan:
     return config.plan(content, name="nightly", source=str(NIGHTLY))
 
 
-def test_the_nightly_file_has_every_part_of_a_night(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_nightly_file_has_every_part(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SUNDER_REQUIRE_DOCKER", "1")
     p = config.read(NIGHTLY)
     clean = {job.settings.preset for job in nightly(1).jobs().values() if job.settings.mutant is None}
@@ -491,18 +496,18 @@ def test_the_nightly_file_has_every_part_of_a_night(monkeypatch: pytest.MonkeyPa
 def test_every_job_of_the_nightly_file_gets_an_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SUNDER_REQUIRE_DOCKER", "1")
     tiny = nightly(1)
-    with closing(Campaign(tiny, resume=False)) as night:
-        assert len(list(night.results())) == len(tiny.configurations)
-        assert night.finish()
+    with closing(RunningCampaign(tiny, resume=False)) as running:
+        assert len(list(running.results())) == len(tiny.configurations)
+        assert running.finish()
 
 
 @pytest.mark.nightly
-def test_a_short_night_with_the_nightly_file_is_valid(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_short_campaign_with_the_nightly_file_is_valid(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool, "run_jobs", REALLY)
     monkeypatch.setenv("SUNDER_NO_DOCKER", "1")
     tiny = nightly(1)
-    with closing(Campaign(tiny, resume=False)) as night:
-        found = list(night.results())
+    with closing(RunningCampaign(tiny, resume=False)) as running:
+        found = list(running.results())
     wrong: list[Job] = [
         r.job
         for r in found
@@ -513,7 +518,7 @@ def test_a_short_night_with_the_nightly_file_is_valid(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.slow
-def test_a_red_night_ends_with_a_small_run_and_a_test_that_fails(
+def test_a_red_campaign_ends_with_a_small_run_and_a_test_that_fails(
     alone: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pool, "run_jobs", REALLY)
@@ -525,9 +530,9 @@ def test_a_red_night_ends_with_a_small_run_and_a_test_that_fails(
         f"{{systems: txdb, workloads: append, seeds: [2], settings: {{time: 10s, options: {options}}}}}",
         code=1,
     )
-    summary = Path("runs/night/summary.md").read_text()
-    assert summary.startswith("# night shows 1 bug, which is new.\n")
-    assert 'failures="1"' in Path("runs/night/junit.xml").read_text()
+    summary = Path("runs/campaign/summary.md").read_text()
+    assert summary.startswith("# campaign shows 1 bug, which is new.\n")
+    assert 'failures="1"' in Path("runs/campaign/junit.xml").read_text()
     found = re.search("`sunder replay (.*)`", summary)
     assert found is not None
     assert call(["replay", found[1]]) == 0

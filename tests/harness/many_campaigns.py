@@ -32,7 +32,7 @@ class Told(msgspec.Struct, frozen=True, kw_only=True):
     attempts: int = 1
 
 
-def night(
+def add_campaign(
     folder: Path,
     *,
     seeds: int = 5,
@@ -41,7 +41,7 @@ def night(
     finished: bool = True,
     settings: tuple[Settings, ...] = (*CLEAN, *PLANTED),
 ) -> int:
-    """Adds a night that runs each of the `settings` with this many seeds.
+    """Adds a campaign that runs each of the `settings` with this many seeds.
 
     All runs are valid, except that seed 2 finds each planted bug. `told` sets other outcomes for some runs. Its keys
     are (workload or mutant, seed).

@@ -1,4 +1,4 @@
-"""One card for each bug: what a failure needs tells it from others, and a decision about a bug covers only this bug."""
+"""One entry for each bug: what a failure needs tells it from others, and a decision about a bug covers only this bug."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from commands import ROOT, printed, python, run_tests
 
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.campaign import batch, grouping, notes, pool, small_runs, tracing
-from sunder.harness.campaign.campaign import DATABASE, Campaign
+from sunder.harness.campaign.campaign import DATABASE, RunningCampaign
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import message, summary
 from sunder.harness.campaign.outcomes.database import Bug, Commit, Outcomes, run_name
@@ -78,7 +78,7 @@ def write_run(folder: Path, conditions: str, *fingerprints: str) -> Result:
     return result
 
 
-def night(*jobs: Failed, **settings: Any) -> summary.Summary:
+def store_campaign(*jobs: Failed, **settings: Any) -> summary.Summary:
     FOLDER.mkdir(parents=True, exist_ok=True)
     with closing(Outcomes(FOLDER / DATABASE)) as outcomes:
         begun = outcomes.begin("2026-01-01T00:00:00Z", "aaa", len(jobs))
@@ -86,7 +86,7 @@ def night(*jobs: Failed, **settings: Any) -> summary.Summary:
             result = write_run(folder := FOLDER / f"cart/{begun.id}-{seed}", had, *failures)
             result = result if had else msgspec.structs.replace(result, path=None)
             outcomes.record(begun, FinishedJob(Job(resolve({"seed": seed, **settings})), result))
-            grouping.group_alike(outcomes, begun)  # for the page of the running night
+            grouping.group_alike(outcomes, begun)  # for the page of the running campaign
             for name, needs in failures.items():
                 if needs is not None:
                     write_run(small_runs.folder_of(folder, name), needs, name)
@@ -96,11 +96,11 @@ def night(*jobs: Failed, **settings: Any) -> summary.Summary:
 
 
 def red(*jobs: Failed) -> dict[str, int]:
-    return {entry.bug.id: entry.jobs for entry in night(*jobs).red}
+    return {entry.bug.id: entry.jobs for entry in store_campaign(*jobs).red}
 
 
 def test_losses_with_different_needs_are_different_bugs() -> None:
-    found = night(
+    found = store_campaign(
         lost("kill", "kill"), lost("kill power-loss", "power-loss"), lost("kill segment=4", "segment=4")
     )
     assert {entry.bug.id for entry in found.entries} == {KILL, POWER, f"{LOST}+no-fault+segment"}
@@ -108,26 +108,26 @@ def test_losses_with_different_needs_are_different_bugs() -> None:
     assert "Needs no fault, with segment=4. Shows on 3 nodes." in message.markdown(found)
 
 
-def test_twenty_failures_of_one_bug_have_one_card() -> None:
+def test_twenty_failures_of_one_bug_have_one_entry() -> None:
     shrunk = [lost("kill segment=4", "kill segment=4"), ("kill segment=9", {"cart/lost": "kill segment=9"})]
     assert [*red(*shrunk, *[lost("clock power-loss segment=2")] * 18).values()] == [20]
 
 
-def test_two_kinds_of_loss_share_a_provisional_card_until_one_appears_alone() -> None:
+def test_two_kinds_of_loss_are_one_symptom_until_one_appears_alone() -> None:
     both = ("kill", {LOST: None, (vanished := "lost_writes/vanished"): None})
     assert red(both) == {LOST: 1}
     assert red(both, ("pause", {vanished: None})) == {LOST: 1, vanished: 2}
 
 
-def test_a_failure_that_lacks_what_a_bug_needs_gets_a_provisional_card() -> None:
-    found = night(lost("power-loss", "power-loss"), lost("clock kill"), lost("kill pause"))
-    assert {e.bug.id: e.is_provisional for e in found.entries} == {POWER: False, LOST: True}
-    assert re.search(r"Provisional: .* Its runs share kill\.", message.markdown(found))
+def test_a_failure_that_lacks_what_a_bug_needs_stays_a_symptom() -> None:
+    found = store_campaign(lost("power-loss", "power-loss"), lost("clock kill"), lost("kill pause"))
+    assert {e.bug.id: e.is_symptom for e in found.entries} == {POWER: False, LOST: True}
+    assert re.search(r"Only a symptom: .* Its runs share kill\.", message.markdown(found))
 
 
 @pytest.mark.parametrize("needs", ["kill", None])
-def test_different_symptoms_in_the_same_jobs_have_their_own_cards(needs: str | None) -> None:
-    found = night(*[("kill", {LOST: needs, DIVERGED: needs})] * 2)
+def test_different_symptoms_in_the_same_jobs_have_their_own_entries(needs: str | None) -> None:
+    found = store_campaign(*[("kill", {LOST: needs, DIVERGED: needs})] * 2)
     assert sorted(entry.bug.message for entry in found.red) == ["diverged: all", "lost: all"]
 
 
@@ -153,8 +153,10 @@ def test_a_muted_loss_does_not_hide_one_with_a_setting_that_should_prevent_it(ne
     assert red(lost("power-loss sync=always")) == {LOST: 1}
 
 
-def test_the_card_of_a_commit_takes_no_failure_with_other_needs() -> None:
-    begun = night(lost("power-loss", "power-loss"), lost("kill", "kill"), lost("pause power-loss")).night
+def test_the_bug_of_a_commit_takes_no_failure_with_other_needs() -> None:
+    begun = store_campaign(
+        lost("power-loss", "power-loss"), lost("kill", "kill"), lost("pause power-loss")
+    ).campaign
     with closing(Outcomes(FOLDER / DATABASE)) as outcomes:
         traced = msgspec.structs.replace(outcomes.bugs(begun)[POWER], id="abc", commit=Commit(id="abc"))
         outcomes.assign(begun, traced, [each for each in outcomes.findings(begun) if each.seed == 0])
@@ -162,8 +164,8 @@ def test_the_card_of_a_commit_takes_no_failure_with_other_needs() -> None:
         assert {each.seed: each.bug for each in outcomes.findings(begun)} == {0: "abc", 1: KILL, 2: "abc"}
 
 
-def test_a_card_stays_inherited_when_a_smaller_run_replaces_its_example() -> None:
-    begun = night(lost("kill", "kill"), lost("kill", "kill")).night
+def test_a_bug_stays_inherited_when_a_smaller_run_replaces_its_example() -> None:
+    begun = store_campaign(lost("kill", "kill"), lost("kill", "kill")).campaign
     longer = Schedule(ops=(TimedOp(time=0, thread=0, f="get"),))
     (small_runs.folder_of(FOLDER / "cart/1-0", LOST) / run_files.SCHEDULE).write_bytes(
         msgspec.json.encode(longer)
@@ -174,7 +176,7 @@ def test_a_card_stays_inherited_when_a_smaller_run_replaces_its_example() -> Non
 
 
 def test_jobs_on_real_nodes_with_different_faults_are_traced_apart() -> None:
-    begun = night(lost("kill"), lost("power-loss"), lost("kill")).night
+    begun = store_campaign(lost("kill"), lost("power-loss"), lost("kill")).campaign
     for run in FOLDER.glob("cart/*"):
         (run / run_files.HISTORY).touch()
         (run / run_files.SETTINGS).write_bytes(
@@ -186,13 +188,13 @@ def test_jobs_on_real_nodes_with_different_faults_are_traced_apart() -> None:
 
 
 def test_a_job_with_drawn_settings_is_repeated_from_its_folder() -> None:
-    assert night(lost("kill"), vary="all").red[0].command == "sunder replay runs/dynamo/cart/1-0"
+    assert store_campaign(lost("kill"), vary="all").red[0].command == "sunder replay runs/dynamo/cart/1-0"
 
 
-def test_a_green_night_counts_the_failures_that_only_resemble_a_muted_bug() -> None:
+def test_a_green_campaign_counts_the_failures_that_only_resemble_a_muted_bug() -> None:
     printed(["bugs", "dynamo", *red(lost("kill", "kill")), "--mute"])
-    assert "may hide" not in message.text(night(lost("kill", "kill")))
-    found = night(lost(""), lost("kill", "kill"), lost("kill pause"))
+    assert "may hide" not in message.text(store_campaign(lost("kill", "kill")))
+    found = store_campaign(lost(""), lost("kill", "kill"), lost("kill pause"))
     assert not found.red and "a new bug may hide in 2 failures" in message.text(found)
     assert "Only matched, not shrunk: 2 of 3 jobs." in message.markdown(found)
 
@@ -215,7 +217,7 @@ def test_a_muted_stale_read_does_not_hide_a_lost_write() -> None:
 def test_a_bug_stays_muted_in_another_release_but_not_with_other_options() -> None:
     def with_options(**options: str) -> summary.Summary:
         Path(options["release"]).mkdir(exist_ok=True)
-        return night(lost("kill", "kill"), system="etcd", options=options)
+        return store_campaign(lost("kill", "kill"), system="etcd", options=options)
 
     with_options(release="old")
     printed(["bugs", "dynamo", KILL, "--mute"])
@@ -223,7 +225,7 @@ def test_a_bug_stays_muted_in_another_release_but_not_with_other_options() -> No
     assert "muted only with other options" in message.text(with_options(release="new", arguments="--fast"))
 
 
-def test_a_muted_card_that_begins_to_lose_data_needs_a_new_decision() -> None:
+def test_a_muted_bug_that_begins_to_lose_data_needs_a_new_decision() -> None:
     printed(["bugs", "dynamo", *red(("kill", {DIVERGED: "kill"})), "--mute"])
     write_run(small_runs.folder_of(FOLDER / "cart/2-0", LOST), "kill", LOST, DIVERGED)
     [name] = red(lost("kill"))
@@ -238,7 +240,7 @@ def test_a_hostile_file_with_needs_is_only_shown(text: str | None) -> None:
     write_run(run := small_runs.folder_of(FOLDER / "cart/1-0", LOST), "kill", LOST)
     (file := run / small_runs.CONDITIONS).unlink()
     file.write_text(text) if text else os.mkfifo(file)
-    found = night(lost("kill"))
+    found = store_campaign(lost("kill"))
     assert found.exit_code == 1 and "<img" not in message.markdown(found)
     assert "\x1b" not in message.text(found) + printed(["bugs", "dynamo"]).out
 
@@ -248,14 +250,14 @@ def test_a_stored_folder_cannot_lead_out_of_the_campaign(stored: str) -> None:
     assert run_name(stored) == "other"
 
 
-def test_symptoms_share_a_card_if_one_tiny_run_shows_both() -> None:
+def test_symptoms_are_one_bug_if_one_tiny_run_shows_both() -> None:
     write_run(small_runs.folder_of(FOLDER / "cart/1-0", DIVERGED), "kill pause", DIVERGED, LOST)
     assert red(("kill pause", {LOST: "kill", DIVERGED: None})) == {KILL: 1}
 
 
-def test_a_card_that_becomes_final_is_neither_new_nor_fixed() -> None:
-    night(lost("clock kill"))
-    second = night(lost("kill", "kill"))
+def test_a_symptom_that_becomes_a_bug_is_neither_new_nor_fixed() -> None:
+    store_campaign(lost("clock kill"))
+    second = store_campaign(lost("kill", "kill"))
     assert ([(entry.bug.id, entry.new) for entry in second.entries], second.gone) == ([(KILL, False)], ())
 
 
@@ -267,7 +269,7 @@ def test_an_old_id_mutes_one_bug_until_it_is_cleared() -> None:
     assert red(lost("power-loss")) == {POWER: 1, KILL: 0, LOST: 0}  # one job proves no fix
 
 
-def test_a_failure_that_no_card_explains_is_shrunk_first() -> None:
+def test_a_failure_that_no_bug_explains_is_shrunk_first() -> None:
     backlog, order = small_runs.Backlog(), list[str]()
     for number, had in enumerate([*["kill"] * 9, "clock pause"]):
         write_run(Path(str(number)), had)
@@ -333,7 +335,7 @@ def write_partly_shrunk(*fingerprints: str) -> Path:
     return run
 
 
-def test_a_resumed_night_continues_with_the_partly_shrunk_run(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_resumed_campaign_continues_with_the_partly_shrunk_run(monkeypatch: pytest.MonkeyPatch) -> None:
     run = write_partly_shrunk(LOST)
     shown = {("lost_writes", "lost"): None}
     monkeypatch.setattr(inputs, "read", lambda folder: Mock(folder=folder, signatures=lambda: shown))
@@ -343,14 +345,14 @@ def test_a_resumed_night_continues_with_the_partly_shrunk_run(monkeypatch: pytes
     assert shrink.call_args.args[0].folder == run
 
 
-def test_a_card_gives_up_a_run_that_no_longer_shows_its_failure() -> None:
+def test_a_symptom_gives_up_a_run_that_no_longer_shows_its_failure() -> None:
     run = write_partly_shrunk(LOST, DIVERGED)
-    found = night(("kill", {LOST: None, DIVERGED: None}))
+    found = store_campaign(("kill", {LOST: None, DIVERGED: None}))
     assert {FOLDER / str(entry.run) for entry in found.entries} == {run}
     write_partly_shrunk(LOST)
     with closing(Outcomes(FOLDER / DATABASE)) as outcomes:
-        grouping.group_alike(outcomes, found.night)
-        assert outcomes.bugs(found.night)[DIVERGED].run == "cart/1-0"
+        grouping.group_alike(outcomes, found.campaign)
+        assert outcomes.bugs(found.campaign)[DIVERGED].run == "cart/1-0"
 
 
 @pytest.mark.parametrize(("words", "jobs_seconds"), [([], 800), (["--no-shrink"], 1000)])
@@ -359,19 +361,19 @@ def test_shrinking_gets_at_most_a_fifth_of_the_budget(
 ) -> None:
     seen: list[object] = []
 
-    def results(running: Campaign, **_: Any) -> None:
+    def results(running: RunningCampaign, **_: Any) -> None:
         running.failed_at, running.end = 0, 1000
         seen.append((running.jobs_end, running.shrinking.total_seconds))
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(Campaign, "results", results)
+    monkeypatch.setattr(RunningCampaign, "results", results)
     told = printed(["campaign", "--system", "txdb", "--budget", "1000s", *words], 130).err
     [resume] = re.findall(r"`sunder\s([^`]+)`", told)
     printed(resume.split(), 130)
     assert seen == [(jobs_seconds, 200)] * 2
 
 
-# Whole nights
+# Whole campaigns
 
 THREE_BUGS = '''
 import sunder, tiny_store
@@ -403,7 +405,7 @@ def sunder(command: str, *codes: int) -> str:
     return done.stdout + done.stderr
 
 
-def run_buggy_night(keys: str, *bugs: tuple[str, int]) -> tuple[str, list[dict[str, Any]]]:
+def run_buggy_campaign(keys: str, *bugs: tuple[str, int]) -> tuple[str, list[dict[str, Any]]]:
     """Runs a job for each fault and size of segments. Each job also has a pause and a drawn option, which no bug needs."""
     shutil.copy(ROOT / "tests/harness/worlds/lockstep/tiny_store.py", ".")
     Path("buggy.py").write_text(THREE_BUGS)
@@ -412,12 +414,12 @@ def run_buggy_night(keys: str, *bugs: tuple[str, int]) -> tuple[str, list[dict[s
         {"faults": [pause, {**pause, "at": "0.9s", "fault": fault}], "options": {"segment": segment}}
         for fault, segment in bugs
     ]
-    Path("night.yaml").write_text(
+    Path("campaign.yaml").write_text(
         f"systems: buggy\nseeds: 1\n{keys}\nsettings: {json.dumps(settings)}\n"
         "defaults: {world: lockstep, nodes: 1, time: 1s, rate: 30, concurrency: 2, keys: 4, vary: cache}"
     )
-    told = sunder("sunder campaign night.yaml --plugin buggy.py --option before=pwd --workers 1", 1)
-    return told, json.loads(Path("runs/night/night.json").read_text())["bugs"]
+    told = sunder("sunder campaign campaign.yaml --plugin buggy.py --option before=pwd --workers 1", 1)
+    return told, json.loads(Path("runs/campaign/summary.json").read_text())["bugs"]
 
 
 def list_commands(told: str, *files: Path) -> set[str]:
@@ -428,28 +430,28 @@ def list_commands(told: str, *files: Path) -> set[str]:
 
 
 @pytest.mark.nightly
-def test_three_bugs_that_lose_writes_in_lockstep_have_three_cards() -> None:
-    told, bugs = run_buggy_night("", ("power-loss", 1000), ("stop", 1000), ("stop", 4))
+def test_three_bugs_that_lose_writes_in_lockstep_have_three_entries() -> None:
+    told, bugs = run_buggy_campaign("", ("power-loss", 1000), ("stop", 1000), ("stop", 4))
     assert sorted(bug["id"].partition("+")[2] for bug in bugs) == ["kill+segment", "power-loss", "stop"]
     assert "Needs kill, with segment=4." in told
-    assert "Needs kill, with segment=4." in Path("runs/night/index.html").read_text()
+    assert "Needs kill, with segment=4." in Path("runs/campaign/index.html").read_text()
     for bug in bugs:
         assert "REPRODUCED  byte for byte" in sunder(bug["command"], 0)
     assert (
         "3 failed"
         in run_tests(
             "--import-mode=importlib",
-            *map(str, Path("runs/night").glob("buggy*/2*/*/test_bug.py")),
+            *map(str, Path("runs/campaign").glob("buggy*/2*/*/test_bug.py")),
             at=Path.cwd(),
         ).stdout
     )
 
 
 @pytest.mark.nightly
-def test_each_command_of_a_night_works_with_a_drawn_option_that_needs_one_of_the_user() -> None:
-    told, [bug] = run_buggy_night("shrink: false", ("kill", 4))
-    assert bug["provisional"] and bug["conditions"]["tuning"] == {"cache": "1", "segment": "4"}
-    files = (Path("runs/night", name) for name in ("index.html", "summary.md", bug["report"]))
+def test_each_command_of_a_campaign_works_with_a_drawn_option_that_needs_one_of_the_user() -> None:
+    told, [bug] = run_buggy_campaign("shrink: false", ("kill", 4))
+    assert bug["symptom"] and bug["conditions"]["tuning"] == {"cache": "1", "segment": "4"}
+    files = (Path("runs/campaign", name) for name in ("index.html", "summary.md", bug["report"]))
     commands = list_commands(told, *files)
     assert {each.split()[1] for each in commands} >= {
         "run",
