@@ -25,7 +25,7 @@ class Selection(NamedTuple):
 SHIPPED = sorted({path.stem for path in ROOT.glob("harness/databases/[a-z]*")} - {"apis"})
 
 SLOW_TESTS = {
-    "harness/worlds": Selection("more-containers"),
+    **dict.fromkeys(("harness/worlds", "models"), Selection("more-containers")),
     "harness/worlds/client_programs": Selection("more-containers", "client_programs"),
     "harness/worlds/hosts": Selection("ssh"),
     "harness/plugins/kubernetes": Selection("kubernetes"),

@@ -11,12 +11,15 @@ from pathlib import Path
 
 import msgspec
 
-from sunder.harness.common.errors import MachineProblem
 from sunder.lockstep import protocol
 from sunder.lockstep.protocol import End, Start
 
 SUPERVISOR = "sunder.lockstep.supervisor"
 KERNEL_MIN = (5, 12)
+
+
+class SupervisorDied(Exception):
+    """The supervisor has ended without a result. The message says what that may mean."""
 
 
 def find_wrong_system() -> str:
@@ -43,7 +46,7 @@ def supervise(start: Start, folder: Path, hear: Callable[[bytes], object]) -> En
             child.kill()
             raise
     if not (folder / protocol.END).exists():
-        raise MachineProblem(
+        raise SupervisorDied(
             f"The supervisor of lockstep has ended with status {child.returncode}. If it has printed an error above, "
             "that is a bug of sunder. Otherwise, the machine may lack memory."
         )

@@ -39,6 +39,8 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     has_disk_faults: bool = False
     logs: tuple[str, ...] = ()
     """Patterns for the files that are logs for certain."""
+    assertion_folders: tuple[str, ...] = ()
+    """All files in these folders have assertions of the Antithesis SDK."""
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True):

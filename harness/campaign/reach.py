@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from sunder.checkers.health.expected import disruptions
 from sunder.checkers.health.faults import CANDIDATES, description, family_of, seen_after
 from sunder.checkers.health.maintenance import group_attempts
-from sunder.harness.common.draws import Draws
 from sunder.harness.common.options import Phrase
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world, options_of_system
@@ -20,6 +19,7 @@ from sunder.harness.config.variation import list_choices, list_families
 from sunder.harness.core.spec.planning import list_targets
 from sunder.harness.judging.result import Result
 from sunder.history.op import BACKUP, MAINTENANCE
+from sunder.models.draws import Draws
 from sunder.nemeses.target import LEADER
 
 FAULT, OPERATION, POINT, SETTING = "fault", "maintenance", "point", "setting"

@@ -10,7 +10,6 @@ import msgspec
 import yaml
 
 from sunder.harness.common import yaml_text
-from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import Form, Option
 from sunder.harness.config.fault_text import NODES, SERIES, duration_ns, duration_text, fields_of, words
@@ -18,6 +17,7 @@ from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.planning import Budget
 from sunder.harness.core.spec.test import Test
+from sunder.models.draws import Draws
 from sunder.nemeses import partition
 from sunder.nemeses.base import Link
 from sunder.nemeses.draw import Draw, shuffle_items

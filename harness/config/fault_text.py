@@ -9,8 +9,8 @@ from typing import Any, cast, get_origin
 import msgspec
 
 from sunder.harness.common.options import Form, Option, form_of
-from sunder.harness.common.wallclock import MILLION
 from sunder.history.durations import duration_seconds
+from sunder.models.wallclock import MILLION
 from sunder.nemeses.base import Link
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.fault import FAULTS, Action, tag_of

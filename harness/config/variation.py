@@ -12,7 +12,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_test
@@ -23,6 +22,7 @@ from sunder.harness.core.session import find_support
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.test import Test
 from sunder.history.op import MAINTENANCE
+from sunder.models.draws import Draws
 from sunder.nemeses.dense import list_lots, pair_families
 from sunder.nemeses.fault import FAMILY
 

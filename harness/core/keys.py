@@ -7,12 +7,12 @@ import math
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from sunder.harness.common.draws import Draws
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.live_judging import is_long
 from sunder.harness.core.spec.parts import Replication
 from sunder.history.generator import NEVER, SECOND, Ask, Generator
 from sunder.history.op import BACKUP, NEMESIS, Op, Process, is_auditor
+from sunder.models.draws import Draws
 from sunder.workloads.keys import Lifetime, generation_of, in_generation, list_keys, retire_keys
 from sunder.workloads.several import parts_of
 from sunder.workloads.workload import Workload

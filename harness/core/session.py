@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import NodeProblem, UsageError, describe_error
 from sunder.harness.core import samples
 from sunder.harness.core.cluster.cluster import Cluster
@@ -37,6 +36,7 @@ from sunder.history.alarms import Processes
 from sunder.history.journal import Journal, MemoryJournal
 from sunder.history.op import FAILURE, NEMESIS, Header, Op, Process
 from sunder.history.recorder import Recorder
+from sunder.models.draws import Draws
 from sunder.workloads.invoker import Invoker
 from sunder.workloads.several import Several, SeveralInvoker, parts_of
 from sunder.workloads.workload import Options, Workload

@@ -14,7 +14,7 @@ FAULTS = "faults.yaml"
 """The file with a copy of the user's fault schedule. The command that repeats the run reads this copy."""
 
 CAPTURE = "capture.msgpack.gz"
-"""The messages and disk events of a red run in simulated time (harness/common/capture.py)."""
+"""The messages and disk events of a red run in simulated time (history/capture.py)."""
 UNUSUAL = "unusual.json"
 """The log lines and errors that no green run of the campaign has."""
 

@@ -9,7 +9,7 @@ from typing import Any, BinaryIO
 
 import dpkt as untyped_dpkt  # pyright: ignore[reportMissingTypeStubs]
 
-from sunder.harness.common.capture import Endpoint, Event
+from sunder.history.capture import Endpoint, Event
 
 dpkt: Any = untyped_dpkt
 

@@ -21,7 +21,7 @@ import msgspec
 
 from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Valid
-from sunder.harness.common import capture, screen
+from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.settings import Settings
@@ -34,6 +34,7 @@ from sunder.harness.results import next_steps, output, run_folder, unusual
 from sunder.harness.results.report.charts import metrics
 from sunder.harness.results.report.page import render
 from sunder.harness.results.report.why.section import Clues
+from sunder.history import capture
 from sunder.history.blocks import compress
 from sunder.history.history import History
 from sunder.history.stream import has_operations

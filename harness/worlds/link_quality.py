@@ -9,21 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, NamedTuple
-
-import msgspec
+from typing import Any
 
 from sunder.history.cluster_state import SLOW_NS
+from sunder.models.links import Quality, Train
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Impair
-
-
-class Train(NamedTuple):
-    """A packet train: the number of its packets, and the size of each packet in bytes, including headers."""
-
-    packets: int = 40
-    size: int = 100
-
 
 HITS_EXPECTED = 20
 """A packet train is so long that a random fault, such as packet loss, should affect this many packets in total."""
@@ -35,56 +26,6 @@ PACKET_BYTES_MAX = 1_000
 
 NOISE_MS = 1.0
 """On a busy machine, a measured delay can be wrong by up to this much."""
-
-
-class Quality(msgspec.Struct, frozen=True):
-    """The result of one packet train on one link."""
-
-    sent: int
-    lost: int = 0
-    duplicated: int = 0
-    reordered: int = 0
-    """The number of packets that were overtaken by a later packet."""
-    late_ms: float = 0.0
-    """The lateness of the fastest packet."""
-    spread_ms: float = 0.0
-    """How much later the slowest packet was than the fastest one."""
-
-    @property
-    def slowest_ms(self) -> float:
-        return self.late_ms + self.spread_ms
-
-    @property
-    def dead(self) -> bool:
-        return self.lost == self.sent
-
-
-def measure(sent: int, arrivals: list[tuple[int, float]]) -> Quality:
-    """Evaluates a packet train. `arrivals` lists the packets in order of arrival, each with its sequence number and its
-    lateness in ms.
-
-    >>> measure(4, [(0, 5.0), (2, 6.0), (1, 9.0), (1, 9.0)])
-    Quality(sent=4, lost=1, duplicated=1, reordered=1, late_ms=5.0, spread_ms=4.0)
-    """
-    seen: set[int] = set()
-    duplicated = reordered = 0
-    newest = -1
-    for number, _ in arrivals:
-        if number in seen:
-            duplicated += 1
-        else:
-            reordered += number < newest
-        seen.add(number)
-        newest = max(newest, number)
-    late = [ms for _, ms in arrivals]
-    return Quality(
-        sent,
-        lost=sent - len(seen),
-        duplicated=duplicated,
-        reordered=reordered,
-        late_ms=round(min(late), 3) if late else 0.0,
-        spread_ms=round(max(late) - min(late), 3) if late else 0.0,
-    )
 
 
 def faster(

@@ -7,7 +7,7 @@ Each reading adds 200 ns, so a loop that waits for a time ends. After READINGS_M
 import mmap
 import struct
 
-from sunder.harness.common.wallclock import TRUE
+from sunder.models.wallclock import TRUE
 
 US, MS, SECOND = 1_000, 1_000_000, 1_000_000_000
 NEVER = 1 << 62

@@ -6,8 +6,7 @@ import errno
 import os
 import stat
 
-from sunder.harness.common.capture import Event
-from sunder.harness.worlds.nodes.agents.disk.journal import JOURNAL_BYTES_MAX, File, Inode
+from sunder.history.capture import Event
 from sunder.lockstep.supervisor.clock import US
 from sunder.lockstep.supervisor.descriptors import Descriptor, OpenFile, Transfer
 from sunder.lockstep.supervisor.disk import Disk
@@ -22,6 +21,7 @@ from sunder.lockstep.supervisor.scheduler import (
     Thread,
     spread,
 )
+from sunder.models.disk.journal import JOURNAL_BYTES_MAX, File, Inode
 
 
 class RegularFiles(OpenFile):

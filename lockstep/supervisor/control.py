@@ -19,10 +19,6 @@ from typing import Any
 import msgspec
 from xxhash import xxh3_64, xxh3_64_hexdigest
 
-from sunder.harness.common.wallclock import TRUE, Deviation
-from sunder.harness.worlds.link_quality import Quality, Train
-from sunder.harness.worlds.nodes.agents.disk.tree import list_blocks
-from sunder.harness.worlds.nodes.listener import WRAPPERS
 from sunder.lockstep.protocol import CLIENTS, CONTROLLER, Command, Machine
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.clock import BEGIN_NS
@@ -36,6 +32,9 @@ from sunder.lockstep.supervisor.sandbox import Sandbox
 from sunder.lockstep.supervisor.scheduler import Blocking, Job, Node, Process, Thread, Wait
 from sunder.lockstep.supervisor.signals import find_group
 from sunder.lockstep.supervisor.tracee import Address, Long
+from sunder.models.disk.tree import list_blocks
+from sunder.models.links import Quality, Train
+from sunder.models.wallclock import TRUE, Deviation
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Impair
 
@@ -126,7 +125,7 @@ class Control:
     def add_node(self, description: Any) -> None:
         machine, kernel = msgspec.convert(description, Machine), self._kernel
         node = self._nodes[machine.name] = self._sandbox.build(machine)
-        kernel.outputs.named[node], self._logs[node.name] = machine.logs, []
+        kernel.outputs.machines[node], self._logs[node.name] = machine, []
         if machine.has_disk_faults:
             kernel.files.add_disk(node, Disk(self._scheduler, node, self._sandbox.find_data(node.name)))
 
@@ -326,9 +325,9 @@ class Control:
             if each.state == "listening" and not each.local.is_loopback
         ]
 
-    def find_server(self, name: str, port: int) -> tuple[int, int, bool] | None:
-        """Returns the oldest process that listens on a port, the one that has opened the port, and whether a shell or a
-        similar wrapper has started the former."""
+    def find_server(self, name: str, port: int) -> tuple[int, int, list[str]] | None:
+        """Returns the oldest process that listens on a port, the one that has opened the port, and the names of the
+        former's parent."""
         node = self._nodes[name]
         if (server := (opener := self._kernel.sockets.servers.get((node, port)))) and not server.threads:
             sockets = {each for own, each in self._list_listeners(node) if own == port}
@@ -336,10 +335,8 @@ class Control:
         if server is None or opener is None:
             return None
         parent_id = int(linux.Status(server.pid)["PPid"])
-        is_wrapped = any(
-            WRAPPERS.intersection(_name(each)) for each in node.processes if each.pid == parent_id
-        )
-        return server.local_id, opener.local_id, is_wrapped
+        names = [name for each in node.processes if each.pid == parent_id for name in _name(each)]
+        return server.local_id, opener.local_id, names
 
     def list_elders(self, name: str, local_id: int) -> list[tuple[tuple[str, str], bool]]:
         """Returns the names of the program's processes that have started before this one, and whether each has a socket."""

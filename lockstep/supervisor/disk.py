@@ -1,6 +1,6 @@
 """The data directory of a node, in a run with disk faults. It knows what a power loss may destroy.
 
-The journal and the faults are those of the FUSE file system of real nodes (worlds/nodes/agents/disk).
+The journal and the faults are those of models/disk, which real nodes use too.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
-from sunder.harness.worlds.nodes.agents.disk.control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control
-from sunder.harness.worlds.nodes.agents.disk.faults import Faults
-from sunder.harness.worlds.nodes.agents.disk.journal import File, Inode
-from sunder.harness.worlds.nodes.agents.disk.tree import Folder, Tree, list_blocks
 from sunder.lockstep.supervisor.clock import SECOND
 from sunder.lockstep.supervisor.scheduler import Blocking, Node, Scheduler, Wait
+from sunder.models.disk.control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control
+from sunder.models.disk.faults import Faults
+from sunder.models.disk.journal import File, Inode
+from sunder.models.disk.tree import Folder, Tree, list_blocks
 
 
 class JournaledTree(Tree):

@@ -13,8 +13,6 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from pathlib import PurePosixPath
 
-from sunder.harness.worlds.nodes.agents.disk.journal import File
-from sunder.harness.worlds.nodes.agents.disk.tree import Folder
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.clock import SCRATCH, SECOND
 from sunder.lockstep.supervisor.contents import RegularFiles
@@ -32,6 +30,8 @@ from sunder.lockstep.supervisor.scheduler import (
     Thread,
 )
 from sunder.lockstep.supervisor.tracee import NUMBER, RDX, RSI, Address, Long
+from sunder.models.disk.journal import File
+from sunder.models.disk.tree import Folder
 
 OPEN, OPENAT = 2, 257
 KEEP_SIZE, MS_SYNC, NO_FOLLOW = 1, 4, 0x100

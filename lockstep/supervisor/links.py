@@ -3,10 +3,9 @@
 from collections import Counter
 from itertools import permutations
 
-from sunder.harness.worlds.link_quality import Quality, Train
-from sunder.harness.worlds.simulator.impairment import Impairment
 from sunder.lockstep.supervisor.clock import MS, US
 from sunder.lockstep.supervisor.scheduler import Node, Scheduler, spread
+from sunder.models.links import Impairment, Quality, Train
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Impair
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 import os
 import stat
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 
-from sunder.harness.common.capture import WRITE_BYTES_MAX, Event
-from sunder.harness.worlds.nodes.log_files import BYTES_MAX, HEAD_BYTES, is_log
-from sunder.harness.worlds.nodes.program import ASSERTIONS
+from sunder.history.capture import WRITE_BYTES_MAX, Event
+from sunder.lockstep.protocol import Machine
 from sunder.lockstep.supervisor.descriptors import Descriptor
 from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread
+from sunder.models.logs import BYTES_MAX, HEAD_BYTES, is_log
 
 Pieces = list[tuple[int, bytes]]
 """What was written, each piece with its time."""
@@ -34,8 +34,7 @@ class WrittenFile:
 class Outputs:
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
-        self.named: dict[Node, Sequence[str]] = {}
-        """Patterns for the files that are logs for certain."""
+        self.machines: dict[Node, Machine] = {}
         self.files: dict[Node, dict[tuple[int, int], WrittenFile]] = {}
         self._for_assertions: set[tuple[Node, str]] = set()
         self.assertions: dict[Node, list[tuple[str, bytes]]] = {}
@@ -79,7 +78,7 @@ class Outputs:
         files = self.files.setdefault(node, {})
         if (file := files.get(descriptor.key)) is None:
             path = descriptor.path
-            is_named = any(fnmatchcase(path, each) for each in self.named.get(node, ()))
+            is_named = any(fnmatchcase(path, each) for each in self.machines[node].logs)
             file = files[descriptor.key] = WrittenFile(path, is_named)
         return file
 
@@ -88,7 +87,8 @@ class Outputs:
         if is_stderr:
             file.is_log = file.is_stderr = True
         if not (file.size or file.is_log):
-            file.has_assertions |= content.startswith(b'{"antithesis_') or file.path.startswith(ASSERTIONS)
+            folders = self.machines[node].assertion_folders
+            file.has_assertions |= content.startswith(b'{"antithesis_') or file.path.startswith(folders)
         if file.has_assertions or (node, file.path) in self._for_assertions:
             self.assertions.setdefault(node, []).append((file.path, content))
             return

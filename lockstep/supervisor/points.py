@@ -8,9 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Any
 
-from sunder.harness.common.capture import Event
-from sunder.harness.worlds.nodes.agents.points import tracer
-from sunder.harness.worlds.nodes.agents.points.calls import ON_DESCRIPTOR, ON_PATH, match_any, name_call
+from sunder.history.capture import Event
 from sunder.lockstep.supervisor.processes import list_program
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
@@ -22,6 +20,8 @@ from sunder.lockstep.supervisor.scheduler import (
     Wait,
 )
 from sunder.lockstep.supervisor.tracee import ARGUMENTS, NUMBER, RIP
+from sunder.models.failpoints import functions
+from sunder.models.failpoints.calls import ON_DESCRIPTOR, ON_PATH, match_any, name_call
 
 CALLS = {*ON_DESCRIPTOR, *ON_PATH}
 
@@ -31,7 +31,7 @@ class Points:
 
     def __init__(self, scheduler: Scheduler, node: Node, directory: str) -> None:
         self._scheduler, self._node, self._directory = scheduler, node, directory
-        self._programs: dict[Process, tracer.Process] = {}
+        self._programs: dict[Process, functions.Process] = {}
         self._is_watched: Callable[[str], object] = frozenset[str]().__contains__
         self._addresses = set[int]()
         """Where any of the programs has got a breakpoint. A forked child inherits those of its parent."""
@@ -63,7 +63,7 @@ class Points:
     def notice_program(self, process: Process) -> None:
         self.notice_end(process)
         if process in list_program(self._node) and not self._has_left:
-            self._programs[process] = tracer.Process(process.pid)
+            self._programs[process] = functions.Process(process.pid)
             self._set_breakpoints(self._programs[process])
 
     def notice_end(self, process: Process) -> None:
@@ -105,7 +105,7 @@ class Points:
         for program in self._programs.values():
             self._set_breakpoints(program)
 
-    def _set_breakpoints(self, program: tracer.Process) -> None:
+    def _set_breakpoints(self, program: functions.Process) -> None:
         code = program.code
         addresses = [at for at, each in code.functions.items() if self._is_watched(each.name)]
         code.set_breakpoints(addresses)

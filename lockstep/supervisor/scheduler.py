@@ -20,8 +20,7 @@ from weakref import ref
 
 from msgspec import Struct
 
-from sunder.harness.common.capture import Capture
-from sunder.harness.common.draws import Draws
+from sunder.history.capture import Capture
 from sunder.lockstep.supervisor.clock import BOOT_NS, NEVER, US, Clock
 from sunder.lockstep.supervisor.trace import Trace
 from sunder.lockstep.supervisor.tracee import (
@@ -31,6 +30,7 @@ from sunder.lockstep.supervisor.tracee import (
     Tracee,
     Tracer,
 )
+from sunder.models.draws import Draws
 
 FIRST_MAPPING = 0x6000_0000_0000
 READING = select.EPOLLIN | select.EPOLLRDNORM | select.EPOLLPRI | select.EPOLLRDHUP | select.EPOLLET

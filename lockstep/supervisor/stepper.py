@@ -12,7 +12,7 @@ from functools import partial
 from types import GeneratorType
 from typing import Any
 
-from sunder.harness.common.capture import Event
+from sunder.history.capture import Event
 from sunder.lockstep.protocol import Start
 from sunder.lockstep.supervisor import preemption, processor
 from sunder.lockstep.supervisor.clock import NOW, READINGS_LEFT, SPIN, US

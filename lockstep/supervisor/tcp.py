@@ -16,7 +16,7 @@ from collections import Counter, deque
 from contextlib import suppress
 from typing import Literal
 
-from sunder.harness.common.capture import Event
+from sunder.history.capture import Event
 from sunder.lockstep.supervisor.addresses import Endpoint, InternetSocket
 from sunder.lockstep.supervisor.clock import MS, SECOND
 from sunder.lockstep.supervisor.descriptors import Descriptor, Transfer

@@ -7,7 +7,7 @@ import socket
 from collections import deque
 from itertools import count
 
-from sunder.harness.common.capture import Event
+from sunder.history.capture import Event
 from sunder.lockstep.supervisor.addresses import ANY, Endpoint, InternetSocket, Ports, route
 from sunder.lockstep.supervisor.descriptors import Descriptor, Invented, Transfer
 from sunder.lockstep.supervisor.links import Links

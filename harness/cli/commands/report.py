@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from sunder.harness.cli.commands.check import progress_on
 from sunder.harness.cli.options import FILE, option, with_format, with_limits
-from sunder.harness.common import capture, exits, screen
+from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.histories import GUESS, FormatOptions, check_file, read_journal
@@ -18,6 +18,7 @@ from sunder.harness.judging.result import Result, build_result
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording, write_report
+from sunder.history import capture
 from sunder.history.stream import find_windowed_header
 
 

@@ -292,7 +292,7 @@ class Summary(NamedTuple):
     run_id: str = ""
     """The id with which `sunder reap` removes the nodes, if they still run."""
     capture: bytes = b""
-    """The messages and disk events, if the world sees them (harness/common/capture.py)."""
+    """The messages and disk events, if the world sees them (history/capture.py)."""
 
 
 UNMOVABLE = Support("new-address", remedy=FIXED_ADDRESSES)

@@ -11,7 +11,6 @@ from typing import Any, ClassVar, Protocol, cast
 
 from sunder.checkers.guarantees import ResourceGuarantee
 from sunder.checkers.verdict import Checker
-from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import has_method
@@ -20,6 +19,7 @@ from sunder.harness.core.spec.fault import Fault
 from sunder.harness.core.spec.parts import Replication, Timing, Tolerance
 from sunder.harness.core.spec.world import World
 from sunder.history.op import MAINTENANCE
+from sunder.models.draws import Draws
 from sunder.nemeses.base import Family
 from sunder.nemeses.draw import Draw
 from sunder.nemeses.point import PowerLossAtPoint

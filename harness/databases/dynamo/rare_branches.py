@@ -12,8 +12,8 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from sunder import store
-from sunder.harness.common.draws import Draws
 from sunder.harness.common.options import Option, form_of
+from sunder.models.draws import Draws
 from sunder.store.config import Config
 from sunder.store.knobs import Knob
 

@@ -5,7 +5,6 @@ from pathlib import Path
 
 import msgspec
 
-from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import encode_settings
 from sunder.harness.config.objects import make_test
@@ -16,6 +15,7 @@ from sunder.harness.plugins.api.cases import CASE, Answer, Case, SerialRun
 from sunder.harness.plugins.api.checker import read_cases
 from sunder.harness.plugins.api.differences import OBLIGATION
 from sunder.harness.plugins.api.drawing import draw_serial_case
+from sunder.models.draws import Draws
 from sunder.nemeses.schedule import Schedule, TimedOp
 
 FILE = "differences.yaml"

@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 
 from sunder.harness.common import scratch
+from sunder.harness.common.errors import MachineProblem
 from sunder.harness.core.spec.world import Check, Diagnosis
 from sunder.harness.worlds.lockstep import roots
 from sunder.harness.worlds.lockstep.supports import SUPPORTS
@@ -50,7 +51,10 @@ def examine() -> Diagnosis:
     machine = Machine(name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links)
     start = Start(seed=0, machine=machine, command=Command(words=("/bin/sh", "-c", ":")))
     with scratch.folder("lockstep") as folder:
-        end = launch.supervise(start, folder, print)
+        try:
+            end = launch.supervise(start, folder, print)
+        except launch.SupervisorDied as problem:
+            raise MachineProblem(str(problem)) from None
     if end.obstacle:
         return _refuse(f"this user cannot {end.obstacle}", advise())
     processor = (

@@ -87,7 +87,7 @@ def _name_group(path: str) -> str:
     own = Path(path).resolve().is_relative_to(Path(__file__).resolve().parents[3])
     if (
         own
-        and re.search(r"/(checkers|harness|history|lockstep|nemeses|store|sunder|workloads)/", path)
+        and re.search(r"/(checkers|harness|history|lockstep|models|nemeses|store|sunder|workloads)/", path)
         and "/tests/" not in path
     ):
         return "sunder"

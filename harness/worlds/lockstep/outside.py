@@ -12,8 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from sunder.harness.common import capture, scratch
-from sunder.harness.common.draws import Draws
+from sunder.harness.common import scratch
 from sunder.harness.common.errors import MachineProblem, NodeProblem, UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_settings, strip_config
@@ -31,6 +30,7 @@ from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.lockstep import doctor, inputs, messages, own_classes, roots, services
 from sunder.harness.worlds.lockstep.messages import Answer, Event, Job
 from sunder.harness.worlds.nodes.programs import Programs
+from sunder.history import capture
 from sunder.lockstep import launch, protocol
 from sunder.lockstep.protocol import (
     CONTROLLER,
@@ -43,6 +43,7 @@ from sunder.lockstep.protocol import (
     Start,
 )
 from sunder.lockstep.supervisor.clock import EPOCH_NS, TRUE_OFFSET_NS
+from sunder.models.draws import Draws
 from sunder.nemeses.schedule import encode_schedule
 
 PROGRAM = "sunder.harness.worlds.lockstep.controller.main"
@@ -153,7 +154,10 @@ def _ask(
     (shared := exchange / "shared").mkdir()
     (shared / messages.JOB).write_bytes(msgspec.msgpack.encode(job))
     start = msgspec.structs.replace(_plan_controller(test, shared, folders), dump=dump)
-    end = launch.supervise(start, exchange, lambda line: hear(msgspec.json.decode(line, type=Event)))
+    try:
+        end = launch.supervise(start, exchange, lambda line: hear(msgspec.json.decode(line, type=Event)))
+    except launch.SupervisorDied as problem:
+        raise MachineProblem(str(problem)) from None
     if end.obstacle:
         raise MachineProblem(f"Lockstep cannot {end.obstacle} on this machine: {doctor.advise()}.")
     if end.refusal:

@@ -7,6 +7,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from sunder import models
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes import agents
 from sunder.harness.worlds.nodes.node import RunningNode
@@ -99,5 +100,5 @@ class Agent:
 
 @cache
 def pack_agents() -> bytes:
-    """Returns a compressed tar archive of all agents."""
-    return pack({"agents": Path(agents.__file__).parent})
+    """Returns a compressed tar archive of all agents, and of the models that they import."""
+    return pack({"agents": Path(agents.__file__).parent, "sunder/models": Path(models.__file__).parent})

@@ -1,8 +1,7 @@
 """Finds the files to which a database writes its log, and copies their new lines while the run lasts.
 
-A file is a log if the system names it, or if it is the standard error of one of the node's processes. Any other file
-must look like a log by its name and by its first lines. A write-ahead log is data, although its name may end with
-`.log`: it contains whatever clients have written.
+A file is a log if the system names it, or if it is the standard error of one of the node's processes. `is_log` decides
+about any other file.
 """
 
 import re
@@ -17,12 +16,10 @@ from shlex import join, quote
 
 from sunder.harness.core.spec.running_world import Output, Written
 from sunder.harness.worlds.nodes.remote import Remote
+from sunder.models.logs import BYTES_MAX, DATA_NAME, HEAD_BYTES, LOG_NAME, is_log
 
 FILES_MAX = 40
-BYTES_MAX = 64_000_000
-"""The maximum size of all log files of one node."""
 READ_BYTES_MAX = 4_000_000
-HEAD_BYTES = 2000
 CANDIDATES_MAX = 200
 ANCHOR_BYTES = 200
 COMPRESSED = (".gz", ".zip", ".zst", ".xz", ".bz2")
@@ -30,30 +27,8 @@ COMPRESSED = (".gz", ".zip", ".zst", ".xz", ".bz2")
 LIMITED = "timeout -s KILL 3"
 """Ends a command that hangs, because a fault has stopped the disk."""
 
-_NAME = r".*(\.(log|err|out)|/(LOG|log|stderr|stdout|nohup)(\.txt)?|/logs?/[^/]*)"
 _PID_SUFFIX = r".*/[^/]*[^/0-9.]\.[0-9]+"
 """Matches the files of sanitizers, which add the PID to their `log_path`."""
-_DATA = re.compile(
-    r"(?<![a-z])(wal|aof|binlog|commitlog|oplog|journal|redo)(?![a-z])|/\d+\.log$", re.IGNORECASE
-)
-_LOG_LINE = re.compile(
-    r"^.{0,60}?(\d\d:\d\d:\d\d|\b(DEBUG|INFO|NOTICE|WARN|WARNING|ERROR|FATAL)\b|\blevel\"?[=:])"
-    r"|^(Traceback \(|Exception in thread |panic: |thread '|# A fatal error )",
-    re.MULTILINE,
-)
-_SANITIZER = re.compile(r"\A[=\s]*(\d+==)?(ERROR|WARNING): (\w+Sanitizer|DATA RACE)|\A\S+: runtime error: ")
-
-
-def is_log(path: str, head: str) -> bool:
-    """Whether a file that begins with `head` is a log, and not data.
-
-    >>> is_log("/data/db.log", "12:00:01 ready"), is_log("/data/db.log", '["put", "k", "panic: "]')
-    (True, False)
-    """
-    if "\0" in head:
-        return False
-    is_named = re.fullmatch(_NAME, path) and not _DATA.search(path)
-    return bool(_SANITIZER.match(head) or (is_named and _LOG_LINE.search(head)))
 
 
 def is_nowhere(target: str) -> bool:
@@ -201,17 +176,17 @@ class LogFiles:
                 self.problem = f"{name} was deleted while the server had it open"
         self._deleted = {path.removesuffix(" (deleted)") for _, path in links if is_nowhere(path)}
         self._stderr |= {path for name, path in links if name == "2" and not path.endswith(" (deleted)")}
-        found = [*sorted(self._stderr), *(path for _, path in links if re.fullmatch(_NAME, path))]
+        found = [*sorted(self._stderr), *(path for _, path in links if re.fullmatch(LOG_NAME, path))]
         if folders:
             used = [path for name, path in links if name == "cwd" and path != "/"]
             used += re.findall(r"log_path=(/[^\0]*)/", reply.output)
             places = join(f"{root}{each}/" for each in dict.fromkeys([*folders, *used]))
             reply = await self._remote.run(
                 f"{LIMITED} find {places} -xdev -maxdepth 3 -type f -size +0 -regextype posix-extended "
-                f"-regex {quote(f'{_NAME}|{_PID_SUFFIX}')} -printf '%T@ %p\\n' 2>/dev/null | sort -rn | cut -d' ' -f2-"
+                f"-regex {quote(f'{LOG_NAME}|{_PID_SUFFIX}')} -printf '%T@ %p\\n' 2>/dev/null | sort -rn | cut -d' ' -f2-"
             )
             found += [each.removeprefix(root) for each in reply.output.splitlines()]
-        found = [each for each in found if each in self._stderr or not _DATA.search(each)]
+        found = [each for each in found if each in self._stderr or not DATA_NAME.search(each)]
         return found[:CANDIDATES_MAX], errors
 
     async def _read_all(self, root: str, paths: Sequence[str], named: Sequence[str], known: str) -> None:

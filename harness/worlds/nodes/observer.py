@@ -18,11 +18,12 @@ from typing import Any, Literal, NamedTuple
 
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import concurrently, from_each
-from sunder.harness.worlds.link_quality import Quality, Train, faster, link_states, measure
+from sunder.harness.worlds.link_quality import faster, link_states
 from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.history.cluster_state import SLOW_NS, Clock, ClusterState, Process
+from sunder.models.links import Quality, Train, measure
 from sunder.nemeses.base import Link
 
 ANSWER_S = 0.5

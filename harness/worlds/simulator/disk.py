@@ -13,11 +13,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from heapq import heappush
 
-from sunder.harness.common.capture import WRITE_BYTES_MAX, Event
-from sunder.harness.common.draws import Draws, Latencies, moment, table_of
 from sunder.harness.worlds.simulator.future import Future
 from sunder.harness.worlds.simulator.loop import Gate, SimLoop
 from sunder.harness.worlds.simulator.trace import Trace
+from sunder.history.capture import WRITE_BYTES_MAX, Event
+from sunder.models.draws import Draws, Latencies, moment, table_of
 from sunder.store.runtime import DiskError
 
 SECTOR_BYTES = 512

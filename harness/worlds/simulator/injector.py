@@ -10,12 +10,9 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from sunder.harness.common.draws import Draws, moment
-from sunder.harness.common.wallclock import Deviation
 from sunder.harness.core.spec.running_world import FIXED_ADDRESSES, DatabaseFault, Unsupported, by_others
 from sunder.harness.worlds.clocks import ClockFaults, ClockReading, ClockReport
 from sunder.harness.worlds.disks import DiskFaults
-from sunder.harness.worlds.link_quality import Quality, Train
 from sunder.harness.worlds.links import Impairments, Mode, PartitionFaults
 from sunder.harness.worlds.processes import Processes, mechanisms
 from sunder.harness.worlds.simulator.loop import SimLoop
@@ -23,6 +20,9 @@ from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.processes import SimProcess
 from sunder.harness.worlds.simulator.runtime import Machine
 from sunder.harness.worlds.simulator.trace import Trace
+from sunder.models.draws import Draws, moment
+from sunder.models.links import Quality, Train
+from sunder.models.wallclock import Deviation
 from sunder.nemeses import fault as faults
 from sunder.nemeses.base import Link
 from sunder.nemeses.client import ClientFault, ClientLinkFault

@@ -15,12 +15,11 @@ from collections.abc import Callable, Iterable
 from heapq import heapify, heappush
 from typing import Literal
 
-from sunder.harness.common.capture import Event
-from sunder.harness.common.draws import Draws, Latencies, moment, table_of
-from sunder.harness.worlds.link_quality import Quality, Train
-from sunder.harness.worlds.simulator.impairment import Impairment
 from sunder.harness.worlds.simulator.loop import Entry, Gate, Handle, SimLoop
 from sunder.harness.worlds.simulator.trace import Trace
+from sunder.history.capture import Event
+from sunder.models.draws import Draws, Latencies, moment, table_of
+from sunder.models.links import Impairment, Quality, Train
 from sunder.nemeses.fault import Impair
 
 LINK_NS = table_of(((0, 300_000), (900, 900_000), (990, 1_500_000), (1000, 15_000_000)))

@@ -8,14 +8,14 @@ from typing import Any, Literal, Protocol
 
 import msgspec
 
-from sunder.harness.common.draws import Draws, Latencies, moment
-from sunder.harness.common.wallclock import TRUE
 from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.worlds.simulator.disk import Platter, SimDisk
 from sunder.harness.worlds.simulator.future import Future, Tasks
 from sunder.harness.worlds.simulator.loop import Gate, Handle, SimLoop
 from sunder.harness.worlds.simulator.network import Network, SimNet
 from sunder.harness.worlds.simulator.trace import Trace
+from sunder.models.draws import Draws, Latencies, moment
+from sunder.models.wallclock import TRUE
 from sunder.store.api import format_traceback
 from sunder.store.invariants import Invariant
 from sunder.store.runtime import Runtime

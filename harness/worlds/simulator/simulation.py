@@ -16,8 +16,6 @@ from types import FrameType
 from typing import Any
 
 from sunder.checkers.health.resources import Usage
-from sunder.harness.common import capture
-from sunder.harness.common.draws import Draws, Latencies, table_of
 from sunder.harness.common.processes import handling, interruptible
 from sunder.harness.core.spec.client import Client
 from sunder.harness.core.spec.running_world import (
@@ -31,7 +29,7 @@ from sunder.harness.core.spec.running_world import (
     Written,
 )
 from sunder.harness.core.spec.transport import Transport
-from sunder.harness.worlds.link_quality import Train, link_states
+from sunder.harness.worlds.link_quality import link_states
 from sunder.harness.worlds.simulator.client_faults import ClientFaults
 from sunder.harness.worlds.simulator.injector import MECHANISMS, NO_POINTS, FaultInjector
 from sunder.harness.worlds.simulator.loop import SimLoop
@@ -40,11 +38,13 @@ from sunder.harness.worlds.simulator.processes import SimProcess
 from sunder.harness.worlds.simulator.reachability import Reachability
 from sunder.harness.worlds.simulator.runtime import Build, Machine, SimRuntime, SimTransport
 from sunder.harness.worlds.simulator.trace import Trace
-from sunder.history import alarms
+from sunder.history import alarms, capture
 from sunder.history.cluster_state import EXITED, Clock, ClusterState, Process
 from sunder.history.generator import NEVER
 from sunder.history.recorder import Recorder
 from sunder.history.stored import without_gc
+from sunder.models.draws import Draws, Latencies, table_of
+from sunder.models.links import Train
 from sunder.nemeses.client import ClientFault, ClientLinkFault
 from sunder.nemeses.fault import Action, Evidence
 from sunder.store.invariants import Invariant

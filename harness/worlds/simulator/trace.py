@@ -9,7 +9,7 @@ from hashlib import sha256
 
 import msgspec
 
-from sunder.harness.common.capture import Capture
+from sunder.history.capture import Capture
 
 CHUNK_EVENTS = 1024
 

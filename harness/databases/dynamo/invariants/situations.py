@@ -9,9 +9,9 @@ from itertools import combinations
 from operator import attrgetter
 from typing import cast
 
-from sunder.harness.common.wallclock import TRUE
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.runtime import Machine
+from sunder.models.wallclock import TRUE
 from sunder.store import invariants
 from sunder.store.log import MERGE
 from sunder.store.node import Node

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from itertools import groupby, islice
 
 from sunder.checkers.verdict import Anomaly
-from sunder.harness.common.capture import Event
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Line, Logs
 from sunder.harness.results import unusual
@@ -21,6 +20,7 @@ from sunder.harness.results.report.why.sequence import Row, Story, find_period
 from sunder.harness.results.unusual import CLIENTS, Comparison
 from sunder.harness.results.wording import count, cut, join_items, seconds
 from sunder.history.alarms import CONTROL_LINE
+from sunder.history.capture import Event
 
 DIAGRAMS_MAX, KINDS_SHOWN, LANES_MAX, ERRORS_MAX, LINES_MAX = 3, 6, 12, 100_000, 200_000
 TEXT_MAX, LINE_BYTES_MAX, LANE_WIDTH = 400, 16_384, 36

@@ -17,7 +17,6 @@ from itertools import islice
 from sunder.checkers.health import digests
 from sunder.checkers.verdict import Anomaly
 from sunder.checkers.witness.explanation import client_name
-from sunder.harness.common.capture import WRITE_BYTES_MAX, Event
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.results.report.charts.fault_spans import FaultSpan
@@ -25,6 +24,7 @@ from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import payloads
 from sunder.harness.results.unusual import CLIENTS, make_template
 from sunder.harness.results.wording import count, duration, integer, mapping, plain, seconds
+from sunder.history.capture import WRITE_BYTES_MAX, Event
 from sunder.history.history import Operation
 from sunder.history.op import NEMESIS, SETTLE
 

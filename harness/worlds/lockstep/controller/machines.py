@@ -87,6 +87,7 @@ class Machines(Provider):
             data_mb=program.directory_mb,
             has_disk_faults=has_data and bool({*SimulatedDisks.families} & {*self._test.needed_families}),
             logs=tuple(str(PurePosixPath(FOLDER, each)) for each in program.logs),
+            assertion_folders=(ASSERTIONS,),
         )
         ask("add_node", machine)
         made = SimulatedNode(node, machine.address, program, blueprint, has_data=has_data)

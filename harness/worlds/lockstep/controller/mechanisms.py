@@ -10,10 +10,8 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.common.wallclock import Deviation
 from sunder.harness.worlds.clocks import ClockFaults, ClockReading, ClockReport
 from sunder.harness.worlds.disks import DiskFaults
-from sunder.harness.worlds.link_quality import Quality, Train
 from sunder.harness.worlds.links import Impairments, Mode, PartitionFaults
 from sunder.harness.worlds.lockstep.supports import HOW, SUPPORTS
 from sunder.harness.worlds.nodes.mechanism import Mechanism
@@ -23,6 +21,8 @@ from sunder.harness.worlds.nodes.mechanisms.points import Points
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.history.cluster_state import Clock
 from sunder.lockstep.requests import ask
+from sunder.models.links import Quality, Train
+from sunder.models.wallclock import Deviation
 from sunder.nemeses.base import Link
 from sunder.nemeses.clock import STROBE_NS_MAX, ClockFault, ResetClocks
 from sunder.nemeses.fault import Evidence, HealPartition, Partition

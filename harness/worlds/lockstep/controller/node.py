@@ -25,14 +25,15 @@ from sunder.harness.worlds.nodes.agents.logs import UNREACHABLE, WRITTEN
 from sunder.harness.worlds.nodes.assertion_files import list_paths
 from sunder.harness.worlds.nodes.callers import Callers
 from sunder.harness.worlds.nodes.children import Children, End
-from sunder.harness.worlds.nodes.listener import Elder, Listener, Server
-from sunder.harness.worlds.nodes.log_files import BYTES_MAX, LogFiles, lost_at
+from sunder.harness.worlds.nodes.listener import WRAPPERS, Elder, Listener, Server
+from sunder.harness.worlds.nodes.log_files import LogFiles, lost_at
 from sunder.harness.worlds.nodes.node import EXIT, HEALTH_S, RunningNode, reason_in
 from sunder.harness.worlds.nodes.program import ASSERTIONS, BEGUN, FOLDER, SDK_OUTPUT, VERSION, Program
 from sunder.harness.worlds.nodes.remote import TIMEOUT_S, Remote, RemoteBroken
 from sunder.harness.worlds.processes import Signal
 from sunder.lockstep.protocol import Blueprint, Command
 from sunder.lockstep.requests import ask
+from sunder.models.logs import BYTES_MAX
 
 RECENT_NS = 1_000_000_000
 NO_DATA = (ASSERTIONS, "/var/log", "/dev", "/proc", "/sys")
@@ -85,7 +86,7 @@ class _Shell(Remote):
 class _Listener(Listener):
     async def _find(self) -> Server | None:
         found = ask("find_server", self._remote.called, self.port)
-        return found and Server(0, found[0], frozenset([str(found[1])]), found[2])
+        return found and Server(0, found[0], frozenset([str(found[1])]), not WRAPPERS.isdisjoint(found[2]))
 
     async def list_ports(self) -> frozenset[int]:
         return frozenset(ask("list_ports", self._remote.called))

@@ -10,7 +10,6 @@ from pathlib import Path
 import msgspec
 
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.common.wallclock import TRUE, Deviation
 from sunder.harness.core.spec.running_world import Support
 from sunder.harness.worlds.clocks import ClockFaults, ClockReport, with_fault
 from sunder.harness.worlds.nodes.agent import Agent
@@ -18,6 +17,7 @@ from sunder.harness.worlds.nodes.agents import clock as program
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.history import cluster_state
+from sunder.models.wallclock import TRUE, Deviation
 from sunder.nemeses.clock import ClockFault, ResetClocks
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.target import nodes_in

@@ -16,10 +16,10 @@ from sunder.harness.core.spec.running_world import Support
 from sunder.harness.worlds.disks import DiskFaults
 from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.agents.disk.fuse import SUBTYPE
-from sunder.harness.worlds.nodes.agents.disk.journal import READ_BYTES, Draws
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import HOME
+from sunder.models.disk.journal import READ_BYTES, Draws
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.fault import Evidence, tag_of
 from sunder.nemeses.process import PowerLoss

@@ -11,14 +11,14 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.health.faults import CANDIDATES, STRIKE, UNCONFIRMED
-from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.spec.running_world import Support, Unsupported
 from sunder.harness.worlds.nodes.agent import Agent
-from sunder.harness.worlds.nodes.agents.points.calls import match_any
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
+from sunder.models.draws import Draws
+from sunder.models.failpoints.calls import match_any
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.point import (
     Catalog,

@@ -15,13 +15,14 @@ from collections.abc import Iterable, Mapping
 
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.spec.running_world import Support, Unsupported
-from sunder.harness.worlds.link_quality import Quality, Train, train_ms
+from sunder.harness.worlds.link_quality import train_ms
 from sunder.harness.worlds.links import Impairments
 from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.agents import traffic as program
 from sunder.harness.worlds.nodes.mechanisms.links import Firewall, create_chain, sources_of, tables
 from sunder.harness.worlds.nodes.node import Peer, RunningNode
 from sunder.harness.worlds.nodes.observer import send_trains
+from sunder.models.links import Quality, Train
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.network import Impair, NetworkFault, ResetConnections, RestoreLinks

@@ -15,8 +15,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sunder.checkers.verdict import Anomaly
-from sunder.harness.common import capture as captures
-from sunder.harness.common.capture import EVENT_BYTES, Capture, Event
 from sunder.harness.config.configuration import screen_settings
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
@@ -25,6 +23,8 @@ from sunder.harness.results.next_steps import Step, next_commands
 from sunder.harness.results.report.page import render
 from sunder.harness.results.report.why.payloads import describe
 from sunder.harness.results.report.why.section import Clues
+from sunder.history import capture as captures
+from sunder.history.capture import EVENT_BYTES, Capture, Event
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 

@@ -9,9 +9,8 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from sunder.harness.worlds.nodes import agents
+from sunder.harness.worlds.nodes.agent import pack_agents
 
-HOME = Path(agents.__file__).parent.parent
 WAIT_S = 60.0
 
 
@@ -24,7 +23,9 @@ class Requested:
         for name in ("requests", "replies"):
             os.mkfifo(folder / name)
             self._pipes.append(os.open(folder / name, os.O_RDWR))
-        self.process = subprocess.Popen(command, cwd=HOME, stderr=subprocess.PIPE, text=True)
+        (home := folder / "home").mkdir()
+        subprocess.run(["tar", "-xz", "-C", home], input=pack_agents(), check=True)
+        self.process = subprocess.Popen(command, cwd=home, stderr=subprocess.PIPE, text=True)
         self._asked = 0
 
     def ask(self, **request: object) -> dict[str, Any]:

@@ -20,11 +20,11 @@ from containers import contained, node_image
 from docker_nodes import stub_store
 from waiting import wait_for
 
-from sunder.harness.common.wallclock import TRUE, Deviation
 from sunder.harness.core.spec.running_world import Unsupported
 from sunder.harness.worlds.nodes.agents import clock as agent
 from sunder.harness.worlds.nodes.mechanisms.clocks import Clocks
 from sunder.harness.worlds.nodes.running import NodesWorld
+from sunder.models.wallclock import TRUE, Deviation
 from sunder.nemeses.fault import Drift, Kill, ResetClocks, Restart, Skew
 
 SECOND = 1_000_000_000

@@ -14,8 +14,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sunder.harness.worlds.nodes.agents.disk.journal import Draws, File, Lost
-from sunder.harness.worlds.nodes.agents.disk.tree import Folder, Tree, checksum, digests
+from sunder.models.disk.journal import Draws, File, Lost
+from sunder.models.disk.tree import Folder, Tree, checksum, digests
 
 SECTOR = 512
 

@@ -25,14 +25,14 @@ from waiting import wait_for
 
 import sunder
 from sunder.harness.common import exits
-from sunder.harness.common.draws import Draws
 from sunder.harness.config.configuration import resolve
 from sunder.harness.databases import etcd
 from sunder.harness.worlds.containers.reap import remove
-from sunder.harness.worlds.nodes.agents.points.calls import WRITE, name_call, name_line
-from sunder.harness.worlds.nodes.agents.points.functions import read_functions
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.history.journal import read_text
+from sunder.models.draws import Draws
+from sunder.models.failpoints.calls import WRITE, name_call, name_line
+from sunder.models.failpoints.functions import read_functions
 from sunder.nemeses.fault import HoldAtPoint, KillAtPoint, PowerLossAtPoint, Restart
 from sunder.nemeses.point import Catalog
 

@@ -9,15 +9,7 @@ from collections.abc import Callable, Iterable
 
 import pytest
 
-from sunder.harness.worlds.link_quality import (
-    Quality,
-    Train,
-    faster,
-    shows_fault,
-    shows_recovery,
-    train_for,
-    trains_summary,
-)
+from sunder.harness.worlds.link_quality import faster, shows_fault, shows_recovery, train_for, trains_summary
 from sunder.harness.worlds.nodes.agents.traffic import (
     ATTEMPTS_MAX,
     BACKLOG_NS_MAX,
@@ -35,6 +27,7 @@ from sunder.harness.worlds.nodes.agents.traffic import (
 )
 from sunder.harness.worlds.nodes.mechanisms.traffic import Traffic, longest_ms, queueing_rules
 from sunder.harness.worlds.nodes.node import Peer
+from sunder.models.links import Quality, Train
 from sunder.nemeses.fault import Impair
 
 MS = 1_000_000

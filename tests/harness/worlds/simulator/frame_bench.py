@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from sunder.harness.common.draws import Draws
 from sunder.harness.worlds.simulator.loop import Gate, SimLoop
 from sunder.harness.worlds.simulator.network import Network, SimNet
 from sunder.harness.worlds.simulator.trace import Trace
+from sunder.models.draws import Draws
 
 MS = 1_000_000
 

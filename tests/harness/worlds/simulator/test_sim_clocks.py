@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from scenes import scene
 from sim_toy import SECOND, ask, in_simulator, play, world
 
-from sunder.harness.common.wallclock import TRUE, Deviation
 from sunder.harness.worlds.simulator.simulation import SimWorld
+from sunder.models.wallclock import TRUE, Deviation
 from sunder.nemeses.fault import Action, Drift, Evidence, ResetClocks, Skew, Strobe
 
 MS = 1_000_000

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from sunder.harness.common.draws import Draws
 from sunder.harness.worlds.simulator.disk import READ_BYTES, SECTOR_BYTES, SPELL_NS, Platter, SimDisk
 from sunder.harness.worlds.simulator.future import Tasks
 from sunder.harness.worlds.simulator.loop import Gate, SimLoop
 from sunder.harness.worlds.simulator.trace import Trace
+from sunder.models.draws import Draws
 from sunder.store.runtime import DiskError
 
 

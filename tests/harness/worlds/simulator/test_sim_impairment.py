@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from frame_bench import MS, NUMBERED, Bench
 
-from sunder.harness.worlds.link_quality import Quality, Train, shows_fault, train_for
+from sunder.harness.worlds.link_quality import shows_fault, train_for
+from sunder.models.links import Quality, Train
 from sunder.nemeses.fault import Impair
 
 AB = (("a", "b"),)

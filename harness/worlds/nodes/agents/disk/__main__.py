@@ -17,11 +17,12 @@ import sys
 import time
 from pathlib import Path
 
+from sunder.models.disk.control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control, change_files
+from sunder.models.disk.tree import Tree
+
 from ..requests import Requests, attempt  # noqa: TID252  on nodes, the package has another name
-from .control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control, change_files
 from .fuse import mount
 from .layer import Layer
-from .tree import Tree
 
 WATCH_S = 1.0
 

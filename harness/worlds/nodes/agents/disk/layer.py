@@ -18,10 +18,11 @@ import traceback
 from collections.abc import Callable
 from typing import TypeVar
 
+from sunder.models.disk.faults import Faults
+from sunder.models.disk.journal import JOURNAL_BYTES_MAX, File, Inode
+from sunder.models.disk.tree import Folder, Tree
+
 from . import fuse
-from .faults import Faults
-from .journal import JOURNAL_BYTES_MAX, File, Inode
-from .tree import Folder, Tree
 
 T = TypeVar("T", bound=Inode)
 

@@ -1,4 +1,4 @@
 """Holds one thread of an unmodified program at a point: a function, a file operation or a log line.
 
-`__main__` answers requests, `tracer` follows the threads, and `functions` and `calls` give the points their names.
+`__main__` answers requests, and `tracer` follows the threads. The names of the points come from models/failpoints.
 """

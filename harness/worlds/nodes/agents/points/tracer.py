@@ -12,14 +12,13 @@ breakpoint, which looks like a crash.
 import contextlib
 import ctypes
 import os
-import re
 import signal
 import struct
 import time
 from collections.abc import Callable, Iterable
 
-from .calls import ON_DESCRIPTOR, ON_PATH, match_any, may_name_call, name_call
-from .functions import Code, Function, read_functions
+from sunder.models.failpoints.calls import ON_DESCRIPTOR, ON_PATH, match_any, may_name_call, name_call
+from sunder.models.failpoints.functions import Process
 
 PEEKUSER, POKEUSER, CONT, DETACH, SYSCALL = 3, 6, 7, 17, 24
 GETEVENTMSG, GETSIGINFO, SEIZE, INTERRUPT, LISTEN, GET_SYSCALL_INFO = (
@@ -42,32 +41,11 @@ ALL_THREADS = 0x40000000
 ATTACH_S = 3.0
 """The maximum time to wait until all threads have stopped once. A thread that waits for a slow disk cannot stop."""
 
-_WRAPPER = re.compile(r"(ba|da|a)?sh|busybox|sleep|tee|cat|tini|dumb-init|docker-init|runuser|su|sudo")
-"""Matches the programs around a database, which have no points."""
-_INTERPRETER = re.compile(r"(python|ruby|perl|node|java|beam)[\d.]*(smp)?")
-"""Matches the programs whose functions are not those of the database."""
-
 LIBC = ctypes.CDLL(None, use_errno=True)
 LIBC.ptrace.argtypes = [ctypes.c_long] * 4
 LIBC.ptrace.restype = ctypes.c_long
 _BUFFER = ctypes.create_string_buffer(128)
 _AT = ctypes.addressof(_BUFFER)
-
-_programs: dict[tuple[int, int, int], dict[int, Function]] = {}
-
-
-class Process:
-    def __init__(self, pid: int) -> None:
-        """Raises OSError if the process has exited."""
-        path = f"/proc/{pid}/exe"
-        name, file = os.path.basename(os.readlink(path)), os.stat(path)
-        self.has_points = not _WRAPPER.fullmatch(name)
-        key = file.st_dev, file.st_ino, file.st_mtime_ns
-        if key not in _programs:
-            _programs[key] = (
-                read_functions(path) if self.has_points and not _INTERPRETER.fullmatch(name) else {}
-            )
-        self.code = Code(pid, _programs[key])
 
 
 class Tracer:

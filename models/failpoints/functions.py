@@ -18,6 +18,11 @@ GO_TABLES = {b"\xfa\xff\xff\xff\0\0": 16, b"\xf0\xff\xff\xff\0\0": 18, b"\xf1\xf
 _OF_LANGUAGE = re.compile(r"_|<|(std|core|alloc|__gnu_cxx)::")
 """Matches the functions of the compiler and the standard library in C, C++ and Rust."""
 
+_WRAPPER = re.compile(r"(ba|da|a)?sh|busybox|sleep|tee|cat|tini|dumb-init|docker-init|runuser|su|sudo")
+"""Matches the programs around a database, which have no points."""
+_INTERPRETER = re.compile(r"(python|ruby|perl|node|java|beam)[\d.]*(smp)?")
+"""Matches the programs whose functions are not those of the database."""
+
 
 class Function(NamedTuple):
     name: str
@@ -173,3 +178,22 @@ class Code:
 
     def close(self) -> None:
         os.close(self._memory)
+
+
+_programs: dict[tuple[int, int, int], dict[int, Function]] = {}
+
+
+class Process:
+    """The code of a traced process. A shell or a similar wrapper has no failpoints."""
+
+    def __init__(self, pid: int) -> None:
+        """Raises OSError if the process has exited."""
+        path = f"/proc/{pid}/exe"
+        name, file = os.path.basename(os.readlink(path)), os.stat(path)
+        self.has_points = not _WRAPPER.fullmatch(name)
+        key = file.st_dev, file.st_ino, file.st_mtime_ns
+        if key not in _programs:
+            _programs[key] = (
+                read_functions(path) if self.has_points and not _INTERPRETER.fullmatch(name) else {}
+            )
+        self.code = Code(pid, _programs[key])

@@ -1,4 +1,4 @@
-"""The directory tree of the FUSE file system. It knows which file names would survive a power loss.
+"""A directory tree that knows which file names would survive a power loss.
 
 The real files are in the current directory. They always have the latest names and contents, so the directory is
 complete even when the file system is not mounted.
@@ -18,7 +18,7 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 from zlib import crc32
 
-from .journal import READ_BYTES, Draws, File, Inode, Lost
+from sunder.models.disk.journal import READ_BYTES, Draws, File, Inode, Lost
 
 NEW = ".sunder-new"
 """A temporary directory for rebuilding the tree after a power loss."""

@@ -5,12 +5,14 @@ import os
 from pathlib import Path
 from typing import Any, Protocol
 
-from .faults import Faults
-from .fuse import PAGE_BYTES
-from .journal import Draws
-from .tree import Tree, digests
+from sunder.models.disk.faults import Faults
+from sunder.models.disk.journal import Draws
+from sunder.models.disk.tree import Tree, digests
 
 MS_REMOUNT = 32
+
+ROOM_BYTES_MAX = 4096
+"""A full disk has less free space than this."""
 
 SYNC_NS = 1_000_000
 """How long a normal fsync takes, as an estimate."""
@@ -31,7 +33,7 @@ DAMAGED_FILES_MAX = 20
 
 
 class FileSystem(Protocol):
-    """What serves the calls of the database: FUSE (layer.py), or a simulated kernel. `Layer` describes the methods."""
+    """What serves the calls of the database: FUSE, or lockstep. `Layer` in the disk agent describes the methods."""
 
     faults: Faults
     power_cut: bool
@@ -74,7 +76,7 @@ class Control:
             case "slow-fsync":
                 faults.slow_ns = request["factor"] * SYNC_NS
             case "fill":
-                faults.room = Draws(*request["seed"]).below(PAGE_BYTES, "room")
+                faults.room = Draws(*request["seed"]).below(ROOM_BYTES_MAX, "room")
             case "mend":
                 return self._mend()
             case _:

@@ -1,4 +1,4 @@
-"""A file of the FUSE file system, with a journal of the writes that a power loss may destroy.
+"""A file with a journal of the writes that a power loss may destroy.
 
 The real file always contains all writes. The journal lists the writes that are not durable yet, and the content that
 each of them replaced. A power loss undoes all writes in the journal, and then repeats a random subset of them.

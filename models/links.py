@@ -1,4 +1,4 @@
-"""Simulates a TCP connection over an impaired link.
+"""Simulates a TCP connection over an impaired link, and the trains of test packets that measure a link.
 
 Frames may be late, but arrive in order. They are lost only if the connection breaks. TCP sends a lost packet again
 after a timeout, which doubles each time. It drops duplicates, and holds back later data until a missing packet arrives.
@@ -11,8 +11,9 @@ time, and the packet's position among those sent at that time.
 from collections import Counter
 from typing import NamedTuple
 
-from sunder.harness.common.draws import Draws, moment
-from sunder.harness.worlds.link_quality import Quality, Train, measure
+import msgspec
+
+from sunder.models.draws import Draws, moment
 from sunder.nemeses.fault import Impair
 
 SEGMENT_BYTES = 1_448
@@ -22,6 +23,63 @@ RETRANSMISSIONS_MAX = 3
 """The maximum number of times that a lost packet is sent again. The waiting times are 200, 400 and
 800 ms. If all attempts fail, the connection breaks."""
 REORDER_NS_MAX = 20_000_000
+
+
+class Train(NamedTuple):
+    """A packet train: the number of its packets, and the size of each packet in bytes, including headers."""
+
+    packets: int = 40
+    size: int = 100
+
+
+class Quality(msgspec.Struct, frozen=True):
+    """The result of one packet train on one link."""
+
+    sent: int
+    lost: int = 0
+    duplicated: int = 0
+    reordered: int = 0
+    """The number of packets that were overtaken by a later packet."""
+    late_ms: float = 0.0
+    """The lateness of the fastest packet."""
+    spread_ms: float = 0.0
+    """How much later the slowest packet was than the fastest one."""
+
+    @property
+    def slowest_ms(self) -> float:
+        return self.late_ms + self.spread_ms
+
+    @property
+    def dead(self) -> bool:
+        return self.lost == self.sent
+
+
+def measure(sent: int, arrivals: list[tuple[int, float]]) -> Quality:
+    """Evaluates a packet train. `arrivals` lists the packets in order of arrival, each with its sequence number and its
+    lateness in ms.
+
+    >>> measure(4, [(0, 5.0), (2, 6.0), (1, 9.0), (1, 9.0)])
+    Quality(sent=4, lost=1, duplicated=1, reordered=1, late_ms=5.0, spread_ms=4.0)
+    """
+    seen: set[int] = set()
+    duplicated = reordered = 0
+    newest = -1
+    for number, _ in arrivals:
+        if number in seen:
+            duplicated += 1
+        else:
+            reordered += number < newest
+        seen.add(number)
+        newest = max(newest, number)
+    late = [ms for _, ms in arrivals]
+    return Quality(
+        sent,
+        lost=sent - len(seen),
+        duplicated=duplicated,
+        reordered=reordered,
+        late_ms=round(min(late), 3) if late else 0.0,
+        spread_ms=round(max(late) - min(late), 3) if late else 0.0,
+    )
 
 
 class Packet(NamedTuple):
