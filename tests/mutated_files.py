@@ -16,10 +16,8 @@ import io
 import os
 import re
 import shutil
-import socket
 import sys
 import tempfile
-import threading
 import time
 import traceback
 import warnings
@@ -41,8 +39,6 @@ from saved_runs import schedule_text  # noqa: E402
 from sunder.harness.cli import main as main_module  # noqa: E402
 from sunder.harness.cli.main import call  # noqa: E402
 from sunder.harness.judging import run_files  # noqa: E402
-from sunder.harness.plugins.serve.command import listen  # noqa: E402
-from sunder.harness.plugins.serve.site import Server, Site  # noqa: E402
 from sunder.harness.reproduce import capsule  # noqa: E402
 from sunder.harness.results import environment  # noqa: E402
 from sunder.history import compiled  # noqa: E402
@@ -350,7 +346,6 @@ class Input:
 
     def __init__(self, samples: Samples, work: Path, random: Random) -> None:
         self.commands: list[list[str]] = []
-        self.pages: list[str] = []
         kinds = [self.history] * 50 + [self.text] * 20 + [self.run] * 14 + [self.schedule] * 8
         kind = random.choice([*kinds, *[self.capsule] * 5, *[self.database] * 3])
         self.kind = kind.__name__
@@ -391,8 +386,6 @@ class Input:
             self.commands += [
                 random.choice([[*REPLAY, path], ["shrink", path, "--world", "sim", "--budget", "2s"]])
             ]
-        run = f"{folder.parent.name}/{folder.name}"
-        self.pages = ["/", f"/{run}/"]
 
     def capsule(self, samples: Samples, work: Path, random: Random) -> None:
         folder, _ = self._copy(samples, work / "from", random)
@@ -422,23 +415,6 @@ class Input:
         name = random.choice([p.name for p in folder.iterdir() if p.is_file()])
         replaced(folder, name, random)
         self.commands = [["prune", "runs"]]
-        self.pages = ["/", "/campaign/"]
-
-
-def requested(server: Server, paths: Sequence[str]) -> Iterator[tuple[str, int, str]]:
-    """Asks the server for pages, through a connection that needs no network."""
-    for path in paths:
-        ours, theirs = socket.socketpair()
-        with ours:
-            ours.sendall(f"GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n".encode())
-            answering = threading.Thread(
-                target=server.process_request_thread, args=(theirs, ("127.0.0.1", 0))
-            )
-            answering.start()
-            answer = b"".join(iter(lambda: ours.recv(1 << 16), b""))  # noqa: B023  the socket is open only here
-            answering.join()
-        head, _, body = answer.partition(b"\r\n\r\n")
-        yield path, int(head.split()[1]), body.decode("utf-8", "replace")
 
 
 # Running
@@ -468,24 +444,6 @@ def problems(one: Input, guard: Guard, work: Path, codes: Counter[str]) -> Itera
             yield f"{name!r} took {took:.0f} s"
         if odd := CONTROL.search(said):
             yield f"{name!r} printed {odd[0]!r}: {said[max(odd.start() - 50, 0) : odd.end() + 50]!r}"
-    if one.pages:
-        server = Server(listen("127.0.0.1", 0), Site(work / "runs"))
-        guard.watching = True
-        began = time.perf_counter()
-        try:
-            for path, status, text in requested(server, one.pages):
-                codes[f"page {status}"] += 1
-                if status >= 500 and status != 503:
-                    yield f"{path} answered {status}: {text[-300:]}"
-                if TAG in text and not path.startswith("/api/"):
-                    yield f"{path} contains markup from a file"
-        except Exception:
-            yield f"{one.pages}: {traceback.format_exc()[-1500:]}"
-        finally:
-            guard.watching = False
-            server.server_close()
-        if (took := time.perf_counter() - began) > SECONDS_MAX:
-            yield f"{one.pages} took {took:.0f} s"
     for page in work.rglob("*.html"):
         if TAG in page.read_text("utf-8", "replace"):
             yield f"{page.name} contains markup from a file"

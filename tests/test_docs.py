@@ -38,7 +38,6 @@ NOT_HERE = {
     "system": "runs another system in containers for a minute or more: .ci/night does it",
     "machine": "changes the machine: images, packages, services, what other users have left",
     "hosts": "needs other machines: test_ssh_world.py and test_cluster.py have some",
-    "server": "serves until somebody presses Ctrl-C",
     "given": "reads a file that the reader has and we have not",
 }
 

@@ -24,22 +24,24 @@ class Index:
         self.campaigns = sorted(path for path, marker in found if marker == DATABASE)
         runs = (path for path, marker in found if marker == run_files.SETTINGS)
         self.runs = sorted(
-            runs, key=lambda path: (when(path) or read_change_time(root / path), path), reverse=True
+            runs,
+            key=lambda path: (_read_start_time(path) or _read_change_time(root / path), path),
+            reverse=True,
         )
         """The paths of all runs, the newest first."""
 
 
-def when(path: str) -> str:
+def _read_start_time(path: str) -> str:
     """Returns the time in the name of a run folder, or an empty string if it contains none.
 
-    >>> when("cart/20261126T042233Z-5"), when("capsules/mine-0123")
+    >>> _read_start_time("cart/20261126T042233Z-5"), _read_start_time("capsules/mine-0123")
     ('2026-11-26T04:22:33', '')
     """
     found = NAMED.fullmatch(path.rpartition("/")[2])
     return "{}-{}-{}T{}:{}:{}".format(*found.groups()) if found else ""
 
 
-def read_change_time(path: Path) -> str:
+def _read_change_time(path: Path) -> str:
     """Returns the time of the last change, or an empty string if it is unknown."""
     try:
         return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(path.stat().st_mtime))

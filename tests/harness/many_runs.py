@@ -93,17 +93,3 @@ def many(runs: Path, count: int) -> None:
         folder.mkdir(parents=True)
         for name, content in files.items():
             (folder / name).write_bytes(content)
-
-
-def unfinished(runs: Path, number: int) -> Path:
-    """A run without a verdict."""
-    folder = one(runs, number)
-    (folder / run_files.RESULTS).unlink()
-    return folder
-
-
-def spoiled(runs: Path, number: int, content: bytes = b'{"verdict": 7') -> Path:
-    """A run whose results cannot be read."""
-    folder = one(runs, number)
-    (folder / run_files.RESULTS).write_bytes(content)
-    return folder

@@ -1,4 +1,4 @@
-"""Builds pages with lists, for example of all runs. Readers can search, sort and compare the rows in the browser."""
+"""Builds pages with lists, for example of all jobs. Readers can search, sort and compare the rows in the browser."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any

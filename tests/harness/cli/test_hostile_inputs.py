@@ -16,10 +16,8 @@ import pytest
 from commands import command, refused
 from many_runs import one
 
-from sunder.harness.campaign.index import Index
 from sunder.harness.cli.main import call
 from sunder.harness.judging.resource_limits import at_most
-from sunder.harness.plugins.serve.site import Site
 from sunder.history.op import NEMESIS, Header, Op
 
 READ, OK = (
@@ -172,28 +170,6 @@ def test_a_pipe_in_a_folder_of_runs_blocks_nothing(tmp_path: Path, monkeypatch: 
     with at_most(20):
         assert call(["check", "runs"]) == 254
         assert call(["prune", "runs"]) == 0
-        assert len([*Site(Path("runs")).runs(Index(Path("runs")))]) == 4
-
-
-def test_the_settings_of_a_run_cannot_replace_its_verdict_or_link(tmp_path: Path) -> None:
-    forged, silent = one(tmp_path, 1, workload="register"), one(tmp_path, 2)
-    fields = {
-        "verdict": "",
-        "href": "javascript:alert(1)",
-        "id": "x",
-        "run": 7,
-        "_text": 1,
-        "checkers": ["x"],
-    }
-    settings = msgspec.json.decode((forged / "settings.json").read_bytes())
-    (forged / "settings.json").write_bytes(msgspec.json.encode(settings | fields))
-    (silent / "results.json").write_text('{"verdict": ""}')
-    assert call(["prune", str(tmp_path)]) == 0
-    broken, row = Site(tmp_path).runs(Index(tmp_path))
-    path = str(forged.relative_to(tmp_path))
-    assert (row["verdict"], row["href"], row["id"], row["run"]) == ("broken", f"{path}/", path, path)
-    assert "_text" not in row
-    assert broken["verdict"] == "broken"
 
 
 STRANGE = ("'\x1b[2J<script>'", "x'd9ff'", "NULL", "1e300", "-9223372036854775808", "'{}'")
