@@ -32,7 +32,6 @@ SLOW_TESTS = {
     **dict.fromkeys(("harness/worlds/lockstep", "lockstep"), Selection("simulation", "lockstep")),
     "harness/databases": Selection("databases"),
     **{f"harness/databases/{name}": Selection("databases", name) for name in SHIPPED},
-    "harness/plugins/antithesis": Selection("more-containers", "test_templates"),
     "harness/databases/apis": Selection("databases", "test_api_clients"),
     **dict.fromkeys(
         ("harness/worlds/simulator", "harness/databases/dynamo", "store"),

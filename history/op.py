@@ -43,8 +43,6 @@ SAME_KEYS = "same-keys"
 BACKUP = "backup"
 """The family of the fault that takes a backup. Healing this fault restores the backup (checkers/health/restore.py)."""
 
-TEST_COMMAND = "test-command"
-"""The operation that runs a command of an Antithesis test template."""
 
 MAINTENANCE = "maintenance"
 """The family of the nemesis's operations that begin an administrative operation, such as a compaction. Observations
@@ -194,11 +192,6 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     def serving(self) -> tuple[str, ...]:
         """The nodes that clients use."""
         return tuple(node for node in self.nodes if node not in self.supporting)
-
-    @property
-    def has_clients(self) -> bool:
-        """Whether the load comes from clients whose operations sunder chooses, and not from commands of the user."""
-        return "load" in self.obligations or not self.obligations
 
     def __post_init__(self) -> None:
         # A header that was written by hand may name only the world and the database.

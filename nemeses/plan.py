@@ -3,7 +3,7 @@
 The whole plan is made before the run starts, and depends only on the seed. `sunder run --dry-run` prints it.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 
 import msgspec
 
@@ -87,17 +87,12 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
     """Whether faults can be aimed at the leader."""
     protected: tuple[str, ...] = ()
     """Nodes whose links may fail, but which must not be stopped or damaged themselves."""
-    exclusions: Mapping[str, set[str]] = {}
-    """The families that must not hit a node."""
 
     def of(self, family: str, part: int) -> tuple[str, ...]:
         found = (*self.nodes, *self.spares, *(self.supporting if family in SUPPORT_FAMILIES else ()))
         if self.destructible is not None and family in DESTRUCTIVE:
             found = self.destructible(part)
         only_links = FAMILY[family].affects == "links"
-        if self.exclusions:
-            found = tuple(node for node in found if family not in self.exclusions.get(node, ()))
-            found = () if only_links and len(found) == 1 else found
         return found if only_links else tuple(node for node in found if node not in self.protected)
 
 

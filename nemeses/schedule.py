@@ -23,7 +23,7 @@ from sunder.history.generator import (
 )
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.journal import UNDECODABLE, describe_decoding_error
-from sunder.history.op import NEMESIS, TEST_COMMAND
+from sunder.history.op import NEMESIS
 from sunder.nemeses.fault import Action, Disruption, Heal, Restart, Settle, tag_of, takes_nodes, undo
 from sunder.nemeses.point import WAIT_NS_MAX, AtPoint
 from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolve_targets
@@ -197,7 +197,6 @@ def select_scheduled_operations(history: History) -> Iterator[Operation]:
     healed = history.phases.get("heal", NEVER)
     for o in history.operations:
         planned = isinstance(o.process, int) and not o.invoke.meta.get("final")
-        planned &= o.f != TEST_COMMAND  # a replay chooses these from the seed again
         if o.index < healed and o.parent is None and (planned or o.process == NEMESIS):
             yield o
 

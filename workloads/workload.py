@@ -67,10 +67,6 @@ class Workload:
     final_f: str
     """The operation that reads a key. The runner performs it on every key at the end, with `meta.final`."""
 
-    has_clients: bool = True
-    """Whether sunder's clients send the operations. Otherwise, its participants run commands in the user's containers."""
-    can_pause: bool = True
-    """Whether the clients can rest between two rounds. Otherwise, a run is one round."""
     needs_leader: bool = False
     """Whether all its clients follow the leader, if some of the database's clients do."""
     empty_at_first: bool = False

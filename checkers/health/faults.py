@@ -325,8 +325,6 @@ def explain_lateness(history: History, fault: Operation) -> str:
     end, planned = history.phases.get("heal"), str(history.header.config.get("time")).removesuffix("s")
     if history.header.simulated or end is None or not planned.replace(".", "", 1).isdecimal():
         return ""
-    if not history.header.has_clients:  # the workload's own checker knows which faults met its load
-        return ""
     begun = find_strike(history, fault) or (fault.index, fault.invoke.time)
     later = history.between(begun[0], end)
     if begun[1] < float(planned) * 1e9 or any(isinstance(event.process, int) for event in later):

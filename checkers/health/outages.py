@@ -128,7 +128,7 @@ class Outages(Checker):
 
     @classmethod
     def notices(cls, history: History) -> bool:
-        return bool(history.header.families) and history.header.has_clients
+        return bool(history.header.families)
 
     def check(self, history: History) -> Verdict:
         allowed: float | None = get_guarantee_options(history, self.name).get("seconds_max")

@@ -10,7 +10,7 @@ from sunder.checkers.transactions import transaction
 from sunder.checkers.verdict import Anomaly, ids, value_text
 from sunder.checkers.witness.subhistory import Source
 from sunder.history.history import History, Operation
-from sunder.history.op import NEMESIS, PROBE, TEST_COMMAND
+from sunder.history.op import NEMESIS, PROBE
 
 OTHERS_SHOWN_MAX = 3
 """The maximum number of unrelated ids to list. If there are more, the text only says how many."""
@@ -89,8 +89,6 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
     done = op.complete
     if op.f == "txn":
         return {"ok": "committed", "fail": "aborted"}.get(op.type, "no answer, may have committed")
-    if op.f == TEST_COMMAND and done is not None and done.error:
-        return done.error
     if op.type == "fail":
         return "failed, without effect" if op.f in ("put", "delete", "add", "remove", "cas") else "failed"
     if done is None or op.type == "info":

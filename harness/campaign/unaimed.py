@@ -169,7 +169,7 @@ def _write_part(settings: Settings, seeds: int, chosen: Mapping[str, Any], budge
     )
     own = {
         "time": f"{_choose_length_seconds(settings) / (1 + is_short):g}s",
-        "dense": (WORKLOADS[settings.workload].can_pause and not measures_outages) or None,
+        "dense": None if measures_outages else True,
     }
     return {
         "workloads": settings.workload,

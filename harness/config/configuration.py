@@ -201,10 +201,7 @@ def complete_settings(chosen: Mapping[str, Any]) -> dict[str, Any]:
     if world := find_implied_world(chosen):
         chosen.setdefault("world", world)
     usual = defaults(*(chosen.get(key) for key in ("preset", "world", "system")))
-    workload = WORKLOADS.get(chosen.get("workload") or usual.get("workload", ""))
-    if any(map((usual | chosen).get, ("faults", "rounds", "outage_max"))) or (
-        workload and not workload.can_pause
-    ):
+    if any(map((usual | chosen).get, ("faults", "rounds", "outage_max"))):
         usual.pop("dense", None)  # a project's default must not rule out what the user asks for
     if chosen.get("vary") == (ALL,):  # what the user has chosen stays
         names = list_variables(chosen.get("system") or usual.get("system", BUILT_IN))

@@ -98,10 +98,7 @@ class FaultScript:
 def _find_misfit(fault: Action, test: Test) -> str:
     """Returns why a fault is impossible in a test, or ""."""
     database = test.database
-    exclusions = test.world.list_exclusions(database)
     for name in nodes_in(fault):
-        if isinstance(fault, Disruption) and fault.family in exclusions.get(name, ()):
-            return f"the compose file rules out {fault.family} for {name}: name another node"
         if (
             isinstance(fault, Disruption)
             and fault.family not in SUPPORT_FAMILIES

@@ -22,7 +22,6 @@ in_both_worlds = pytest.mark.parametrize(
 )
 
 RUN = "run --compose compose.yaml --seed 1 --rate 15 --concurrency 3 --keys 3 --recovery-time 5s"
-TEMPLATE = "run --system antithesis --compose compose.yaml --seed 1"
 
 
 def judge(case: Case, world: str, faults: str, seconds: int = 6, **variables: str) -> dict[str, Any]:
@@ -284,48 +283,10 @@ def test_a_later_kill_does_not_hide_the_crash_of_a_daemon(tmp_path: Path, world:
 
 @pytest.mark.docker
 @pytest.mark.nightly
-def test_a_node_that_never_listens_again_has_not_returned(tmp_path: Path) -> None:
-    result = copy_case(tmp_path, "template-node-never-returns").judge(
-        f"{TEMPLATE} --concurrency 2 --recovery-time 5s --time 6s --faults '[{{at: 2s, fault: kill, nodes: db1, for: 1s}}]'"
+def test_a_supporting_node_that_never_listens_again_has_not_returned(tmp_path: Path) -> None:
+    kill = "{at: 2s, fault: kill, nodes: coordinator, for: 1s}"
+    result = copy_case(tmp_path, "coordinator-never-returns").judge(
+        f"{RUN} --client kv.py --roles db1=node,coordinator=support --time 6s --faults '[{kill}]'"
     )
     assert result["verdict"] == "unknown"
-    assert "listened on port 8000 before" in select_obligations(result, "open")["node:db1"]
-
-
-# Set-ups for Antithesis
-
-
-@pytest.mark.slow
-def test_no_fault_hits_a_service_that_excludes_it(tmp_path: Path) -> None:
-    case = copy_case(tmp_path, "annotation-excludes-faults")
-    change(case, "db1", labels={"com.antithesis.exclude_from_faults": "kill"})
-    plan = yaml.safe_load(case.sunder(f"{TEMPLATE} --nemesis kill,pause --time 60s --dry-run").stdout)
-    killed, paused = (
-        {node for each in plan if each["fault"] == fault for node in each["nodes"]}
-        for fault in ("kill", "pause")
-    )
-    assert (killed, paused) == ({"db2", "db3"}, {"db1", "db2", "db3"})
-    refused = case.sunder(f"{TEMPLATE} --faults '[{{at: 1s, fault: kill, nodes: db1}}]' --dry-run")
-    assert refused.returncode == exits.USAGE and "rules out kill for db1" in refused.stderr
-
-
-@pytest.mark.docker
-@pytest.mark.nightly
-@pytest.mark.parametrize(
-    ("bug", "turns", "verdict", "reason"),
-    [
-        ("", "itertools.count()", "valid", "commands"),
-        ("1", "itertools.count()", "invalid", "a read sees the last write"),
-        ("", "range(2)", "unknown", "workload had finished before the first pause"),
-        ("", "(time.sleep(999 * n) or n for n in (0, 1))", "unknown", "workload sent nothing after"),
-        ("", "time.sleep(999)", "unknown", "no program has evaluated an assertion"),
-    ],
-)
-def test_the_program_of_a_container_can_be_the_workload(
-    tmp_path: Path, bug: str, turns: str, verdict: str, reason: str
-) -> None:
-    case, program = copy_case(tmp_path, "template-without-commands"), tmp_path / "workload.py"
-    program.write_text(program.read_text().replace("itertools.count()", turns))
-    change(case, "workload", annotations={"com.antithesis.exclude.faults": "all"})
-    result = case.judge(f"{TEMPLATE} --nemesis pause --nemesis-interval 2s --time 5s", BUG=bug)
-    assert result["verdict"] == verdict and reason in result["message"], result["message"]
+    assert "listened on port 8000 before" in select_obligations(result, "open")["node:coordinator"]

@@ -23,7 +23,6 @@ WORLDS = [pytest.param(each, marks=NIGHT) for each in ("docker", "lockstep")]
 
 COMMON = "--compose compose.yaml --seed 1 --nemesis none --recovery-time 5s --concurrency 3"
 RUN = f"run --client kv.py {COMMON} --time 2s"
-TEMPLATE = f"run --system antithesis {COMMON} --time 1s"
 
 
 @NIGHT
@@ -80,20 +79,6 @@ def test_a_run_that_is_stopped_keeps_its_crash(tmp_path: Path, world: str, stop:
     ]:
         assert result["verdict"] == "invalid"
         assert "index out of range (store.go:41" in select_obligations(result, "broken")["node:db1"]
-
-
-@NIGHT
-def test_an_always_that_is_never_reached_is_open(tmp_path: Path) -> None:
-    result = copy_case(tmp_path, "template-always-never-reached").judge(TEMPLATE)
-    assert result["verdict"] == "unknown"
-    assert [*select_obligations(result, "open")] == ["assertion:writes are kept"]
-
-
-@NIGHT
-def test_an_assertion_counts_although_its_location_has_a_null(tmp_path: Path) -> None:
-    result = copy_case(tmp_path, "template-assertion-with-null-field").judge(TEMPLATE)
-    assert result["verdict"] == "invalid"
-    assert "not true: writes are kept (finally_check:2)" in result["message"]
 
 
 @pytest.mark.parametrize("world", WORLDS)

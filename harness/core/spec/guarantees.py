@@ -45,8 +45,6 @@ class Checks(Part):
 def collect(database: Database, workload: Workload) -> dict[str, Any]:
     """Returns all guarantees of a run: those that the database declares, and those that only a waiver can remove."""
     declared, test = Checks.of(database).guarantees_by_checker(workload), database.test
-    if not workload.has_clients:
-        return declared | of_nodes(database, test.families)
     always = {"availability": True, **of_nodes(database, test.families)}
     if Replication.of(database).read_every_node or not (
         test.world.simulated or Diagnostics.of(database).inspector is not Inspector

@@ -42,7 +42,6 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
         nodes=names,
         protected=Tolerance.of(database).protected,
         spares=spares,
-        exclusions=test.world.list_exclusions(database),
         supporting=test.supporting_nodes,
         clients=test.concurrency,
         # The first seed chooses these nodes, so that they stay the same if the run continues with another seed.

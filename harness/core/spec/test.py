@@ -221,7 +221,7 @@ class Test:
     @property
     def can_have_rounds(self) -> bool:
         """Whether the run can be divided into several rounds."""
-        return self.script is None and not self.creeping_rot and self.workload.can_pause
+        return self.script is None and not self.creeping_rot
 
     @property
     def has_own_rounds(self) -> bool:

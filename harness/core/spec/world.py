@@ -86,10 +86,6 @@ class World:
         """Returns the names of services that get neither clients nor faults. Their exits and logs are judged too."""
         return ()
 
-    def list_exclusions(self, database: Database) -> Mapping[str, set[str]]:
-        """Returns the families of faults that the user's description of each node rules out."""
-        return {}
-
     def describe_nodes(self, database: Database) -> str:
         """Says which nodes the world has chosen, if the user may have expected others."""
         return ""

@@ -26,13 +26,9 @@ from sunder.harness.worlds.containers.foreign import ForeignContainers, covers, 
 from sunder.harness.worlds.containers.lifecycle import adapt_program
 from sunder.harness.worlds.containers.node import SDK_FILE, SDK_FILE_IN_MEMORY, ContainerNode
 from sunder.harness.worlds.containers.roles import NODE, OTHER, find_network
-from sunder.harness.worlds.containers.services import ENVIRONMENT, VOLUME, ContainerService, pack_volume
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode, connection_problem, reason_in
 from sunder.harness.worlds.nodes.program import SDK_OUTPUT, Program
 from sunder.harness.worlds.nodes.provider import archive
-
-COMMANDS = "test-commands"
-"""The name of the log with the output of a test template's commands."""
 
 
 class ComposeContainers(ForeignContainers):
@@ -46,17 +42,12 @@ class ComposeContainers(ForeignContainers):
         run_folder: Path,
         *,
         start_seconds: float,
-        has_template: bool = False,
         **options: Any,
     ) -> None:
-        """With `has_template`, the containers get what an Antithesis test template needs.
-
-        `options` are the other arguments of `ForeignContainers`.
-        """
+        """`options` are the other arguments of `ForeignContainers`."""
         super().__init__([name for name in roles if roles[name] != OTHER], image_tag, run_folder, **options)
         self._others = tuple(name for name in roles if roles[name] == OTHER)
-        self.other_logs = (*self._others, *[COMMANDS] * has_template)
-        self._has_template = has_template
+        self.other_logs = self._others
         self._project = project
         self._roles = roles
         self._start_seconds = start_seconds
@@ -98,11 +89,6 @@ class ComposeContainers(ForeignContainers):
                 self.names.setdefault(known, []).extend(
                     self._address(name, each) for each in ([network] if network in own else [*own][:1])
                 )
-        if self._has_template:
-            helper = self._name_helper(self._nodes[0])
-            self.services = [
-                ContainerService(*each, helper, self.log(COMMANDS)) for each in self._ids.items()
-            ]
         return dict(self._addresses)
 
     async def machine(self, node: str, program: Program) -> ContainerNode:
@@ -187,10 +173,6 @@ class ComposeContainers(ForeignContainers):
                 network: {**given, "ipv4_address": self._address(name, network)}
                 for network, given in own["networks"].items()
             }
-        if self._has_template:
-            own["environment"] = {**own.get("environment", {}), **ENVIRONMENT}
-            volume = self._add_volume(f"template-of-{name}", {})
-            own["volumes"].append({"type": "volume", "source": volume, "target": VOLUME})
         if self._gets_sdk_file(name):
             own["environment"] = {**own.get("environment", {}), SDK_OUTPUT: SDK_FILE}
         else:
@@ -243,7 +225,7 @@ class ComposeContainers(ForeignContainers):
 
     def _gets_sdk_file(self, name: str) -> bool:
         service = self._project.services[name]
-        is_free = self._has_template or SDK_OUTPUT not in service.get("environment", {})
+        is_free = SDK_OUTPUT not in service.get("environment", {})
         return is_free and not service.get("read_only")
 
     def _fixed_subnet(self, network: str) -> IPv4Network | None:
@@ -279,8 +261,6 @@ class ComposeContainers(ForeignContainers):
                 self._ids[name] = api.inspect_container(f"sunder-{self.run_id}-{name}")["Id"]
                 if self._gets_sdk_file(name):
                     api.put_archive(self._ids[name], "/", archive({SDK_FILE: b""}, 0o666))
-                if self._has_template:
-                    api.put_archive(self._ids[name], VOLUME, pack_volume())
             for source, service, target in self._copies.values():
                 # The engine writes into a volume even if the container's own files are read-only.
                 place, name = (target, ".") if source.is_dir() else ("/", target.lstrip("/"))

@@ -18,6 +18,7 @@ from pathlib import PurePosixPath
 from typing import IO, Any, ClassVar
 
 import docker.errors
+from sunder.harness.worlds.services import COMMAND_OUTPUT, SHARED_OUTPUT
 
 from sunder.checkers.health.crashes import FATAL_SIGNALS
 from sunder.harness.common.errors import NodeProblem
@@ -44,7 +45,6 @@ from sunder.harness.worlds.nodes.node import (
 )
 from sunder.harness.worlds.nodes.program import VERSION, Program
 from sunder.harness.worlds.processes import Signal
-from sunder.harness.worlds.services import COMMAND_OUTPUT, SHARED_OUTPUT
 from sunder.history.alarms import GAP
 from sunder.history.cluster_state import OUT_OF_MEMORY, STOPPED
 
@@ -275,8 +275,7 @@ class ContainerNode(RunningNode):
         if not is_dead and (
             new := sorted(each for each in files.paths if (self.pid, each) not in self._followed)
         ):
-            patterns = [*new, *[COMMAND_OUTPUT.format("*")] * (SHARED_OUTPUT in new)]
-            agent = call_agent("follow", str(self.pid), GAP, *patterns)
+            agent = call_agent("follow", str(self.pid), GAP, *new)
             await self.remote.run(f"( setsid {agent} >>{FOLLOWED} 2>&1 </dev/null & )")
             self._followed |= {(self.pid, each) for each in new}
 

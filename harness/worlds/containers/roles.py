@@ -13,7 +13,6 @@ from fnmatch import fnmatchcase
 
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.worlds.containers.compose import Project, Service
-from sunder.nemeses.fault import FAMILIES
 
 NODE, SUPPORT, OTHER = "node", "support", "other"
 
@@ -41,36 +40,13 @@ PROXIES = re.compile(r"\w*proxy\w*|nginx|envoy|traefik|caddy|pgbouncer|pgpool|ma
 BACKENDS = re.compile(r"zookeeper|zk|keeper|etcd|consul|pd|sentinel|controller|coordinator|arbiter|minio")
 """Matches a word in the name or the image of a service that databases usually depend on."""
 
-EXCLUSIONS = ("com.antithesis.exclude.faults", "com.antithesis.exclude_from_faults")
-"""The annotations or labels with which set-ups for Antithesis keep faults away from a service."""
-
-EXCLUDED = {
-    "network": ("partition", "network"),
-    "kill": ("kill", "new-address", "power", "wipe", "rollback", "point"),
-    "pause": ("pause", "throttle", "point"),
-    "stop": ("stop",),
-}
-"""The families of faults for each word in them."""
-
-
-def read_exclusions(service: Service) -> set[str]:
-    """Returns the families of faults that must not hit a service. `all`, or an unknown word, excludes all of them.
-
-    >>> read_exclusions({"labels": {"com.antithesis.exclude_from_faults": "stop"}})
-    {'stop'}
-    """
-    marks = {**service.get("labels", {}), **service.get("annotations", {})}
-    words = {word for key in EXCLUSIONS for word in _words(str(marks.get(key, "")))} - {"none", "false"}
-    return {family for word in words for family in EXCLUDED[word]} if words < {*EXCLUDED} else {*FAMILIES}
-
 
 def choose_roles(project: Project, port: int, named: Sequence[str] = ()) -> dict[str, str]:
     """Returns the role of each service. Raises UsageError if the roles are not clear, or if faults cannot reach a node.
 
-    `port` is the clients' port, or 0 if sunder has no clients. `named` has the user's choices, such as `db*=node`.
+    `port` is the clients' port. `named` has the user's choices, such as `db*=node`.
     """
     services, roles = project.services, _read_roles(project, named)
-    excluded = {name: read_exclusions(each) for name, each in services.items()}
     awaited = {
         name
         for each in services.values()
@@ -81,27 +57,20 @@ def choose_roles(project: Project, port: int, named: Sequence[str] = ()) -> dict
     for name, service in services.items():
         if name in roles:
             continue
-        if (
-            name in awaited
-            or excluded[name] == {*FAMILIES}
-            or _has_word(JOBS, name)
-            or _has_word(TOOLS, name, _image(service))
-        ):
+        if name in awaited or _has_word(JOBS, name) or _has_word(TOOLS, name, _image(service)):
             roles[name] = OTHER
         else:
             groups.setdefault(_stem(name) or _image(service), []).append(name)
 
     is_named = NODE in roles.values()
-    # Antithesis hits every service, unless the file excludes it.
-    hits_all = not port and any(excluded.values())
     serving = [] if is_named else _find_serving_groups(services, [*groups.values()], port)
     unclear: list[str] = []
     for group in groups.values():
         words = (group[0], _image(services[group[0]]))
         if group in serving:
             role = NODE
-        elif hits_all or len(group) > 1 or _has_word(BACKENDS, *words) or _has_word(PROXIES, *words):
-            role = SUPPORT if port else NODE
+        elif len(group) > 1 or _has_word(BACKENDS, *words) or _has_word(PROXIES, *words):
+            role = SUPPORT
         else:
             role = OTHER
             unclear += group

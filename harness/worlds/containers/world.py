@@ -73,12 +73,6 @@ class ContainerWorld(RealWorld):
     def name_other_services(self, database: Database) -> tuple[str, ...]:
         return tuple(name for name, role in self.choose_roles(database).items() if role == "other")
 
-    def list_exclusions(self, database: Database) -> dict[str, set[str]]:
-        from sunder.harness.worlds.containers.roles import read_exclusions
-
-        services = self.read_project(database).services if self.choose_roles(database) else {}
-        return {name: found for name, each in services.items() if (found := read_exclusions(each))}
-
     def describe_nodes(self, database: Database) -> str:
         if not (chosen := self.choose_roles(database)):
             return ""
@@ -131,10 +125,7 @@ class ContainerWorld(RealWorld):
         if not (roles := self.choose_roles(database)):
             running = self.finds_running_nodes(database)
             return ForeignContainers(test.nodes, tools, folder, running=running, **options)
-        options |= {
-            "start_seconds": Timing.of(database).start_seconds,
-            "has_template": not test.workload.has_clients,
-        }
+        options["start_seconds"] = Timing.of(database).start_seconds
         return ComposeContainers(self.read_project(database), roles, tools, folder, **options)
 
 

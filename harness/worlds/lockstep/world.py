@@ -42,8 +42,6 @@ class Lockstep(ContainerWorld):
     def problems(self, test: Test) -> Iterator[str]:
         if test.limits.by_resource():
             yield "computing takes no time in lockstep, so limits on latency and resources say nothing there: use --world docker"
-        if not test.workload.has_clients:
-            yield f"lockstep cannot run the commands of the workload {test.workload.name}: use --world docker"
         if self.preempt < 0:
             yield f"--preempt cannot be {self.preempt}: choose 1 or more"
         yield from super().problems(test)

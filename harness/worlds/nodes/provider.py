@@ -17,7 +17,6 @@ from typing import Any, TypeVar
 from sunder.harness.core.spec.running_world import FIXED_ADDRESSES, Support, Unsupported
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import Program
-from sunder.harness.worlds.services import Service
 
 T = TypeVar("T")
 
@@ -29,9 +28,6 @@ class Provider:
 
     other_logs: tuple[str, ...] = ()
     """The names of further logs that help to understand the nodes."""
-
-    services: Sequence[Service] = ()
-    """The containers in which the commands of a test template can run. Filled by `prepare`."""
 
     stays_reachable = False
     """Whether users can still connect to the nodes after the run."""

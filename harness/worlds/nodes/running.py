@@ -51,7 +51,6 @@ from sunder.harness.worlds.nodes.standbys import await_life
 from sunder.harness.worlds.nodes.start_order import StartOrder
 from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.harness.worlds.processes import STOP_S, Processes, restart, states
-from sunder.harness.worlds.services import Service
 from sunder.history import alarms
 from sunder.history.cluster_state import EXITED, ClusterState
 from sunder.history.generator import NEVER
@@ -168,10 +167,6 @@ class NodesWorld:
     def list_watched(self) -> list[RunningNode]:
         """Returns the nodes and the other services whose exits and logs are judged."""
         return [*self._watched.values()]
-
-    @property
-    def services(self) -> Sequence[Service]:
-        return self.provider.services
 
     def report_to(self, recorder: Recorder) -> None:
         self._recorder = recorder

@@ -26,8 +26,6 @@ class Traffic(NamedTuple):
     """The number of opened connections and sent datagrams."""
     received: int
     """The number of connections that others have opened."""
-    packets: int = 0
-    """The number of sent segments and datagrams."""
 
     def shows_life(self, earlier: "Traffic") -> bool:
         return (
@@ -58,7 +56,6 @@ def read_traffic(printed: str) -> Traffic:
         all(unread == "0" for state, unread, _ in sockets if state == "LISTEN"),
         counts.get("ActiveOpens", 0) + counts.get("OutDatagrams", 0),
         counts.get("PassiveOpens", 0),
-        counts.get("OutSegs", 0) + counts.get("OutDatagrams", 0),
     )
 
 

@@ -123,7 +123,7 @@ class RealWorld(World):
             yield "faults at points put breakpoints into the program, so sunder must start the nodes itself: leave out point"
         if "client" in test.families and not (self.moves_controller or processes.has_proc()):
             yield "faults on clients need a controller on Linux here: leave out client"
-        if not database.port and test.workload.has_clients:
+        if not database.port:
             yield f"{name} has no port: add `port = 5432` to the class, with the port that clients use"
         if self.nodes < Deployment.of(database).nodes_min and self.starts_programs(database):
             yield f"{name} needs at least {Deployment.of(database).nodes_min} nodes: add --nodes {Deployment.of(database).nodes_min}"

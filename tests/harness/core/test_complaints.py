@@ -274,6 +274,13 @@ def test_the_antithesis_sdk_raises_an_alarm_only_for_assertions_that_were_hit_an
     assert found.always == {"declared": False, "holds": True, "broken": True}
 
 
+def test_an_assertion_counts_although_its_location_has_a_null() -> None:
+    place = {"file": "check.py", "function": None, "class": None, "begin_line": 2}
+    said = {"message": "kept", "assert_type": "always", "hit": True, "condition": False, "location": place}
+    [failed] = read_assertions([(json.dumps({"antithesis_assert": said}), 1, 2)]).failed
+    assert "check.py:2" in failed.text
+
+
 def test_the_history_ends_with_the_errors_of_the_logs() -> None:
     outcome = run_settings(resolve({"preset": "handoff-only", "seed": 1, "time": 5}))
     [look] = outcome.history.select_observations("logs")

@@ -78,7 +78,7 @@ def test_an_impossible_schedule_is_refused_before_the_run(
         replay_in_test(GOOD | changed)
 
 
-@pytest.mark.parametrize("name", [name for name in WORKLOADS if name != "template"])
+@pytest.mark.parametrize("name", WORKLOADS)
 def test_the_schedule_of_every_workload_can_run_again(name: str) -> None:
     workload = WORKLOADS[name]
     history = simulate(

@@ -732,7 +732,7 @@ def test_the_first_redis_is_the_primary_and_most_sentinels_must_agree_to_replace
         # Only `.ci/night` installs all drivers.
         pytest.param(name, marks=() if name in ("etcd", "redis") else pytest.mark.nightly)
         for name in DATABASES
-        if name not in ("dynamo", "txdb", "antithesis")
+        if name not in ("dynamo", "txdb")
     ],
 )
 def test_a_database_needs_only_its_name(name: str) -> None:

@@ -70,7 +70,7 @@ def test_sunder_works_without_all_leaves_and_no_longer_knows_them(tmp_path: Path
     known = reduced.call("--help") + reduced.call("run --help-all") + reduced.call("run --list")
     names = {line.split()[0] for line in known.splitlines() if line.startswith("  ") and line.strip()}
     assert {"run", "--hosts", "register"} <= names
-    assert not {"diff", "compare", "role", "export", "--manifest", "api", "template", "etcd"} & names
+    assert not {"diff", "compare", "role", "export", "--manifest", "api", "etcd"} & names
 
 
 @pytest.mark.nightly
