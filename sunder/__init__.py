@@ -232,13 +232,6 @@ PUBLIC = {
 }
 """The modules that define the names in `__all__`. The shipped plugins provide a few more."""
 
-REMOVED = {
-    "System": "sunder.Database",
-    "Behavior": "sunder.Timing or sunder.Replication",
-    "Administration": "sunder.Membership or sunder.Backups",
-}
-"""Former public names, each with its replacement."""
-
 
 def run(
     test: Test | None = None, /, *, runs: str | Path | None = None, again: bool = False, **options: Any
@@ -312,8 +305,6 @@ def __getattr__(name: str) -> Any:
             return getattr(import_module(f"sunder.{module}"), name)
     if name in ("databases", "nemeses", "workloads"):
         return import_module(f"sunder.{name}")
-    if name in REMOVED:
-        raise AttributeError(f"sunder.{name} has been removed: write {REMOVED[name]}")
     if name[0] != "_" and name in (of_plugins := import_module("sunder.registry").Registry("name")):
         return of_plugins[name]
     raise AttributeError(f"module 'sunder' has no attribute {name!r}")

@@ -71,13 +71,6 @@ def test_all_names_can_be_imported_without_optional_packages(tmp_path: Path) -> 
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.parametrize("name", sunder.REMOVED)
-def test_the_error_for_a_removed_name_has_a_public_replacement(name: str) -> None:
-    with pytest.raises(AttributeError, match="has been removed") as raised:
-        getattr(sunder, name)
-    assert DOCUMENTED & set(str(raised.value).split())
-
-
 def find_private_imports(text: str) -> set[str]:
     """Returns the private names of sunder that a program or a page imports."""
     names = set(re.findall(r"\bimport (sunder(?:\.\w+)+)", text))

@@ -191,8 +191,6 @@ RETIRED = {
 }
 """Words that only this project used, each with what the field says."""
 
-SECOND_SPELLING = re.compile(r'"promises"')
-"""Matches the line that refuses the old name of the attribute `guarantees`."""
 
 KEEP_OLD_WORDS = ("083-names.md", "108-ci-and-the-night.md", "tests.md", "upgrades.py")
 """These files record the old words, translate them, or describe `.ci/night`."""
@@ -214,7 +212,7 @@ def test_retired_words_do_not_come_back() -> None:
         if path.name not in KEEP_OLD_WORDS
         for line in filter(retired.search, path.read_text("utf-8").splitlines())
         for pattern, better in RETIRED.items()
-        if re.search(pattern, line) and not SECOND_SPELLING.search(line)
+        if re.search(pattern, line)
     ]
     assert found == []
 

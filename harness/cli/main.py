@@ -144,13 +144,10 @@ def call(arguments: Sequence[str]) -> int:
 
 def _no_such_option(problem: click.NoSuchOption) -> str:
     from sunder.harness.config.registry import DATABASES
-    from sunder.harness.config.settings import REMOVED
     from sunder.harness.core.spec import declaration
 
     where = problem.ctx.command_path if problem.ctx else "sunder"
     name = problem.option_name.lstrip("-").replace("-", "_")
-    if name in REMOVED:
-        return f"{problem.option_name} has been removed: {REMOVED[name]}"
     remedy = (
         f"did you mean {problem.possibilities[0]!r}?" if problem.possibilities else f"see `{where} --help`"
     )

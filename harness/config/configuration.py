@@ -28,7 +28,7 @@ from sunder.harness.config.registry import (
     options_of_system,
     usual_system,
 )
-from sunder.harness.config.settings import ALL, BUILT_IN, REMOVED, SIZES, Settings
+from sunder.harness.config.settings import ALL, BUILT_IN, SIZES, Settings
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.parts import Choices, Deployment, Timing
@@ -95,8 +95,6 @@ def read(written: Mapping[str, Any], source: str = "") -> dict[str, Any]:
     Raises UsageError if a setting is unknown or has an impossible value.
     """
     content = dict(written)
-    for key in sorted(content.keys() & REMOVED.keys()):
-        raise UsageError(f"{source}{': ' * bool(source)}{key} has been removed: {REMOVED[key]}")
     if (schedule := content.get("faults")) is not None:
         if source not in ("", ENVIRONMENT) and (named := fault_schedule.file_of(schedule)) is not None:
             raise must_repeat(source, {"faults": named})
@@ -128,11 +126,15 @@ def _with_values(s: Settings, changed: Mapping[str, Any]) -> Settings:
     return msgspec.structs.replace(s, **fields, of_world=of_world)
 
 
+OBSOLETE = ("pace", "swarm", "windows")
+"""The settings that only older saved runs contain. They are ignored."""
+
+
 def read_saved_settings(written: Mapping[str, Any], *, source: str) -> Settings:
     """Reads settings that sunder saved in a file. Raises UsageError if they are not valid. Does not check whether a run
     with them is possible.
     """
-    kept = {key: value for key, value in written.items() if key not in REMOVED}
+    kept = {key: value for key, value in written.items() if key not in OBSOLETE}
     if (
         isinstance(world := kept.get("world"), str) and world not in WORLDS
     ):  # its plugin declares the other keys
@@ -143,10 +145,9 @@ def read_saved_settings(written: Mapping[str, Any], *, source: str) -> Settings:
 def variables(environment: Mapping[str, str]) -> dict[str, str]:
     """Returns the settings among environment variables. Raises UsageError for an unknown SUNDER_ variable."""
     known = {o.variable: o.key for o in list_options().values()}
-    removed = {f"SUNDER_{key.upper()}": key for key in REMOVED}
     found: dict[str, str] = {}
     for variable, value in environment.items():
-        if key := known.get(variable) or removed.get(variable):
+        if key := known.get(variable):
             found[key] = value
         elif variable.startswith("SUNDER_") and variable.removeprefix("SUNDER_") not in OTHER_VARIABLES:
             raise refuse_unknown("variable", variable, known)

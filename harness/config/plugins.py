@@ -37,7 +37,7 @@ from sunder.harness.config.project.database import make_database, read_defaults
 from sunder.harness.config.project.file import ProjectFile, read_project
 from sunder.harness.config.project.place import CLIENT_FOLDER, FILE, find_file, is_project_file, is_trusted
 from sunder.harness.config.registry import DATABASES, DEFAULTS, WORLDS, databases_in
-from sunder.harness.config.settings import REMOVED, Settings
+from sunder.harness.config.settings import Settings
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import Client, describe
@@ -223,7 +223,6 @@ def _check_options(world: type[World]) -> str:
         return f"a saved run cannot keep its field {name}: declare it with `sunder.option`, or make it a ClassVar"
     taken = {each.key for each in options_of(Settings)} | {
         *Settings.__struct_fields__,
-        *REMOVED,
         *OF_COMMANDS,
     }
     for other in WORLDS.values():

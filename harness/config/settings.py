@@ -21,13 +21,6 @@ SIZES: dict[str, tuple[float, ...]] = {
 }
 """The settings of every run that the seed can vary, with their values. A value that is listed twice is twice as likely."""
 
-REMOVED = {
-    "pace": "faults now wait for clients by default, and `--rounds 1` keeps the planned times",
-    "swarm": "rounds have its crash loops, and `--nemesis all` lets the seed choose the kinds of faults",
-    "windows": "long runs, and runs with `--fail-fast`, are judged while they last",
-}
-"""The settings of earlier versions, each with what has replaced it. Saved runs may still contain them."""
-
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """All settings of a run. `configuration.resolve` collects and checks them."""

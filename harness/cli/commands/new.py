@@ -41,8 +41,6 @@ def new(kind: str, name: str, into: Path) -> int:
         sunder run --plugin votes.py --workload votes
         pytest test_votes.py
     """
-    if kind == "system":
-        raise UsageError("`sunder new system` has been removed: describe your database with `sunder init`")
     if kind not in KINDS:
         raise refuse_unknown("kind", kind, KINDS)
     module = _module(kind, name)

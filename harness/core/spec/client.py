@@ -147,7 +147,6 @@ class Client:
             cls,
             Client,
             own=[*options, *cls.options, *(n for n in dir(cls) if callable(getattr(cls, n, None)))],
-            elsewhere={"promises": "write `guarantees`"},
         )
         for name in ("definite", "indefinite"):
             if not all(map(inspect.isclass, listed := getattr(cls, name))):
@@ -231,7 +230,7 @@ LIKENESS_MIN = 0.85
 """A name is taken for a misspelling of another if they are this similar, as `difflib` measures it."""
 
 
-def check_attributes(cls: type, base: type, own: Collection[str], elsewhere: Mapping[str, str]) -> None:
+def check_attributes(cls: type, base: type, own: Collection[str], elsewhere: Mapping[str, str] = {}) -> None:
     """Raises UsageError if a user's class misspells an attribute of `base`, or sets one to a value of the wrong type.
 
     sunder would never read a misspelt attribute, so a guarantee could go unjudged. `own` has names that the user has
@@ -240,7 +239,7 @@ def check_attributes(cls: type, base: type, own: Collection[str], elsewhere: Map
     known = {name: f"did you mean `{name}`?" for name in dir(base) if name[0] != "_"}
     advice = known | {name: f"{instead}." for name, instead in elsewhere.items()}
     # Short names are like too many others, such as `port` and `ports`. Without most of them, no node starts anyway.
-    distinct = [n for n in advice if (len(n) > 7 or "_" in n) and n not in ("replicas", "releases")]
+    distinct = [n for n in advice if (len(n) > 7 or "_" in n) and n != "replicas"]
     mixins = [each for each in cls.__mro__[1:] if each not in base.__mro__ and base not in each.__mro__]
     for name in sorted({name for each in (cls, *mixins) for name in vars(each)} - {*known}):
         is_suspect = name not in own and name.islower() and name[0] != "_"

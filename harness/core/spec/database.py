@@ -38,25 +38,10 @@ TOPICS = (Deployment, Timing, Replication, Tolerance, Diagnostics, Releases, Mem
 
 ELSEWHERE = {
     **{name: f"use `{name}` of `sunder.{each.__name__}`" for each in TOPICS for name in list_names(each)},
-    "promises": "write `guarantees`",
-    "exits_by_design": "use `expected_exits` of `sunder.Tolerance`",
-    "releases": "use `release_folders` of `sunder.Releases`",
-    "description": "write a docstring",
     "workloads": "use `workloads` of the client",
-    **dict.fromkeys(
-        ("options", "chosen", "drawn"), "declare each option with `sunder.option`, and read its attribute"
-    ),
-    **dict.fromkeys(("client_type", "chosen_client", "client_options"), "use `client`"),
-    "client_port": "use `port`",
-    **dict.fromkeys(("levels", "lacks_guarantee"), "use `guarantees`"),
-    "knows_leader": "use `leader` of the client",
-    "list_maintenance": "mark methods with `sunder.maintenance`",
-    "refused_faults": "use `excluded_faults` of `sunder.Tolerance`",
-    "bind": "pass the database to `sunder.Test`",
-    "replace": "use `copy.copy`",
-    "defines": "compare the method with that of `sunder.Database`",
+    "options": "declare each option with `sunder.option`, and read its attribute",
 }
-"""The names that a database does not have, or no longer has, each with its replacement."""
+"""The names that users may put into a database by mistake, each with where it belongs."""
 
 
 class _ClientInSameFile:
@@ -190,12 +175,7 @@ class Database:
         vars(other).update(vars(self), **{PARTS: parts})
         return other
 
-    if not TYPE_CHECKING:  # type checkers would accept every attribute
-
-        def __getattr__(self, name):
-            if name in ELSEWHERE:
-                raise AttributeError(f"sunder.Database has no `{name}`: {ELSEWHERE[name]}")
-            return object.__getattribute__(self, name)  # raises the usual error
+    if not TYPE_CHECKING:  # type checkers would accept every assignment
 
         def __setattr__(self, name, value):
             if isinstance(value, Part):

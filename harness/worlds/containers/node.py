@@ -18,7 +18,6 @@ from pathlib import PurePosixPath
 from typing import IO, Any, ClassVar
 
 import docker.errors
-from sunder.harness.worlds.services import COMMAND_OUTPUT, SHARED_OUTPUT
 
 from sunder.checkers.health.crashes import FATAL_SIGNALS
 from sunder.harness.common.errors import NodeProblem

@@ -541,8 +541,3 @@ def test_help_shows_a_few_options_and_one_more_shows_all(name: str) -> None:
 def test_help_describes_the_common_commands_and_names_the_others() -> None:
     assert "prune" in (brief := printed(["--help"]).out) and "Delete old runs" not in brief
     assert "Delete old runs" in printed(["--help-all"]).out
-
-
-def test_a_removed_command_or_option_is_refused_with_its_replacement() -> None:
-    assert "`sunder init`" in refused(["new", "system", "mydb"])
-    assert "`--nemesis all`" in refused(["run", "--swarm"])

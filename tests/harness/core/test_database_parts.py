@@ -7,15 +7,6 @@ from building import guarantees_of, problems_of, program_of
 
 import sunder
 
-FORMER_NAMES = """
-    arguments back_up bind change_members chosen chosen_client client_options client_port client_type collect converges
-    copies_min data_mb defines description drawn excluded_faults expected_exits find_leader formation_seconds
-    guarantees_by_checker health_path inspector isolated join joined joins knows_leader lacks_guarantee last_read_seconds
-    leave levels list_maintenance logs logs_only_bugs members metrics_path nemesis_interval_seconds nodes_max nodes_min
-    options protected read_every_node refused_faults release releases replace replicas replicas_agree restart_seconds
-    restore roles software standbys_serve start_order start_seconds survives tools upgrade_to waived workloads
-"""
-
 
 class Client(sunder.Client):
     def read(self, key: str) -> None: ...
@@ -40,13 +31,11 @@ def test_a_database_has_only_these_public_names() -> None:
     }
 
 
-def test_each_former_name_is_refused_with_its_replacement() -> None:
-    for name in FORMER_NAMES.split():
+def test_a_name_that_belongs_elsewhere_is_refused() -> None:
+    for name in ("replicas", "restart_seconds", "join", "workloads", "options"):
         for value in (1, lambda _: 1, sunder.option("mine", 1)):
             with pytest.raises(sunder.UsageError, match=f"Mine has `{name}`, which sunder never reads: "):
                 type("Mine", (Shop,), {name: value})
-        with pytest.raises(AttributeError, match=f"sunder.Database has no `{name}`: "):
-            getattr(Shop(), name)
     with pytest.raises(sunder.UsageError, match=r"use `replicas` of `sunder\.Replication`"):
         Shop().replicas = 3  # pyright: ignore[reportAttributeAccessIssue]
 

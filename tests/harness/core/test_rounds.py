@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from commands import printed, refused
+from commands import printed
 from containers import node_image
 from log_store import Client, EventualLogStore, LogStore
 
@@ -407,16 +407,5 @@ def test_fail_fast_goes_on_after_an_alarm_that_is_expected() -> None:
     assert "pause" in {op.f for op in result.history.nemesis}
 
 
-# Options that rounds have replaced
-
-
-@pytest.mark.parametrize(
-    ("name", "value", "instead"), [("pace", "planned", "--rounds 1"), ("windows", "on", "--fail-fast")]
-)
-def test_a_removed_option_is_refused_with_its_replacement(
-    tmp_path: Path, name: str, value: str, instead: str
-) -> None:
-    (file := tmp_path / "old.yaml").write_text(f"{name}: {value}")
-    assert instead in refused(["run", f"--{name}", value])
-    assert instead in refused(["run", "--config", str(file)])
-    assert read_saved_settings({name: value, "keys": 3}, source="a run").keys == 3
+def test_a_saved_run_may_have_the_options_that_rounds_have_replaced() -> None:
+    assert read_saved_settings({"pace": "planned", "windows": "on", "keys": 3}, source="a run").keys == 3

@@ -295,12 +295,10 @@ class Shop(sunder.Database):
         (Shop, "replica_agree", "replicas_agree"),
         (Shop, "guarantee", "guarantees"),
         (Shop, "setup", "set_up"),
-        (Shop, "promises", "guarantees"),
-        (Dictionary, "promises", "guarantees"),
         (Dictionary, "timeout_second", "timeout_seconds"),
     ],
 )
-def test_a_misspelt_or_removed_name_is_refused_with_the_right_one(base: type, name: str, meant: str) -> None:
+def test_a_misspelt_name_is_refused_with_the_right_one(base: type, name: str, meant: str) -> None:
     with pytest.raises(sunder.UsageError, match=f"Mine has `{name}`, .* `{meant}`"):
         type("Mine", (base,), {name: True})
     with pytest.raises(sunder.UsageError, match=f"Mine has `{name}`"):
