@@ -1,7 +1,7 @@
 """Writes controls into the logs of a process, and follows its files with assertions.
 
     write PID [[KIND, PLACE, LINE], ...]    prints [[PATH, OUTCOME], ...]
-    follow PID GAP PATTERN...               prints `PATH<tab>LINE` for each line, until the process ends
+    follow PID GAP PATH...                  prints `PATH<tab>LINE` for each line, until the process ends
 
 Both commands first enter the root of the process, so that none of its links can lead to a file outside.
 """
@@ -16,14 +16,12 @@ import stat
 import struct
 import sys
 from contextlib import suppress
-from fnmatch import fnmatchcase
 
 WRITTEN, SPARED, UNREACHABLE = "written", "spared", "unreachable"
 """The outcomes besides errors. A file is spared if the next write of its program would overwrite the control."""
 
 MODIFY, CLOSE_NOWRITE, OPEN = 0x2, 0x10, 0x20
 LETTERS = {MODIFY: "m", CLOSE_NOWRITE: "c", OPEN: "o"}
-FILES_MAX = 200
 POLL_S = 0.05
 
 
@@ -103,8 +101,8 @@ def may_have_lost(events: str, *, is_emptied: bool) -> bool:
 class Follower:
     """Reads each file as soon as it changes, and keeps it open in case it is renamed or deleted."""
 
-    def __init__(self, gap: str, patterns: "list[str]") -> None:
-        self._gap, self._patterns = gap, patterns
+    def __init__(self, gap: str, paths: "list[str]") -> None:
+        self._gap, self._paths = gap, paths
         self._libc = ctypes.CDLL(None)
         self.inotify: int = self._libc.inotify_init1(os.O_NONBLOCK)
         """Negative if the kernel has no more. Then every file that is emptied counts as a gap."""
@@ -117,19 +115,13 @@ class Follower:
         self._printed: set[tuple[str, bytes]] = set()
 
     def look(self, *, searches: bool) -> None:
-        for pattern in self._patterns if searches else ():
-            folder = os.path.dirname(pattern)
+        for path in self._paths if searches else ():
+            folder = os.path.dirname(path)
             self._folders[self._libc.inotify_add_watch(self.inotify, folder.encode(), sum(LETTERS))] = folder
-            for path in glob.glob(pattern):
-                self._open(path)
+            self._open(path)
         self._take_events()
         for inode, (path, fd) in [*self._files.items()]:
             self._print_news(inode, path, fd)
-        for inode in [each for each, (path, _) in self._files.items() if path not in self._patterns][
-            :-FILES_MAX
-        ]:
-            os.close(self._files.pop(inode)[1])
-            del self._read[inode]
 
     def _open(self, path: str) -> None:
         with suppress(OSError):
@@ -145,7 +137,7 @@ class Follower:
                 watch, mask, _, size = struct.unpack_from("iIII", events, at)
                 name, at = events[at + 16 : at + 16 + size].rstrip(b"\0"), at + 16 + size
                 path = os.path.join(self._folders.get(watch, ""), os.fsdecode(name))
-                if any(fnmatchcase(path, each) for each in self._patterns):
+                if path in self._paths:
                     self._events[path] = (self._events.get(path, "") + LETTERS.get(mask, "")).replace(
                         "oc", ""
                     )
@@ -173,8 +165,8 @@ class Follower:
                 os.write(1, f"{path}\t{line.decode(errors='replace')}\n".encode())
 
 
-def follow(pid: str, gap: str, patterns: "list[str]") -> None:
-    follower = Follower(gap, patterns)
+def follow(pid: str, gap: str, paths: "list[str]") -> None:
+    follower = Follower(gap, paths)
     try:
         process = os.pidfd_open(int(pid))
         os.chroot(f"/proc/{pid}/root")
