@@ -29,6 +29,7 @@ from sunder.history.limits import (
     unpack_body,
     unreadable,
 )
+from sunder.history.old_words import translate_settings
 from sunder.history.op import BOM, FORMAT, NEMESIS, PROBE, VERSION, Header, Op
 from sunder.history.stored import Lines, Stored, check_length, without_gc
 
@@ -233,7 +234,8 @@ def decode_header(line: bytes) -> Header:
     try:
         kind = _KIND.decode(line) if len(line) <= HEADER_BYTES_MAX else _Kind()
         if kind == _Kind(FORMAT, VERSION):
-            return _HEADER.decode(line)
+            header = _HEADER.decode(line)
+            return msgspec.structs.replace(header, config=translate_settings(header.config))
         if kind.format == FORMAT and kind.version is not None:
             raise Malformed(describe_other_version(kind.version, VERSION))
     except UNDECODABLE as problem:

@@ -23,6 +23,7 @@ from sunder.history.generator import (
 )
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.journal import UNDECODABLE, describe_decoding_error
+from sunder.history.old_words import translate_settings
 from sunder.history.op import NEMESIS
 from sunder.nemeses.fault import Action, Disruption, Heal, Restart, Settle, tag_of, takes_nodes, undo
 from sunder.nemeses.point import WAIT_NS_MAX, AtPoint
@@ -277,7 +278,7 @@ def _decode_schedule(content: bytes) -> Schedule:
         ) from None
     if wrong := _mistake(schedule):
         raise Malformed(wrong)
-    return schedule
+    return msgspec.structs.replace(schedule, config=translate_settings(schedule.config))
 
 
 def _mistake(schedule: Schedule) -> str:

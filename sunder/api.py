@@ -41,7 +41,7 @@ def run(test: Test | None, options: Mapping[str, Any], *, runs: str | Path | Non
     if test is None:
         chosen = _by_name(options)
         chosen |= choose_system(chosen)
-        test = build_test(_without_planted_bug(configuration.resolve(chosen), "run --mutant {}"))
+        test = build_test(_without_planted_bug(configuration.resolve(chosen), "run --plant {}"))
     elif options:
         raise UsageError(f"a test has all its options: set {', '.join(options)} in the sunder.Test instead")
     else:
@@ -92,9 +92,9 @@ def replay(
 
 def _without_planted_bug(settings: Settings, command: str) -> Settings:
     """Returns the settings. Raises UsageError if they have a planted bug, which only this command can plant."""
-    if settings.mutant is not None:
+    if settings.planted_bug is not None:
         raise UsageError(
-            f"a planted bug needs a separate process: use `sunder {command.format(settings.mutant)}`"
+            f"a planted bug needs a separate process: use `sunder {command.format(settings.planted_bug)}`"
         )
     return settings
 

@@ -294,7 +294,7 @@ class Samples:
 
 TEXTS = {
     "campaign.yaml": "workloads: [cart, register]\nnemeses: [[partition, kill], none]\nseeds: 1..3\nuntil: 06:30\nbudget: 1h\n"
-    "defaults: {time: 1s, rate: 20}\nsettings: [{w: 2}, {w: 3, sloppy: false}]\nmutants: [none, no-dots]\n",
+    "defaults: {time: 1s, rate: 20}\nsettings: [{w: 2}, {w: 3, sloppy: false}]\nplanted_bugs: [none, no-dots]\n",
     "settings.yaml": "workload: register\nnemesis: partition,kill\ntime: 10s\nseed: 7\nnodes: 5\nkeys: 10\nvalue_bytes: 100\n"
     "faults:\n  - {at: 1s, fault: kill, nodes: n1, for: 2s}\n",
     "faults.yaml": "- {at: 1s, fault: kill, nodes: minority, for: 2s}\n- {at: 2s, fault: partition, shape: halves, for: 1s}\n"

@@ -19,12 +19,12 @@ from sunder.harness.config.registry import DATABASES
 from sunder.harness.core.spec import declaration
 from sunder.harness.databases.dynamo import rare_branches
 from sunder.harness.planted_bugs.apply import top
-from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 
 PAGES = (
     "reference/commands.md",
     "reference/faults.md",
-    "reference/mutants.md",
+    "reference/planted-bugs.md",
     "reference/rare-branches.md",
     "reference/presets.md",
     "decisions/README.md",
@@ -53,13 +53,13 @@ def settings(system: str) -> str:
     return table(("option", "value", "meaning"), [row for row in rows if row[2]])
 
 
-def mutants() -> str:
+def planted_bugs() -> str:
     """Returns a Markdown table of the planted bugs."""
     return table(
         ("name", "bug", "preset", "checkers", "similar real bug"),
         (
             (f"`{m.name}`", m.description, f"`{m.preset}`", ", ".join(m.seen_by), m.mirrors)
-            for m in MUTANTS.values()
+            for m in PLANTED_BUGS.values()
         ),
     )
 
@@ -97,7 +97,7 @@ def decisions() -> str:
 
 
 TABLES: dict[str, Callable[[], str]] = {
-    "mutants": mutants,
+    "planted_bugs": planted_bugs,
     "faults": fault_table.table,
     "presets": presets,
     "constants": constants,

@@ -28,7 +28,7 @@ FORMS: dict[str, tuple[str, tuple[str, ...], dict[str, Any]]] = {
 
 TYPES: dict[str, Any] = {
     **{field.name: field.type for field in msgspec.structs.fields(Result)},
-    **dict.fromkeys(("format", "report", "command", "mutant", "model", "took"), str),
+    **dict.fromkeys(("format", "report", "command", "planted_bug", "model", "took"), str),
     "version": int,
     "results": dict[str, Verdict],
     "addresses": dict[str, str],

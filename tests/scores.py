@@ -1,4 +1,4 @@
-"""Measures which planted bugs the tests find, and updates the scores in docs/reference/mutants.md: `python tests/scores.py`.
+"""Measures which planted bugs the tests find, and updates the scores in docs/reference/planted-bugs.md: `python tests/scores.py`.
 
 This takes some minutes. For each bug, runs the settings that should expose it until the right checker reports it.
 """
@@ -20,8 +20,8 @@ from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.pool import run_jobs
 from sunder.harness.common.processes import count_cores
 from sunder.harness.config.configuration import resolve
-from sunder.harness.planted_bugs.apply import Mutant, top
-from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.planted_bugs.apply import PlantedBug, top
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.results import wording
 
 SEEDS_MAX = 50
@@ -30,23 +30,23 @@ SEEDS_MAX = 50
 class Score(msgspec.Struct, frozen=True, kw_only=True):
     """The result for one planted bug. If it was not found, `seen_by` is empty."""
 
-    mutant: str
+    bug: str
     runs: int
     """The number of runs until the bug was found, or of all runs."""
     seen_by: tuple[str, ...] = ()
     """The checkers that reported the bug."""
 
 
-def score(mutant: Mutant, seeds: int = SEEDS_MAX) -> Score:
+def score(bug: PlantedBug, seeds: int = SEEDS_MAX) -> Score:
     """Tests one seed after another until the right checker reports the bug."""
-    asked = {"mutant": mutant.name, "preset": mutant.preset}
+    asked = {"planted_bug": bug.name, "preset": bug.preset}
     jobs = [Job(resolve({**asked, "seed": seed})) for seed in range(1, seeds + 1)]
     with closing(run_jobs(jobs, 1)) as results:
         for runs, result in enumerate(results, 1):
             seen_by = tuple(dict.fromkeys(f.split("/")[0] for f in result.result.fingerprints))
-            if result.verdict is Valid.INVALID and set(seen_by) & set(mutant.seen_by):
-                return Score(mutant=mutant.name, runs=runs, seen_by=seen_by)
-    return Score(mutant=mutant.name, runs=seeds)
+            if result.verdict is Valid.INVALID and set(seen_by) & set(bug.seen_by):
+                return Score(bug=bug.name, runs=runs, seen_by=seen_by)
+    return Score(bug=bug.name, runs=seeds)
 
 
 def headline(scores: Sequence[Score]) -> str:
@@ -71,10 +71,10 @@ def table(scores: Sequence[Score]) -> str:
         ("planted bug", "found after", "found by", "similar real bug"),
         [
             (
-                f"`{s.mutant}`",
+                f"`{s.bug}`",
                 wording.count(s.runs, "run") if s.seen_by else f"not in {s.runs}",
                 ", ".join(s.seen_by),
-                MUTANTS[s.mutant].mirrors,
+                PLANTED_BUGS[s.bug].mirrors,
             )
             for s in scores
         ],
@@ -82,8 +82,8 @@ def table(scores: Sequence[Score]) -> str:
 
 
 def write(scores: Sequence[Score], folder: Path) -> None:
-    """Updates docs/reference/mutants.md in `folder`."""
-    page = folder / "docs/reference/mutants.md"
+    """Updates docs/reference/planted-bugs.md in `folder`."""
+    page = folder / "docs/reference/planted-bugs.md"
     content = rf"\g<1>{headline(scores)}\n\n{table(scores)}\n\g<2>"
     page.write_text(
         re.sub(r"(?s)(<!-- score -->\n).*?(<!-- end -->)", content, page.read_text("utf-8")), "utf-8"
@@ -92,4 +92,4 @@ def write(scores: Sequence[Score], folder: Path) -> None:
 
 if __name__ == "__main__":
     with ThreadPoolExecutor(count_cores()) as threads:
-        write([*threads.map(score, MUTANTS.values())], top())
+        write([*threads.map(score, PLANTED_BUGS.values())], top())

@@ -20,9 +20,11 @@ FOLDER = Path(__file__).with_name("regressions")
 PATCHES = sorted(FOLDER.glob("*.patch"))
 
 
-def bug_in(patch: Path) -> apply.Mutant:
+def bug_in(patch: Path) -> apply.PlantedBug:
     patches = tuple(catalog.patches(patch.read_text("utf-8")))
-    return apply.Mutant(name=patch.stem, description="", mirrors="", patches=patches, preset="", seen_by=())
+    return apply.PlantedBug(
+        name=patch.stem, description="", mirrors="", patches=patches, preset="", seen_by=()
+    )
 
 
 def test_every_regression_test_keeps_its_bug_as_a_patch() -> None:

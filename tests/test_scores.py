@@ -8,10 +8,10 @@ import scores
 from scores import Score, headline
 
 from sunder.harness.planted_bugs.apply import top
-from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 
-FOUND = Score(mutant="no-dots", runs=3, seen_by=("siblings",))
-MISSED = Score(mutant="hint-pop-first", runs=50)
+FOUND = Score(bug="no-dots", runs=3, seen_by=("siblings",))
+MISSED = Score(bug="hint-pop-first", runs=50)
 
 
 def test_the_score_has_a_summary_sentence() -> None:
@@ -21,8 +21,8 @@ def test_the_score_has_a_summary_sentence() -> None:
 
 
 def test_the_score_counts_the_bugs_that_only_the_stores_own_reports_show() -> None:
-    inside = Score(mutant="ack-before-fsync", runs=1, seen_by=("invariants",))
-    both = Score(mutant="hint-pop-first", runs=1, seen_by=("durability", "invariants"))
+    inside = Score(bug="ack-before-fsync", runs=1, seen_by=("invariants",))
+    both = Score(bug="hint-pop-first", runs=1, seen_by=("durability", "invariants"))
     said = headline([FOUND, inside, both, MISSED])
     assert "chosen for it. 1 of them was found only by the checker `invariants`" in said
 
@@ -35,7 +35,7 @@ def test_the_table_marks_missed_bugs() -> None:
 
 def test_the_scores_replace_those_in_the_docs(tmp_path: Path) -> None:
     (tmp_path / "docs" / "reference").mkdir(parents=True)
-    page = Path(shutil.copy(top() / "docs/reference/mutants.md", tmp_path / "docs/reference"))
+    page = Path(shutil.copy(top() / "docs/reference/planted-bugs.md", tmp_path / "docs/reference"))
     scores.write([MISSED], tmp_path)
     assert "0 of 1 planted bugs found.\n" in page.read_text()
     assert "| `hint-pop-first` | not in 50 |" in page.read_text()
@@ -43,5 +43,5 @@ def test_the_scores_replace_those_in_the_docs(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_planted_bug_is_found_by_the_right_checker() -> None:
-    found = scores.score(MUTANTS["hint-pop-first"], seeds=2)
+    found = scores.score(PLANTED_BUGS["hint-pop-first"], seeds=2)
     assert {"durability"} <= set(found.seen_by)

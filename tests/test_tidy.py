@@ -17,7 +17,7 @@ from sunder.harness.cli.main import commands
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES, WORLDS
-from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.nemeses.fault import FAMILIES
 from sunder.registry import Registry
 from sunder.workloads import WORKLOADS
@@ -41,7 +41,7 @@ def in_docs(page: str, names: list[str]) -> list[str]:
         ("checkers.md", list(CHECKERS)),
         ("workloads.md", list(WORKLOADS)),
         ("faults.md", list(FAMILIES)),
-        ("mutants.md", list(MUTANTS)),
+        ("planted-bugs.md", list(PLANTED_BUGS)),
         ("presets.md", list(PRESETS)),
         ("systems.md", list(DATABASES)),
         ("commands.md", [f"sunder {name}" for name in COMMANDS]),
@@ -188,11 +188,19 @@ RETIRED = {
     r"(?<![A-Za-z])([Pp]romise|PROMISE)": "guarantee, or invariant for what holds inside the store",
     r"\b([Aa]|[Tt]he|[Tt]his|[Ee]ach) night\b(?! runs the rest|\.)|\b[Nn]ights\b(?!/)|\bNight\b|night_|_night": "campaign",
     r"\b[Cc]ards?\b": "bug, or symptom for failures that were not shrunk",
+    r"[Mm]utant|MUTANT": "planted bug",
 }
 """Words that only this project used, each with what the field says."""
 
 
-KEEP_OLD_WORDS = ("083-names.md", "108-ci-and-the-night.md", "tests.md", "upgrades.py")
+KEEP_OLD_WORDS = (
+    "083-names.md",
+    "108-ci-and-the-night.md",
+    "tests.md",
+    "upgrades.py",
+    "old_words.py",
+    "CHANGELOG.md",
+)
 """These files record the old words, translate them, or describe `.ci/night`."""
 
 

@@ -97,7 +97,7 @@ def run(build: Build, execute: str, packed: bytes, seconds: float, code: bytes =
 
 def _answers(requests: Sequence[Request], execute: str, seconds: float, code: bytes) -> Iterator[FinishedJob]:
     began = time.monotonic()
-    with _worker(execute, requests[0].settings.mutant, code) as worker, scratch.folder("jobs") as runs:
+    with _worker(execute, requests[0].settings.planted_bug, code) as worker, scratch.folder("jobs") as runs:
         # Measure the time only after unpacking the code. Otherwise, a slow machine would never start a request.
         end = time.monotonic() + seconds
         for request in requests:
@@ -124,14 +124,14 @@ _lock = threading.Lock()
 
 
 @contextmanager
-def _worker(execute: str, mutant: str | None, code: bytes) -> Generator[Worker]:
-    """Yields an idle worker process, or a new one. Prefers a process whose store already has the planted bug `mutant`."""
+def _worker(execute: str, planted_bug: str | None, code: bytes) -> Generator[Worker]:
+    """Yields an idle worker process, or a new one. Prefers a process whose store already has this planted bug."""
     if code:
         with unpacked_folders(code) as variables, closing(Worker(execute, variables)) as worker:
             yield worker
         return
     with _lock:
-        able = sorted((w for w in _idle if w.execute == execute), key=lambda w: w.mutant != mutant)
+        able = sorted((w for w in _idle if w.execute == execute), key=lambda w: w.planted_bug != planted_bug)
         for worker in able[:1]:
             _idle.pop(worker).cancel()
     worker = able[0] if able else Worker(execute)

@@ -117,7 +117,7 @@ class RunningCampaign:
         self.is_new = continued is None
         self.campaign = continued or self.outcomes.begin(started, self.revision, self.total)
         failed = any(
-            c.mutant is None and c.verdict is Valid.INVALID for c in self.outcomes.counts(self.campaign)
+            c.planted_bug is None and c.verdict is Valid.INVALID for c in self.outcomes.counts(self.campaign)
         )
         self.failed_at = -inf if failed else inf
         """The time of the campaign's first failure, on the monotonic clock."""
@@ -255,8 +255,8 @@ class RunningCampaign:
         self.left -= 1
         if Shrinking(planted=self.plan.planted).covers(s, result):
             self.failed_at = min(self.failed_at, time.monotonic())
-        self.tally.add(result.verdict, done.job.settings.mutant)
-        if result.verdict is Valid.INVALID and done.job.settings.mutant is None and result.folder:
+        self.tally.add(result.verdict, done.job.settings.planted_bug)
+        if result.verdict is Valid.INVALID and done.job.settings.planted_bug is None and result.folder:
             # Make the link `latest` point to the last failure that was not caused by a planted bug.
             with contextlib.suppress(OSError):
                 point_latest(self.plan.folder, result.folder)

@@ -76,7 +76,7 @@ def summarise_campaign(running: campaigns.RunningCampaign) -> summary.Summary:
         planned=[
             Job(c)
             for c in plan.configurations
-            if c.mutant in (None, plan.planted) and c.system not in running.untested
+            if c.planted_bug in (None, plan.planted) and c.system not in running.untested
         ],
     )
 

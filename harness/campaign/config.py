@@ -77,7 +77,9 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         """Returns the same campaign with a planted bug, in a folder of its own. Raises UsageError if the bug does not fit."""
         replace = msgspec.structs.replace
         parts = [
-            replace(part, configurations=tuple(replace(each, mutant=bug) for each in part.configurations))
+            replace(
+                part, configurations=tuple(replace(each, planted_bug=bug) for each in part.configurations)
+            )
             for part in self.parts
         ]
         planted = replace(self, name=f"{self.name}-with-{bug}", parts=tuple(parts), planted=bug)
@@ -159,13 +161,13 @@ class _Part(msgspec.Struct, kw_only=True):
     nemeses: str | Annotated[list[str | list[str]], Meta(min_length=1)] | None = None
     worlds: _Names = None
     settings: dict[str, Any] | Annotated[list[dict[str, Any]], Meta(min_length=1)] | None = None
-    mutants: str | Annotated[list[str | None], Meta(min_length=1)] | None = None
+    planted_bugs: str | Annotated[list[str | None], Meta(min_length=1)] | None = None
     defaults: dict[str, Any] = {}
     seeds: Any = None
     optional: bool = False
 
 
-AXES = ("presets", "systems", "workloads", "nemeses", "worlds", "settings", "mutants")
+AXES = ("presets", "systems", "workloads", "nemeses", "worlds", "settings", "planted_bugs")
 
 
 class File(_Part, kw_only=True):
@@ -300,7 +302,7 @@ def _axes(part: _Part, source: str) -> list[list[dict[str, Any]]]:
         _expand_names("nemesis", part.nemeses, "", source),
         _expand_names("world", part.worlds, "", source),
         written if isinstance(written, list) else [written],
-        _expand_names("mutant", part.mutants, "all", source),
+        _expand_names("planted_bug", part.planted_bugs, "all", source),
     ]
 
 
@@ -372,8 +374,8 @@ def _expand_names(kind: str, value: object, all_of_them: str, source: str) -> li
             names = list(known)
         for name in names:
             if name not in (*known, None, "none"):
-                raise refuse_unknown(f"{kind} in {source}", name, (*known, all_of_them))
-    return [{} if kind == "mutant" and name in (None, "none") else {kind: name} for name in names]
+                raise refuse_unknown(f"{kind.replace('_', ' ')} in {source}", name, (*known, all_of_them))
+    return [{} if kind == "planted_bug" and name in (None, "none") else {kind: name} for name in names]
 
 
 def seeds_of(value: object, source: str) -> list[int]:

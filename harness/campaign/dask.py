@@ -205,9 +205,9 @@ class Cluster(Scheduler):
     def batch_from(self, job: Job, attempt: int) -> Sequence[tuple[Job, int]]:
         s = job.settings
         # A retried job gets its own batch, because it may crash the worker again.
-        if attempt > 1 or not find_world(s.world).simulated or s.mutant not in self.job_seconds:
+        if attempt > 1 or not find_world(s.world).simulated or s.planted_bug not in self.job_seconds:
             return ((job, attempt),)
-        count = min(JOBS_MAX, int(self.seconds / self.job_seconds[s.mutant]))
+        count = min(JOBS_MAX, int(self.seconds / self.job_seconds[s.planted_bug]))
         return ((job, 1), *((more, 1) for more in self.queue.more(job, count - 1)))
 
     @property
@@ -240,8 +240,8 @@ class Cluster(Scheduler):
         else:
             answers = batch.unpack(reply)
         for place, answer in enumerate(answers):
-            before = self.job_seconds.get(slot.mutant, answer.result.seconds)
-            self.job_seconds[slot.mutant] = max(1e-3, before + (answer.result.seconds - before) * WEIGHT)
+            before = self.job_seconds.get(slot.planted_bug, answer.result.seconds)
+            self.job_seconds[slot.planted_bug] = max(1e-3, before + (answer.result.seconds - before) * WEIGHT)
             if self.streaks.stops(slot.worker, cause := causes.cause(answer.result)):
                 self.refuse(slot.worker, f"failed {causes.STREAK} jobs in a row (cause: {cause})")
             answers[place] = batch.unpack_folder(answer, slot.jobs[place][0], self.runs or "runs")

@@ -39,7 +39,7 @@ def find_deletable(root: Path, keep: int) -> Iterator[Path]:
         verdict = run.result.verdict if run.result else None
         if verdict not in (Valid.VALID, Valid.INVALID) or not (root / path / run_files.REPORT).is_file():
             continue  # skip runs without a report, because they are still being written
-        if verdict is Valid.VALID or run.settings.mutant is not None or path in fixed:
+        if verdict is Valid.VALID or run.settings.planted_bug is not None or path in fixed:
             kind = f"{Job(run.settings).digest} {run.settings.withheld}"
             seen[kind] += 1
             if seen[kind] > keep:

@@ -29,7 +29,7 @@ from sunder.harness.common.processes import count_cores
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.resource_limits import free_bytes
 from sunder.harness.planted_bugs import apply
-from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.worlds.leftovers import reap_dead_runs
 
 SLOWDOWN_MAX = 4
@@ -65,7 +65,7 @@ class Worker:
         """
         self.execute = execute
         self.variables = variables
-        self.mutant: str | None = None
+        self.planted_bug: str | None = None
         self._child: Child | None = None
         self.backlog = Backlog()
         """The failures of its jobs, if no pool collects them."""
@@ -77,10 +77,12 @@ class Worker:
     def run(self, request: Request) -> FinishedJob:
         """Runs one job. If the process crashes or hangs, the answer is a harness error with its last output."""
         s = request.settings
-        if self._child is not None and (s.mutant != self.mutant or self._child.process.poll() is not None):
+        if self._child is not None and (
+            s.planted_bug != self.planted_bug or self._child.process.poll() is not None
+        ):
             self.close()
         try:
-            child = self._child = self._child or self._start(s.mutant)
+            child = self._child = self._child or self._start(s.planted_bug)
         except apply.DoesNotApply as problem:
             return fail_job(s, str(problem))
         self._outside = not find_world(s.world).simulated
@@ -130,13 +132,13 @@ class Worker:
                 screen.note(f"the failure in {task.folder} could not be shrunk: {why}")
         return []
 
-    def _start(self, mutant: str | None) -> Child:
+    def _start(self, planted_bug: str | None) -> Child:
         """Starts a process. Raises DoesNotApply if the bug cannot be planted."""
         environment = {**os.environ, **self.variables}
-        if mutant is not None:
-            variant = self._variant.enter_context(apply.copy_with_bug(MUTANTS[mutant]))
+        if planted_bug is not None:
+            variant = self._variant.enter_context(apply.copy_with_bug(PLANTED_BUGS[planted_bug]))
             environment = variant.environment(environment)
-        self.mutant = mutant
+        self.planted_bug = planted_bug
         return Child("sunder.harness.campaign.worker", self.execute, environment)
 
     def stop(self) -> None:
@@ -222,7 +224,11 @@ class Pool(Scheduler):
             if not (has_time and (task := self.backlog.take(self.startable()))):
                 continue
             self.free.remove(slot)
-            slot.mutant, slot.jobs, self.tasks[slot] = task.job.settings.mutant, ((task.job, 1),), task
+            slot.planted_bug, slot.jobs, self.tasks[slot] = (
+                task.job.settings.planted_bug,
+                ((task.job, 1),),
+                task,
+            )
             others = self.backlog.count_unexplained() // self.size
             shrinking = self.threads.submit(
                 self.workers[slot.worker].shrink, task, self.shrinking, others, self.seconds_left()

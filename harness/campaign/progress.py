@@ -20,11 +20,11 @@ class Tally:
         self.total = total
         self.counts = Counter[str]()
         for count in counts:
-            self.add(count.verdict, count.mutant, count.jobs)
+            self.add(count.verdict, count.planted_bug, count.jobs)
         self.began = now, self.counts.total()
 
-    def add(self, verdict: Valid, mutant: str | None, jobs: int = 1) -> None:
-        self.counts[str(verdict) if mutant is None else "with a planted bug"] += jobs
+    def add(self, verdict: Valid, planted_bug: str | None, jobs: int = 1) -> None:
+        self.counts[str(verdict) if planted_bug is None else "with a planted bug"] += jobs
 
     def describe(
         self, running: Sequence[Job], now: float, end: float = inf, *, shrinking: Sequence[Job] = ()

@@ -86,7 +86,7 @@ def make_plan(
                 raise UsageError(f"`{section}` chooses its own worlds: leave out --world")
     for other in {each.system for each in plan.configurations} - {project.name}:
         raise project.refuse(
-            f"`{section}` would test {other}, and not {project.name}: remove its presets, mutants and systems",
+            f"`{section}` would test {other}, and not {project.name}: remove its `presets`, `planted_bugs` and `systems`",
             section,
         )
     return replace(plan, notes=notes.read(find_notes(project)))

@@ -39,7 +39,7 @@ class Queue:
         self._seconds: dict[Lane, float] = {}
         seeds = len({job.settings.seed for job in jobs})
         rounds = min(ROUNDS_MAX, max(1, seeds // ROUND_SEEDS))
-        planted = {job.settings.mutant for job in jobs}
+        planted = {job.settings.planted_bug for job in jobs}
         turns = len(planted) - 1 if None in planted else 0
         begun: set[Lane] = set()
         ordinary = 0
@@ -49,7 +49,7 @@ class Queue:
         for place, job in enumerate(jobs):
             lane = self._find_lane(job)
             number = turns + place * rounds // len(jobs)
-            if job.settings.mutant is None:
+            if job.settings.planted_bug is None:
                 number = min(number, ordinary // TURN_JOBS)
                 ordinary += 1
             elif turns and lane not in begun:
@@ -79,9 +79,9 @@ class Queue:
         """
 
         def rank(lane: Lane) -> tuple[bool, float, bool, int]:
-            (mutant, _, world, _), (number, place, _, _) = lane, self._lanes[lane][0]
+            (planted_bug, _, world, _), (number, place, _, _) = lane, self._lanes[lane][0]
             turn = self._weigh_time(lane) if self._shares and number != _RETRY else number
-            return not eager or find_world(world).simulated, turn, mutant not in hosted, place
+            return not eager or find_world(world).simulated, turn, planted_bug not in hosted, place
 
         waiting = sorted((lane for lane, jobs in self._lanes.items() if jobs), key=rank)
         lane = next((each for each in waiting if each[2] in worlds), None)
@@ -115,7 +115,7 @@ class Queue:
 
     def _find_lane(self, job: Job) -> Lane:
         s = job.settings
-        return s.mutant, s.system, s.world, s.workload if self._shares else ""
+        return s.planted_bug, s.system, s.world, s.workload if self._shares else ""
 
     def _weigh_time(self, lane: Lane) -> float:
         """Returns the time of a lane's jobs so far, divided by its share. Running jobs count as much as the usual one."""

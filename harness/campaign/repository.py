@@ -190,7 +190,7 @@ class Checkout:
         self.git("clone", "--quiet", "--shared", "--sparse", str(repository.root), ".")
         if repository.variable == apply.VARIABLE:
             self.git("sparse-checkout", "set", *self.paths)
-            variant = apply.Variant(mutant="", digest="", directory=str(copy))
+            variant = apply.Variant(planted_bug="", digest="", directory=str(copy))
             (copy / apply.MANIFEST).write_bytes(msgspec.json.encode(variant))
         else:
             self.git("sparse-checkout", "disable")

@@ -40,7 +40,7 @@ class Slot:
     """Runs one batch of jobs at a time, in a process on this machine or in a thread of a Dask worker."""
 
     worker: str
-    mutant: str | None = ""
+    planted_bug: str | None = ""
     """The planted bug of the slot's current or previous jobs. None if they have no planted bug, and "" before the
     first job."""
     jobs: Sequence[tuple[Job, int]] = ()
@@ -134,15 +134,15 @@ class Scheduler(ABC):
             self.queue.drop()
         while self.free:
             eager = len(self.free) + len(self.busy) > 1
-            hosted = {slot.mutant for slot in self.free}
+            hosted = {slot.planted_bug for slot in self.free}
             choice = self.queue.take(hosted, worlds=self.startable(), eager=eager)
             if choice is None:
                 return
-            mutant = choice[0].settings.mutant
+            planted_bug = choice[0].settings.planted_bug
             # Prefer a process with the same planted bug, then a slot that has no process yet.
-            slot = min(self.free, key=lambda slot: (slot.mutant != mutant, slot.mutant != ""))
+            slot = min(self.free, key=lambda slot: (slot.planted_bug != planted_bug, slot.planted_bug != ""))
             self.free.remove(slot)
-            slot.mutant, slot.jobs = mutant, self.batch_from(*choice)
+            slot.planted_bug, slot.jobs = planted_bug, self.batch_from(*choice)
             self.begin(slot, self.submit(slot, [self.build_request(job) for job, _ in slot.jobs]))
 
     def build_request(self, job: Job) -> Request:

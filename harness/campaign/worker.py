@@ -71,7 +71,7 @@ class Shrinking(msgspec.Struct, frozen=True, kw_only=True):
         """Returns whether a job has failures that can be shrunk."""
         kept = result.folder is not None and result.folder.is_dir()
         failed = result.verdict is Valid.INVALID and kept and result.again in (None, SAME)
-        is_wanted = self.failure_seconds != 0 and settings.mutant in (None, self.planted)
+        is_wanted = self.failure_seconds != 0 and settings.planted_bug in (None, self.planted)
         return failed and is_wanted
 
 

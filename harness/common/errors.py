@@ -54,8 +54,8 @@ PLUGGABLE = {"workload": "workload", "nemesis": "nemesis", "checker": "checkers"
 def refuse_unknown(kind: str, word: object, known: Iterable[str]) -> UsageError:
     """Returns the exception for an unknown name. Its message suggests known names.
 
-    >>> print(refuse_unknown("mutant", "hint", ["hint-pop-first", "no-dots", "hint-window"]))
-    unknown mutant 'hint': did you mean hint-pop-first or hint-window?
+    >>> print(refuse_unknown("planted bug", "hint", ["hint-pop-first", "no-dots", "hint-window"]))
+    unknown planted bug 'hint': did you mean hint-pop-first or hint-window?
     """
     names = list(dict.fromkeys(known))
     every = ", ".join(names)

@@ -36,8 +36,9 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.validation import find_problems
 from sunder.harness.core.spec.world import World
 from sunder.harness.judging.verdicts import must_be_obligations
-from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.worlds.simulator.world import needs_real_nodes
+from sunder.history.old_words import translate_settings
 from sunder.nemeses.fault import FAMILY
 from sunder.workloads import WORKLOADS
 
@@ -53,7 +54,7 @@ REGISTRIES: dict[str, Mapping[str, Any]] = {
     "workload": WORKLOADS,
     "nemesis": FAMILY,
     "checker": CHECKERS,
-    "mutant": MUTANTS,
+    "planted_bug": PLANTED_BUGS,
     "world": WORLDS,
 }
 """Everything that a setting can refer to by name. The keys are kinds, such as `workload`. Each value maps names to objects."""
@@ -83,7 +84,7 @@ def find_implied_world(chosen: Mapping[str, Any]) -> str | None:
 def must_exist(kind: str, name: str) -> None:
     """Raises UsageError if nothing of this kind has the name."""
     if name not in REGISTRIES[kind]:
-        raise refuse_unknown(kind, name, REGISTRIES[kind])
+        raise refuse_unknown(kind.replace("_", " "), name, REGISTRIES[kind])
 
 
 # Reading
@@ -134,7 +135,7 @@ def read_saved_settings(written: Mapping[str, Any], *, source: str) -> Settings:
     """Reads settings that sunder saved in a file. Raises UsageError if they are not valid. Does not check whether a run
     with them is possible.
     """
-    kept = {key: value for key, value in written.items() if key not in OBSOLETE}
+    kept = {key: value for key, value in translate_settings(written).items() if key not in OBSOLETE}
     if (
         isinstance(world := kept.get("world"), str) and world not in WORLDS
     ):  # its plugin declares the other keys
@@ -172,8 +173,8 @@ def resolve(
 ) -> Settings:
     """Makes settings from all sources and checks them. Raises UsageError if they cannot be used.
 
-    Flags have priority, followed by the environment, the file, the preset and the defaults. If a mutant is given
-    without a preset, workload or nemesis, uses the preset that exposes this mutant.
+    Flags have priority, followed by the environment, the file, the preset and the defaults. If a bug is planted
+    without a preset, workload or nemesis, uses the preset that exposes this bug.
     """
     given = merge_settings(read(variables(environment or {}), ENVIRONMENT), read(flags or {}))
     rest = {k: v for k, v in (file or {}).items() if k == "options" or k.replace("-", "_") not in given}
@@ -192,9 +193,9 @@ def complete_settings(chosen: Mapping[str, Any]) -> dict[str, Any]:
     Raises UsageError if a name is unknown.
     """
     chosen = dict(chosen)
-    if chosen.get("mutant") is not None and not {"preset", "workload", "nemesis"} & chosen.keys():
-        must_exist("mutant", chosen["mutant"])
-        chosen["preset"] = MUTANTS[chosen["mutant"]].preset
+    if chosen.get("planted_bug") is not None and not {"preset", "workload", "nemesis"} & chosen.keys():
+        must_exist("planted_bug", chosen["planted_bug"])
+        chosen["preset"] = PLANTED_BUGS[chosen["planted_bug"]].preset
     if chosen.get("faults") is not None and "nemesis" not in chosen:
         chosen["nemesis"] = fault_schedule.families(fault_schedule.parse(chosen["faults"]))
     if chosen.get("workload") is not None:
@@ -345,8 +346,8 @@ def validate(s: Settings, *, elsewhere: bool = False) -> None:
     If `elsewhere` is set, the settings come from another run, whose hosts, containers and faults are not checked.
     """
     check_names(s)
-    if s.mutant is not None and s.system != (planted_in := system_of(s.mutant)):
-        raise UsageError(f"the planted bug {s.mutant} is in {planted_in}: leave out --system {s.system}")
+    if s.planted_bug is not None and s.system != (planted_in := system_of(s.planted_bug)):
+        raise UsageError(f"the planted bug {s.planted_bug} is in {planted_in}: leave out --system {s.system}")
     if not elsewhere:
         check_world_settings(s)
     if (
@@ -395,9 +396,9 @@ def check_world_settings(s: Settings) -> None:
             )
 
 
-def system_of(mutant: str) -> str:
+def system_of(planted_bug: str) -> str:
     """Returns the name of the system in which the bug is planted."""
-    return PRESETS[MUTANTS[mutant].preset].settings.get("system", BUILT_IN)
+    return PRESETS[PLANTED_BUGS[planted_bug].preset].settings.get("system", BUILT_IN)
 
 
 # Writing
@@ -435,7 +436,7 @@ def flags(s: Settings, *, also: Iterable[str] = ()) -> list[str]:
     Keys and options in `also` always get a flag, so that environment variables cannot change them.
     """
     always = set(also)
-    if s.mutant is not None and s.preset is None:
+    if s.planted_bug is not None and s.preset is None:
         # Always include --workload. Without it, the option for the planted bug also sets the workload and other
         # settings.
         always.add("workload")

@@ -50,7 +50,7 @@ def find_project(
 def choose_system(chosen: Mapping[str, Any], *, has_input: bool = False) -> dict[str, str]:
     """Loads the project, unless the `chosen` settings are for another database. Returns the setting that selects it."""
     system = chosen.get("system")
-    if not isinstance(system, str) and any(chosen.get(key) for key in ("system", "preset", "mutant")):
+    if not isinstance(system, str) and any(chosen.get(key) for key in ("system", "preset", "planted_bug")):
         return {}
     if (project := find_project(system, has_input=has_input)) is None:
         return {}

@@ -100,7 +100,7 @@ def make_test(settings: Settings, schedule: Schedule | None = None, *, lean: boo
         schedule=schedule,
         lean=lean,
         name=settings.title,
-        config={"preset": settings.preset, "mutant": settings.mutant},
+        config={"preset": settings.preset, "planted_bug": settings.planted_bug},
         **{name: getattr(settings, name) for name in NUMBERS},
     )
 
@@ -115,7 +115,7 @@ def make_settings(test: Test) -> Settings:
     own = ((each, getattr(test.world, field)) for field, each in list_own_options(kind).items())
     return Settings(
         preset=test.config.get("preset"),
-        mutant=test.config.get("mutant"),
+        planted_bug=test.config.get("planted_bug"),
         system=test.database.name,
         options=tuple(sorted(Choices.of(test.database).chosen.items())),
         world=test.world.name,

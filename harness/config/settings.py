@@ -85,8 +85,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ] = None
     """The seeds that replace `seed` during the run, each with the time in seconds from which it is used
     (harness/reproduce/reseeding.py)."""
-    mutant: Annotated[
-        str | None, Help("plant this known bug in the built-in store before the run", by_file=True)
+    planted_bug: Annotated[
+        str | None,
+        Help("plant this known bug in the built-in store before the run", "BUG", "plant", by_file=True),
     ] = None
     creeping_rot: Annotated[
         bool,

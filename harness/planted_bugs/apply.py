@@ -45,7 +45,7 @@ class Patch(msgspec.Struct, frozen=True):
     new: str
 
 
-class Mutant(msgspec.Struct, frozen=True, kw_only=True):
+class PlantedBug(msgspec.Struct, frozen=True, kw_only=True):
     """A planted bug.
 
     `mirrors` names the real bug that it imitates. `preset` is the preset that exposes it.
@@ -70,7 +70,7 @@ class Mutant(msgspec.Struct, frozen=True, kw_only=True):
 class Variant(msgspec.Struct, frozen=True):
     """A copy of the store with a planted bug. `directory` contains the packages `store` and `workloads`."""
 
-    mutant: str
+    planted_bug: str
     digest: str
     directory: str
 
@@ -86,30 +86,30 @@ def top() -> Path:
     return Path(__file__).resolve().parents[2]
 
 
-def patch_sources(mutant: Mutant, source: Path) -> dict[str, str]:
+def patch_sources(bug: PlantedBug, source: Path) -> dict[str, str]:
     """Returns the new text of each file that the bug changes. Raises DoesNotApply if a patch does not fit."""
     texts: dict[str, str] = {}
-    for patch in mutant.patches:
+    for patch in bug.patches:
         text = texts.get(patch.file) or (source / patch.file).read_text("utf-8")
         if (count := text.count(patch.old)) != 1:
             raise DoesNotApply(
-                f"the planted bug {mutant.name} does not apply to {patch.file}: its old text must occur once but occurs "
+                f"the planted bug {bug.name} does not apply to {patch.file}: its old text must occur once but occurs "
                 f"{count} times: {patch.old!r}"
             )
         texts[patch.file] = text.replace(patch.old, patch.new)
     return texts
 
 
-def apply(mutant: Mutant, destination: Path, *, source: Path | None = None) -> Variant:
+def apply(bug: PlantedBug, destination: Path, *, source: Path | None = None) -> Variant:
     """Copies the store to `destination` and adds the bug to the copy. If a patch does not fit, raises
     DoesNotApply and copies nothing."""
     source = source or Path(os.environ.get(FROZEN) or top())
-    texts = patch_sources(mutant, source)
+    texts = patch_sources(bug, source)
     for package in PACKAGES:
         _copy(source / package, destination / package)
     for file, text in texts.items():
         (destination / file).write_text(text, "utf-8")
-    variant = Variant(mutant.name, mutant.digest, str(destination))
+    variant = Variant(bug.name, bug.digest, str(destination))
     (destination / MANIFEST).write_bytes(msgspec.json.encode(variant))
     return variant
 
@@ -154,10 +154,10 @@ def freeze_code(revision: str | None) -> Generator[None]:
 
 
 @contextmanager
-def copy_with_bug(mutant: Mutant) -> Generator[Variant]:
+def copy_with_bug(bug: PlantedBug) -> Generator[Variant]:
     """Like `apply`, but uses a temporary directory, which is deleted at the end of the `with` block."""
-    with scratch.folder("mutant") as directory:
-        yield apply(mutant, directory)
+    with scratch.folder("planted-bug") as directory:
+        yield apply(bug, directory)
 
 
 def command(*words: str) -> list[str]:

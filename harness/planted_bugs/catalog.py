@@ -1,6 +1,6 @@
 """The planted bugs. Each one is modelled on a bug that happened in a real system.
 
-Each file in `patches/` has one bug: first its description, with the fields of `Mutant`, then a diff of the store. The
+Each file in `patches/` has one bug: first its description, with the fields of `PlantedBug`, then a diff of the store. The
 hunks of the diff need no line numbers, because each old text occurs only once in its file.
 """
 
@@ -11,13 +11,13 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.planted_bugs.apply import Mutant, Patch
+from sunder.harness.planted_bugs.apply import Patch, PlantedBug
 
 _FILE = re.compile(r"^(?:diff --git .*\nindex .*\n)?--- (?:[ab]/)?", re.MULTILINE)
 _HUNK = re.compile("^@@.*\n", re.MULTILINE)
 
 
-def read(path: Path) -> Mutant:
+def read(path: Path) -> PlantedBug:
     """Reads a planted bug from its file."""
     description, _, diff = path.read_text("utf-8").partition("\n\n")
     fields: dict[str, Any] = dict(line.split(": ", 1) for line in description.splitlines())
@@ -27,7 +27,7 @@ def read(path: Path) -> Mutant:
         "seen_by": seen_by.split(", ") if seen_by else (),
         "patches": [*patches(diff)],
     }
-    return msgspec.convert(fields, Mutant, strict=False)
+    return msgspec.convert(fields, PlantedBug, strict=False)
 
 
 def patches(diff: str) -> Iterator[Patch]:
@@ -45,6 +45,6 @@ def patches(diff: str) -> Iterator[Patch]:
             yield Patch(file.split()[0], old, new)
 
 
-MUTANTS: dict[str, Mutant] = {
+PLANTED_BUGS: dict[str, PlantedBug] = {
     path.stem: read(path) for path in sorted(Path(__file__).with_name("patches").glob("*.patch"))
 }

@@ -253,7 +253,7 @@ def _answer(request: _Request, answers: Path) -> None:
         plugins.load(name)
     source, own, planted = inputs.read(Path(request.run)), request.build.own, apply.current()
     settings = inputs.settings_in(source, own.get("world", source.settings.world), own)
-    settings = replace(settings, mutant=(planted and planted.mutant) or None)
+    settings = replace(settings, planted_bug=(planted and planted.planted_bug) or None)
     assert source.result is not None, source.name
     result = replace(source.result, history=source.read_history() or source.result.history)
     original = Original.of(result, is_shrunk="shrunk_from" in source.environment)

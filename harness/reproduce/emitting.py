@@ -90,7 +90,7 @@ def write_test(
     alike = [a for checker, a in shown if (checker, a.kind) == wanted[:2]]
     alike.sort(key=lambda a: a.key != wanted[2])
     message = alike[0].message if alike else result.message
-    planted = f", with the planted bug {source.settings.mutant}" if source.settings.mutant else ""
+    planted = f", with the planted bug {source.settings.planted_bug}" if source.settings.planted_bug else ""
     original = Original.of(result, is_shrunk=True)
     facts = {
         "failed": rate.matched,

@@ -182,7 +182,7 @@ def of_schedule(content: Schedule | Mapping[str, Any], world: str | None = None)
     """
     try:
         schedule = schedules.load_schedule(msgspec.json.encode(content))
-        here = msgspec.structs.replace(settings_of(schedule), world=world or schedule.world, mutant=None)
+        here = msgspec.structs.replace(settings_of(schedule), world=world or schedule.world, planted_bug=None)
         return Input(name="the schedule", schedule=schedule, settings=here)
     except Malformed as problem:
         raise UsageError(str(problem)) from None

@@ -215,9 +215,11 @@ def check_finished(source: Input) -> None:
 def note_changes(environment: Mapping[str, Any]) -> None:
     """Prints a note if the code or the planted bug changed since the run."""
     planted = apply.current()
-    then: Any = environment.get("mutant")
+    then: Any = environment.get("planted_bug")
     if planted is not None and then and then.get("digest") != planted.digest:
-        screen.note(f"the planted bug {planted.mutant} was changed since this run, so results may differ")
+        screen.note(
+            f"the planted bug {planted.planted_bug} was changed since this run, so results may differ"
+        )
     recorded: dict[str, str] = environment.get("plugins", {})
     for name, digest in plugins.hash_plugins().items():
         if recorded.get(name, digest) != digest:

@@ -63,7 +63,7 @@ def describe(system: str = "") -> dict[str, Any]:
         "hash_seed": os.environ.get("PYTHONHASHSEED", "random"),
         "versions": versions(),
         "revision": revision(),
-        "mutant": {"name": variant.mutant, "digest": variant.digest} if variant else None,
+        "planted_bug": {"name": variant.planted_bug, "digest": variant.digest} if variant else None,
         "plugins": plugins.hash_plugins(),
         **_describe_project(system),
     }

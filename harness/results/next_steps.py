@@ -68,7 +68,7 @@ def look_closer(folder: Path, settings: Settings, node: str, at_ns: int) -> list
 def next_commands(folder: object, settings: Settings) -> Iterator[tuple[str, str]]:
     """Yields the commands that are useful after a failed run in `folder`, as (name, command).
 
-    >>> for word, command in next_commands("runs/latest", Settings(mutant="no-dots")):
+    >>> for word, command in next_commands("runs/latest", Settings(planted_bug="no-dots")):
     ...     print(word, command)
     explain sunder explain runs/latest
     replay sunder replay runs/latest
@@ -131,8 +131,8 @@ def test_commands(test: object) -> Iterator[tuple[str, str]]:
 def test_name(settings: Settings) -> str:
     """Returns the name of a regression test for this run, as a valid identifier.
 
-    >>> test_name(Settings(workload="my cart; rm -rf", seed=7)), test_name(Settings(mutant="no-dots"))
+    >>> test_name(Settings(workload="my cart; rm -rf", seed=7)), test_name(Settings(planted_bug="no-dots"))
     ('my_cart_rm_rf_7', 'no_dots')
     """
-    name = settings.mutant or f"{settings.title}_{settings.seed}"
+    name = settings.planted_bug or f"{settings.title}_{settings.seed}"
     return re.sub(r"\W+", "_", name, flags=re.ASCII).strip("_").lower()

@@ -15,7 +15,7 @@ _ALWAYS = ("version", "verdict", "message", "results", "obligations")
 SAVED = ("format", *_ALWAYS, "seed", "fingerprints", "error")
 """The keys of results.json."""
 
-RUN = (*_ALWAYS, "path", "seed", "fingerprints", "report", "command", "again", "mutant", "addresses")
+RUN = (*_ALWAYS, "path", "seed", "fingerprints", "report", "command", "again", "planted_bug", "addresses")
 """The keys of `sunder run --json`."""
 
 CHECK = (*_ALWAYS, "path", "format", "model", "took", "error", "seconds")
@@ -24,7 +24,7 @@ CHECK = (*_ALWAYS, "path", "format", "model", "took", "error", "seconds")
 REPLAY = (*_ALWAYS, "path", "seed", "fingerprints", "reproduced", "attempts")
 """The keys of `sunder replay --json`."""
 
-OPTIONAL = ("again", "mutant", "addresses")
+OPTIONAL = ("again", "planted_bug", "addresses")
 """The keys that are left out if they have no value."""
 
 

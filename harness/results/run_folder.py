@@ -17,6 +17,7 @@ from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.results import output
 from sunder.history import limits
+from sunder.history.old_words import translate_settings
 
 T = TypeVar("T")
 
@@ -47,7 +48,7 @@ class _Version(msgspec.Struct):
 class _Environment(msgspec.Struct):
     """The parts of a saved environment that this module reads. The report shows the whole environment."""
 
-    mutant: dict[str, Any] | None = None
+    planted_bug: dict[str, Any] | None = None
     plugins: dict[str, str] = {}
     not_copied: list[str] = []
     revision: str | None = None
@@ -124,9 +125,18 @@ def read_run(path: Path) -> SavedRun:
     result = _read_result(folder / run_files.RESULTS) if (folder / run_files.RESULTS).is_file() else None
     environment: dict[str, Any] = {}
     if (folder / run_files.ENVIRONMENT).is_file():
-        _content(folder / run_files.ENVIRONMENT, _Environment)
-        environment = _content(folder / run_files.ENVIRONMENT, dict[str, Any])
+        environment = _read_environment(folder / run_files.ENVIRONMENT)
     return SavedRun(folder, settings, result, environment)
+
+
+def _read_environment(path: Path) -> dict[str, Any]:
+    """Reads an environment.json file. Raises UsageError if it is damaged."""
+    environment = translate_settings(_content(path, dict[str, Any]))
+    try:
+        msgspec.convert(environment, _Environment)
+    except msgspec.ValidationError as problem:
+        raise UsageError(f"{path} cannot be read: {problem}") from None
+    return environment
 
 
 def _read_result(path: Path) -> Result:
@@ -216,7 +226,7 @@ def command_of(
         settings = msgspec.structs.replace(settings, faults=faults)
     chosen = configuration.read(configuration.variables(environment or {}), configuration.ENVIRONMENT)
     also = {*chosen, *dict(chosen.get("options", ()))}
-    if find_file() and not (settings.preset or settings.mutant):  # the project would be the default
+    if find_file() and not (settings.preset or settings.planted_bug):  # the project would be the default
         also.add("system")
     own, flags = plugins.words(settings.system), configuration.flags(settings, also=also)
     is_default = [each.name for each in plugins.list_projects()] == [settings.system]

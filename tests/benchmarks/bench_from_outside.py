@@ -15,14 +15,14 @@ from sunder.harness.campaign.pool import run_jobs
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
-from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 
 FIRST_SEED = 1001
 """The presets were tuned with low seeds."""
 
 
 def make_settings(preset: str, bug: str | None, seed: int, *, is_dense: bool) -> Settings:
-    usual = resolve(asked := {"mutant": bug, "preset": preset, "seed": seed})
+    usual = resolve(asked := {"planted_bug": bug, "preset": preset, "seed": seed})
     if not is_dense or usual.faults or usual.creeping_rot:
         return usual
 
@@ -37,7 +37,7 @@ def make_settings(preset: str, bug: str | None, seed: int, *, is_dense: bool) ->
 
 def find(bug: str, seeds: Iterable[int], *, is_dense: bool) -> str:
     """Returns the first failure that clients can see, or "". The same run must pass without the bug."""
-    preset = MUTANTS[bug].preset
+    preset = PLANTED_BUGS[bug].preset
     with closing(
         run_jobs([Job(make_settings(preset, bug, seed, is_dense=is_dense)) for seed in seeds], 1)
     ) as jobs:
@@ -64,4 +64,4 @@ def main(runs: int, bugs: list[str]) -> None:
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]) if sys.argv[1:] else 12, sys.argv[2:] or [*MUTANTS])
+    main(int(sys.argv[1]) if sys.argv[1:] else 12, sys.argv[2:] or [*PLANTED_BUGS])

@@ -52,7 +52,7 @@ def run(
     kind = settings.seed % 100
     if note := os.environ.get("FAKE_NOTES"):
         with open(note, "a") as file:
-            file.write(f"{os.getpid()} {settings.seed} {settings.mutant}\n")
+            file.write(f"{os.getpid()} {settings.seed} {settings.planted_bug}\n")
     if kind == CRASHES or (kind == CRASHES_ONCE and _first_time(settings.seed)):
         os.write(2, b"last words\n")
         os._exit(3)

@@ -17,7 +17,7 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Result
 
 CLEAN = (Settings(workload="cart"), Settings(workload="register", world="docker"))
-PLANTED = (Settings(mutant="no-dots"), Settings(mutant="hint-pop-first"))
+PLANTED = (Settings(planted_bug="no-dots"), Settings(planted_bug="hint-pop-first"))
 
 
 class Told(msgspec.Struct, frozen=True, kw_only=True):
@@ -44,7 +44,7 @@ def add_campaign(
     """Adds a campaign that runs each of the `settings` with this many seeds.
 
     All runs are valid, except that seed 2 finds each planted bug. `told` sets other outcomes for some runs. Its keys
-    are (workload or mutant, seed).
+    are (workload or planted bug, seed).
     """
     folder.mkdir(parents=True, exist_ok=True)
     with closing(Outcomes(folder / DATABASE)) as outcomes:
@@ -56,8 +56,8 @@ def add_campaign(
         for job in jobs if finished else jobs[: len(jobs) // 2]:
             s = job.settings
             assert s.seed is not None
-            plain = Told(verdict=Valid.INVALID if s.mutant and s.seed == 2 else Valid.VALID)
-            t = (told or {}).get((s.mutant or s.workload, s.seed), plain)
+            plain = Told(verdict=Valid.INVALID if s.planted_bug and s.seed == 2 else Valid.VALID)
+            t = (told or {}).get((s.planted_bug or s.workload, s.seed), plain)
             answer = Result(
                 verdict=t.verdict,
                 message=t.message or f"{t.verdict}, as expected",

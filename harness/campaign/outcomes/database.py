@@ -49,7 +49,7 @@ class Count(NamedTuple):
 
     system: str
     label: str
-    mutant: str | None
+    planted_bug: str | None
     verdict: Valid
     jobs: int
     seconds: float
@@ -163,7 +163,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     system: str
     label: str
     world: str
-    mutant: str | None
+    planted_bug: str | None
     seed: int
     verdict: Valid
     message: str
@@ -179,7 +179,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     """The ids of the bugs that the job shows. If a failure was not assigned to a bug, its fingerprint is listed instead."""
 
 
-_COLUMNS = """digest || '-' || seed, system, label, world, mutant, seed, verdict, message, seconds, events, attempts, folder, error,
+_COLUMNS = """digest || '-' || seed, system, label, world, planted_bug, seed, verdict, message, seconds, events, attempts, folder, error,
     again, cause, settings, (SELECT group_concat(coalesce(bug, fingerprint), char(10)) FROM finding f
         WHERE verdict != 'valid' AND f.campaign = job.campaign AND f.configuration = job.configuration AND f.seed = job.seed)"""
 
@@ -379,7 +379,7 @@ class Outcomes:
                     " SET seconds = excluded.seconds, seed = excluded.seed WHERE excluded.seconds > seconds",
                     (campaign.id, number, *done.convergence, job.settings.seed),
                 )
-            if job.settings.mutant in (None, self.planted):
+            if job.settings.planted_bug in (None, self.planted):
                 self.connection.executemany(
                     "INSERT INTO tally VALUES (?, ?, ?, ?) ON CONFLICT DO UPDATE SET count = count + excluded.count",
                     [(campaign.id, job.settings.system, *each) for each in done.tally.items()],
@@ -395,10 +395,10 @@ class Outcomes:
         s = anonymous(job.settings)
         if s not in self._configurations:
             kept = {k: v for k, v in configuration.encode_settings(s).items() if k not in NOT_IDENTITY}
-            mutant = None if s.mutant == self.planted else s.mutant
-            row = (job.digest, job.label, s.system, s.world, mutant, msgspec.json.encode(kept).decode())
+            planted_bug = None if s.planted_bug == self.planted else s.planted_bug
+            row = (job.digest, job.label, s.system, s.world, planted_bug, msgspec.json.encode(kept).decode())
             [self._configurations[s]] = self.connection.execute(
-                "INSERT INTO configuration (digest, label, system, world, mutant, settings) VALUES (?, ?, ?, ?, ?, ?)"
+                "INSERT INTO configuration (digest, label, system, world, planted_bug, settings) VALUES (?, ?, ?, ?, ?, ?)"
                 " ON CONFLICT DO UPDATE SET label = excluded.label RETURNING id",
                 row,
             ).fetchone()
@@ -420,7 +420,7 @@ class Outcomes:
         If `final`, leaves out jobs that failed because of the machine, since `--resume` runs them again.
         """
         rows = self._ask(
-            "SELECT system, label, mutant, verdict, count(*), sum(seconds), total(again = 'same') FROM job"
+            "SELECT system, label, planted_bug, verdict, count(*), sum(seconds), total(again = 'same') FROM job"
             " WHERE campaign = ? AND (cause IS NULL OR NOT ?) GROUP BY 1, 2, 3, 4 ORDER BY 1, 2, 3, 4",
             *(campaign.id, final),
         )
@@ -431,7 +431,7 @@ class Outcomes:
         # With max(), SQLite takes the other columns from the row with the maximum.
         rows = self._ask(
             "SELECT system, fault, max(seconds), label, seed FROM outage o JOIN configuration c ON c.id = o.configuration"
-            " WHERE campaign = ? AND mutant IS NULL GROUP BY 1, 2 ORDER BY 1, 3 DESC, 2",
+            " WHERE campaign = ? AND planted_bug IS NULL GROUP BY 1, 2 ORDER BY 1, 3 DESC, 2",
             campaign.id,
         )
         return [LongestOutage(*row) for row in rows]
@@ -441,7 +441,7 @@ class Outcomes:
         one. Leaves out jobs with a planted bug."""
         rows = self._ask(
             "SELECT system, agreed, max(seconds), label, seed FROM convergence t JOIN configuration c ON c.id = t.configuration"
-            " WHERE campaign = ? AND mutant IS NULL GROUP BY 1, 2 ORDER BY 1, 2",
+            " WHERE campaign = ? AND planted_bug IS NULL GROUP BY 1, 2 ORDER BY 1, 2",
             campaign.id,
         )
         return [LongestConvergence(*row)._replace(agreed=bool(row[1])) for row in rows]
@@ -470,7 +470,9 @@ class Outcomes:
         With `most`, returns only the first ones.
         """
         order = " ".join(f"WHEN '{verdict}' THEN {place}" for place, verdict in enumerate(PRECEDENCE))
-        where = f"campaign = ? ORDER BY mutant IS NOT NULL, CASE verdict {order} END, label, seed LIMIT ?"
+        where = (
+            f"campaign = ? ORDER BY planted_bug IS NOT NULL, CASE verdict {order} END, label, seed LIMIT ?"
+        )
         return self.select(where, campaign.id, most)
 
     # Bugs
@@ -480,7 +482,7 @@ class Outcomes:
         found = self._ask(
             "SELECT fingerprint, configuration, seed, message, folder, bug"
             " FROM finding f JOIN job USING (campaign, configuration, seed)"
-            " WHERE f.campaign = ? AND (mutant IS NULL OR verdict = 'harness-error')"
+            " WHERE f.campaign = ? AND (planted_bug IS NULL OR verdict = 'harness-error')"
             " AND NOT (cause IS NOT NULL AND system IN (SELECT u.system FROM untested u WHERE u.campaign = f.campaign))"
             " ORDER BY 1, 2, 3",
             campaign.id,
@@ -489,7 +491,7 @@ class Outcomes:
 
     def find_unknown_jobs(self, campaign: Campaign) -> set[tuple[int, int]]:
         """Returns the configurations and seeds of the jobs without a verdict. Leaves out planted bugs."""
-        where = "campaign = ? AND verdict = 'unknown' AND mutant IS NULL"
+        where = "campaign = ? AND verdict = 'unknown' AND planted_bug IS NULL"
         return set(self._ask(f"SELECT configuration, seed FROM job WHERE {where}", campaign.id))
 
     def explain_open_jobs(self, campaign: Campaign) -> dict[str, str]:
@@ -505,12 +507,12 @@ class Outcomes:
             " closed AS (SELECT configuration, seed FROM missed LEFT JOIN proof USING (campaign, configuration, obligation)"
             "   GROUP BY 1, 2 HAVING min(coalesce(jobs, 0) >= times))"
             " SELECT label, message, min(seed), count(*) FROM job WHERE campaign = ? AND verdict = 'unknown'"
-            " AND mutant IS NULL AND (configuration, seed) NOT IN closed GROUP BY 1",
+            " AND planted_bug IS NULL AND (configuration, seed) NOT IN closed GROUP BY 1",
             *(campaign.id, campaign.id),
         )
         hidden = self._ask(
             "SELECT label, obligation, min(seed) FROM gap JOIN job USING (campaign, configuration, seed)"
-            " WHERE campaign = ? AND verdict = 'invalid' AND mutant IS NULL AND (campaign, configuration, obligation)"
+            " WHERE campaign = ? AND verdict = 'invalid' AND planted_bug IS NULL AND (campaign, configuration, obligation)"
             " NOT IN (SELECT campaign, configuration, obligation FROM proof) GROUP BY 1",
             campaign.id,
         )
@@ -523,16 +525,16 @@ class Outcomes:
 
     def find_simulated_jobs(self, campaign: Campaign) -> set[tuple[int, int]]:
         """Returns the configurations and seeds of the jobs that the simulator judged. Leaves out planted bugs."""
-        where = "campaign = ? AND world = 'sim' AND verdict != 'harness-error' AND mutant IS NULL"
+        where = "campaign = ? AND world = 'sim' AND verdict != 'harness-error' AND planted_bug IS NULL"
         return set(self._ask(f"SELECT configuration, seed FROM job WHERE {where}", campaign.id))
 
     def find_missed_jobs(self, campaign: Campaign) -> list[Finding]:
         """Returns all jobs of the planted bugs that the campaign did not find."""
         found = self._ask(
-            "WITH planted AS (SELECT * FROM job WHERE campaign = ? AND mutant IS NOT NULL)"
-            f" SELECT '{MISSED}' || mutant, configuration, seed,"
-            " 'Planted bug missed: no job found ' || mutant || ', so real bugs may stay hidden too', NULL, NULL"
-            " FROM planted WHERE mutant NOT IN (SELECT mutant FROM planted WHERE verdict IN ('invalid', 'harness-error'))",
+            "WITH planted AS (SELECT * FROM job WHERE campaign = ? AND planted_bug IS NOT NULL)"
+            f" SELECT '{MISSED}' || planted_bug, configuration, seed,"
+            " 'Planted bug missed: no job found ' || planted_bug || ', so real bugs may stay hidden too', NULL, NULL"
+            " FROM planted WHERE planted_bug NOT IN (SELECT planted_bug FROM planted WHERE verdict IN ('invalid', 'harness-error'))",
             campaign.id,
         )
         return [Finding(*row) for row in found]

@@ -43,7 +43,7 @@ def xml(s: Summary) -> str:
     """
     counts: dict[tuple[str, str], list[Count]] = defaultdict(list)
     for counted in s.counts:
-        if counted.mutant is None:
+        if counted.planted_bug is None:
             counts[counted.system, counted.label].append(counted)
     cases = [_bug(entry) for entry in s.entries if not entry.bug.id.startswith(MISSED)]
     cases += [_configuration(each) for each in counts.values()]

@@ -56,7 +56,7 @@ def write(folder: Path, s: Summary, outcomes: Outcomes, progress: str = "") -> N
     `progress` describes a campaign that is still running. If it is given, browsers reload the page automatically.
     """
     campaigns = [campaign for campaign in outcomes.campaigns(CAMPAIGNS_MAX) if campaign.id <= s.campaign.id]
-    tallies = {n.id: total(c for c in outcomes.counts(n) if c.mutant is None) for n in campaigns}
+    tallies = {n.id: total(c for c in outcomes.counts(n) if c.planted_bug is None) for n in campaigns}
     page = lists.page(
         f"{s.name}, campaign {s.campaign.id}",
         el("h1", message.state(s)),
@@ -228,7 +228,7 @@ def _words(counts: Counts) -> str:
 def _render_planted_bugs(s: Summary) -> list[Markup]:
     """Says for each planted bug in how many jobs it was found, and links to these jobs."""
     return [
-        _to_jobs(f"{bug} ({counts.get(Valid.INVALID, 0)} of {sum(counts.values())})", f"mutant:{bug}")
+        _to_jobs(f"{bug} ({counts.get(Valid.INVALID, 0)} of {sum(counts.values())})", f"planted_bug:{bug}")
         for bug, counts in s.planted.items()
     ]
 
@@ -459,7 +459,7 @@ def _jobs(outcomes: Outcomes, s: Summary) -> lists.List:
 
 def _job(row: Row, command: str) -> dict[str, Any]:
     verdict = str(row.verdict)
-    if row.mutant is not None and row.verdict is not Valid.HARNESS_ERROR:
+    if row.planted_bug is not None and row.verdict is not Valid.HARNESS_ERROR:
         verdict = "found" if row.verdict is Valid.INVALID else "not-found"
     about = {
         "id": f"{row.label} seed {row.seed}",
@@ -471,7 +471,7 @@ def _job(row: Row, command: str) -> dict[str, Any]:
         "seconds": round(row.seconds, 2),
         "system": row.system,
         "world": row.world,
-        "mutant": row.mutant,
+        "planted_bug": row.planted_bug,
         "bug": row.bugs,
         "again": row.again,
         "attempts": row.attempts if row.attempts > 1 else None,

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from sunder.harness.campaign.outcomes.upgrades import UPGRADES
+from sunder.harness.campaign.outcomes.upgrades import EARLIER_VERSIONS, upgrade
 from sunder.harness.common.errors import UsageError
 from sunder.history.limits import describe_other_version
 
@@ -28,7 +28,7 @@ CREATE TABLE configuration (
     digest TEXT NOT NULL,
     label TEXT NOT NULL,
     world TEXT NOT NULL,
-    mutant TEXT,
+    planted_bug TEXT,
     settings TEXT NOT NULL,
     system TEXT NOT NULL,
     UNIQUE (digest, settings)
@@ -148,15 +148,14 @@ def prepare(connection: sqlite3.Connection, path: object) -> None:
     if connection.execute("PRAGMA user_version").fetchone() == (0,):
         connection.executescript(SCHEMA)
     (version,) = connection.execute("PRAGMA user_version").fetchone()
-    if version not in (*UPGRADES, VERSION):
+    if version not in (*EARLIER_VERSIONS, VERSION):
         raise UsageError(f"{path}: {describe_other_version(version, VERSION)}, or move the file away")
     if connection.execute("SELECT 1 FROM sqlite_master WHERE type IN ('view', 'trigger')").fetchone():
         raise UsageError(
             f"{path} is not a campaign's database, because it has views or triggers: move it away"
         )
     if version != VERSION:
-        steps = "".join(UPGRADES[each] for each in range(version, VERSION))
-        connection.executescript(f"BEGIN IMMEDIATE; {steps} PRAGMA user_version = {VERSION}; COMMIT;")
+        upgrade(connection, version, VERSION)
     connection.execute(JOB)
 
 

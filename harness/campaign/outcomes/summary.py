@@ -173,7 +173,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def clean(self) -> Counts:
         """The number of jobs by verdict. Leaves out jobs with a planted bug."""
-        return total(count for count in self.counts if count.mutant is None)
+        return total(count for count in self.counts if count.planted_bug is None)
 
     @property
     def repeated(self) -> int:
@@ -183,17 +183,17 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def systems(self) -> dict[str, Counts]:
         """The number of jobs by system and verdict. Leaves out jobs with a planted bug."""
-        names = {*(c.system for c in self.counts if c.mutant is None), *self.untested}
+        names = {*(c.system for c in self.counts if c.planted_bug is None), *self.untested}
         return {
-            name: total(c for c in self.counts if c.mutant is None and c.system == name)
+            name: total(c for c in self.counts if c.planted_bug is None and c.system == name)
             for name in sorted(names)
         }
 
     @property
     def planted(self) -> dict[str, Counts]:
         """The number of jobs by planted bug and verdict."""
-        names = sorted({c.mutant for c in self.counts if c.mutant is not None})
-        return {name: total(c for c in self.counts if c.mutant == name) for name in names}
+        names = sorted({c.planted_bug for c in self.counts if c.planted_bug is not None})
+        return {name: total(c for c in self.counts if c.planted_bug == name) for name in names}
 
     @property
     def changed(self) -> bool:
@@ -225,7 +225,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         """A campaign must test each configuration, reach each fault, and find each planted bug."""
         judged = Counter(dict.fromkeys(self.not_run, 0))
         for each in self.counts:
-            if each.mutant is None:
+            if each.planted_bug is None:
                 judged[each.label] += each.jobs * (each.verdict in (Valid.VALID, Valid.INVALID))
         for label, jobs in judged.items():
             name, reason = f"{CAMPAIGN}:{label}", self.undecided.get(label)

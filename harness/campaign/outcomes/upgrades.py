@@ -1,5 +1,16 @@
 """Brings the database of a campaign from an earlier version to the current one."""
 
+import sqlite3
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from sunder.harness.campaign.jobs import Job
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config import configuration
+from sunder.history.old_words import translate_settings
+
 _ADD_TALLIES = """
 CREATE TABLE tally (
     night INTEGER NOT NULL REFERENCES night(id),
@@ -43,5 +54,34 @@ _RENAME_NIGHT = "ALTER TABLE night RENAME TO campaign;" + "".join(
     f"ALTER TABLE {table} RENAME COLUMN night TO campaign;" for table in _TABLES_WITH_NIGHT
 )
 
-UPGRADES = {7: _ADD_TALLIES, 8: _ADD_OBLIGATIONS, 9: _RENAME_NIGHT}
+_RENAME_MUTANT = "ALTER TABLE configuration RENAME COLUMN mutant TO planted_bug;"
+
+_SCRIPTS = {7: _ADD_TALLIES, 8: _ADD_OBLIGATIONS, 9: _RENAME_NIGHT + _RENAME_MUTANT}
 """For each earlier version, the script that leads to the next one."""
+
+EARLIER_VERSIONS = tuple(_SCRIPTS)
+
+
+def upgrade(connection: sqlite3.Connection, version: int, current: int) -> None:
+    """Upgrades a database from one of the EARLIER_VERSIONS, in one transaction."""
+    with connection:
+        connection.executescript(
+            "BEGIN IMMEDIATE;" + "".join(_SCRIPTS[each] for each in range(version, current))
+        )
+        _translate_configurations(connection)
+        connection.execute(f"PRAGMA user_version = {current}")
+
+
+def _translate_configurations(connection: sqlite3.Connection) -> None:
+    """Translates the settings of each configuration. Its digest and its label follow from them, and so change too."""
+    for number, text in connection.execute("SELECT id, settings FROM configuration").fetchall():
+        saved = msgspec.json.decode(text, type=dict[str, Any])
+        if (settings := translate_settings(saved)) == saved:
+            continue
+        # If these settings are no longer possible, no new job has them either.
+        with suppress(UsageError):
+            job = Job(configuration.settings_of(configuration.read(settings, "the campaign's database")))
+            connection.execute(
+                "UPDATE configuration SET digest = ?, label = ?, settings = ? WHERE id = ?",
+                (job.digest, job.label, msgspec.json.encode(settings).decode(), number),
+            )

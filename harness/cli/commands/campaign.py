@@ -237,7 +237,9 @@ def run_campaign(
         if running.broken_off:
             screen.note(f"{running.broken_off}, then continue with `{resuming}`")
             lost = running.unsaved
-            last = [exits.OF[lost.verdict]] if lost is not None and lost.job.settings.mutant is None else []
+            last = (
+                [exits.OF[lost.verdict]] if lost is not None and lost.job.settings.planted_bug is None else []
+            )
             return exits.worst([code, exits.HARNESS_ERROR, *last])
         if running.left and not plan.shares:  # otherwise, the budget is meant to end the campaign
             screen.note(f"the budget is spent; {running.left} jobs were not run: continue with `{resuming}`")
@@ -358,7 +360,7 @@ def follow(running: campaigns.RunningCampaign) -> bool:
         with screen.line() as show:
             for done in running.results(look=look):
                 if (
-                    done.job.settings.mutant in (None, running.plan.planted)
+                    done.job.settings.planted_bug in (None, running.plan.planted)
                     and done.verdict is not Valid.VALID
                 ):
                     message = done.result.message.removeprefix(f"{done.verdict}: ")

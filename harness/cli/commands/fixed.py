@@ -25,7 +25,7 @@ from sunder.harness.config import loading, plugins
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.failure_names import find_worst
 from sunder.harness.planted_bugs import apply
-from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.reproduce import attempts, inputs, series
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Build
 from sunder.harness.reproduce.confidence import LOOKS
@@ -234,9 +234,11 @@ class Builds:
 
     def find_original(self, *, is_replaced: bool) -> Series:
         """Returns the series of the build that had the failure. `is_replaced` says that the current files have the fix."""
-        if mutant := self.source.settings.mutant:
-            planted = self.stack.enter_context(apply.copy_with_bug(MUTANTS[mutant]))
-            return self._open_here(f"with {mutant}", Build(own=self.own, variables=planted.environment({})))
+        if planted_bug := self.source.settings.planted_bug:
+            planted = self.stack.enter_context(apply.copy_with_bug(PLANTED_BUGS[planted_bug]))
+            return self._open_here(
+                f"with {planted_bug}", Build(own=self.own, variables=planted.environment({}))
+            )
         if not is_replaced:
             return self.open(None)
         if saved := series.find_baseline(self.run, series.make_stamp(self.run, self.own.get("world", ""))):

@@ -85,8 +85,8 @@ def replay(
         return exits.VALID
     settings = inputs.settings_in(source, world or source.settings.world, own)
     source = inputs.retune(source, own)
-    if settings.mutant is not None and apply.current() is None:
-        return running.repeat_with_mutant(settings.mutant)
+    if settings.planted_bug is not None and apply.current() is None:
+        return running.repeat_with_bug(settings.planted_bug)
     if core is not None:
         for command in cores.dump(source, settings, core):
             screen.out(command)

@@ -43,7 +43,7 @@ from sunder.harness.results.running import Interrupted, run_in_folder
 from sunder.harness.results.wording import count
 
 GROUPS = {
-    "What to test": "system options client plugin_names workload checkers waive fail_fast vary preset mutant",
+    "What to test": "system options client plugin_names workload checkers waive fail_fast vary preset planted_bug",
     "Faults": "nemesis rounds nemesis_interval faults dense points creeping_rot unrestricted",
     "Limits": "outage_max convergence_max memory_max disk_max files_max latency_max alarm_lines known_lines known_errors",
     "Clients": "time recovery_time rate concurrency keys hold preload",
@@ -89,7 +89,9 @@ SLOW = (
 
 
 @click.command(
-    cls=Run, add_help_option=False, brief="nemesis time seed world workload nodes system options mutant names"
+    cls=Run,
+    add_help_option=False,
+    brief="nemesis time seed world workload nodes system options planted_bug names",
 )
 @with_plugins
 @option(
@@ -144,21 +146,21 @@ def run(
     if names:
         return show_names()
     settings = configuration.resolve(flags, os.environ, file, file_name=str(config))
-    if settings.mutant is not None and apply.current() is None:
-        return repeat_with_mutant(settings.mutant)
+    if settings.planted_bug is not None and apply.current() is None:
+        return repeat_with_bug(settings.planted_bug)
     settings = draw_settings(settings)
     return show_plan(settings) if dry_run else execute(settings, as_json=as_json)
 
 
-def repeat_with_mutant(mutant: str) -> int:
+def repeat_with_bug(planted_bug: str) -> int:
     """Runs the current command line again in a new process whose store has this planted bug.
 
     Raises UsageError if the bug cannot be planted.
     """
-    from sunder.harness.planted_bugs.catalog import MUTANTS
+    from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 
-    configuration.must_exist("mutant", mutant)
-    with apply.copy_with_bug(MUTANTS[mutant]) as variant:
+    configuration.must_exist("planted_bug", planted_bug)
+    with apply.copy_with_bug(PLANTED_BUGS[planted_bug]) as variant:
         return wait_for(apply.command(*arguments()), variant.environment(os.environ))
 
 
@@ -199,7 +201,7 @@ def execute(settings: Settings, *, as_json: bool) -> int:
 
 def announce(settings: Settings) -> None:
     """Prints the main settings of a run before it starts."""
-    mutant = f", with the planted bug {settings.mutant}" if settings.mutant else ""
+    planted = f", with the planted bug {settings.planted_bug}" if settings.planted_bug else ""
     faults = ", ".join(settings.nemesis) or "none"
     test = make_test(settings)
     nodes = count(len(test.nodes) - settings.spares, "node")
@@ -207,7 +209,7 @@ def announce(settings: Settings) -> None:
     of = " of the built-in store" if settings.system == BUILT_IN else f" of {settings.system}"
     screen.prose(
         f"{settings.title}: workload {settings.workload}; faults: {faults}; {nodes}{spare}{of}; "
-        f"{settings.time_seconds:g} s in {settings.world}{mutant}; seed {settings.seed}",
+        f"{settings.time_seconds:g} s in {settings.world}{planted}; seed {settings.seed}",
         sys.stderr,
     )
     if chosen := test.world.describe_nodes(test.database):
@@ -295,7 +297,7 @@ def print_result(recording: Recording, result: Result, *, as_json: bool) -> None
     report = folder / run_files.REPORT
     addresses: dict[str, str] = recording.environment.get("addresses") or {}
     if as_json:
-        more = {"report": str(report), "command": recording.command, "mutant": settings.mutant}
+        more = {"report": str(report), "command": recording.command, "planted_bug": settings.planted_bug}
         screen.json(output.project(result, output.RUN, addresses=addresses, **more))
         return
     print_verdict(result)
@@ -322,9 +324,9 @@ def print_result(recording: Recording, result: Result, *, as_json: bool) -> None
             screen.prose(f"usage    {growth}")
         if verdict.checker in ("properties", "logs") and (never := verdict.evidence.get("never")):
             screen.out(f"never    {'; '.join(never)}")
-    if settings.mutant is not None:
+    if settings.planted_bug is not None:
         caught = "was found" if result.verdict is Valid.INVALID else "was not found by this run"
-        screen.out(f"mutant   the planted bug {settings.mutant} {caught}")
+        screen.out(f"planted  the bug {settings.planted_bug} {caught}")
     for node, address in addresses.items():
         screen.out(f"running  {node}  {address}")
     if addresses:
@@ -374,7 +376,7 @@ def show_plan(settings: Settings) -> int:
 def show_names() -> int:
     """Prints the names that options such as --workload accept, each with a description."""
     for kind in [kind for kind in configuration.REGISTRIES if kind != "world"]:
-        screen.out(screen.paint(f"{kind}s" if kind != "nemesis" else "nemeses", "bold"))
+        screen.out(screen.paint("nemeses" if kind == "nemesis" else f"{kind.replace('_', ' ')}s", "bold"))
         for name, description in list_descriptions(kind).items():
             screen.out(f"    {name:28} {description}".rstrip())
     return exits.VALID

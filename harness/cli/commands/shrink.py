@@ -69,8 +69,8 @@ def shrink(
         emitting.check_writable(emit)
     source = inputs.read(path, allowed)
     wanted = source.choose_failures(anomaly)
-    if source.settings.mutant is not None and apply.current() is None:
-        return running.repeat_with_mutant(source.settings.mutant)
+    if source.settings.planted_bug is not None and apply.current() is None:
+        return running.repeat_with_bug(source.settings.planted_bug)
     replaying.note_changes(source.environment)
     with allowed.memory() if find_world(world or source.settings.world).simulated else nullcontext():
         settings, shrunk = smallest.shrink(source, own, wanted, budget_seconds, world)
@@ -140,7 +140,7 @@ def conclude(
     else:
         for word, command in next_steps.test_commands(test):
             screen.out(f"{word:<8} {command}")
-        if settings.mutant is not None:
+        if settings.planted_bug is not None:
             screen.note("this test passes, because the bug was planted only in a copy of the store")
     return exits.INTERRUPTED if shrunk.interrupted else exits.VALID
 

@@ -160,7 +160,7 @@ def _name_subject(header: Header, environment: Mapping[str, Any]) -> str:
     release = re.sub(r"^\d+:|^sha256:.*", "", release)  # Debian's epoch, or the digest of an image
     name = release if release.startswith(header.system) else f"{header.system} {release}".strip()
     world = find_world(header.world)
-    notes = ["planted bug"] * bool(header.config.get("mutant"))
+    notes = ["planted bug"] * bool(header.config.get("planted_bug"))
     notes += ["simulated time"] * (world.simulated or world.simulates_time)
     return ", ".join([cut(name, SUBJECT_MAX), *notes]) if environment else ""
 
@@ -190,7 +190,7 @@ def _summary(result: Result, run: RunData, environment: Mapping[str, Any], steps
         "tested": coverage.in_words(run.history, result.obligations, result.checks),
         "controls": coverage.describe_controls(run.history),
         "down": costs.in_words(cost) if (cost := costs.read_costs(result.checks)) else None,
-        "planted bug": header.config.get("mutant"),
+        "planted bug": header.config.get("planted_bug"),
     }
     return titled_section(
         "Summary",
@@ -331,9 +331,9 @@ def _notices(result: Result, run: RunData, environment: Mapping[str, Any]) -> li
             "This run was interrupted. The report covers what was recorded until then. There was no recovery time, and there "
             "were no final reads."
         )
-    mutant = run.history.header.config.get("mutant")
-    if mutant and result.verdict is not Valid.INVALID:
-        said.append(f"The store has a planted bug ({mutant}), but this run did not find it.")
+    planted_bug = run.history.header.config.get("planted_bug")
+    if planted_bug and result.verdict is not Valid.INVALID:
+        said.append(f"The store has a planted bug ({planted_bug}), but this run did not find it.")
     if run.history.torn:
         said.append(f"The last line of the history is incomplete: {run.history.torn}")
     if run.malformed:

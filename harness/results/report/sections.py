@@ -417,7 +417,7 @@ def _render_yaml(value: Mapping[str, Any]) -> Markup:
     return el("pre", cut(written, TEXT_MAX), class_="block")
 
 
-OF_THE_STORE = ("spares", "creeping_rot", "unrestricted", "mutant")
+OF_THE_STORE = ("spares", "creeping_rot", "unrestricted", "planted_bug")
 
 
 def setup(header: Header, environment: Mapping[str, Any]) -> Markup:

@@ -39,7 +39,7 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Result
-from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.reproduce import on_nodes
 from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import run_folder
@@ -133,14 +133,16 @@ def test_standard_stands_for_all_standard_presets() -> None:
     assert [c.preset for c in p.configurations] == list(PRESETS)
 
 
-def test_a_mutant_alone_selects_the_preset_that_exposes_it() -> None:
-    configurations = plan(mutants="all", seeds=1).configurations
-    assert {c.mutant: c.preset for c in configurations} == {m.name: m.preset for m in MUTANTS.values()}
+def test_a_planted_bug_alone_selects_the_preset_that_exposes_it() -> None:
+    configurations = plan(planted_bugs="all", seeds=1).configurations
+    assert {c.planted_bug: c.preset for c in configurations} == {
+        m.name: m.preset for m in PLANTED_BUGS.values()
+    }
 
 
-def test_the_mutant_none_stands_for_the_unchanged_store() -> None:
-    configurations = plan(mutants=["none", "no-dots"], presets="quiet", seeds=1).configurations
-    assert [c.mutant for c in configurations] == [None, "no-dots"]
+def test_the_planted_bug_none_stands_for_the_unchanged_store() -> None:
+    configurations = plan(planted_bugs=["none", "no-dots"], presets="quiet", seeds=1).configurations
+    assert [c.planted_bug for c in configurations] == [None, "no-dots"]
 
 
 def test_a_short_budget_covers_every_configuration() -> None:
@@ -158,8 +160,8 @@ def test_a_short_budget_covers_every_configuration() -> None:
         ({"workloads": ["kart"]}, "did you mean 'cart'?"),
         ({"presets": ["quiet", "strictt"]}, "did you mean 'strict'?"),
         ({"presets": "standart"}, "did you mean 'standard'?"),
-        ({"mutants": "al"}, "did you mean 'all'?"),
-        ({"mutants": ["no-dot"]}, "did you mean 'no-dots'?"),
+        ({"planted_bugs": "al"}, "did you mean 'all'?"),
+        ({"planted_bugs": ["no-dot"]}, "did you mean 'no-dots'?"),
         ({"settings": [{"worklod": 1}]}, "did you mean 'workload'?"),
         ({"settings": ["w=1"]}, "settings[0]: expected keys and values, got text"),
         ({"settings": [{"seed": 1}]}, "seed cannot be set for a configuration"),
@@ -315,12 +317,12 @@ def test_a_missing_campaign_file_gets_a_suggestion(alone: Path) -> None:
 
 @pytest.mark.slow
 def test_latest_points_to_a_failure_without_a_planted_bug() -> None:
-    p = plan(mutants=["none", "no-dots"], presets="quiet", seeds=[7, 8])
+    p = plan(planted_bugs=["none", "no-dots"], presets="quiet", seeds=[7, 8])
     run_campaign(p)
-    found = {run_folder.read_run(path).settings.mutant for path in (p.folder / "quiet").iterdir()}
+    found = {run_folder.read_run(path).settings.planted_bug for path in (p.folder / "quiet").iterdir()}
     assert found == {None, "no-dots"}
-    assert run_folder.read_run((p.folder / "latest").resolve()).settings.mutant is None
-    green = plan(mutants=["no-dots"], presets="quiet", seeds=[7], name="green")
+    assert run_folder.read_run((p.folder / "latest").resolve()).settings.planted_bug is None
+    green = plan(planted_bugs=["no-dots"], presets="quiet", seeds=[7], name="green")
     run_campaign(green)
     assert not (green.folder / "latest").exists()
 
@@ -383,10 +385,10 @@ def test_a_file_that_lists_nothing_runs_nothing(content: dict[str, Any]) -> None
 
 
 def test_an_outdated_planted_bug_affects_only_its_own_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
-    bug = MUTANTS["no-dots"]
+    bug = PLANTED_BUGS["no-dots"]
     patch = msgspec.structs.replace(bug.patches[0], old="what the store says no more")
-    monkeypatch.setitem(MUTANTS, "no-dots", msgspec.structs.replace(bug, patches=(patch,)))
-    p = plan(parts=[{"mutants": ["no-dots"], "seeds": 9}, {"seeds": 3}])
+    monkeypatch.setitem(PLANTED_BUGS, "no-dots", msgspec.structs.replace(bug, patches=(patch,)))
+    p = plan(parts=[{"planted_bugs": ["no-dots"], "seeds": 9}, {"seeds": 3}])
     assert len(run_campaign(p)) == 12
     whole = whole_summary(p)
     assert (whole.clean[Valid.VALID], whole.exit_code) == (3, 255)
@@ -542,7 +544,7 @@ def test_a_planted_bug_that_was_found_does_not_fail_the_campaign(
 ) -> None:
     with closing(Outcomes(tmp_path / "campaign.sqlite")) as outcomes:
         begun = outcomes.begin("2024-01-01", None, len(seen) + left)
-        for job, verdict in zip(jobs(*range(len(seen)), mutant="no-dots"), seen, strict=True):
+        for job, verdict in zip(jobs(*range(len(seen)), planted_bug="no-dots"), seen, strict=True):
             record(outcomes, begun, job, verdict)
         grouping.group_alike(outcomes, begun, complete=left == 0)
         whole = summary.summarise(tmp_path, outcomes, begun, left=left)
@@ -560,7 +562,7 @@ def test_the_headline_and_junit_count_the_jobs_that_ran(tmp_path: Path) -> None:
         for job in jobs(1, 2, 3):
             record(outcomes, begun, job, Valid.VALID)
         planted = (Valid.INVALID, Valid.INVALID, Valid.VALID, Valid.UNKNOWN)
-        for job, verdict in zip(jobs(1, 2, 3, 4, mutant="no-dots"), planted, strict=True):
+        for job, verdict in zip(jobs(1, 2, 3, 4, planted_bug="no-dots"), planted, strict=True):
             record(outcomes, begun, job, verdict)
         whole = summary.summarise(tmp_path, outcomes, begun)
         suite = ElementTree.fromstring(junit.xml(whole))[0]
@@ -581,7 +583,7 @@ def test_a_campaign_that_reached_its_time_limit_does_not_pass() -> None:
 
 
 def test_a_mistake_is_reported_with_the_name_of_the_campaign_file(alone: Path) -> None:
-    (alone / "campaign.yaml").write_text("mutants: al")
+    (alone / "campaign.yaml").write_text("planted_bugs: al")
     assert "campaign.yaml" in refused(["campaign", "campaign.yaml", "--dry-run"])
 
 

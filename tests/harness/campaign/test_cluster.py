@@ -28,7 +28,7 @@ from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.worker import Request
 from sunder.harness.config.configuration import resolve
 from sunder.harness.planted_bugs import apply
-from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.reproduce import attempts
 from sunder.harness.results import environment
 
@@ -107,7 +107,7 @@ def test_a_worker_continues_after_a_job_crashed_its_process() -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("processes")
 def test_a_batch_can_run_another_version_of_the_code(tmp_path: Path) -> None:
-    variant = apply.apply(MUTANTS["no-dots"], tmp_path / "copy")
+    variant = apply.apply(PLANTED_BUGS["no-dots"], tmp_path / "copy")
     requests = batch.pack([Request(settings=resolve({"preset": "quiet", "seed": 1}))])
     found: list[Valid] = []
     for code in (batch.pack_folders(variant.environment({})), b""):
@@ -264,7 +264,7 @@ def test_the_simulator_gives_the_same_results_on_other_machines(
 ) -> None:
     monkeypatch.setattr(scheduler, "EXECUTE", RUNNER)
     plan = config.plan(
-        {"mutants": ["none", "hint-pop-first"], "defaults": {"time": "2s"}, "seeds": 3, "again": 0.5},
+        {"planted_bugs": ["none", "hint-pop-first"], "defaults": {"time": "2s"}, "seeds": 3, "again": 0.5},
         name="campaign",
         source="campaign.yaml",
     )

@@ -203,7 +203,7 @@ def without_etcd(
 
 def test_a_missed_planted_bug_counts_even_if_a_system_could_not_run(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool, "run_jobs", partial(without_etcd, Counter(), "NoEngine: No engine."))
-    assert "Planted bug missed" in campaign(f"{MIXED}  - {{mutants: no-dots, seeds: 2}}", code=1).out
+    assert "Planted bug missed" in campaign(f"{MIXED}  - {{planted_bugs: no-dots, seeds: 2}}", code=1).out
 
 
 @pytest.mark.parametrize("problem", ["NoEngine: No Docker engine answers.", "NoImage: It cannot be built."])
@@ -483,10 +483,10 @@ def nightly(seeds: int) -> Plan:
 def test_the_nightly_file_has_every_part(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SUNDER_REQUIRE_DOCKER", "1")
     p = config.read(NIGHTLY)
-    clean = {job.settings.preset for job in nightly(1).jobs().values() if job.settings.mutant is None}
+    clean = {job.settings.preset for job in nightly(1).jobs().values() if job.settings.planted_bug is None}
     assert clean >= set(PRESETS)
     assert all(min(part.seeds) < 0 for part in p.parts)
-    assert any(one.mutant for one in p.configurations)
+    assert any(one.planted_bug for one in p.configurations)
     assert [part.optional for part in p.parts if any(one.world != "sim" for one in part.configurations)] == [
         True
     ]
@@ -511,7 +511,8 @@ def test_a_short_campaign_with_the_nightly_file_is_valid(monkeypatch: pytest.Mon
     wrong: list[Job] = [
         r.job
         for r in found
-        if r.verdict is Valid.HARNESS_ERROR or (r.verdict is Valid.INVALID and r.job.settings.mutant is None)
+        if r.verdict is Valid.HARNESS_ERROR
+        or (r.verdict is Valid.INVALID and r.job.settings.planted_bug is None)
     ]
     assert wrong == []
     assert len(found) == len(tiny.configurations)

@@ -14,7 +14,7 @@ from commands import python
 from dask_machines import machines
 
 from sunder.harness.planted_bugs import apply
-from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 
 
 class Checkout:
@@ -41,11 +41,11 @@ class Checkout:
         self.git("commit", "--quiet", "--message", subject)
         return self.git("rev-parse", "--short", "HEAD")
 
-    def plant(self, mutant: str) -> str:
+    def plant(self, planted_bug: str) -> str:
         """Commits a planted bug."""
-        for file, text in apply.patch_sources(MUTANTS[mutant], self.folder).items():
+        for file, text in apply.patch_sources(PLANTED_BUGS[planted_bug], self.folder).items():
             (self.folder / file).write_text(text)
-        return self.commit(f"Break the store with {mutant}")
+        return self.commit(f"Break the store with {planted_bug}")
 
     def change_timing(self) -> str:
         """Commits a harmless change that shifts the course of every seed."""
@@ -63,7 +63,7 @@ class Checkout:
 def test_a_campaign_names_the_commits_that_broke_the_store_and_no_others(
     tmp_path: Path, bugs: tuple[str, str]
 ) -> None:
-    one, two = (MUTANTS[name] for name in bugs)
+    one, two = (PLANTED_BUGS[name] for name in bugs)
     checkout = Checkout(tmp_path / "checkout")
     innocent = checkout.plant(one.name)
     checkout.git("revert", "--no-edit", innocent)

@@ -80,7 +80,7 @@ def test_one_pass_on_real_nodes_closes_no_bug_but_many_do(tmp_path: Path, releas
 
 def stored(jobs: int) -> Count:
     """Returns the stored count of valid jobs from an earlier part of the campaign."""
-    return Count(system="dynamo", label="", mutant=None, verdict=Valid.VALID, jobs=jobs, seconds=1.0)
+    return Count(system="dynamo", label="", planted_bug=None, verdict=Valid.VALID, jobs=jobs, seconds=1.0)
 
 
 def test_the_progress_line_has_the_count_the_rate_and_running_jobs() -> None:

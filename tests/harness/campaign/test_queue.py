@@ -36,9 +36,9 @@ def order(queue: Queue) -> list[tuple[str, int]]:
     hosted: set[str | None] = set()
     while (taken := queue.take(hosted)) is not None:
         s = taken[0].settings
-        hosted = {s.mutant}
+        hosted = {s.planted_bug}
         assert s.seed is not None
-        found.append((s.mutant or f"{s.workload} {s.world}", s.seed))
+        found.append((s.planted_bug or f"{s.workload} {s.world}", s.seed))
     return found
 
 
@@ -66,7 +66,7 @@ def test_all_parts_progress_at_the_same_pace() -> None:
 
 
 def test_planted_bugs_take_turns_in_rounds_of_seeds() -> None:
-    jobs = planned(mutants=["none", "no-dots"], presets="quiet", seeds=32)
+    jobs = planned(planted_bugs=["none", "no-dots"], presets="quiet", seeds=32)
     variants = [name for name, _ in order(Queue(jobs))]
     first_half = variants[:32]
     assert [first_half.count(name) for name in dict.fromkeys(first_half)] == [16, 16]
@@ -76,13 +76,13 @@ def test_planted_bugs_take_turns_in_rounds_of_seeds() -> None:
 @pytest.mark.parametrize(
     ("parts", "ran"),
     [
-        ([{"presets": "standard", "seeds": 2}, {"mutants": ["no-dots", "w-one-short"], "seeds": 2}], 10),
+        ([{"presets": "standard", "seeds": 2}, {"planted_bugs": ["no-dots", "w-one-short"], "seeds": 2}], 10),
         (
-            [{"presets": "standard", "seeds": 500}, {"mutants": ["no-dots", "w-one-short"], "seeds": 8}],
+            [{"presets": "standard", "seeds": 500}, {"planted_bugs": ["no-dots", "w-one-short"], "seeds": 8}],
             10,
         ),
-        ([{"workloads": ["cart", "set"], "seeds": 40}, {"mutants": ["no-dots"], "seeds": 1}], 5),
-        ([{"mutants": "all", "seeds": 3}, {"workloads": ["cart"], "seeds": 450}], 450),
+        ([{"workloads": ["cart", "set"], "seeds": 40}, {"planted_bugs": ["no-dots"], "seeds": 1}], 5),
+        ([{"planted_bugs": "all", "seeds": 3}, {"workloads": ["cart"], "seeds": 450}], 450),
     ],
 )
 def test_a_campaign_that_ends_early_has_run_every_planted_bug_and_ordinary_jobs(
@@ -90,16 +90,16 @@ def test_a_campaign_that_ends_early_has_run_every_planted_bug_and_ordinary_jobs(
 ) -> None:
     jobs = planned(parts=parts)
     first = [name for name, _ in order(Queue(jobs))[:ran]]
-    bugs = {job.settings.mutant for job in jobs} - {None}
+    bugs = {job.settings.planted_bug for job in jobs} - {None}
     assert bugs <= set(first)
     assert sum(name not in bugs for name in first) >= ran // 2
 
 
 def test_many_planted_bugs_do_not_delay_other_systems() -> None:
-    parts = [{"mutants": "all", "seeds": 50}, {"systems": ["txdb", "etcd", "redis"], "seeds": 2}]
+    parts = [{"planted_bugs": "all", "seeds": 50}, {"systems": ["txdb", "etcd", "redis"], "seeds": 2}]
     queue = Queue(planned(parts=parts))
     first = [taken[0] for _ in range(10) if (taken := queue.take(()))]
-    assert Counter(job.settings.system for job in first if not job.settings.mutant) == {
+    assert Counter(job.settings.system for job in first if not job.settings.planted_bug) == {
         "txdb": 2,
         "etcd": 2,
         "redis": 2,

@@ -376,7 +376,7 @@ def test_a_failing_webhook_does_not_change_the_exit_code(monkeypatch: pytest.Mon
 def test_a_campaign_shows_the_longest_outage_after_each_type_of_fault(
     outcomes: Outcomes, tmp_path: Path
 ) -> None:
-    planted = {"mutant": "no-dots", "workload": "cart"}
+    planted = {"planted_bug": "no-dots", "workload": "cart"}
     first = store_campaign(
         outcomes, "aaa", down(1, 2.5), down(2, 4.25), down(3, 1.0), down(4, 60.0, **planted)
     )
@@ -400,7 +400,7 @@ def test_a_campaign_names_what_never_happened(outcomes: Outcomes, tmp_path: Path
         return FinishedJob(job(seed, **flags), Result(verdict=Valid.VALID, message=""), situations=happened)
 
     assert told(outcomes, store_campaign(outcomes, "aaa", good(1))).never == []
-    planted = seeing(3, True, True, mutant="no-dots")
+    planted = seeing(3, True, True, planted_bug="no-dots")
     s = told(
         outcomes, store_campaign(outcomes, "bbb", seeing(1, True, False), seeing(2, False, False), planted)
     )

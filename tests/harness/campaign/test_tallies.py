@@ -38,7 +38,7 @@ def test_the_page_leads_with_bugs_writes_siblings_and_convergence_times(
 
 
 def test_a_bug_of_another_database_cannot_be_planted() -> None:
-    assert "unknown mutant" in refused(["campaign", "campaign.yaml", "--plant", "nothing"])
+    assert "unknown planted bug" in refused(["campaign", "campaign.yaml", "--plant", "nothing"])
 
 
 def test_the_campaign_of_the_store_in_containers_has_its_three_faults() -> None:

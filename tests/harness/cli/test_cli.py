@@ -118,8 +118,8 @@ def test_an_interrupted_run_without_a_verdict_cannot_be_replayed() -> None:
 @pytest.mark.parametrize(
     ("seed", "code", "told"),
     [
-        (1, 0, "mutant   the planted bug no-dots was not found by this run"),
-        (7, 1, "mutant   the planted bug no-dots was found"),
+        (1, 0, "planted  the bug no-dots was not found by this run"),
+        (7, 1, "planted  the bug no-dots was found"),
     ],
 )
 def test_a_run_with_a_planted_bug_always_names_the_bug(
@@ -127,7 +127,7 @@ def test_a_run_with_a_planted_bug_always_names_the_bug(
 ) -> None:
     # Pretends to be the process with the planted bug.
     monkeypatch.setattr(run.apply, "current", lambda: Variant("no-dots", "abc", "."))
-    assert told in printed(["run", "--mutant", "no-dots", "--seed", str(seed)], code).out.splitlines()
+    assert told in printed(["run", "--plant", "no-dots", "--seed", str(seed)], code).out.splitlines()
 
 
 def test_the_addresses_of_nodes_left_running_are_printed() -> None:
@@ -179,8 +179,8 @@ def test_the_settings_of_a_run_are_a_valid_config_file() -> None:
         (["check", "--jsn", "x"], "unknown option '--jsn': did you mean '--json'?"),
         (["--versio"], "unknown option '--versio': did you mean '--version'?"),
         (["run", "--workload", "kart"], "did you mean 'cart'?"),
-        (["run", "--mutant", "no-dot"], "unknown mutant 'no-dot': did you mean 'no-dots'?"),
-        (["run", "--mutant", "quux"], "unknown mutant 'quux': choose one of absent-keys-unchecked, "),
+        (["run", "--plant", "no-dot"], "unknown planted bug 'no-dot': did you mean 'no-dots'?"),
+        (["run", "--plant", "quux"], "unknown planted bug 'quux': choose one of absent-keys-unchecked, "),
         (["xyzzy"], "unknown command 'xyzzy': choose one of "),
         (["run", "--xyzzy", "1"], "unknown option '--xyzzy': see `sunder run --help`"),
         (["run", "--option", "w=4"], "w=4 answers cannot come from n=3"),
@@ -188,7 +188,7 @@ def test_the_settings_of_a_run_are_a_valid_config_file() -> None:
         (["run", "--config", "none.yaml"], "cannot read none.yaml"),
         (["run", "extra"], "unexpected extra argument"),
         (["run", "--nodes"], "requires an argument: see `sunder run --help`"),
-        (["run", "--mutant", "hint"], "did you mean hint-acks-unsynced or hint-confirms-earlier or "),
+        (["run", "--plant", "hint"], "did you mean hint-acks-unsynced or hint-confirms-earlier or "),
         (["check"], "missing argument"),
         (["run", "--mode", "lww"], "unknown option '--mode': write `--option mode=VALUE`"),
         (["check", "--checkers", "lost_write", "x"], "did you mean 'lost_writes'?"),
@@ -366,7 +366,7 @@ def test_warnings_about_coroutines_that_never_started_are_hidden(fake: Any) -> N
     assert seen == []
 
 
-@pytest.mark.parametrize("kind", ["preset", "workload", "nemesis", "checker", "mutant"])
+@pytest.mark.parametrize("kind", ["preset", "workload", "nemesis", "checker", "planted_bug"])
 def test_list_describes_each_name(kind: str) -> None:
     told = run.list_descriptions(kind)
     assert set(told) == set(REGISTRIES[kind])

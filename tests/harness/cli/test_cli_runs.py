@@ -15,7 +15,7 @@ import yaml
 from commands import environment, python
 from saved_runs import schedule_text
 
-RED = ["run", "--mutant", "no-dots", "--preset", "quiet", "--time", "3s", "--seed", "1"]
+RED = ["run", "--plant", "no-dots", "--preset", "quiet", "--time", "3s", "--seed", "1"]
 
 
 @pytest.fixture
@@ -173,7 +173,7 @@ def test_an_interrupted_run_saves_its_history(place: Path, number: signal.Signal
 def test_an_interrupted_run_with_a_planted_bug_cleans_up(place: Path) -> None:
     (place / "tmp").mkdir()
     child = begin(
-        place, "run", "--mutant", "hint-pop-first", "--time", "10m", "--seed", "1", TMPDIR=str(place / "tmp")
+        place, "run", "--plant", "hint-pop-first", "--time", "10m", "--seed", "1", TMPDIR=str(place / "tmp")
     )
     child.send_signal(signal.SIGINT)
     child.communicate(timeout=600)
@@ -214,7 +214,7 @@ def test_dry_run_prints_the_faults_that_the_run_injects(place: Path) -> None:
 @pytest.mark.slow
 def test_a_campaign_in_the_simulator_finds_the_planted_bug_and_passes_the_clean_store(place: Path) -> None:
     (place / "campaign.yaml").write_text(
-        "presets: quiet\nmutants: [none, no-dots]\nseeds: 3\ndefaults: {time: 2s}\nworkers: 2\n"
+        "presets: quiet\nplanted_bugs: [none, no-dots]\nseeds: 3\ndefaults: {time: 2s}\nworkers: 2\n"
     )
     done = sunder(place, "campaign", "campaign.yaml")
     assert done.returncode == 0, done.stdout + done.stderr

@@ -144,7 +144,8 @@ def test_a_crafted_schedule_cannot_use_up_the_machine(
         f"seeds: '{'9' * 5_000} new'",
         f"name: {'x' * 100_000}",
         f"workloads: ['{'x' * 100_000}']",
-        "parts:\n" + "- {presets: standard, mutants: all, workloads: [cart, set, register, sessions]}\n" * 50,
+        "parts:\n"
+        + "- {presets: standard, planted_bugs: all, workloads: [cart, set, register, sessions]}\n" * 50,
         "until: ['\x1b[2J']",
     ],
 )
@@ -218,7 +219,7 @@ def test_a_huge_setting_is_refused_before_anything_starts(key: str, tmp_path: Pa
     [
         {"plugins": [[]]},
         {"plugins": {"a.py": 1}},
-        {"mutant": "no-dots"},
+        {"planted_bug": "no-dots"},
         {"revision": ["\x1b[2J"]},
         [],
     ],

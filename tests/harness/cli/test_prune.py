@@ -61,7 +61,7 @@ def test_runs_that_cannot_be_read_are_kept(runs: Path) -> None:
 
 def test_invalid_runs_are_deleted_only_if_they_had_a_planted_bug(runs: Path) -> None:
     folder = runs / "nightly"
-    planted = [many_runs.one(folder, n, verdict=Valid.INVALID, mutant="no-dots") for n in range(3)]
+    planted = [many_runs.one(folder, n, verdict=Valid.INVALID, planted_bug="no-dots") for n in range(3)]
     real = many_runs.one(folder, 9, verdict=Valid.INVALID)
     assert call(["prune", "--keep", "1", "--yes"]) == 0
     assert [p.exists() for p in planted] == [False, False, True]

@@ -34,7 +34,7 @@ def dead(room: Path) -> Path:
     """The temporary folder of a process that was killed."""
     program = (
         "from sunder.harness.common import scratch; import time\n"
-        "with scratch.folder('mutant') as made: print(made, flush=True); time.sleep(60)"
+        "with scratch.folder('planted-bug') as made: print(made, flush=True); time.sleep(60)"
     )
     with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, text=True) as maker:
         assert maker.stdout is not None
@@ -46,10 +46,10 @@ def dead(room: Path) -> Path:
 
 
 def test_only_folders_of_dead_processes_are_removed(room: Path, dead: Path) -> None:
-    stranger = room / "sunder-mutant-of-somebody"
+    stranger = room / "sunder-planted-bug-of-somebody"
     stranger.mkdir()
     (room / f"{dead.name}x").symlink_to(stranger)
-    with scratch.folder("mutant") as living:
+    with scratch.folder("planted-bug") as living:
         assert scratch.orphans() == [dead]
         assert scratch.remove_orphans() == [dead]
         assert living.is_dir()
@@ -83,7 +83,7 @@ def started_by(label: str) -> list[int]:
 
 @pytest.mark.slow
 def test_a_run_of_a_planted_bug_ends_when_its_command_is_killed(room: Path) -> None:
-    command = ["run", "--mutant", "no-dots", "--time", "10m", "--seed", "1", "--runs", str(room / "runs")]
+    command = ["run", "--plant", "no-dots", "--time", "10m", "--seed", "1", "--runs", str(room / "runs")]
     with subprocess.Popen(
         [*HARNESS, *command], cwd=room, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
     ) as killed:
@@ -98,7 +98,9 @@ def test_a_run_of_a_planted_bug_ends_when_its_command_is_killed(room: Path) -> N
 
 @pytest.mark.slow
 def test_workers_end_when_their_campaign_is_killed(room: Path) -> None:
-    (room / "campaign.yaml").write_text("{mutants: [no-dots], defaults: {time: 10m}, seeds: 4, workers: 2}")
+    (room / "campaign.yaml").write_text(
+        "{planted_bugs: [no-dots], defaults: {time: 10m}, seeds: 4, workers: 2}"
+    )
     with subprocess.Popen(
         [*HARNESS, "campaign", "campaign.yaml"],
         cwd=room,

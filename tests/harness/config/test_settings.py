@@ -87,7 +87,7 @@ def test_an_invalid_duration_is_refused_with_an_example(text: Any) -> None:
         ({"options": {"mode": "sibling"}}, "choose one of siblings"),
         ({"options": {"read_repair": "blockin"}}, "choose one of "),
         ({"checkers": "lost_write"}, "did you mean 'lost_writes'"),
-        ({"mutant": "hint-pop-frist"}, "did you mean 'hint-pop-first'"),
+        ({"planted_bug": "hint-pop-frist"}, "did you mean 'hint-pop-first'"),
     ],
 )
 def test_an_unknown_name_gets_a_suggestion(flags: dict[str, Any], told: str) -> None:
@@ -152,10 +152,10 @@ def test_impossible_settings_are_refused_in_one_sentence(flags: dict[str, Any], 
     assert told in complaint(**flags)
 
 
-def test_a_mutant_alone_selects_the_preset_that_exposes_it() -> None:
-    assert resolve({"mutant": "no-dots"}).preset == "quiet"
-    assert resolve({"mutant": "no-dots", "workload": "cart"}).preset is None
-    assert resolve({"mutant": "no-dots", "preset": "set"}).preset == "set"
+def test_a_planted_bug_alone_selects_the_preset_that_exposes_it() -> None:
+    assert resolve({"planted_bug": "no-dots"}).preset == "quiet"
+    assert resolve({"planted_bug": "no-dots", "workload": "cart"}).preset is None
+    assert resolve({"planted_bug": "no-dots", "preset": "set"}).preset == "set"
 
 
 def test_nemesis_none_is_no_fault_at_all() -> None:
@@ -182,9 +182,9 @@ def test_the_default_faults_fit_the_world() -> None:
             "runs": "a b",
         },
         {"world": "docker", "leave_running": True, "nemesis_interval": 1e-05},
-        {"mutant": "no-dots"},
-        {"mutant": "no-dots", "workload": "cart"},
-        {"mutant": "no-dots", "preset": "set", "world": "docker"},
+        {"planted_bug": "no-dots"},
+        {"planted_bug": "no-dots", "workload": "cart"},
+        {"planted_bug": "no-dots", "preset": "set", "world": "docker"},
     ],
 )
 def test_settings_can_be_read_back_from_files_and_flags(flags: dict[str, Any]) -> None:

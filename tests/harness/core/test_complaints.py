@@ -296,7 +296,7 @@ def test_a_bug_that_only_the_log_shows_is_found() -> None:
     from sunder.harness.campaign.jobs import Job
     from sunder.harness.campaign.pool import run_jobs
 
-    job = Job(resolve({"mutant": "count-what-is-gone", "preset": "handoff-only", "seed": 1}))
+    job = Job(resolve({"planted_bug": "count-what-is-gone", "preset": "handoff-only", "seed": 1}))
     [result] = list(run_jobs([job], 1))
     assert [f.split("/")[:2] for f in result.result.fingerprints] == [["logs", "traceback"]]
 

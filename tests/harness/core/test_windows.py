@@ -229,7 +229,7 @@ def test_a_planted_bug_stops_a_simulation_at_the_same_event_and_a_replay_shows_i
 ) -> None:
     words = [
         "run",
-        "--mutant",
+        "--plant",
         "lww-wall-clock",
         "--workload",
         "register",

@@ -15,7 +15,7 @@ from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.pool import run_jobs
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 
 pytestmark = pytest.mark.docker
 
@@ -30,7 +30,7 @@ def image() -> None:
 
 def check_is_found(name: str, **settings: Any) -> None:
     """Runs the planted bug with several seeds, until a checker that should see it does."""
-    settings |= {"mutant": name, "preset": MUTANTS[name].preset}
+    settings |= {"planted_bug": name, "preset": PLANTED_BUGS[name].preset}
     told: list[str] = []
     with closing(run_jobs([Job(resolve({**settings, "seed": seed})) for seed in SEEDS], 1)) as results:
         for result in results:
@@ -38,7 +38,7 @@ def check_is_found(name: str, **settings: Any) -> None:
             assert result.verdict is not Valid.HARNESS_ERROR, result.result.error
             if result.verdict is Valid.INVALID:
                 seen = {fingerprint.split("/")[0] for fingerprint in result.result.fingerprints}
-                assert seen & set(MUTANTS[name].seen_by), told
+                assert seen & set(PLANTED_BUGS[name].seen_by), told
                 return
     pytest.fail(f"{name} was not found: {told}")
 

@@ -165,7 +165,7 @@ def test_a_share_is_a_number_from_0_to_1() -> None:
 
 def planted(place: Path, old: str, new: str, *others: apply.Patch) -> subprocess.CompletedProcess[str]:
     """Runs a store with changed gossip code."""
-    mutant = apply.Mutant(
+    planted_bug = apply.PlantedBug(
         name="leaky",
         description="",
         mirrors="",
@@ -173,7 +173,7 @@ def planted(place: Path, old: str, new: str, *others: apply.Patch) -> subprocess
         preset="quiet",
         seen_by=(),
     )
-    with apply.copy_with_bug(mutant) as variant:
+    with apply.copy_with_bug(planted_bug) as variant:
         words = ("run", "--preset", "quiet", "--time", "5s", "--seed", "1")
         return python(*apply.command(*words)[1:], at=place, **variant.environment({}))
 
@@ -185,7 +185,7 @@ def test_a_store_that_depends_on_the_order_of_a_set_is_noticed(tmp_path: Path) -
         "self._peers = tuple(sorted(p for p in config.peers if p != config.node))",
         "self._peers = tuple({p for p in config.peers if p != config.node})",
         # Without a planted bug, the run would be valid, and sunder repeats only runs that fail.
-        *catalog.MUTANTS["no-dots"].patches,
+        *catalog.PLANTED_BUGS["no-dots"].patches,
     )
     assert done.returncode == 1
     assert "a second run with the same seed differed" in done.stdout.splitlines()[0]

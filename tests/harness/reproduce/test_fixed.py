@@ -39,7 +39,7 @@ Script = Callable[..., list[int]]
 @pytest.fixture(scope="module")
 def failure(tmp_path_factory: pytest.TempPathFactory) -> Path:
     runs = tmp_path_factory.mktemp("runs")
-    words = "run --mutant lww-wall-clock --workload cart --nemesis none --time 1s --keys 1 --nodes 3 --seed 1 --runs"
+    words = "run --plant lww-wall-clock --workload cart --nemesis none --time 1s --keys 1 --nodes 3 --seed 1 --runs"
     printed([*words.split(), str(runs)], 1)
     return (runs / "latest").resolve()
 

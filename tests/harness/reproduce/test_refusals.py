@@ -139,7 +139,7 @@ def test_it_fails_if_the_control_loses_the_write(spoil: Spoil) -> None:
 @pytest.mark.nightly
 def test_a_commit_without_a_majority_is_fixed_by_refusing_it(tmp_path: Path) -> None:
     latest = str(tmp_path / "latest")
-    words = "run --preset append --mutant commit-without-majority --seed 2 --runs"
+    words = "run --preset append --plant commit-without-majority --seed 2 --runs"
     printed([*words.split(), str(tmp_path)], 1)
     printed(["shrink", latest, "--runs", str(tmp_path)])
     said = printed(["fixed", latest]).out

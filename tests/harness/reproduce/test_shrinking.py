@@ -21,7 +21,7 @@ from sunder.harness.cli.main import call
 from sunder.harness.config.objects import read_tuning
 from sunder.harness.judging.result import Failure, Result
 from sunder.harness.planted_bugs import apply
-from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.reproduce import shrinking
 from sunder.harness.reproduce.emitting import TEST, in_docstring
 from sunder.harness.reproduce.regression import replay_in_test
@@ -182,16 +182,16 @@ def test_no_schedule_is_executed_twice() -> None:
 
 
 @pytest.mark.slow
-def test_a_planted_bug_becomes_a_test_that_only_the_mutant_fails(tmp_path: Path) -> None:
+def test_a_planted_bug_becomes_a_test_that_only_this_bug_fails(tmp_path: Path) -> None:
     sunder = ["-P", "-m", "sunder"]
-    python(*sunder, "run", "--mutant", "hint-pop-first", "--seed", "1", at=tmp_path)
+    python(*sunder, "run", "--plant", "hint-pop-first", "--seed", "1", at=tmp_path)
     told = python(*sunder, "shrink", "runs/latest", "--emit", "test_hint.py", at=tmp_path).stdout
     assert " to 2 operations and faults" in told
     assert re.search(r"client \d+: put k\d+ \d+", told)
     assert "without it the failure disappears" in told
     clean = run_tests("test_hint.py", at=tmp_path)
     assert clean.returncode == 0, clean.stdout
-    with apply.copy_with_bug(MUTANTS["hint-pop-first"]) as variant:
+    with apply.copy_with_bug(PLANTED_BUGS["hint-pop-first"]) as variant:
         planted = run_tests("test_hint.py", at=tmp_path, **variant.environment({}))
     assert planted.returncode == 1, planted.stdout
     assert "too-few-copies" in planted.stdout

@@ -3,12 +3,13 @@
 Each archive in `frozen_runs/` is named after the version or commit that wrote it, and its verdict. Never rewrite one:
 if a test fails, make the code read the old format. Add a valid and an invalid run for each release:
 
-    sunder run --time 3s --rate 30 --nodes 3 --seed 1 --mutant lww-wall-clock    # valid: --workload register, no mutant
+    sunder run --time 3s --rate 30 --nodes 3 --seed 1 --plant lww-wall-clock    # valid: --workload register, no --plant
     tar -C runs/latest --exclude report.html -cJf tests/harness/results/frozen_runs/0.1.0-invalid.tar.xz .
 """
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -16,6 +17,7 @@ import pytest
 from commands import printed, python
 
 import sunder
+from sunder.harness.reproduce import inputs
 
 ARCHIVES = sorted(Path(__file__).with_name("frozen_runs").iterdir())
 
@@ -33,6 +35,12 @@ def test_an_old_history_keeps_its_verdict_with_and_without_its_folder(frozen: Pa
     assert sunder.check(frozen).verdict == frozen.name
     history = (frozen / "history.jsonl.gz").rename(tmp_path / "history.jsonl.gz")
     assert sunder.check(history).verdict == frozen.name
+
+
+def test_an_old_run_keeps_its_planted_bug(frozen: Path) -> None:
+    bug = {"valid": None, "invalid": "lww-wall-clock"}[frozen.name]
+    for path in (frozen, Path(shutil.copy(frozen / "history.jsonl.gz", frozen.parent))):
+        assert inputs.read(path).settings.planted_bug == bug
 
 
 def test_an_old_run_is_explained_and_gets_a_report(frozen: Path) -> None:

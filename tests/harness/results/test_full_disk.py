@@ -114,7 +114,7 @@ def test_a_disk_that_is_full_before_the_run_is_reported_in_one_sentence(
 
 def test_a_planted_bug_without_space_for_its_copy_of_the_store_is_reported_in_one_sentence() -> None:
     with file_limit(1_000):
-        told = printed(["run", "--mutant", "no-dots"], 255).err
+        told = printed(["run", "--plant", "no-dots"], 255).err
     assert told.startswith("sunder: cannot copy the code of sunder ([Errno 27] File too large: ")
     assert told.endswith("free some space, or set TMPDIR to another folder\n") and told.count("\n") == 1
 

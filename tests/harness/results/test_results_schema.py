@@ -33,7 +33,7 @@ def must_hold(value: Any, name: str = "Saved") -> None:
 def ran(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder of a short run that finds a planted bug, so that its results contain anomalies."""
     runs = tmp_path_factory.mktemp("schema") / "runs"
-    words = ["run", "--mutant", "no-dots", "--preset", "quiet", "--seed", "1", "--time", "4s", "--json"]
+    words = ["run", "--plant", "no-dots", "--preset", "quiet", "--seed", "1", "--time", "4s", "--json"]
     assert call([*words, "--runs", str(runs)]) == 1
     return runs / "latest"
 
@@ -68,7 +68,7 @@ def test_the_output_of_run_matches_the_schema(tmp_path: Path, capfd: pytest.Capt
     call([*words, "--runs", str(tmp_path / "runs")])
     [ended] = lines(capfd)
     must_hold(ended, "Run")
-    assert "mutant" not in ended
+    assert "planted_bug" not in ended
 
 
 def test_the_output_of_replay_matches_the_schema(calm: Path, capfd: pytest.CaptureFixture[str]) -> None:

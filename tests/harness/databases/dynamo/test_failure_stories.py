@@ -34,15 +34,15 @@ def test_every_story_is_valid(name: str) -> None:
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(
-    ("name", "mutant", "checker"),
+    ("name", "planted_bug", "checker"),
     [
         ("home-replica-failure", "never-unsuspect", "convergence"),
         ("stale-rejoin", "lww-wall-clock", "lost_writes"),
         ("hot-key", "lww-wall-clock", "set_full"),
     ],
 )
-def test_a_planted_bug_fails_its_story(name: str, mutant: str, checker: str) -> None:
-    jobs = [Job(resolve({"seed": 1, "mutant": mutant}, file=story(name)))]
+def test_a_planted_bug_fails_its_story(name: str, planted_bug: str, checker: str) -> None:
+    jobs = [Job(resolve({"seed": 1, "planted_bug": planted_bug}, file=story(name)))]
     with closing(run_jobs(jobs, 1)) as results:
         (result,) = results
     assert result.verdict is Valid.INVALID, result.result.error

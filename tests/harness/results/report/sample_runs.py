@@ -143,7 +143,7 @@ def history(
             "options": {"n": 3, "r": 2, "w": 2},
             "concurrency": clients,
             "rate": rate,
-            "mutant": "hint-pop-first",
+            "planted_bug": "hint-pop-first",
         },
     )
     return History(header, ordered, torn=torn)

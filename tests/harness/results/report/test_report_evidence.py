@@ -240,6 +240,6 @@ def test_a_partly_healed_partition_is_described_as_such(after: dict[str, Any], s
 
 def test_the_setup_of_another_database_has_no_settings_of_the_built_in_store() -> None:
     shown = sections.setup(
-        Header(system="mydb", config={"nodes": 3, "creeping_rot": False}), {"mutant": None}
+        Header(system="mydb", config={"nodes": 3, "creeping_rot": False}), {"planted_bug": None}
     )
-    assert "nodes" in shown and "creeping_rot" not in shown and "mutant" not in shown
+    assert "nodes" in shown and "creeping_rot" not in shown and "planted_bug" not in shown

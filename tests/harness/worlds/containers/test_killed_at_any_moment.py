@@ -51,7 +51,7 @@ class Moment(NamedTuple):
 
     number: int
     what: str
-    """`run`, `mutant` (a run of a planted bug) or `build` (of the image)."""
+    """`run`, `plant` (a run of a planted bug) or `build` (of the image)."""
     since: str
     """The event from which `after_s` counts: `begun` is the first output, and `struck` is the first fault."""
     after_s: float
@@ -61,7 +61,7 @@ class Moment(NamedTuple):
 
 def moments() -> list[Moment]:
     drawn = random.Random(SEED)
-    what = ["run"] * 8 + ["mutant"] * 2 + ["build"] * 2
+    what = ["run"] * 8 + ["plant"] * 2 + ["build"] * 2
     drawn.shuffle(what)
     return [
         Moment(
@@ -81,8 +81,8 @@ class Victim:
     def __init__(self, moment: Moment, room: Path, ended: contextlib.ExitStack) -> None:
         self.runs = room / "runs"
         command = [*RUN, "--seed", str(moment.number), "--runs", str(self.runs)]
-        if moment.what == "mutant":
-            command += ["--mutant", "no-dots"]
+        if moment.what == "plant":
+            command += ["--plant", "no-dots"]
         if moment.what == "build":
             command = [sys.executable, "-c", BUILD, node_image()]
         self.output = room / "output"
@@ -206,7 +206,7 @@ def test_the_next_run_removes_what_a_killed_harness_left(
     with contextlib.suppress(subprocess.TimeoutExpired):
         victim.process.wait(moment.after_s)
     victim.kill(alone=moment.alone)
-    if moment.what == "mutant":
+    if moment.what == "plant":
         wait_for(lambda: not victim.family())  # the process that runs the planted bug ends after its parent
     with docker_engine() as client:
         left = at_rest(client)

@@ -19,12 +19,12 @@ from sunder.harness.campaign.pool import run_jobs
 from sunder.harness.config.configuration import REGISTRIES, resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.planted_bugs import apply
-from sunder.harness.planted_bugs.apply import DoesNotApply, Mutant, Patch
-from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.planted_bugs.apply import DoesNotApply, Patch, PlantedBug
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 
 
-def mutant(*patches: Patch) -> Mutant:
-    return Mutant(
+def make_bug(*patches: Patch) -> PlantedBug:
+    return PlantedBug(
         name="sample",
         description="says so",
         mirrors="a test",
@@ -47,27 +47,27 @@ def source(tmp_path: Path) -> Path:
 
 def refusal(source: Path, *patches: Patch) -> str:
     with pytest.raises(DoesNotApply) as caught:
-        apply.apply(mutant(*patches), source / "copy", source=source)
+        apply.apply(make_bug(*patches), source / "copy", source=source)
     assert not (source / "copy").exists()
     return str(caught.value)
 
 
 def test_a_patch_changes_the_copy_and_not_the_source(source: Path, tmp_path: Path) -> None:
     copy = tmp_path / "copy"
-    variant = apply.apply(mutant(Patch("store/node.py", "a = 1", "a = 3")), copy, source=source)
+    variant = apply.apply(make_bug(Patch("store/node.py", "a = 1", "a = 3")), copy, source=source)
     assert (copy / "store" / "node.py").read_text() == "a = 3\nb = 2\nb = 2\n"
     assert (source / "store" / "node.py").read_text() == "a = 1\nb = 2\nb = 2\n"
-    assert (variant.mutant, variant.directory) == ("sample", str(copy))
+    assert (variant.planted_bug, variant.directory) == ("sample", str(copy))
 
 
 def test_compiled_files_stay_behind(source: Path, tmp_path: Path) -> None:
-    apply.apply(mutant(Patch("store/node.py", "a = 1", "a = 3")), tmp_path / "copy", source=source)
+    apply.apply(make_bug(Patch("store/node.py", "a = 1", "a = 3")), tmp_path / "copy", source=source)
     assert list((tmp_path / "copy").rglob("*.pyc")) == []
 
 
 def test_two_patches_of_one_file_apply_in_order(source: Path, tmp_path: Path) -> None:
     patches = (Patch("store/node.py", "a = 1", "c = 1"), Patch("store/node.py", "c = 1\nb = 2", "d = 1"))
-    apply.apply(mutant(*patches), tmp_path / "copy", source=source)
+    apply.apply(make_bug(*patches), tmp_path / "copy", source=source)
     assert (tmp_path / "copy" / "store" / "node.py").read_text() == "d = 1\nb = 2\n"
 
 
@@ -86,14 +86,14 @@ def test_a_patch_that_does_not_fit_is_refused_before_anything_is_copied(
 
 
 def test_the_digest_covers_only_the_patch() -> None:
-    one = mutant(Patch("store/node.py", "a", "b"))
-    assert one.digest == mutant(Patch("store/node.py", "a", "b")).digest
-    assert one.digest != mutant(Patch("store/node.py", "a", "c")).digest
+    one = make_bug(Patch("store/node.py", "a", "b"))
+    assert one.digest == make_bug(Patch("store/node.py", "a", "b")).digest
+    assert one.digest != make_bug(Patch("store/node.py", "a", "c")).digest
 
 
-@pytest.mark.parametrize("name", list(MUTANTS))
-def test_every_mutant_applies_to_the_current_store(name: str) -> None:
-    texts = apply.patch_sources(MUTANTS[name], apply.top())
+@pytest.mark.parametrize("name", list(PLANTED_BUGS))
+def test_every_planted_bug_applies_to_the_current_store(name: str) -> None:
+    texts = apply.patch_sources(PLANTED_BUGS[name], apply.top())
     assert texts
     for file, text in texts.items():
         assert file.split("/")[0] in apply.PACKAGES, "other files are not copied"
@@ -101,18 +101,18 @@ def test_every_mutant_applies_to_the_current_store(name: str) -> None:
         compile(text, file, "exec")
 
 
-@pytest.mark.parametrize("name", list(MUTANTS))
-def test_every_mutant_names_what_exists(name: str) -> None:
-    assert MUTANTS[name].preset in PRESETS
-    assert set(MUTANTS[name].seen_by) <= set(REGISTRIES["checker"])
+@pytest.mark.parametrize("name", list(PLANTED_BUGS))
+def test_every_planted_bug_names_what_exists(name: str) -> None:
+    assert PLANTED_BUGS[name].preset in PRESETS
+    assert set(PLANTED_BUGS[name].seen_by) <= set(REGISTRIES["checker"])
 
 
 def test_only_the_patched_copy_is_imported(tmp_path: Path) -> None:
-    sample = mutant(Patch("store/config.py", "n: Count = 3", "n: Count = 4"))
+    sample = make_bug(Patch("store/config.py", "n: Count = 3", "n: Count = 4"))
     with apply.copy_with_bug(sample) as variant:
         script = (
             "from sunder.harness.planted_bugs.apply import current; from sunder.store import config;"
-            "print(current().mutant, config.Config(node='a', peers={}).n, config.__file__)"
+            "print(current().planted_bug, config.Config(node='a', peers={}).n, config.__file__)"
         )
         done = python("-P", "-c", script, at=tmp_path, **variant.environment({}))
         name, n, file = done.stdout.split()
@@ -122,7 +122,9 @@ def test_only_the_patched_copy_is_imported(tmp_path: Path) -> None:
 
 
 def test_a_process_that_imports_another_store_than_its_copy_fails(source: Path, tmp_path: Path) -> None:
-    variant = apply.apply(mutant(Patch("store/node.py", "a = 1", "a = 3")), tmp_path / "copy", source=source)
+    variant = apply.apply(
+        make_bug(Patch("store/node.py", "a = 1", "a = 3")), tmp_path / "copy", source=source
+    )
     with pytest.raises(AssertionError, match="instead of the copy in"):
         apply.current({apply.VARIABLE: variant.directory})
 
@@ -132,8 +134,8 @@ def test_a_process_imports_only_one_store(tmp_path: Path, monkeypatch: pytest.Mo
     notes = tmp_path / "notes"
     monkeypatch.setenv("FAKE_NOTES", str(notes))
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(TESTS / "harness"), str(apply.top())]))
-    names = [None, *list(MUTANTS)[:2]]
-    jobs = [Job(resolve({"mutant": name, "seed": seed})) for seed in (1, 2, 3) for name in names]
+    names = [None, *list(PLANTED_BUGS)[:2]]
+    jobs = [Job(resolve({"planted_bug": name, "seed": seed})) for seed in (1, 2, 3) for name in names]
     results = list(run_jobs(jobs, 2, execute="fake_runner:run"))
     assert len(results) == len(jobs)
     hosted: dict[str, set[str]] = {}
@@ -145,15 +147,15 @@ def test_a_process_imports_only_one_store(tmp_path: Path, monkeypatch: pytest.Mo
 
 
 @pytest.mark.slow
-def test_a_run_with_a_mutant_says_so_in_its_folder(tmp_path: Path) -> None:
-    name = next(iter(MUTANTS))
-    words = ["run", "--mutant", name, "--time", "1s", "--seed", "1", "--json"]
+def test_a_run_with_a_planted_bug_says_so_in_its_folder(tmp_path: Path) -> None:
+    name = next(iter(PLANTED_BUGS))
+    words = ["run", "--plant", name, "--time", "1s", "--seed", "1", "--json"]
     done = python("-m", "sunder", *words, at=tmp_path)
     outcome = json.loads(done.stdout)
-    preset = MUTANTS[name].preset
-    assert outcome["command"] == f"sunder run --preset {preset} --time 1s --seed 1 --mutant {name}"
+    preset = PLANTED_BUGS[name].preset
+    assert outcome["command"] == f"sunder run --preset {preset} --time 1s --seed 1 --plant {name}"
     environment = json.loads((tmp_path / outcome["path"] / "environment.json").read_text())
-    assert environment["mutant"] == {"name": name, "digest": MUTANTS[name].digest}
+    assert environment["planted_bug"] == {"name": name, "digest": PLANTED_BUGS[name].digest}
 
 
 def test_a_change_of_the_code_does_not_reach_a_running_campaign(

@@ -21,14 +21,14 @@ from sunder.harness.common.options import struct_of
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.databases.dynamo.options import DynamoOptions
-from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 
 SEEDS = range(1, 51)
 COMPARED_RUNS = 3
 """The minimum number of runs that are compared with the simulator, for each planted bug that loses writes."""
 
 
-FINDABLE = {name: mutant.seen_by[0] for name, mutant in MUTANTS.items() if mutant.seen_by}
+FINDABLE = {name: bug.seen_by[0] for name, bug in PLANTED_BUGS.items() if bug.seen_by}
 ONE_FOR_EACH_CHECKER = {checker: name for name, checker in reversed(FINDABLE.items())}.values()
 """The planted bugs that CI finds. The others are found at night."""
 
@@ -42,10 +42,10 @@ ONE_FOR_EACH_CHECKER = {checker: name for name, checker in reversed(FINDABLE.ite
 )
 def test_a_planted_bug_is_found_within_fifty_seeds(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent), prepend=os.pathsep)
-    mutant = MUTANTS[name]
-    loses = "lost_writes" in mutant.seen_by
-    seeds = [mutant.seed, *(seed for seed in SEEDS if seed != mutant.seed)]
-    jobs = [Job(resolve({"mutant": name, "preset": mutant.preset, "seed": seed})) for seed in seeds]
+    bug = PLANTED_BUGS[name]
+    loses = "lost_writes" in bug.seen_by
+    seeds = [bug.seed, *(seed for seed in SEEDS if seed != bug.seed)]
+    jobs = [Job(resolve({"planted_bug": name, "preset": bug.preset, "seed": seed})) for seed in seeds]
     found = False
     with closing(run_jobs(jobs, 1, execute="simulator_truth:execute" if loses else EXECUTE)) as results:
         for runs, result in enumerate(results, 1):
@@ -53,10 +53,10 @@ def test_a_planted_bug_is_found_within_fifty_seeds(name: str, monkeypatch: pytes
             if loses:
                 msgspec.json.decode(result.result.message, type=Truth).check()
             seen = {fingerprint.split("/")[0] for fingerprint in result.result.fingerprints}
-            found |= result.verdict is Valid.INVALID and bool(seen & set(mutant.seen_by))
+            found |= result.verdict is Valid.INVALID and bool(seen & set(bug.seen_by))
             if found and (runs >= COMPARED_RUNS or not loses):
                 return
-    pytest.fail(f"{name} was not found by {mutant.seen_by}")
+    pytest.fail(f"{name} was not found by {bug.seen_by}")
 
 
 CLEAN = range(1, 10)
