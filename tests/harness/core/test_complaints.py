@@ -278,7 +278,7 @@ def test_an_assertion_counts_although_its_location_has_a_null() -> None:
     place = {"file": "check.py", "function": None, "class": None, "begin_line": 2}
     said = {"message": "kept", "assert_type": "always", "hit": True, "condition": False, "location": place}
     [failed] = read_assertions([(json.dumps({"antithesis_assert": said}), 1, 2)]).failed
-    assert "check.py:2" in failed.text
+    assert failed.where == "check.py:2"
 
 
 def test_the_history_ends_with_the_errors_of_the_logs() -> None:
