@@ -41,11 +41,11 @@ if TYPE_CHECKING:
     from sunder.harness.common.options import option as option
     from sunder.harness.config.fault_schedule import FaultScript as FaultScript
     from sunder.harness.core.cluster.administrator import Maintenance as Maintenance
-    from sunder.harness.core.cluster.cluster import Cluster as Cluster
     from sunder.harness.core.cluster.own_load import Now as Now
     from sunder.harness.core.participant import Participant as Participant
     from sunder.harness.core.spec.client import Client as Client
     from sunder.harness.core.spec.client import Node as Node
+    from sunder.harness.core.spec.cluster import Cluster as Cluster
     from sunder.harness.core.spec.database import Database as Database
     from sunder.harness.core.spec.fault import Fault as Fault
     from sunder.harness.core.spec.guarantees import Checks as Checks
@@ -192,7 +192,7 @@ PUBLIC = {
     "harness.config.fault_schedule": ("FaultScript",),
     "harness.core.spec.client": ("Client", "Node"),
     "harness.core.cluster.administrator": ("Maintenance",),
-    "harness.core.cluster.cluster": ("Cluster",),
+    "harness.core.spec.cluster": ("Cluster",),
     "harness.core.cluster.own_load": ("Now",),
     "harness.core.spec.database": ("Database",),
     "harness.core.spec.fault": ("Fault",),

@@ -11,6 +11,7 @@ import msgspec
 import sunder
 from sunder.harness.config.build import build_test
 from sunder.harness.config.settings import Settings
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec import guarantees
@@ -48,7 +49,7 @@ def open_cluster(
     database: sunder.Database, running: Any, workload: str = "register", **more: Any
 ) -> sunder.Cluster:
     """Returns the cluster of a database whose nodes are stand-ins."""
-    return sunder.Cluster.open(make_test(database, workload, world=StandIn(running=running), **more))
+    return RunningCluster.open(make_test(database, workload, world=StandIn(running=running), **more))
 
 
 def guarantees_of(database: sunder.Database, workload: str = "register") -> dict[str, Any]:
@@ -61,13 +62,13 @@ def problems_of(database: sunder.Database, workload: str = "register", **more: A
 
 
 def program_of(database: sunder.Database, node: str, addresses: Mapping[str, str]) -> Program:
-    cluster = sunder.Cluster(make_test(database))
+    cluster = RunningCluster(make_test(database))
     return Programs(cluster, sunder.Docker(), cluster.database).build(node, addresses)
 
 
 def build_world(settings: Settings) -> Any:
     """Returns the nodes of a run with these settings. They have not started yet."""
-    return sunder.Cluster.open(build_test(settings)).world
+    return RunningCluster.open(build_test(settings)).world
 
 
 def faults_of(settings: Settings, seed: int) -> list[TimedFault]:

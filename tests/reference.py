@@ -16,7 +16,7 @@ from sunder.harness.cli.main import commands
 from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES
-from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.database import list_options
 from sunder.harness.databases.dynamo import rare_branches
 from sunder.harness.planted_bugs.apply import top
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
@@ -47,8 +47,7 @@ def options(command: click.Command) -> str:
 def settings(system: str) -> str:
     """Returns a Markdown table of a system's own options. Leaves out the internal constants of the built-in store."""
     rows = [
-        (f"`{o.key}`", o.metavar or "true|false", o.help)
-        for o in declaration.list_options(DATABASES[system]).values()
+        (f"`{o.key}`", o.metavar or "true|false", o.help) for o in list_options(DATABASES[system]).values()
     ]
     return table(("option", "value", "meaning"), [row for row in rows if row[2]])
 

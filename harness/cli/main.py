@@ -144,14 +144,14 @@ def call(arguments: Sequence[str]) -> int:
 
 def _no_such_option(problem: click.NoSuchOption) -> str:
     from sunder.harness.config.registry import DATABASES
-    from sunder.harness.core.spec import declaration
+    from sunder.harness.core.spec.database import list_options
 
     where = problem.ctx.command_path if problem.ctx else "sunder"
     name = problem.option_name.lstrip("-").replace("-", "_")
     remedy = (
         f"did you mean {problem.possibilities[0]!r}?" if problem.possibilities else f"see `{where} --help`"
     )
-    if where == "sunder run" and name in declaration.list_options(DATABASES[BUILT_IN]):
+    if where == "sunder run" and name in list_options(DATABASES[BUILT_IN]):
         remedy = f"write `--option {name}=VALUE`"
     return f"unknown option {problem.option_name!r}: {remedy}"
 

@@ -38,11 +38,10 @@ from sunder.harness.config.project.file import ProjectFile, read_project
 from sunder.harness.config.project.place import CLIENT_FOLDER, FILE, find_file, is_project_file, is_trusted
 from sunder.harness.config.registry import DATABASES, DEFAULTS, WORLDS, databases_in
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import Client, describe
-from sunder.harness.core.spec.database import Database
-from sunder.harness.core.spec.declaration import own_classes
+from sunder.harness.core.spec.database import Database, own_classes
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS, Fault, add_fault
 from sunder.harness.core.spec.parts import Choices
 from sunder.harness.core.spec.test import Test
@@ -588,7 +587,7 @@ def watch_nodes(test: Test) -> tuple[set[Path], set[bytes]]:
         from sunder.harness.worlds.nodes.programs import Programs
 
         programs, addresses = (
-            Programs(Cluster(test), test.world, test.database),
+            Programs(RunningCluster(test), test.world, test.database),
             dict.fromkeys(test.nodes, "127.0.0.1"),
         )
         with own_files.watch_opens(opened):

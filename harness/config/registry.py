@@ -16,8 +16,7 @@ from sunder.harness.core.cluster.administrator import Maintenance
 from sunder.harness.core.cluster.backup import Backup
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import Client
-from sunder.harness.core.spec.database import Database
-from sunder.harness.core.spec.declaration import own_classes
+from sunder.harness.core.spec.database import Database, list_options, own_classes
 from sunder.harness.core.spec.fault import Fault, add_fault
 from sunder.harness.core.spec.world import World
 from sunder.harness.databases.dynamo.database import Dynamo
@@ -122,7 +121,7 @@ def options_of_system(system: str) -> Mapping[str, Option] | None:
     Returns None if the system's plugin is not loaded, or if its driver is not installed.
     """
     try:
-        return declaration.list_options(DATABASES[system])
+        return list_options(DATABASES[system])
     except (KeyError, MissingDriver):
         return None
 

@@ -17,7 +17,7 @@ from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import ALL, SIZES, Settings
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.session import find_support
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.test import Test
@@ -88,7 +88,7 @@ def _list_families(settings: Settings) -> tuple[str, ...]:
             for name in possible
             if not (name in CUSTOM_FAULTS and CUSTOM_FAULTS[name].problem(test.world))
         )
-    cluster = Cluster.open(test)
+    cluster = RunningCluster.open(test)
     return tuple(name for name in possible if find_support(cluster, name).mechanism)
 
 

@@ -14,7 +14,7 @@ from msgspec import structs
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import UsageError, describe_error
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
 from sunder.harness.core.spec.live_judging import is_followed
@@ -116,7 +116,7 @@ def record(
     test: Test, folder: Path | None, progress: Callable[[Progress], None] | None, follower: Follower | None
 ) -> Recorded:
     """Runs a test in this process."""
-    cluster = Cluster.open(
+    cluster = RunningCluster.open(
         replace(test), folder
     )  # with a new copy of the database, whose hooks may keep state
     return open_session(cluster, folder, progress, follower=follower).record(run_rounds)

@@ -14,7 +14,7 @@ import msgspec
 
 from sunder.harness.common.errors import NodeProblem, UsageError, describe_error
 from sunder.harness.core import samples
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.interpreter import OwnClient, Worker
 from sunder.harness.core.keys import Keys
 from sunder.harness.core.logs.watch import AlarmWatch
@@ -50,7 +50,7 @@ class Session:
     """What one run of a test needs. All rounds share it."""
 
     test: Test
-    cluster: Cluster
+    cluster: RunningCluster
     workload: Workload
     """The workload of the test, or one of its parts."""
     seeds: Seeds
@@ -120,6 +120,10 @@ class Session:
     def list_final_keys(self) -> list[str]:
         """Returns the keys of this session's workload to read at the end."""
         return self.keys.list_final(self.workload, chooses_keys=callable(self.cluster.client.load))
+
+    def count_unjudged(self) -> int:
+        """Returns by how many events the live judge is behind."""
+        return self.keys.events - self.follower.events if self.follower else 0
 
     def report_progress(self) -> None:
         if self.progress is not None:
@@ -230,7 +234,7 @@ class Session:
 
 
 def open_session(
-    cluster: Cluster,
+    cluster: RunningCluster,
     folder: Path | None = None,
     progress: Callable[[Progress], None] | None = None,
     seeds: Seeds | None = None,
@@ -306,7 +310,7 @@ def _make_header(test: Test, nodes: tuple[str, ...], supports: dict[str, Support
     return with_waivers(with_checkers(with_obligations(header), test.checker_names), test.waive)
 
 
-def find_support(cluster: Cluster, family: str) -> Support:
+def find_support(cluster: RunningCluster, family: str) -> Support:
     """Returns how the nodes of this cluster get the faults of a family, or why they cannot."""
     fault = CUSTOM_FAULTS.get(family)
     if fault is None:
@@ -316,7 +320,7 @@ def find_support(cluster: Cluster, family: str) -> Support:
     return Support(family, f"`inject` of {fault.__name__}")
 
 
-def _require_support(cluster: Cluster, supports: dict[str, Support]) -> None:
+def _require_support(cluster: RunningCluster, supports: dict[str, Support]) -> None:
     """Raises UsageError if a fault is impossible on these machines, and NodeProblem if no machine is usable."""
     missing = {family: support.remedy for family, support in supports.items() if not support.mechanism}
     if not missing:

@@ -12,7 +12,7 @@ from sunder.checkers.health.formation import Formed
 from sunder.checkers.running import check_all
 from sunder.harness.common import screen
 from sunder.harness.common.errors import NodeProblem, UsageError
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.cluster.direct import DirectClient
 from sunder.harness.core.interpreter import OwnClient, Worker
@@ -35,7 +35,7 @@ OPERATIONS = 40
 """The number of operations of each workload."""
 
 
-async def try_database(cluster: Cluster, tell: Tell) -> list[str]:
+async def try_database(cluster: RunningCluster, tell: Tell) -> list[str]:
     """Tests the database step by step. Returns its workloads if all steps passed, and otherwise shows the nodes' logs."""
     try:
         working = await _try_steps(cluster, tell)
@@ -47,7 +47,7 @@ async def try_database(cluster: Cluster, tell: Tell) -> list[str]:
     return working
 
 
-async def _show_logs(cluster: Cluster) -> None:
+async def _show_logs(cluster: RunningCluster) -> None:
     with suppress(NodeProblem, OSError, KeyError):  # the nodes may not exist yet
         await cluster.world.copy_logs()
         for node in cluster.world.nodes:
@@ -57,7 +57,7 @@ async def _show_logs(cluster: Cluster) -> None:
                 screen.note(f"{node} | {line[:300]}")
 
 
-async def _try_steps(cluster: Cluster, tell: Tell) -> list[str]:
+async def _try_steps(cluster: RunningCluster, tell: Tell) -> list[str]:
     world, system, began = cluster.world, cluster.database, time.monotonic()
     await world.start()
     unread = "all nodes accept connections, but sunder has waited in vain for a read"
@@ -112,7 +112,7 @@ async def _try_steps(cluster: Cluster, tell: Tell) -> list[str]:
     return [] if wrong else working
 
 
-def _advise_on_roles(cluster: Cluster) -> str:
+def _advise_on_roles(cluster: RunningCluster) -> str:
     """Says what the client lacks, if not all nodes serve it. Returns "" if it lacks nothing."""
     formed = cluster.formation.first
     if formed is None or not (formed.standbys or formed.read_only or formed.unmarked):
@@ -127,7 +127,7 @@ def _advise_on_roles(cluster: Cluster) -> str:
     return ""
 
 
-async def _forms_again(tell: Tell, cluster: Cluster, began: float) -> bool:
+async def _forms_again(tell: Tell, cluster: RunningCluster, began: float) -> bool:
     """Reports whether the nodes share their data after a restart. An open port does not show that a node works."""
     formation, system = cluster.formation, cluster.database
     formed, had_markers = await formation.prove(), bool(formation.first and formation.first.saw)

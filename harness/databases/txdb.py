@@ -10,8 +10,8 @@ import msgspec
 
 from sunder.checkers.registry import also_read
 from sunder.harness.common.options import Help, options_of, struct_of
-from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.spec.client import Client, Node
+from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.guarantees import Checks, describe_to
 from sunder.harness.core.spec.parts import Choices, Diagnostics, Replication, Timing, Tolerance

@@ -109,7 +109,7 @@ class VirtualWorld:
     def endpoint(self, node: str) -> tuple[str, int]:
         return self.controls[node].endpoint
 
-    def open_pool(self, session: Any) -> Any: ...
+    def open_pool(self, output: Any) -> Any: ...
 
     def host(self, client: Any, use: str) -> Any:
         return client

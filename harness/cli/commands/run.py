@@ -27,7 +27,7 @@ from sunder.harness.config.objects import list_own_options, make_test
 from sunder.harness.config.registry import DATABASES, DEFAULTS, WORLDS, find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.config.variation import draw_settings
-from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.database import list_options
 from sunder.harness.core.spec.live_judging import describe_judging
 from sunder.harness.core.spec.planning import plan_faults
 from sunder.harness.core.spec.progress import Progress
@@ -71,7 +71,7 @@ class Run(WithSettings):
             configuration.must_exist("system", system)
             rows = [
                 (f"{o.key}={o.metavar or 'true|false'}", o.help)
-                for o in declaration.list_options(DATABASES[system]).values()
+                for o in list_options(DATABASES[system]).values()
                 if o.description
             ]
             with formatter.section(f"Options of {system} (--option NAME=VALUE)"):

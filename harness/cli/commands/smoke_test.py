@@ -18,7 +18,7 @@ from sunder.harness.config.project.database import NODES
 from sunder.harness.config.project.place import FILE
 from sunder.harness.config.registry import DEFAULTS
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.smoke_test import try_database
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.world import World
@@ -73,7 +73,7 @@ def try_(file: str | None, **flags: Any) -> int:
         screen.prose(chosen)
 
     def try_here() -> list[str]:
-        cluster = Cluster.open(test)
+        cluster = RunningCluster.open(test)
         return cluster.world.run(try_database(cluster, print_step))
 
     system, working = test.database, test.world.try_database(test, print_step, try_here)

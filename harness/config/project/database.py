@@ -18,10 +18,10 @@ from sunder.harness.config import configuration
 from sunder.harness.config.project import variables
 from sunder.harness.config.project.file import SECTIONS, Command, Content, ProjectFile
 from sunder.harness.config.project.variables import OF_CLUSTER, OF_NODE, list_variables, substitute
-from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import Node
-from sunder.harness.core.spec.database import ELSEWHERE, Database
+from sunder.harness.core.spec.cluster import Cluster
+from sunder.harness.core.spec.database import ELSEWHERE, Database, defines
 from sunder.harness.core.spec.maintenance import maintenance
 from sunder.harness.core.spec.parts import Deployment
 from sunder.harness.worlds.nodes.program import BEGUN
@@ -229,7 +229,7 @@ def _check_nodes(project: ProjectFile, base: type[Database]) -> None:
         if not (project.folder / name).exists():
             raise project.refuse(f"there is no file {name!r}: correct its path, or let `build` make it", key)
     for key in ("command", "environment", "files", "templates", "set_up"):
-        if getattr(content, key) and declaration.defines(base, method := key.replace("templates", "files")):
+        if getattr(content, key) and defines(base, method := key.replace("templates", "files")):
             raise project.refuse(
                 f"`{key}` would replace the method `{method}` of {base.__name__}: remove one of them", key
             )

@@ -9,9 +9,10 @@ import msgspec
 
 from sunder.checkers.health.maintenance import Attempt
 from sunder.harness.common.options import Option, form_of, option
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import Node, describe, on_client
+from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.fault import Fault, with_variables
 from sunder.harness.core.spec.maintenance import Operation
 from sunder.harness.core.spec.running_world import IN_BACKGROUND, Unsupported
@@ -55,7 +56,7 @@ class Maintenance(Fault):
 class Administrator:
     """Runs at most one operation of each name at a time, as a careful person would."""
 
-    def __init__(self, cluster: Cluster, recorder: Recorder) -> None:
+    def __init__(self, cluster: RunningCluster, recorder: Recorder) -> None:
         self._cluster = cluster
         self._world = cluster.world
         self._recorder = recorder
@@ -139,7 +140,7 @@ class Administrator:
         IN_BACKGROUND.set(True)  # only for this task
         method = getattr(cluster.client if operation.of_client else cluster.database, operation.attribute)
 
-        def run_command(cluster: Cluster, node: Node) -> str:
+        def run_command(cluster: RunningCluster, node: Node) -> str:
             return cluster.run(node, "sh", "-c", with_variables(operation.command, node))
 
         function = run_command if operation.command else on_client(method) if operation.of_client else method

@@ -13,9 +13,10 @@ from typing import Any
 
 from sunder.checkers.health.restore import Marked
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.cluster.markers import Marker, list_markings, writers
 from sunder.harness.core.spec.client import Node
+from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.fault import Fault
 from sunder.harness.core.spec.parts import Backups, Timing
 from sunder.history.op import BACKUP
@@ -49,6 +50,7 @@ class Backup(Fault):
     affects = "processes"
 
     async def inject(self, cluster: Cluster, node: Node) -> str:
+        assert isinstance(cluster, RunningCluster)
         marker, empty, saved = await _write_marker(cluster)
         content = await cluster.change(Backups.of(cluster.database).back_up)
         if content is None:
@@ -63,6 +65,7 @@ class Backup(Fault):
 
     async def heal(self, cluster: Cluster, node: Node) -> None:
         """Restores the latest backup. Does nothing if it has already been restored."""
+        assert isinstance(cluster, RunningCluster)
         taken: Taken | None = cluster.backup
         if taken is None:
             return
@@ -75,7 +78,7 @@ class Backup(Fault):
         cluster.streams.close()  # they may still hold changes that the restore has undone
 
 
-async def _write_marker(cluster: Cluster) -> tuple[Marker | None, Any, Any]:
+async def _write_marker(cluster: RunningCluster) -> tuple[Marker | None, Any, Any]:
     """Writes a new marker. Returns it with its answers before and after this write, or None if no write succeeds."""
     with suppress(TimeoutError):
         async with asyncio.timeout(MARK_S):
@@ -97,7 +100,7 @@ async def _write_marker(cluster: Cluster) -> tuple[Marker | None, Any, Any]:
     return None, None, None
 
 
-async def _change(cluster: Cluster, taken: Taken, marker: Marker) -> None:
+async def _change(cluster: RunningCluster, taken: Taken, marker: Marker) -> None:
     """Writes the marker again, until a node shows the change."""
     while True:
         for node in writers(cluster):
@@ -113,7 +116,7 @@ async def _change(cluster: Cluster, taken: Taken, marker: Marker) -> None:
         await asyncio.sleep(POLL_S)
 
 
-async def restored_markers(cluster: Cluster, nodes: list[str]) -> list[Marked]:
+async def restored_markers(cluster: RunningCluster, nodes: list[str]) -> list[Marked]:
     """Reads the marker of each restored backup through these nodes. Waits a while for nodes that lag behind."""
     clock = asyncio.get_running_loop()
     end = clock.time() + Timing.of(cluster.database).formation_seconds

@@ -1,4 +1,4 @@
-"""`sunder.Cluster`: the running nodes of a database, the connections to them, and their leader."""
+"""The running nodes of a database, the connections to them, and their leader."""
 
 from __future__ import annotations
 
@@ -17,18 +17,21 @@ from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, from_each
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.core.cluster.controls import prove_clients
+from sunder.harness.core.cluster.controls import prove_clients, prove_connections
 from sunder.harness.core.cluster.formation import Formation
 from sunder.harness.core.cluster.members import Members
 from sunder.harness.core.cluster.streams import Streams
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import Client, Node, has_leader, has_method
+from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.parts import Deployment, Releases, Replication
-from sunder.harness.core.spec.running_world import NodeControl, RunningWorld, Use
+from sunder.harness.core.spec.running_world import CountCallers, NodeControl, Use
 from sunder.harness.core.spec.test import Test
 from sunder.history.controls import Controls
 from sunder.history.op import READER
+from sunder.nemeses.fault import Evidence
+from sunder.nemeses.membership import RingFault
 from sunder.workloads import find_workload
 from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.several import parts_of
@@ -50,18 +53,16 @@ _open = ContextVar[list[Client]]("open", default=[])  # noqa: B039  only functio
 """The clients that the current call of a user's function has opened. Several functions may run at the same time."""
 
 
-class Cluster:
-    """The running nodes of a database. The methods of a `Database` and of a `Fault` get this object.
+class RunningCluster(Cluster):
+    """Implements `sunder.Cluster` for the user's methods, and `ClusterView` for the world.
 
     If the client has a method `leader`, sunder regularly asks every node which node leads. Nodes that do not answer are
     ignored. If the nodes name several leaders, the one that was named last counts, because a paused or isolated leader
     may not know that it was replaced.
     """
 
-    world: RunningWorld
-
     @classmethod
-    def open(cls, test: Test, folder: Path | None = None) -> Cluster:
+    def open(cls, test: Test, folder: Path | None = None) -> RunningCluster:
         """Prepares the nodes of a test. They start with `world.start`. `folder` is for their logs."""
         cluster = cls(test)
         cluster.world = test.world.open(cluster, folder)
@@ -81,8 +82,7 @@ class Cluster:
         self.controls = Controls()
         self.membership = Members(self)
         self.streams = Streams()
-        self.stash: dict[Any, Any] = {}
-        """What the parts of a plugin share during the run. A class of the plugin makes a good key."""
+        self.stash = {}
         self.assertions: dict[str, list[tuple[str, int, int]]] = {}
         """What the commands of a workload have reported in each container, as in `Output.assertions`."""
         self._drained: dict[Any, list[Any]] = {}
@@ -115,16 +115,15 @@ class Cluster:
         return self.database.test
 
     async def begin(self) -> None:
-        """Waits until the cluster has formed, and sets it up. The world calls this when all nodes accept requests.
-
-        Raises NodeProblem if the cluster does not form, or if `set_up` fails. Raises UsageError if a control fails.
-        """
         self._has_begun = True
         watched = self.world.nodes if has_leader(self.client) else ()
         self._watching = [asyncio.create_task(self._watch(name)) for name in watched]
         self.software = await self._find_software()
         await self.formation.begin()
         await prove_clients(self)
+
+    async def prove_connections(self, count: CountCallers) -> None:
+        await prove_connections(self, count)
 
     async def _find_software(self) -> Mapping[str, str]:
         database = self.database
@@ -138,12 +137,10 @@ class Cluster:
         return {name: version for each in found for name, version in each.items()}
 
     async def explain_obstacle(self, node: Node) -> str:
-        """Returns why a client cannot connect to a node, or "" if it can."""
         with closing(self.connection_to(lambda _: node)) as connection:
             return await connection.ready()
 
     async def is_standby(self, name: str) -> bool:
-        """Whether a node may refuse connections, because it runs and another node leads."""
         if Replication.of(self.database).standbys_serve:
             return False
         if not self._has_begun:  # no leader is known yet, and `formed` waits for one
@@ -155,7 +152,6 @@ class Cluster:
     def route(
         self, workload: str, node: str, process: str
     ) -> tuple[str, Callable[[Node | None], Node | None]]:
-        """Returns the node to which a process belongs, and the function that chooses the node for each of its requests."""
         test, share = self.test, self.client.follow_leader
         find: Callable[[str], Node] = self.node
         if share != "none" and find_workload(workload).needs_leader:
@@ -212,15 +208,6 @@ class Cluster:
 
     # Nodes
 
-    @property
-    def nodes(self) -> tuple[Node, ...]:
-        """All nodes, with their current addresses."""
-        return tuple(map(self.node, self.world.nodes))
-
-    def node(self, name: str) -> Node:
-        """Returns the node with its current address."""
-        return Node(name, *self.world.endpoint(name))
-
     def service(self, name: str) -> Node:
         """Returns the address at which clients on this node's machine reach the database's service.
 
@@ -231,17 +218,11 @@ class Cluster:
 
     @property
     def members(self) -> tuple[Node, ...]:
-        """The members of the cluster, except nodes that are leaving or joining. Nodes that do not answer come last."""
         members = (each for each in self.nodes if each.name not in self.unusable)
         return tuple(sorted(members, key=lambda each: each.name in self._late))
 
-    def running(self, name: str) -> NodeControl:
-        """Returns the object that controls the process and the machine of this node."""
-        return self.world.node(name)
-
     @property
     def leader(self) -> Node | None:
-        """The node that leads. None if no node leads, if the leader is unknown, or if the client has no method `leader`."""
         if self._mistake:
             raise self._mistake
         named = (leader for node, leader in reversed(self._named.items()) if node not in self._silent)
@@ -249,7 +230,6 @@ class Cluster:
 
     @property
     def leader_name(self) -> str | None:
-        """The name of the leader, or "" if it is unknown. None if the database cannot say which node leads."""
         return (
             Replication.of(self.database).find_leader(self)
             if declaration.knows_leader(self.database)
@@ -258,7 +238,6 @@ class Cluster:
 
     @property
     def missing_leader(self) -> str:
-        """The reason why no leader is known."""
         problems = "; ".join(f"{node}: {problem}" for node, problem in sorted(self._problems.items()))
         return f"no node says that it leads{f' ({problems})' if problems else ''}"
 
@@ -320,11 +299,6 @@ class Cluster:
     # What hooks can do
 
     def connect(self, node: Node | None = None) -> Any:
-        """Returns an open client of this node. By default, the node is the leader, or another member if the leader is
-        unknown or has not answered for a second.
-
-        If `open` is an `async` method, await the result. sunder closes the client afterwards.
-        """
         client = self.world.host(self.client, "hooks")()
         _open.get().append(client)
         leader = self.leader
@@ -336,24 +310,15 @@ class Cluster:
         return _after(opened, client) if inspect.isawaitable(opened) else client
 
     def run(self, node: Node, *command: str) -> Any:
-        """Runs a command in the node's container or on its host, and returns the output. Raises RuntimeError if it fails.
-
-        In an `async` method, await the result.
-        """
         return self._result(self._output(node, command))
 
     def write(self, node: Node, path: str, content: bytes) -> Any:
-        """Writes a file on the node. In an `async` method, await the result."""
         return self._result(self.running(node.name).write(path, content))
 
     def stop(self, node: Node) -> Any:
-        """Kills the node's processes. Its files stay. In an `async` method, await the result."""
         return self._result(self.running(node.name).kill())
 
     def start(self, node: Node) -> Any:
-        """Starts the node again after `stop`, but does not wait until it serves clients. In an `async` method, await the
-        result.
-        """
         return self._result(self.running(node.name).launch())
 
     def _result(self, running: Coroutine[Any, Any, Any]) -> Any:
@@ -391,6 +356,9 @@ class Cluster:
         if self.test.world.simulated:  # a thread would not be deterministic
             return function(*arguments)
         return await limits.in_thread(None, function, *arguments)
+
+    async def change_members(self, change: RingFault) -> Evidence:
+        return await self.membership.inject(change)
 
     async def change(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Like `call`, but runs only one function at a time.

@@ -6,23 +6,38 @@ A control that cannot be made, for example because the client has no use for new
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, NamedTuple
+
+from msgspec.structs import replace
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.cluster.markers import Marker, list_markings, writers
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.cluster.markers import Marker, list_markings, make_key, writers
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.parts import Timing
-from sunder.workloads.markers import Signal
+from sunder.harness.core.spec.running_world import Callers, CountCallers
+from sunder.history.generator import Ask
+from sunder.workloads.markers import Marking, Signal
 from sunder.workloads.several import parts_of
 
 if TYPE_CHECKING:
-    from sunder.harness.core.cluster.cluster import Cluster
+    from sunder.harness.core.cluster.cluster import RunningCluster
 
 POLL_S = 0.05
 
 OWN_READ_S = 0.5
 """If no reader sees a write for this long, its writer is asked. If that sees nothing either, the key is not usable."""
+
+REQUESTS_MIN, REQUESTS_MAX, BURST_S = 3, 8, 0.1
+"""A burst has as many requests as fit into this time."""
+
+VISITS = 3
+"""A mistake must show this often, because a driver may choose its nodes at random."""
+
+Counts = dict[str, Callers]
 
 
 def refuse_set_up(problem: str) -> UsageError:
@@ -31,11 +46,11 @@ def refuse_set_up(problem: str) -> UsageError:
     )
 
 
-def are_wanted(cluster: Cluster) -> bool:
+def are_wanted(cluster: RunningCluster) -> bool:
     return "formation" not in (*cluster.test.waive, *Checks.of(cluster.database).waived)
 
 
-def list_signals(cluster: Cluster) -> list[Signal]:
+def list_signals(cluster: RunningCluster) -> list[Signal]:
     """Returns what the workloads offer in place of markers."""
     test, checks, found = cluster.test, Checks.of(cluster.database), list[Signal | None]()
     for part in parts_of(test.workload):
@@ -44,7 +59,7 @@ def list_signals(cluster: Cluster) -> list[Signal]:
     return [*filter(None, found)]
 
 
-async def prove_clients(cluster: Cluster) -> None:
+async def prove_clients(cluster: RunningCluster) -> None:
     """Raises UsageError if a value does not pass from node to node, or from client to client."""
     formed, controls = cluster.formation.first, cluster.controls
     if formed is None or formed.unanswered or not are_wanted(cluster):
@@ -56,7 +71,7 @@ async def prove_clients(cluster: Cluster) -> None:
         controls.add("clients", filter(None, [await _pass_value(cluster)]))
 
 
-async def _pass_value(cluster: Cluster) -> str:
+async def _pass_value(cluster: RunningCluster) -> str:
     """Writes a value as a client of the load, and reads it as a final reader. Returns their node, or "".
 
     Both are open at the same time. So if clients have processes, the value passes from one process to another.
@@ -83,7 +98,9 @@ async def _write(writer: Marker, node: str) -> bool:
     return outcome == "ok"
 
 
-async def _await_value(cluster: Cluster, node: str, writer: Marker, reader: Marker, empty: object) -> bool:
+async def _await_value(
+    cluster: RunningCluster, node: str, writer: Marker, reader: Marker, empty: object
+) -> bool:
     async def shows(marker: Marker, seconds: float) -> bool | None:
         """Returns None if the last read has failed."""
         end, looks = clock.time() + seconds, 0
@@ -112,3 +129,154 @@ async def _await_value(cluster: Cluster, node: str, writer: Marker, reader: Mark
             f"{patience:g} s. Let each write commit, and let all clients use the same names, tables and prefixes"
         )
     return bool(has_arrived)
+
+
+# Connections
+
+
+class _Unmeasured(Exception):
+    """A request has failed, or a node cannot count."""
+
+
+class _Visit(NamedTuple):
+    """What one new client has done."""
+
+    readers: frozenset[str]
+    """The nodes at which all its reads have arrived."""
+    mistake: str = ""
+
+
+async def prove_connections(cluster: RunningCluster, count: CountCallers) -> None:
+    """Proves that the reads of a client arrive at the node for which it was opened. Raises UsageError if they do not.
+
+    The nodes' kernels count what arrives, so this works for drivers in any language, and with encryption. Reads that go
+    elsewhere are a mistake, unless the driver may have chosen that. Then the verdict says which nodes it has bypassed.
+    Other traffic to a node, such as a frequent health check, can hide a mistake. Reads over UDP prove nothing.
+    """
+    formed, world = cluster.formation.first, cluster.world
+    if not (formed and are_wanted(cluster) and world.nodes[1:]) or cluster.test.world.has_service:
+        return
+    ways = [
+        *(list_markings(cluster) if formed.saw else ()),
+        *(each.marking for each in list_signals(cluster)),
+    ]
+    if not ways or formed.unanswered:
+        return
+    control = _ConnectionControl(cluster, count, ways[0], may_write=bool(formed.saw))
+    # One node after the other, so that the requests of one client cannot count for another.
+    visits = {node: found for node in formed.saw or world.nodes if (found := await control.examine(node))}
+    if not any(each.readers for found in visits.values() for each in found):
+        return
+    for node, found in visits.items():
+        if all(each.mistake for each in found):
+            targets = ", ".join(sorted(frozenset[str].intersection(*(each.readers for each in found))))
+            if targets or not any(each.readers for each in found):
+                raise refuse_set_up(
+                    f"the client {found[-1].mistake}, so it tests {targets or 'another database'} in place of {node}. "
+                    "Send each request to the node that `open` gets. If the driver talks only to the leader, give the "
+                    "client the operation `leader`"
+                )
+    bypassed = tuple(node for node, found in visits.items() if node not in found[-1].readers)
+    cluster.formation.first = replace(formed, bypassed=bypassed)
+    cluster.controls.add("connections", (node for node in visits if node not in bypassed))
+    if bypassed:
+        cluster.controls.passed.pop("replication", None)  # other nodes have answered for these
+
+
+@dataclass
+class _ConnectionControl:
+    cluster: RunningCluster
+    count: CountCallers
+    marking: Marking
+    may_write: bool
+    _older: Counts = field(default_factory=Counts)
+    """The callers of the visited node before its client was opened."""
+
+    async def examine(self, node: str) -> list[_Visit]:
+        """Visits a node until one visit shows no mistake. Returns nothing if a visit could not be measured."""
+        try:
+            visits = [await self._visit(node)]
+            while visits[-1].mistake and len(visits) < VISITS:
+                visits.append(await self._visit(node))
+        except _Unmeasured:
+            return []
+        return visits
+
+    async def _visit(self, node: str) -> _Visit:
+        read = self.marking.read
+        with closing(Marker(self.cluster, self.marking)) as client:
+            self._older = await self._count([node])
+            before = self._older[node]
+            if (await client.read(node)).type != "ok":  # the handshake must not count as reads
+                raise _Unmeasured
+            if readers := await self._trace(client, node, read, [node]):
+                return _Visit(readers)
+            readers = await self._trace(client, node, read, self.cluster.world.nodes)
+            after = (await self._count([node]))[node]
+            if node in readers:
+                return _Visit(readers)
+            own = {caller: n for caller, n in after.segments.items() if caller not in before.segments}
+            # A node that has got a word may have sent the driver elsewhere. It does so for writes too.
+            if any(after.segments.values()) or after.accepted - before.accepted > len(own):
+                if self.may_write and await self._takes_writes(client, node, readers):
+                    return _Visit(readers, f"sends its writes to {node}, but not its reads")
+                return _Visit(readers)
+        if self.cluster.leader_name in readers:
+            return _Visit(readers)
+        return _Visit(
+            readers, f"connects to {node}, but sends no read there" if own else f"never connects to {node}"
+        )
+
+    async def _takes_writes(self, client: Marker, node: str, readers: frozenset[str]) -> bool:
+        """Whether the clients of this node and of a reader each write to their own. Then neither is a sole primary."""
+        write = self.marking.write
+
+        async def arrive(client: Marker, node: str) -> bool:
+            if (await client.write(node)).type != "ok":
+                return False
+            return bool(await self._trace(client, node, lambda key: write(key, 1), [node], is_strict=True))
+
+        with closing(Marker(self.cluster, self.marking)) as other:
+            return bool(readers) and await arrive(client, node) and await arrive(other, min(readers))
+
+    async def _trace(
+        self,
+        client: Marker,
+        node: str,
+        ask: Callable[[str], Ask],
+        watched: Sequence[str],
+        *,
+        is_strict: bool = False,
+    ) -> frozenset[str]:
+        """Sends a burst of requests. Returns the watched nodes that got a segment or a connection for each.
+
+        If it `is_strict`, connections do not count, because other nodes may make them to replicate a write.
+        """
+        clock, before, sent = asyncio.get_running_loop(), await self._count(watched), 0
+        end = clock.time() + BURST_S
+        while sent < REQUESTS_MAX and (sent < REQUESTS_MIN or is_strict or clock.time() < end):
+            if (await client.perform(node, ask(make_key(self.cluster)))).type != "ok":
+                raise _Unmeasured
+            sent += 1
+        return frozenset(
+            name
+            for name, now in (await self._count(watched)).items()
+            if self._count_segments(name, before[name], now) >= sent
+            or (not is_strict and now.accepted - before[name].accepted >= sent)
+        )
+
+    def _count_segments(self, node: str, before: Callers, now: Callers) -> int:
+        """Older connections belong to others, such as sunder's search for the leader, unless the driver has no new one."""
+        new = now.segments.keys() - self._older.get(node, now).segments.keys()
+        return sum(now.segments[each] - before.segments.get(each, 0) for each in new or now.segments)
+
+    async def _count(self, nodes: Sequence[str]) -> Counts:
+        """Leaves out the open connections between nodes."""
+        peers = {self.cluster.world.node(each).address for each in self.cluster.world.nodes}
+        counts: Counts = {}
+        for node, found in zip(nodes, await concurrently(map(self.count, nodes)), strict=True):
+            if found is None:
+                raise _Unmeasured
+            outside = {caller: n for caller, n in found.segments.items() if caller[0] not in peers}
+            counts[node] = Callers(found.accepted, outside)
+        return counts

@@ -14,7 +14,7 @@ import msgspec
 from sunder.checkers.health.faults import PRINTED, has_reverted
 from sunder.harness.common.options import Option
 from sunder.harness.common.tasks import from_each
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec.client import Node, describe
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS, Fault, command_that_heals, with_variables
 from sunder.harness.core.spec.running_world import Unsupported
@@ -27,7 +27,7 @@ OBSERVATIONS_MAX = 3
 """How often to repeat `observe` before a fault, while its value changes."""
 
 
-async def inject_custom(fault: Custom | EndCustom, cluster: Cluster) -> Evidence:
+async def inject_custom(fault: Custom | EndCustom, cluster: RunningCluster) -> Evidence:
     """Injects or ends a user's fault. Raises Unsupported if its code is not loaded, or if its options are wrong."""
     kind, now_ns = CUSTOM_FAULTS.get(fault.family), cluster.world.now_ns
     if kind is None:
@@ -157,7 +157,7 @@ class _Calls:
     """Calls the commands or methods of a user's fault on several nodes."""
 
     own: Fault
-    cluster: Cluster
+    cluster: RunningCluster
     nodes: list[Node]
 
     async def of(self, name: str) -> tuple[dict[str, object], dict[str, object]]:
@@ -175,5 +175,5 @@ class _Calls:
         return answers, errors
 
 
-def _run(text: str, cluster: Cluster, node: Node) -> str:
+def _run(text: str, cluster: RunningCluster, node: Node) -> str:
     return cluster.run(node, "sh", "-c", with_variables(text, node)).strip()

@@ -18,8 +18,8 @@ from sunder.harness.common.tasks import concurrently, explain_delay
 from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.direct import MISTAKES
 from sunder.harness.core.cluster.markers import Marker, list_markings, writers
-from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import describe, on_client
+from sunder.harness.core.spec.database import defines
 from sunder.harness.core.spec.parts import Replication, Timing
 from sunder.harness.core.spec.properties import Violated, properties_of
 from sunder.history.op import NO_CONNECTION, Op
@@ -27,7 +27,7 @@ from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.markers import Marking
 
 if TYPE_CHECKING:
-    from sunder.harness.core.cluster.cluster import Cluster
+    from sunder.harness.core.cluster.cluster import RunningCluster
     from sunder.harness.core.spec.database import Database
 
 POLL_S = 0.1
@@ -61,7 +61,7 @@ class _Unmarked(Exception):
 
 @dataclass
 class Formation:
-    cluster: Cluster
+    cluster: RunningCluster
     first: Formed | None = None
     """What showed before the run that the nodes share their data. None until then, or if clients do not test this."""
     was_unread: bool = False
@@ -121,7 +121,7 @@ class Formation:
         """
         clock = asyncio.get_running_loop()
         early, end = (
-            math.inf if declaration.defines(self.database, "formed") else clock.time() + UNFORMED_SECONDS,
+            math.inf if defines(self.database, "formed") else clock.time() + UNFORMED_SECONDS,
             0.0,
         )
         of_client = getattr(self.database.client, "set_up", None)

@@ -21,10 +21,10 @@ from sunder.workloads.markers import FIRST, IN_REGISTER, Marking
 from sunder.workloads.several import parts_of
 
 if TYPE_CHECKING:
-    from sunder.harness.core.cluster.cluster import Cluster
+    from sunder.harness.core.cluster.cluster import RunningCluster
 
 
-def list_markings(cluster: Cluster) -> Iterator[Marking]:
+def list_markings(cluster: RunningCluster) -> Iterator[Marking]:
     """Yields the ways in which this client may be able to write a marker, the most likely one first."""
     has_own = False
     for part in parts_of(cluster.test.workload):
@@ -36,7 +36,7 @@ def list_markings(cluster: Cluster) -> Iterator[Marking]:
         yield IN_REGISTER
 
 
-def make_key(cluster: Cluster) -> str:
+def make_key(cluster: RunningCluster) -> str:
     """Returns a new key. It looks like those of the workloads, because some clients turn `k7` into the number 7."""
     return f"k{FIRST + next(cluster.marker_numbers)}"
 
@@ -44,7 +44,7 @@ def make_key(cluster: Cluster) -> str:
 class Marker:
     """A new key. Its operations return their completions. Call `close` after them."""
 
-    def __init__(self, cluster: Cluster, marking: Marking, use: Use = "hooks", key: str = "") -> None:
+    def __init__(self, cluster: RunningCluster, marking: Marking, use: Use = "hooks", key: str = "") -> None:
         """`use` says where its clients run. With a `key`, they use that of another marker."""
         self.key = key or make_key(cluster)
         self._cluster, self._marking = cluster, marking
@@ -77,6 +77,6 @@ class Marker:
         return await self._clients[node].perform(ask)
 
 
-def writers(cluster: Cluster) -> list[str]:
+def writers(cluster: RunningCluster) -> list[str]:
     """Returns the nodes in the order in which to try a write: the leader first, and nodes that do not answer last."""
     return [*dict.fromkeys(each.name for each in (cluster.leader, *cluster.members) if each)]

@@ -19,7 +19,7 @@ from sunder.nemeses.membership import TOO_FEW, RingFault
 from sunder.nemeses.process import Resume
 
 if TYPE_CHECKING:
-    from sunder.harness.core.cluster.cluster import Cluster
+    from sunder.harness.core.cluster.cluster import RunningCluster
 
 AGAIN_S = 0.5
 PATIENCE_S = 10.0
@@ -32,7 +32,7 @@ Stage = Literal["leaving", "away", "joining"]
 class Members:
     """Changes the members of a cluster, and remembers which changes are not complete."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: RunningCluster) -> None:
         self._database = cluster.database
         self._cluster = cluster
         self._stages: dict[str, Stage] = {}
@@ -150,14 +150,14 @@ class Members:
         self._cluster.unusable.discard(name)
         del self._stages[name]
 
-    async def _confirm(self, cluster: Cluster, node: Node, *, is_member: bool) -> None:
+    async def _confirm(self, cluster: RunningCluster, node: Node, *, is_member: bool) -> None:
         """Raises ValueError if the database's list of members contradicts `is_member`."""
         members = await cluster.call(Membership.of(self._database).members)
         self._is_confirmed |= members is not None
         if members is not None and is_member != bool({node.name, node.address} & {*members}):
             raise ValueError(f"{node.name} is {'not' if is_member else 'still'} a member: {members}")
 
-    async def _ask(self, change: Callable[[Cluster, Node], Any], name: str) -> None:
+    async def _ask(self, change: Callable[[RunningCluster, Node], Any], name: str) -> None:
         """Asks the database for a change. Tries again for a while, because many databases make only one change at a time."""
         deadline = time.monotonic() + PATIENCE_S
         while True:

@@ -12,7 +12,7 @@ from typing import Any
 from sunder.checkers.health.crashes import KILLED
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.logs.alarms import EXCEPTIONS_MAX, MATCHES_MAX, TRACE_LINES_MAX, scan
 from sunder.harness.core.logs.assertions import read_assertions
 from sunder.harness.core.spec.declared_lines import Declared
@@ -34,7 +34,7 @@ REST_FACTOR = 10
 class AlarmWatch:
     """Finds exits and alarms. The checkers decide whether they count, because the database may expect some."""
 
-    def __init__(self, cluster: Cluster, families: Sequence[str], recorder: Recorder) -> None:
+    def __init__(self, cluster: RunningCluster, families: Sequence[str], recorder: Recorder) -> None:
         self._cluster, self._world, self._recorder = cluster, cluster.world, recorder
         self._declared = Declared.of(cluster.test)
         self._is_strict = Diagnostics.of(cluster.database).logs_only_bugs

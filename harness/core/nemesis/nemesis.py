@@ -16,7 +16,7 @@ from typing import Any, cast
 import msgspec
 
 from sunder.harness.core.cluster.administrator import Administrator
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.cluster.custom_faults import inject_custom
 from sunder.harness.core.nemesis.lanes import ALL, Lane, list_lanes
 from sunder.harness.core.nemesis.probes import Looks
@@ -75,7 +75,7 @@ class Nemesis:
 
     def __init__(
         self,
-        cluster: Cluster,
+        cluster: RunningCluster,
         inspector: Inspector,
         recorder: Recorder,
         draw: Draw,

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec.parts import Membership
 from sunder.harness.core.spec.running_world import Unsupported
 from sunder.history.cluster_state import STARTING
@@ -25,7 +25,10 @@ class Unfinished:
     """The unfinished work of a nemesis. It is true while a node is starting, or while the members are changing."""
 
     def __init__(
-        self, cluster: Cluster, upcoming: Callable[[], Sequence[TimedFault]], overlaps: Callable[[], bool]
+        self,
+        cluster: RunningCluster,
+        upcoming: Callable[[], Sequence[TimedFault]],
+        overlaps: Callable[[], bool],
     ) -> None:
         """`upcoming` returns the present fault and the later ones. `overlaps` says whether faults may disturb each other."""
         self._cluster = cluster

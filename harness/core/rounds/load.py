@@ -15,7 +15,7 @@ from sunder.harness.core.session import Session
 from sunder.harness.core.spec.live_judging import is_long
 from sunder.harness.core.spec.parts import Timing
 from sunder.harness.core.spec.planning import plan_faults
-from sunder.harness.core.spec.running_world import Pool
+from sunder.harness.core.spec.running_world import Pool, PoolOutput
 from sunder.history.generator import (
     MS,
     NEVER,
@@ -119,7 +119,9 @@ class Load:
         if is_dense:
             self._operations = self._bursts = Bursts(session, operations, self._work)
             return
-        self._pool = session.world.open_pool(session)
+        self._pool = session.world.open_pool(
+            PoolOutput(session.recorder, session.errors, session.count_unjudged)
+        )
         self._operations = await self._pool.start(operations) if self._pool else _Continued(operations)
 
     @property

@@ -6,12 +6,14 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from copy import copy
 from pathlib import Path
+from types import ModuleType
 from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 
 from sunder.harness.common import options
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.spec import declaration
+from sunder.harness.common.options import Option
 from sunder.harness.core.spec.client import Client, Node, check_attributes
+from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.maintenance import find_operations
 from sunder.harness.core.spec.parts import (
@@ -31,8 +33,10 @@ from sunder.harness.core.spec.parts import (
 )
 
 if TYPE_CHECKING:
-    from sunder.harness.core.cluster.cluster import Cluster
     from sunder.harness.core.spec.test import Test
+
+DIRECTORY = "/var/lib/sunder"
+"""The default data directory. In containers it is in memory."""
 
 TOPICS = (Deployment, Timing, Replication, Tolerance, Diagnostics, Releases, Membership, Backups, Checks)
 
@@ -48,9 +52,7 @@ class _ClientInSameFile:
     """The default of `Database.client`."""
 
     def __get__(self, _database: object, owner: type[Database]) -> type[Client]:
-        found = (
-            [Client] if owner is Database else declaration.own_classes(sys.modules[owner.__module__], Client)
-        )
+        found = [Client] if owner is Database else own_classes(sys.modules[owner.__module__], Client)
         if len(found) != 1:
             count = "no class" if not found else f"{len(found)} classes"
             raise UsageError(
@@ -144,19 +146,19 @@ class Database:
         check_attributes(cls, Database, own=(*own, *parts), elsewhere=elsewhere)
         if "name" not in vars(cls):
             cls.name = cls.__name__.lower()
-        if declaration.has_program(cls) and not (cls.data or cls.image or cls.compose):
-            cls.data = declaration.DIRECTORY
+        if has_program(cls) and not (cls.data or cls.image or cls.compose):
+            cls.data = DIRECTORY
 
     def __init__(self, **chosen: Any) -> None:
         """Raises UsageError if an option is unknown, or has an impossible value."""
         if misplaced := _find_parts(self.client):
             raise UsageError(f"sunder never reads `{misplaced[0]}` in a client: move it to a sunder.Database")
-        known, choices = declaration.list_options(type(self)), Choices.of(self)
+        known, choices = list_options(type(self)), Choices.of(self)
         values = options.read(known, chosen, f"option of {self.name}")
         choices.chosen = {name: value for name, value in values.items() if value != known[name].default}
         vars(self).update((name, v) for name, v in choices.chosen.items() if name in choices.declared)
         vars(Releases.of(self)).update((n, v) for n, v in choices.chosen.items() if n in RELEASE_OPTIONS)
-        if own := declaration.list_client_options(self):
+        if own := list_client_options(self):
             # Keep the name of the client's module, because it shows whether an error comes from the client's code.
             vars(self)["client"] = type(
                 "Client", (self.client,), {**own, "__module__": self.client.__module__}
@@ -185,6 +187,41 @@ class Database:
             if name in ELSEWHERE:
                 raise UsageError(f"sunder never reads `self.{name}`: {ELSEWHERE[name]}")
             object.__setattr__(self, name, value)
+
+
+def defines(thing: object, method: str) -> bool:
+    """Whether a database or a part, or its class, has replaced the default of a method."""
+    kind = thing if isinstance(thing, type) else type(thing)
+    owners = [each for each in kind.__mro__ if method in vars(each)]
+    return len(owners) > 1 or (thing is not kind and method in vars(thing))
+
+
+def has_program(database: Database | type[Database]) -> bool:
+    """Whether the class says which program its nodes run."""
+    return bool(database.packages) or defines(database, "command")
+
+
+def list_options(kind: type[Database]) -> Mapping[str, Option]:
+    """Returns the options that users can choose, by name: those of the class, and those of its client."""
+    choices = Choices.of(kind)
+    releases = {} if kind.image or kind.compose else RELEASE_OPTIONS
+    return choices.complete or {**releases, **choices.declared, **kind.client.options}
+
+
+def list_client_options(database: Database) -> dict[str, Any]:
+    """Returns the chosen options, except those of the database that would replace a method of the client."""
+    client, chosen = type(database).client, Choices.of(database).chosen
+    methods = {name for name in chosen if hasattr(Client, name) or callable(getattr(client, name, None))}
+    return {name: value for name, value in chosen.items() if name in client.options or name not in methods}
+
+
+def own_classes(module: ModuleType, base: type[Any]) -> list[type[Any]]:
+    """Returns the classes in a module that derive from `base`, except imported ones."""
+    return [
+        each
+        for each in vars(module).values()
+        if isinstance(each, type) and base in each.__mro__ and each.__module__ == module.__name__
+    ]
 
 
 def _find_parts(kind: type) -> list[str]:

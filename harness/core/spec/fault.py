@@ -5,17 +5,15 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, Literal
+from typing import Any, ClassVar, Literal
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option, collect_options
 from sunder.harness.core.spec.client import Node
+from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.world import World
 from sunder.nemeses import custom
 from sunder.nemeses.fault import FAMILIES, FAMILY, FAULTS
-
-if TYPE_CHECKING:
-    from sunder.harness.core.cluster.cluster import Cluster
 
 
 class Fault:

@@ -12,7 +12,6 @@ from sunder.checkers.guarantees import (
     ExpectedExit,
 )
 from sunder.checkers.health.faults import CRASH_AT_POINT
-from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import has_method, takes
 from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.parts import Diagnostics, Part, Replication, Tolerance
@@ -96,11 +95,16 @@ def describe_to(workload: Workload, database: Database) -> Declaration:
     return Declaration(
         client=database.client,
         nodes=database.test.world.nodes,
-        levels=declaration.list_levels(database),
+        levels=list_levels(database),
         keeps_siblings=takes(database.client, "write", "context"),
         replicas_agree=Replication.of(database).replicas_agree,
         compares_replicas=compares_replicas(database, workload),
     )
+
+
+def list_levels(database: Database | type[Database]) -> Mapping[str, Any]:
+    """Returns the guaranteed level for each workload. Those of the client take precedence."""
+    return {**database.guarantees, **database.client.guarantees}
 
 
 def _list_needed_operations(workload: Workload) -> list[str]:

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING
 
+from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.running_world import Unsupported
 from sunder.history.recorder import Recorder
-
-if TYPE_CHECKING:
-    from sunder.harness.core.cluster.cluster import Cluster
 
 OBSERVE_EVERY_NS = 499_999_999
 """The time between two observations. It is not a round number, because scheduled faults often start at round times. If an

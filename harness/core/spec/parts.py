@@ -4,19 +4,16 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
+from typing import Any, Self, TypeVar, cast
 
 from sunder.checkers.guarantees import ExpectedExit
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import Option, collect_options, option
 from sunder.harness.core.spec.client import Node, check_type
+from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.inspector import Inspector
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.membership import RingFault
-
-if TYPE_CHECKING:
-    from sunder.harness.core.cluster.cluster import Cluster
-    from sunder.harness.core.spec.database import Database
 
 P = TypeVar("P", bound="Part")
 
@@ -46,12 +43,12 @@ class Part:
             mixins = (each for each in cls.__mro__ if each not in _find_topic(cls).__mro__)
             _check(cls, {name: v for each in mixins for name, v in vars(each).items() if name[0] != "_"})
 
-    def __get__(self, database: Database | None, _owner: type) -> Self:
+    def __get__(self, database: object, _owner: type) -> Self:
         return self if database is None else cast("Self", _find_topic(type(self)).of(database))
 
     @classmethod
-    def of(cls, database: Database | type[Database]) -> Self:
-        """Returns this part of a database. It has the default values if the database does not declare it."""
+    def of(cls, database: object) -> Self:
+        """Returns this part of a database, or of its class. It has the default values if the database does not declare it."""
         if not isinstance(database, type):
             parts: dict[type, Self] = vars(database).setdefault(PARTS, {})
             if cls not in parts:
@@ -252,7 +249,7 @@ class Membership(Part):
 
         sunder trusts the evidence that it returns.
         """
-        return await cluster.membership.inject(change)
+        return await cluster.change_members(change)
 
 
 class Backups(Part):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
+from typing import Any, Literal, NamedTuple, Protocol
 
 import msgspec
 
@@ -18,9 +18,6 @@ from sunder.history.recorder import Recorder
 from sunder.nemeses.custom import Custom, EndCustom
 from sunder.nemeses.fault import Action, Evidence, Quiesce, Settle, tag_of
 from sunder.nemeses.membership import RingFault
-
-if TYPE_CHECKING:
-    from sunder.harness.core.session import Session
 
 FIXED_ADDRESSES = "only nodes that sunder starts in containers or in lockstep can get new addresses"
 
@@ -58,7 +55,7 @@ class RunningWorld(Protocol):
     # Nodes
 
     async def start(self) -> None:
-        """Cleans up after killed runs, starts every node, waits until each one answers, and calls `Cluster.begin`.
+        """Cleans up after killed runs, starts every node, waits until each one answers, and calls `ClusterView.begin`.
 
         If the nodes are already running, only sets the clock to zero.
         """
@@ -98,7 +95,7 @@ class RunningWorld(Protocol):
         """Returns the class to use for this client. It may run in another process, where faults can reach the load."""
         ...
 
-    def open_pool(self, session: Session) -> Pool | None:
+    def open_pool(self, output: PoolOutput) -> Pool | None:
         """Returns a pool for the load of this run, or None if the interpreter is fast enough."""
         ...
 
@@ -151,6 +148,16 @@ class RunningWorld(Protocol):
     def summary(self) -> Summary:
         """Returns what else the world knows about the run. It is complete after `stop`."""
         ...
+
+
+class PoolOutput(NamedTuple):
+    """Where a pool records what its clients do."""
+
+    recorder: Recorder
+    errors: list[str]
+    """The errors of the harness."""
+    count_unjudged: Callable[[], int]
+    """Returns by how many events the live judge is behind. 0 if the run has none."""
 
 
 class Pool(Protocol):
@@ -242,6 +249,19 @@ class Reply(NamedTuple):
 
     status: int
     output: str
+
+
+class Callers(NamedTuple):
+    """The TCP connections that others have made to a node."""
+
+    accepted: int
+    """The number of all connections so far."""
+    segments: Mapping[tuple[str, int], int]
+    """For the address and port of each caller on another machine, how many segments with data it has sent."""
+
+
+CountCallers = Callable[[str], Coroutine[Any, Any, Callers | None]]
+"""Asks the kernel of a node for its callers. Returns None if it cannot count them."""
 
 
 class Support(msgspec.Struct, frozen=True):

@@ -6,13 +6,13 @@ import math
 import secrets
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from copy import copy
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Protocol, cast
 
 from sunder.checkers.guarantees import ResourceGuarantee
 from sunder.checkers.verdict import Checker
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.fault import Fault
@@ -150,7 +150,7 @@ class Test:
                     raise UsageError(f"{name} has {what}, but needs an object: see `help(sunder.Test)`")
         if cast("Any", self.rate) == "max":
             object.__setattr__(self, "rate", math.inf)
-        object.__setattr__(self, "database", declaration.bind(self.database, self))
+        object.__setattr__(self, "database", _bind(self.database, self))
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -265,3 +265,11 @@ class Test:
     def ends_with_clients(self) -> bool:
         """Whether the run ends as soon as the clients have finished. In a simulation, the later phases cost little."""
         return self.lean and not self.world.simulated and not self.workload.list_participants()
+
+
+def _bind(database: Database, test: Test) -> Database:
+    """Returns a new copy of a database for a test, so that no state is left from an earlier run."""
+    unbound: Database = vars(database).get("_unbound", database)
+    bound = copy(unbound)
+    vars(bound).update(test=test, _unbound=unbound)
+    return bound

@@ -8,10 +8,11 @@ from sunder.checkers.registry import find_checker
 from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.core.spec import declaration, guarantees, live_judging
 from sunder.harness.core.spec.client import Node, has_leader, takes
+from sunder.harness.core.spec.database import defines
 from sunder.harness.core.spec.declaration import DAMAGES
 from sunder.harness.core.spec.declared_lines import Declared
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS, command_that_heals
-from sunder.harness.core.spec.guarantees import Checks
+from sunder.harness.core.spec.guarantees import Checks, list_levels
 from sunder.harness.core.spec.live_judging import is_long
 from sunder.harness.core.spec.parts import Backups, Deployment, Replication, Tolerance
 from sunder.harness.core.spec.planning import list_targets
@@ -64,7 +65,7 @@ def find_mistakes(test: Test) -> Iterator[str]:
     if problem := guarantees.problem_of_exits(database):
         yield problem
     for kind, names, known in (
-        ("workload", declaration.list_levels(database), WORKLOADS),
+        ("workload", list_levels(database), WORKLOADS),
         ("fault", Tolerance.of(database).excluded_faults, FAMILIES),
         ("fault", Tolerance.of(database).survives, DAMAGES),
         ("fault", [each.fault for each in Tolerance.of(database).expected_exits], FAMILY),
@@ -96,7 +97,7 @@ def _find_base_with_own_checks(kind: type) -> type | None:
     declares = next(each for each in kind.__mro__ if "guarantees" in vars(each))
     for owner in kind.__mro__:
         checks = (each for each in vars(owner).values() if isinstance(each, Checks))
-        if any(declaration.defines(each, "guarantees_by_checker") for each in checks):
+        if any(defines(each, "guarantees_by_checker") for each in checks):
             return None if issubclass(owner, declares) else owner
     return None
 
@@ -108,7 +109,7 @@ def _of_faults(test: Test) -> Iterator[str]:
         yield f"{database.name} cannot be tested with {', '.join(excluded)}: leave it out of --nemesis"
     if "new-address" in test.needed_families and (problem := world.address_problem(database)):
         yield problem
-    if BACKUP in families and not declaration.defines(Backups.of(database), "restore"):
+    if BACKUP in families and not defines(Backups.of(database), "restore"):
         yield f"{database.name} does not say how to restore a backup: add a `sunder.Backups` to its class, or leave out backup"
     if MAINTENANCE in families and not list_targets(test):
         yield f"{database.name} declares no maintenance for these nodes: mark a method with `@sunder.maintenance`, or leave out maintenance"

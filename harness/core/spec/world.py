@@ -8,18 +8,19 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, ClassVar, Protocol
 
 import msgspec
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option, collect_options
+from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.progress import Progress
-from sunder.harness.core.spec.running_world import FIXED_ADDRESSES, RunningWorld, Support
+from sunder.harness.core.spec.running_world import FIXED_ADDRESSES, CountCallers, RunningWorld, Support
 from sunder.harness.judging.result import Recorded
+from sunder.history.controls import Controls
 
 if TYPE_CHECKING:
-    from sunder.harness.core.cluster.cluster import Cluster
     from sunder.harness.core.spec.database import Database
     from sunder.harness.core.spec.test import Test
 
@@ -70,7 +71,7 @@ class World:
     def __init_subclass__(cls) -> None:
         cls.options = {**cls.options, **collect_options(cls)}
 
-    def open(self, cluster: Cluster, folder: Path | None) -> RunningWorld:
+    def open(self, cluster: ClusterView, folder: Path | None) -> RunningWorld:
         """Prepares the nodes of `cluster.test` without starting them. `folder` is for their logs."""
         raise NotImplementedError
 
@@ -168,6 +169,47 @@ class World:
         Each process gets a folder in `folder`, with the files `core` and `program`, and with its libraries.
         """
         raise NotImplementedError
+
+
+class ClusterView(Protocol):
+    """What a world needs from the cluster of a run."""
+
+    controls: Controls
+    suffix: str
+    """The suffix of all keys."""
+    understood: set[str]
+    """The methods of the client that have returned a correct answer."""
+
+    @property
+    def test(self) -> Test: ...
+
+    @property
+    def nodes(self) -> tuple[Node, ...]: ...
+
+    async def explain_obstacle(self, node: Node) -> str:
+        """Returns why a client cannot connect to a node, or "" if it can."""
+        ...
+
+    async def is_standby(self, name: str) -> bool:
+        """Whether a node may refuse connections, because it runs and another node leads."""
+        ...
+
+    async def begin(self) -> None:
+        """Waits until the cluster has formed, and sets it up. Call this when all nodes accept requests.
+
+        Raises NodeProblem if the cluster does not form, or if `set_up` fails. Raises UsageError if a control fails.
+        """
+        ...
+
+    async def prove_connections(self, count: CountCallers) -> None:
+        """Raises UsageError if the requests of a client do not arrive at its node. Call this after `begin`."""
+        ...
+
+    def route(
+        self, workload: str, node: str, process: str
+    ) -> tuple[str, Callable[[Node | None], Node | None]]:
+        """Returns the node to which a process belongs, and the function that chooses the node for each of its requests."""
+        ...
 
 
 class Check(msgspec.Struct, frozen=True):

@@ -13,8 +13,8 @@ import msgspec
 from sunder import store
 from sunder.checkers.guarantees import ExpectedExit
 from sunder.harness.common.options import options_of, struct_of
-from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.spec.client import Node
+from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.declaration import DAMAGES
 from sunder.harness.core.spec.guarantees import Checks, describe_to

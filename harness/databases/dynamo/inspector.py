@@ -6,9 +6,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from sunder.harness.common.options import struct_of
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS, Inspector
 from sunder.harness.core.spec.parts import Choices, Replication
+from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.databases.dynamo.options import DynamoOptions
 from sunder.harness.databases.dynamo.probe import Probe
@@ -31,6 +32,7 @@ class DynamoInspector(Inspector):
     def __init__(self, cluster: Cluster, recorder: Recorder) -> None:
         super().__init__(cluster, recorder)
         self._world = cluster.world
+        self._test: Test = cluster.database.test
         self._options = struct_of(DynamoOptions, Choices.of(cluster.database).chosen)
         self._probes = self._open_probes(PROBE)
         self._aiming, self._comparing = self._open_probes(AIM), self._open_probes(AIM)
@@ -48,7 +50,7 @@ class DynamoInspector(Inspector):
             turn += 1
             await self._ask(probe, "hints")
             # Without faults, replicas rarely differ, so read the digest only every second time.
-            if turn % 2 == 0 or self.recorder.phase != "safety" or self.cluster.test.families:
+            if turn % 2 == 0 or self.recorder.phase != "safety" or self._test.families:
                 await self._ask(probe, "digest")
 
     async def find_replicas(self, keys: Sequence[str]) -> Mapping[str, Sequence[str]] | None:
@@ -95,9 +97,7 @@ class DynamoInspector(Inspector):
         """Whether no hints are left and, if the replicas must agree by now, all digests are equal."""
         if not await self._has_no_hints():
             return False
-        must_agree = (
-            Replication.of(self.cluster.database).converges or self.cluster.test.convergence_max_seconds
-        )
+        must_agree = Replication.of(self.cluster.database).converges or self._test.convergence_max_seconds
         return not must_agree or await self._find_differing_ranges() == set()
 
     def after_recovery(self) -> None:
@@ -114,7 +114,7 @@ class DynamoInspector(Inspector):
         await self._ask_all("hints", "replica", stage="quiet")
 
     async def after_final_reads(self) -> None:
-        world, test = self._world, self.cluster.test
+        world, test = self._world, self._test
         if self._options.read_repair == "async":
             await world.sleep(REPAIR_NS)
         began = world.now_ns()

@@ -20,7 +20,7 @@ from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.marks import is_operation
 
 if TYPE_CHECKING:
-    from sunder.harness.core.cluster.cluster import Cluster
+    from sunder.harness.core.cluster.cluster import RunningCluster
 
 PAUSE_NS = 1_050_000_000
 """The pause between the calls of a slow run. Many times in answers are rounded to seconds."""
@@ -98,7 +98,9 @@ class Shared(NamedTuple):
 class Caller:
     """The connection of a client of the workload `api`. It has a lane to another node for each call of a burst."""
 
-    def __init__(self, cluster: Cluster, node: str, connect: Callable[[str, int], DriverConnection]) -> None:
+    def __init__(
+        self, cluster: RunningCluster, node: str, connect: Callable[[str, int], DriverConnection]
+    ) -> None:
         """`connect` gets a node and the number of a lane."""
         self.node = node
         self.hold_ns = 0

@@ -24,7 +24,7 @@ from sunder.workloads.pass_through import PassThrough
 from sunder.workloads.workload import Declaration, Options
 
 if TYPE_CHECKING:
-    from sunder.harness.core.cluster.cluster import Cluster
+    from sunder.harness.core.cluster.cluster import RunningCluster
     from sunder.harness.core.spec.test import Test
     from sunder.harness.plugins.api.caller import Caller
 
@@ -91,7 +91,7 @@ class Api(PassThrough, frozen=True, kw_only=True):
     def list_files(self, client: type) -> list[Path]:
         return [each for each in list_sources(client) if isinstance(each, Path)]
 
-    async def try_out(self, cluster: Cluster, node: str) -> str:
+    async def try_out(self, cluster: RunningCluster, node: str) -> str:
         """Calls each operation a few times, and counts them."""
         from sunder.harness.core.spec.guarantees import Checks
 
@@ -112,7 +112,7 @@ class Api(PassThrough, frozen=True, kw_only=True):
             raise ValueError(f"{method} never returned an answer: {errors[method]}")
         return f"{len(signatures)} operations"
 
-    def connect(self, cluster: Cluster, node: str, process: str) -> Caller:
+    def connect(self, cluster: RunningCluster, node: str, process: str) -> Caller:
         from sunder.harness.core.spec.guarantees import Checks
         from sunder.harness.plugins.api.caller import Caller, Shared
 

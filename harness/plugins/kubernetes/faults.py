@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, ClassVar, cast
 
-from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.spec.client import Node
+from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.fault import Fault
 from sunder.harness.plugins.kubernetes.world import Kubernetes
 from sunder.harness.worlds.nodes.agents.host import BLOCKS

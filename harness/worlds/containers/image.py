@@ -23,7 +23,7 @@ import docker.errors
 
 from sunder.harness.common import limits, processes, scratch
 from sunder.harness.common.errors import NodeProblem, UsageError
-from sunder.harness.core.spec.declaration import DIRECTORY
+from sunder.harness.core.spec.database import DIRECTORY
 from sunder.harness.worlds.containers.engine import (
     ANSWER_S,
     BUILD_S,

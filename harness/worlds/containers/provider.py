@@ -14,7 +14,7 @@ import docker.errors
 import docker.types
 
 from sunder.harness.common import processes, scratch
-from sunder.harness.core.spec.declaration import DIRECTORY
+from sunder.harness.core.spec.database import DIRECTORY
 from sunder.harness.core.spec.running_world import Support
 from sunder.harness.core.spec.world import Check, Diagnosis
 from sunder.harness.worlds.containers import image

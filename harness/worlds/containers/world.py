@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from sunder.harness.common import screen
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.spec import declaration
-from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.database import Database, has_program
 from sunder.harness.core.spec.parts import Deployment, Timing
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
@@ -105,7 +104,7 @@ class ContainerWorld(RealWorld):
     def missing(self, database: Database) -> Iterator[str]:
         if self.roles and self.find_compose_file(database) is None:
             yield "--roles names the services of a compose file: add --compose FILE, or leave --roles out"
-        if not (declaration.has_program(database) or self.uses_images(database)):
+        if not (has_program(database) or self.uses_images(database)):
             remedy = "add --compose FILE or --containers NAMES, or `image` to its class, or `compose` or `command` to sunder.yaml"
             yield f"{database.name} does not say where its nodes come from: {remedy}"
 

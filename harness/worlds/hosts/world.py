@@ -8,8 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.spec import declaration
-from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.database import Database, has_program
 from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import Diagnosis
 from sunder.harness.worlds.nodes.world import RealWorld
@@ -45,7 +44,7 @@ class Ssh(RealWorld):
     def missing(self, database: Database) -> Iterator[str]:
         if self.hosts is None:
             yield NO_HOSTS
-        if not (declaration.has_program(database) or database.start):
+        if not (has_program(database) or database.start):
             yield f"{database.name} does not say how hosts start it: add `start` and `stop`, such as `systemctl start {database.name}`"
 
     def provide(self, test: Test, folder: Path) -> Provider:

@@ -17,7 +17,7 @@ from sunder.harness.common.errors import MachineProblem, NodeProblem, UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_settings, strip_config
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec.parts import Releases
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
@@ -180,7 +180,7 @@ def _plan_nodes(
         return services.plan_project(project)
     if database.image:
         return dict.fromkeys(test.nodes, services.plan_service({"image": database.image}, project))
-    program = Programs(Cluster(test), world, database).build(
+    program = Programs(RunningCluster(test), world, database).build(
         test.nodes[0], dict.fromkeys(test.nodes, "127.0.0.1")
     )
     command = program.command if isinstance(program.command, str) else " ".join(program.command)

@@ -1,23 +1,13 @@
 """Finds out from a real node's kernel who is connected to it, and how much they have sent."""
 
 import re
-from collections.abc import Mapping
-from typing import NamedTuple
 
+from sunder.harness.core.spec.running_world import Callers
 from sunder.harness.worlds.nodes.remote import print_file
 
 PRINT_TABLES = f"ss -Htni state listening state established && {print_file('/proc/net/snmp')}"
 
 SSH = "22"
-
-
-class Callers(NamedTuple):
-    """The TCP connections that others have made to a node."""
-
-    accepted: int
-    """The number of all connections so far."""
-    segments: Mapping[tuple[str, int], int]
-    """For the address and port of each caller on another machine, how many segments with data it has sent."""
 
 
 def read_callers(tables: str) -> Callers | None:

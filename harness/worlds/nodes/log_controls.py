@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, NamedTuple
 from sunder.checkers.obligations import waiver_of
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.logs.alarms import scan
 from sunder.harness.core.spec.declared_lines import Declared
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.parts import Diagnostics
+from sunder.harness.core.spec.world import ClusterView
 from sunder.harness.worlds.nodes.agents.logs import SPARED, UNREACHABLE, WRITTEN
 from sunder.harness.worlds.nodes.log_files import is_nowhere
 from sunder.harness.worlds.nodes.node import RunningNode
@@ -46,7 +46,7 @@ class _Control(NamedTuple):
     outcome: str
 
 
-async def prove_logs(cluster: Cluster, world: NodesWorld) -> None:
+async def prove_logs(cluster: ClusterView, world: NodesWorld) -> None:
     """Raises UsageError if a control fails, unless the user has waived this log."""
     test = cluster.test
     waived = {**dict.fromkeys(test.waive, ""), **Checks.of(test.database).waived}

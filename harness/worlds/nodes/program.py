@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from sunder.harness.core.spec.declaration import DIRECTORY
+from sunder.harness.core.spec.database import DIRECTORY
 
 VERSION = "SUNDER_VERSION"
 """The environment variable that tells which version of the system a process runs."""

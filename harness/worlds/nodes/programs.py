@@ -10,14 +10,12 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, TypeVar
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import Node, describe
-from sunder.harness.core.spec.database import Database
-from sunder.harness.core.spec.declaration import DIRECTORY
+from sunder.harness.core.spec.database import DIRECTORY, Database, list_options
 from sunder.harness.core.spec.parts import Deployment, Diagnostics, Membership, Releases, Timing
 from sunder.harness.core.spec.running_world import Unsupported
 from sunder.harness.core.spec.transport import build_request
+from sunder.harness.core.spec.world import ClusterView
 from sunder.harness.worlds.nodes.node import ENDED, RunningNode, connection_problem
 from sunder.harness.worlds.nodes.program import (
     ASSERTIONS,
@@ -69,7 +67,7 @@ JAVA = {
 class Programs:
     """Makes the programs of a cluster. `database` differs from the cluster's after an upgrade or a join."""
 
-    cluster: Cluster
+    cluster: ClusterView
     world: RealWorld
     database: Database
 
@@ -124,7 +122,7 @@ class Programs:
             raise Unsupported(problem)
         database = copy(self.database)
         if version:
-            vars(database)["version"] = declaration.list_options(type(database))["version"].read(version)
+            vars(database)["version"] = list_options(type(database))["version"].read(version)
         else:
             Releases.of(database).release = Releases.of(database).upgrade_to
         return replace(self, database=database)
@@ -200,7 +198,7 @@ class Programs:
 
     @property
     def _releases(self) -> list[str]:
-        return Releases.of(self.cluster.database).release_folders
+        return Releases.of(self.cluster.test.database).release_folders
 
     def _release_trees(self) -> dict[str, Path]:
         found = {f"{RELEASES}/{i}": Path(folder).resolve() for i, folder in enumerate(self._releases)}

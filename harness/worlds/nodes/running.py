@@ -21,11 +21,13 @@ from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.processes import interruptible
 from sunder.harness.common.tasks import concurrently, explain_delay, from_each
-from sunder.harness.core.session import Session
 from sunder.harness.core.spec.client import Client, Node
 from sunder.harness.core.spec.running_world import (
     DatabaseFault,
     Output,
+    Pool,
+    PoolOutput,
+    RunningWorld,
     Summary,
     Support,
     Unsupported,
@@ -44,7 +46,6 @@ from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.mechanisms.points import Points
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode
 from sunder.harness.worlds.nodes.observer import observe
-from sunder.harness.worlds.nodes.pool.pool import Pool, open_pool
 from sunder.harness.worlds.nodes.program import VERSION, BuildProgram, Program
 from sunder.harness.worlds.nodes.provider import Provider
 from sunder.harness.worlds.nodes.standbys import await_life
@@ -94,6 +95,7 @@ class NodesWorld:
         points: tuple[str, ...] = (),
         begin: Callable[[Mapping[str, RunningNode]], Awaitable[None]] | None = None,
         clients: ClientProcesses | None = None,
+        open_pool: Callable[[RunningWorld, PoolOutput], Pool | None] = lambda world, output: None,
         collection: Collection | None = None,
     ) -> None:
         """`families` are the families of faults that can be injected. The seed decides random details of the faults.
@@ -116,7 +118,7 @@ class NodesWorld:
         """The wall-clock time at which the nodes were stopped for `collection`. Their later output is not judged."""
         self._log_bytes: dict[str, int] = {}
         """The size of each node's log at that time."""
-        self._clients = clients
+        self._clients, self._open_pool = clients, open_pool
         self._nodes: dict[str, RunningNode] = {}
         self._others: dict[str, RunningNode] = {}
         """The services that get neither clients nor faults."""
@@ -442,8 +444,8 @@ class NodesWorld:
     def host(self, client: type[Client], use: Use) -> type[Client]:
         return client if self._clients is None else self._clients.host(client, use)
 
-    def open_pool(self, session: Session) -> Pool | None:
-        return open_pool(session, self._clients)
+    def open_pool(self, output: PoolOutput) -> Pool | None:
+        return self._open_pool(self, output)
 
     def transport(self, node: str, *, client: str) -> NodeTransport:
         """Returns a new connection to the node."""

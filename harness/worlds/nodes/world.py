@@ -5,18 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar
 
 from sunder.harness.common import processes, scratch
 from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.spec import declaration
-from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.database import Database, has_program, list_client_options, list_options
 from sunder.harness.core.spec.parts import Deployment, Diagnostics, Releases
 from sunder.harness.core.spec.test import Test
-from sunder.harness.core.spec.world import World
+from sunder.harness.core.spec.world import ClusterView, World
 from sunder.harness.judging import run_files
 from sunder.harness.worlds.nodes.pool.placement import needs_processes
 
@@ -56,35 +55,35 @@ class RealWorld(World):
     def _make_launcher(self, client: type[ProcessClient], surroundings: Surroundings) -> Launcher:
         return client.make_launcher(surroundings)
 
-    def open(self, cluster: Cluster, folder: Path | None) -> NodesWorld:
+    def open(self, cluster: ClusterView, folder: Path | None) -> NodesWorld:
         from sunder.harness.worlds.nodes.client_processes import ClientProcesses, ProcessClient, Surroundings
         from sunder.harness.worlds.nodes.collection import Collection
-        from sunder.harness.worlds.nodes.connection_controls import prove_connections
         from sunder.harness.worlds.nodes.forked_clients import fork_clients
         from sunder.harness.worlds.nodes.log_controls import prove_logs
+        from sunder.harness.worlds.nodes.pool.pool import open_pool
         from sunder.harness.worlds.nodes.programs import Programs
 
-        test, database = cluster.test, cluster.database
+        test, database = cluster.test, cluster.test.database
         programs = Programs(cluster, self, database)
 
         async def begin(nodes: Mapping[str, RunningNode]) -> None:
             await concurrently(map(programs.check_releases, nodes.values()))
             await cluster.begin()
-            for step, prove in (("connections", prove_connections), ("logs", prove_logs)):
-                with cluster.controls.timing(step, asyncio.get_running_loop().time):
-                    await prove(cluster, world)
+            clock = asyncio.get_running_loop().time
+            with cluster.controls.timing("connections", clock):
+                await cluster.prove_connections(lambda name: nodes[name].list_callers())
+            with cluster.controls.timing("logs", clock):
+                await prove_logs(cluster, world)
 
         collects = bool(Diagnostics.of(database).collect) and folder is not None
         folder = folder or scratch.until_exit("run")
-        provider, client, clients = self.provide(test, folder), cluster.client, None
+        provider, client, clients = self.provide(test, folder), database.client, None
         if issubclass(client, ProcessClient):
             surroundings = Surroundings(folder, provider.run_id, lambda: world.list_endpoints())  # noqa: PLW0108  `world` is made below
             launcher = self._make_launcher(client, surroundings)
             clients = ClientProcesses(client, launcher, test.concurrency)
         elif needs_processes(test):
-            clients = fork_clients(
-                type(database).client, declaration.list_client_options(database), test.concurrency
-            )
+            clients = fork_clients(type(database).client, list_client_options(database), test.concurrency)
         must_continue = self.finds_running_nodes(database) or self.restarts_nodes or provider.stays_reachable
         collection = Collection(
             Diagnostics.of(database).collect, folder / run_files.COLLECTED, stops_nodes=not must_continue
@@ -99,6 +98,7 @@ class RealWorld(World):
             families=test.needed_families,
             begin=begin,
             clients=clients,
+            open_pool=partial(open_pool, cluster, clients),
             collection=collection if collects else None,
         )
         return world
@@ -133,17 +133,13 @@ class RealWorld(World):
             yield f"{test.preload_mb} MB do not fit into the data directory: increase `data_mb` in the `sunder.Deployment` of {name}"
 
     def missing(self, database: Database) -> Iterator[str]:
-        if not (
-            declaration.has_program(database)
-            or self.uses_images(database)
-            or self.finds_running_nodes(database)
-        ):
+        if not (has_program(database) or self.uses_images(database) or self.finds_running_nodes(database)):
             yield f"{database.name} does not say which program its nodes run in the world {self.name}: add `command` to its class"
 
     def upgrade_problem(self, database: Database, version: str) -> str:
         if not self.starts_programs(database):
             return "sunder can upgrade only nodes that it starts from `image` or `command`"
-        known = declaration.list_options(type(database)).get("version")
+        known = list_options(type(database)).get("version")
         if not version:
             needed = "an upgrade needs the new version: add --option upgrade_to=FOLDER"
             return (

@@ -253,7 +253,7 @@ class SimWorld:
         plain = SimTransport(self.loop, self.trace, self.machines[node], self._client_latencies[node], client)
         return self._clients.wrap(plain, node, int(client)) if self._clients and client.isdecimal() else plain
 
-    def open_pool(self, session: object) -> None: ...
+    def open_pool(self, output: object) -> None: ...
 
     def host(self, client: type[Client], use: str) -> type[Client]:
         return client

@@ -7,11 +7,10 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
-from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.live_judging import is_followed
 from sunder.harness.core.spec.test import Test
-from sunder.harness.core.spec.world import Diagnosis, World
+from sunder.harness.core.spec.world import ClusterView, Diagnosis, World
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.simulation import SimWorld, Watcher, find_support
 from sunder.nemeses.fault import FAMILIES
@@ -47,8 +46,8 @@ class Simulator(World):
     measures = ("disk",)
     deterministic = True
 
-    def open(self, cluster: Cluster, folder: Path | None) -> SimWorld:
-        test, database, nodes = cluster.test, cluster.database, cluster.test.nodes
+    def open(self, cluster: ClusterView, folder: Path | None) -> SimWorld:
+        test, database, nodes = cluster.test, cluster.test.database, cluster.test.nodes
         assert isinstance(database, Simulated), database
         return SimWorld(
             nodes,

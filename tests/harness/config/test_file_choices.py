@@ -19,7 +19,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import list_options, only_by_user, own_settings, resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec import database
 from sunder.harness.judging import run_files
 from sunder.harness.reproduce import inputs
 from sunder.harness.results import run_folder
@@ -46,7 +46,7 @@ EVIL: dict[str, Any] = {
 
 def test_every_new_setting_is_harmless_or_needs_the_user() -> None:
     own = {o.key for o in list_options().values() if not o.by_file}
-    own |= {"options" for o in declaration.list_options(DATABASES["dynamo"]).values() if not o.by_file}
+    own |= {"options" for o in database.list_options(DATABASES["dynamo"]).values() if not o.by_file}
     assert own == EVIL.keys() - {"faults"}, "add a value for the new setting to EVIL"
     texts = {o.name for o in list_options().values() if o.by_file and o.form.metavar == "FILE"}
     assert not texts

@@ -46,7 +46,9 @@ class Misspelt(Replicated):
         return self.role  # type: ignore[attr-defined]
 
 
-async def begin(client: type[sunder.Client], workload: str = "register", **options: Any) -> clusters.Cluster:
+async def begin(
+    client: type[sunder.Client], workload: str = "register", **options: Any
+) -> clusters.RunningCluster:
     """Returns a cluster of three nodes that looks for its leader. It does not wait for one, and writes nothing."""
 
     class Eager(sunder.Database):
@@ -80,7 +82,9 @@ def test_the_connections_that_look_for_the_leader_are_closed_at_the_end() -> Non
 
 
 def play(
-    scene: Callable[[clusters.Cluster, Callable[..., Coroutine[Any, Any, None]]], Coroutine[Any, Any, None]],
+    scene: Callable[
+        [clusters.RunningCluster, Callable[..., Coroutine[Any, Any, None]]], Coroutine[Any, Any, None]
+    ],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Runs a test of a cluster.
@@ -106,7 +110,7 @@ def play(
 
 
 def test_the_leader_is_the_node_that_was_named_last(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene(cluster: clusters.Cluster, say: Any) -> None:
+    async def scene(cluster: clusters.RunningCluster, say: Any) -> None:
         found: list[str] = []
         for answers in (
             {"n1": False, "n2": False, "n3": None},
@@ -128,7 +132,7 @@ def test_the_leader_is_the_node_that_was_named_last(monkeypatch: pytest.MonkeyPa
 
 
 def test_administrative_requests_go_to_a_node_that_answers(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene(cluster: clusters.Cluster, say: Any) -> None:
+    async def scene(cluster: clusters.RunningCluster, say: Any) -> None:
         await say(n1=True, n2="n1", n3="n1")
         assert [node.name for node in cluster.members] == ["n1", "n2", "n3"]
         assert (await cluster.connect()).node == "n1"
@@ -174,15 +178,15 @@ def test_a_fault_does_not_close_the_clients_of_a_membership_change(monkeypatch: 
             if self.user != "watcher":
                 closed.append(self.user)
 
-    async def scene(cluster: clusters.Cluster, _: Any) -> None:
+    async def scene(cluster: clusters.RunningCluster, _: Any) -> None:
         ended = asyncio.Event()
 
-        async def join(cluster: clusters.Cluster) -> list[str]:
+        async def join(cluster: clusters.RunningCluster) -> list[str]:
             (await cluster.connect()).user = "join"
             await ended.wait()
             return [*closed]
 
-        async def inject(cluster: clusters.Cluster) -> None:
+        async def inject(cluster: clusters.RunningCluster) -> None:
             (await cluster.connect()).user = "fault"
 
         cluster.client = Closing
@@ -197,7 +201,7 @@ def test_a_fault_does_not_close_the_clients_of_a_membership_change(monkeypatch: 
 
 
 def test_a_leader_that_is_not_a_node_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene(cluster: clusters.Cluster, say: Any) -> None:
+    async def scene(cluster: clusters.RunningCluster, say: Any) -> None:
         await say(n1="10.0.0.4:8300", n2=None, n3="")
         assert "n1: `leader` returned '10.0.0.4:8300', but no node has this" in cluster.missing_leader
 
@@ -205,7 +209,7 @@ def test_a_leader_that_is_not_a_node_is_reported(monkeypatch: pytest.MonkeyPatch
 
 
 def test_the_reasons_why_no_leader_is_known_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene(cluster: clusters.Cluster, say: Any) -> None:
+    async def scene(cluster: clusters.RunningCluster, say: Any) -> None:
         await say(n1=False, n3=False)
         assert cluster.missing_leader == "no node says that it leads (n2: KeyError: 'n2')"
         await say(n1=False, n2=False, n3=False)
@@ -217,7 +221,7 @@ def test_the_reasons_why_no_leader_is_known_are_reported(monkeypatch: pytest.Mon
 def test_a_client_follows_the_leader_but_stays_while_its_node_says_that_it_leads(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def scene(cluster: clusters.Cluster, say: Any) -> None:
+    async def scene(cluster: clusters.RunningCluster, say: Any) -> None:
         db = DriverConnection(Replicated, cluster.choose_leader_node)
         with pytest.raises(Definite, match="no node says that it leads"):
             await db.perform("get", "k", None)
@@ -238,7 +242,7 @@ def test_a_client_follows_the_leader_but_stays_while_its_node_says_that_it_leads
 def test_users_choose_how_many_clients_follow_the_leader(
     share: str, nodes: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(_: clusters.Cluster, say: Any) -> None:
+    async def scene(_: clusters.RunningCluster, say: Any) -> None:
         await say(n1=True, n2=False, n3=False)
         cluster = await begin(Replicated, follow_leader=share)
         # Client 4 continues as client 14 after an operation without an answer.
@@ -257,7 +261,7 @@ def test_a_client_keeps_its_number_when_it_connects_again(monkeypatch: pytest.Mo
             await super().open(node)
             numbers.append(self.number)
 
-    async def scene(_: clusters.Cluster, say: Any) -> None:
+    async def scene(_: clusters.RunningCluster, say: Any) -> None:
         await say(n1=True, n2=False, n3=False)
         cluster = await begin(Named)
         numbers.clear()
@@ -291,7 +295,7 @@ def test_a_standby_may_have_no_open_port(monkeypatch: pytest.MonkeyPatch) -> Non
         ready = Programs(system, sunder.Docker(), system.database).build(node, {node: "127.0.0.1"}).ready
         return await ready("127.0.0.1", port)
 
-    async def scene(_: clusters.Cluster, say: Any) -> None:
+    async def scene(_: clusters.RunningCluster, say: Any) -> None:
         system = open_cluster(Pair(), VirtualWorld())
         assert not await problem(system, "n1")
         await say(n1=True)
@@ -326,7 +330,7 @@ def test_a_test_begins_when_a_node_answers_a_read(monkeypatch: pytest.MonkeyPatc
 
         def write(self, key: str, value: int) -> None: ...
 
-    async def scene(_: clusters.Cluster, say: Any) -> None:
+    async def scene(_: clusters.RunningCluster, say: Any) -> None:
         await open_cluster(database_of(Electing)(), VirtualWorld()).begin()
 
     play(scene, monkeypatch)
@@ -353,7 +357,7 @@ def test_clients_can_only_follow_a_leader_that_they_can_find(wrong: dict[str, An
 def test_a_mistake_in_the_method_leader_is_reported_at_once(
     kind: type[sunder.Client], said: Any, problem: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(_: clusters.Cluster, say: Any) -> None:
+    async def scene(_: clusters.RunningCluster, say: Any) -> None:
         Replicated.says["n1"] = said
         with pytest.raises(UsageError, match=problem):
             await open_cluster(database_of(kind)(), VirtualWorld()).begin()

@@ -119,8 +119,8 @@ class Running(VirtualWorld):
     def endpoint(self, node: str) -> tuple[str, int]:
         return "127.0.0.1", server.server_address[1]
 
-    def open_pool(self, session: Any) -> Any:
-        return open_pool(session, self.clients)
+    def open_pool(self, output: Any) -> Any:
+        return open_pool(self.cluster, self.clients, self, output)
 
     async def scrape(self, node: str) -> None: ...
 

@@ -17,7 +17,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.cluster import cluster as clusters
 from sunder.harness.core.cluster import members
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.judging.verdicts import judge
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header, Op
@@ -51,25 +51,25 @@ class Running:
         return ""
 
 
-def cluster_of(database: sunder.Database, nodes: dict[str, Any]) -> Cluster:
+def cluster_of(database: sunder.Database, nodes: dict[str, Any]) -> RunningCluster:
     """Returns a cluster of these nodes, in a world that ignores faults."""
     return open_cluster(database, VirtualWorld(tuple(nodes), lambda _: Evidence(True, "", 0, 0), nodes))
 
 
 class OwnMembership(sunder.Membership):
-    def leave(self, _: Cluster, node: sunder.Node) -> None:
+    def leave(self, _: RunningCluster, node: sunder.Node) -> None:
         if not self.database.refuses:
             self.database.listed.discard(node.name)
 
-    def join(self, _: Cluster, node: sunder.Node) -> None:
+    def join(self, _: RunningCluster, node: sunder.Node) -> None:
         self.database.listed.add(node.name)
 
-    def joined(self, _: Cluster, node: sunder.Node) -> None:
+    def joined(self, _: RunningCluster, node: sunder.Node) -> None:
         if self.database.refuses:
             raise RuntimeError("no quorum")
         self.database.copied.add(node.name)
 
-    def members(self, _: Cluster) -> set[str]:
+    def members(self, _: RunningCluster) -> set[str]:
         return self.database.listed
 
 
@@ -203,7 +203,7 @@ def test_another_node_confirms_that_a_node_has_joined() -> None:
     asked: list[str] = []
 
     class AskedMembership(OwnMembership):
-        def members(self, cluster: Cluster) -> set[str]:
+        def members(self, cluster: RunningCluster) -> set[str]:
             asked.append(cluster.members[0].name)
             return self.database.listed
 
@@ -219,9 +219,9 @@ def test_another_node_confirms_that_a_node_has_joined() -> None:
 
 
 class FollowingMembership(sunder.Membership):
-    def leave(self, cluster: Cluster, node: sunder.Node) -> None: ...
+    def leave(self, cluster: RunningCluster, node: sunder.Node) -> None: ...
 
-    def join(self, cluster: Cluster, node: sunder.Node) -> None: ...
+    def join(self, cluster: RunningCluster, node: sunder.Node) -> None: ...
 
 
 class Following(sunder.Database):
@@ -246,7 +246,7 @@ def test_the_first_node_can_join_the_others() -> None:
     async def main() -> None:
         nodes: dict[str, Any] = {name: Running(name) for name in ("n1", "n2")}
         nodes["n1"].prepare_to_join = change
-        inject = cluster_of(Following(), nodes).membership.inject
+        inject = cluster_of(Following(), nodes).change_members
         assert (await inject(Leave("n1"))).verified
         assert (await inject(Join("n1"))).verified
 
@@ -291,7 +291,7 @@ def test_a_change_waits_until_an_earlier_one_has_ended() -> None:
     """The earlier one took too long, and its thread still changes the database."""
     done: list[str] = []
 
-    def restore(_: Cluster, backup: str) -> None:
+    def restore(_: RunningCluster, backup: str) -> None:
         done.append(f"begin {backup}")
         time.sleep(0.2)
         done.append(f"end {backup}")

@@ -17,7 +17,7 @@ from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.build import build_test, run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.nemesis import nemesis
 from sunder.harness.core.nemesis.probes import RECENT_NS, Looks
 from sunder.harness.core.runner import run_rounds
@@ -298,7 +298,7 @@ def test_slow_injections_make_a_run_longer_and_drop_no_fault(
 
     monkeypatch.setattr(SimWorld, "inject", slowly)
     asked = settings(nemesis="kill,pause", rounds=rounds)
-    session = open_session(Cluster.open(build_test(asked)))
+    session = open_session(RunningCluster.open(build_test(asked)))
     real = dataclasses.replace(session.test, world=sunder.Docker())  # the simulator stands in for containers
     history = read_journal(dataclasses.replace(session, test=real).record(run_rounds).journal)
     begun = [op.invoke.time for op in history.nemesis if not op.invoke.meta.get("heal")]

@@ -34,9 +34,11 @@ from sunder.harness.common.options import Help, options_of, struct_of
 from sunder.harness.config.configuration import encode_settings, flags, resolve
 from sunder.harness.config.registry import DATABASES, database_of
 from sunder.harness.core.cluster import formation
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.session import open_session
 from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.database import list_options
 from sunder.harness.core.spec.parts import Choices
 from sunder.harness.core.spec.running_world import Reply
 from sunder.harness.databases import etcd, redis
@@ -487,9 +489,9 @@ def test_a_client_in_the_main_script_needs_its_own_file_only_for_faults_on_clien
             return SimpleNamespace(stays_reachable=False)
 
     database = database_of(type("Client", (Dictionary,), {"__module__": "__main__"}))()
-    sunder.Cluster.open(make_test(database, world=Unprovided()))
+    RunningCluster.open(make_test(database, world=Unprovided()))
     with pytest.raises(UsageError, match="a file of its own"):
-        sunder.Cluster.open(make_test(database, world=Unprovided(), faults=[sunder.nemeses.CLIENT]))
+        RunningCluster.open(make_test(database, world=Unprovided(), faults=[sunder.nemeses.CLIENT]))
 
 
 def test_a_world_cannot_have_a_field_that_a_saved_run_would_lose() -> None:
@@ -576,7 +578,7 @@ def test_users_choose_among_the_variants_of_a_client() -> None:
 
     assert Log().client().acks == "all"
     assert Log(acks="1").client().acks == "1"
-    [option] = declaration.list_options(Log).values()
+    [option] = list_options(Log).values()
     assert (option.name, option.default, option.metavar) == ("acks", "all", "all|1")
     with pytest.raises(ValueError, match="choose one of all, 1"):
         option.read("2")
@@ -614,7 +616,7 @@ def test_users_choose_how_the_nodes_of_a_database_are_configured() -> None:
     def started(*options: tuple[str, Any]) -> Any:
         return program_of(Log(**dict(options)), "n1", {"n1": "10.0.0.1"}).command
 
-    assert [*declaration.list_options(Log)] == ["synced"]
+    assert [*list_options(Log)] == ["synced"]
     assert (started(), started(("synced", False))) == ("log --sync=True", "log --sync=False")
 
 
@@ -895,7 +897,7 @@ def test_a_release_is_refused_unless_a_node_has_opened_one_of_its_jars(tmp_path:
     jar = f"{tmp_path if is_used else '/usr/share/java'}/db.jar"
     node.remote.run.side_effect = [Mock(output="/usr/bin/java"), Mock(output=jar)]
     with nullcontext() if is_used else pytest.raises(UsageError, match="runs no program from"):
-        asyncio.run(Programs(Mock(database=database), Mock(), database).check_releases(node))
+        asyncio.run(Programs(Mock(test=Mock(database=database)), Mock(), database).check_releases(node))
 
 
 @pytest.mark.nightly  # only these tests have the drivers

@@ -17,7 +17,7 @@ from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import label
 from sunder.harness.config.objects import make_test
 from sunder.harness.core import execution
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.smoke_test import try_database
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.test import Test
@@ -78,7 +78,7 @@ def _answer(job: messages.Job, tell: Callable[[Event], None]) -> Answer:
         case Diagnose():
             return Answer(diagnosis=examine_containers())
         case Try(nodes=nodes):
-            cluster = Cluster.open(_build_test(nodes))
+            cluster = RunningCluster.open(_build_test(nodes))
             steps = try_database(cluster, lambda has_passed, text: tell((has_passed, text)))
             return Answer(workloads=cluster.world.run(steps))
         case Record(nodes=nodes):

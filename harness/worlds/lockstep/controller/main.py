@@ -15,7 +15,7 @@ from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import label
 from sunder.harness.config.objects import make_test
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
 from sunder.harness.core.smoke_test import try_database
@@ -81,7 +81,7 @@ def _answer(job: Job, folder: Path) -> Answer:
     number_objects()
     gc.collect()
     gc.freeze()
-    cluster = Cluster.open(test, folder)
+    cluster = RunningCluster.open(test, folder)
     assert isinstance(cluster.world, SimulatedNodes)
     cluster.world.loop = Loop()
     if job.only_tries:

@@ -35,7 +35,8 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import count_cores
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.cluster import sockets
-from sunder.harness.core.session import Session
+from sunder.harness.core.spec.running_world import PoolOutput, RunningWorld
+from sunder.harness.core.spec.world import ClusterView
 from sunder.harness.worlds.nodes.client_processes import ClientProcesses, WorkerProcess
 from sunder.harness.worlds.nodes.pool import messages
 from sunder.harness.worlds.nodes.pool.messages import Abandon, Job, Routes
@@ -90,10 +91,17 @@ class _Worker:
 class Pool:
     """The workers of a run. Let the interpreter run what `start` returns, then call `finish`, and always `close`."""
 
-    def __init__(self, session: Session, start_workers: Callable[[int, int], WorkerProcess]) -> None:
-        self._session, self._start_workers = session, start_workers
-        self._recorder, self._now_ns = session.recorder, session.world.now_ns
-        self._workers = [_Worker(number) for number in range(session.test.concurrency)]
+    def __init__(
+        self,
+        cluster: ClusterView,
+        world: RunningWorld,
+        output: PoolOutput,
+        start_workers: Callable[[int, int], WorkerProcess],
+    ) -> None:
+        self._cluster, self._test, self._world = cluster, cluster.test, world
+        self._output, self._start_workers = output, start_workers
+        self._recorder, self._now_ns = output.recorder, world.now_ns
+        self._workers = [_Worker(number) for number in range(cluster.test.concurrency)]
         self._decode = msgspec.json.Decoder(Op).decode_lines
         self._encode = msgspec.msgpack.Encoder().encode
         self._resources = contextlib.ExitStack()
@@ -136,7 +144,7 @@ class Pool:
         count = min(len(self._workers), max(2, count_cores()))
         processes = await concurrently(self._launch() for _ in range(count))
         self._tasks = [
-            self._session.world.spawn(self._keep_running(process, self._workers[i::count]), name="workers")
+            self._world.spawn(self._keep_running(process, self._workers[i::count]), name="workers")
             for i, process in enumerate(processes)
         ]
         return self
@@ -181,10 +189,7 @@ class Pool:
 
     def _is_judge_behind(self) -> bool:
         """Whether clients without pauses must wait for the judge."""
-        session = self._session
-        if session.follower is None or session.test.rate != math.inf:
-            return False
-        return session.keys.events - session.follower.events > LAG_EVENTS_MAX
+        return self._test.rate == math.inf and self._output.count_unjudged() > LAG_EVENTS_MAX
 
     def _send_tickets(self, ctx: Context, wanted: int) -> bool:
         """Sends the operations that are due, until `wanted` tickets wait. Returns False if the generator has ended."""
@@ -255,7 +260,7 @@ class Pool:
                     worker.is_connecting = op.value
                 case messages.LEARNED:
                     understood, *traffic = op.value
-                    self._session.cluster.understood.update(understood)
+                    self._cluster.understood.update(understood)
                     sockets.add(*traffic)
                 case messages.ENDED:
                     worker.has_ended = True
@@ -311,7 +316,7 @@ class Pool:
 
     def _explain_lateness(self, worker: _Worker, now_ns: int) -> str:
         """Returns why the pool waits no longer for a worker, or ""."""
-        timeout_seconds = self._session.cluster.client.timeout_seconds
+        timeout_seconds = self._test.database.client.timeout_seconds
         # Allow a moment more, because many drivers have the same time limit, and then end the call themselves.
         is_late = 0 < timeout_seconds < (now_ns - worker.heard_ns) / 1e9 - LOOK_S
         if is_late and self._recorder.depth(worker.process):
@@ -319,14 +324,14 @@ class Pool:
         return "abandoned, because it did not complete at the end of the load" * (now_ns > self._end_ns)
 
     def _make_job(self, worker: _Worker, routes: Routes) -> Job:
-        session, cluster = self._session, self._session.cluster
+        test, cluster = self._test, self._cluster
         # The smallest difference has the least delay between the two clock readings.
         zero_ns = min(-self._now_ns() + time.monotonic_ns() for _ in range(5))
         return Job(
             worker.process,
             len(self._workers),
-            session.workload.name,
-            session.test.workload_options,
+            test.workload.name,
+            test.workload_options,
             cluster.suffix,
             cluster.understood,
             zero_ns,
@@ -334,14 +339,14 @@ class Pool:
         )
 
     def _find_routes(self, worker: _Worker) -> Routes:
-        cluster, number = self._session.cluster, worker.process % len(self._workers)
+        cluster, number = self._cluster, worker.process % len(self._workers)
         nodes = cluster.nodes
-        _, choose = cluster.route(self._session.workload.name, nodes[number % len(nodes)].name, str(number))
+        _, choose = cluster.route(self._test.workload.name, nodes[number % len(nodes)].name, str(number))
         return Routes(number, nodes, {each: choose(each) for each in (None, *nodes)})
 
     def _retire(self, worker: _Worker) -> None:
         """Completes the operation of a worker that has ended, and gives its successor a new process number."""
-        stack, errors = self._recorder.list_open(worker.process), self._session.errors
+        stack, errors = self._recorder.list_open(worker.process), self._output.errors
         reason = f"{NO_CONNECTION}: {worker.reason}" if worker.is_connecting else worker.reason
         meta = {"harness_error": True} if worker.error else {}
         if worker.error:
@@ -355,13 +360,15 @@ class Pool:
         vars(worker).update(vars(_Worker(worker.process + len(self._workers))))
 
     def _reads_only(self, op: Op) -> bool:
-        parts = parts_of(self._session.workload)
+        parts = parts_of(self._test.workload)
         return op.f == "get" or any(part.reads_only(op) for part in BUILT_IN_WORKLOADS if part in parts)
 
 
-def open_pool(session: Session, clients: ClientProcesses | None) -> Pool | None:
+def open_pool(
+    cluster: ClusterView, clients: ClientProcesses | None, world: RunningWorld, output: PoolOutput
+) -> Pool | None:
     """Returns a pool if the run has a high rate. If it cannot have one, records why."""
-    if obstacle := find_obstacle(session.test):
-        session.recorder.observe(SHARED_PROCESS, obstacle)
+    if obstacle := find_obstacle(cluster.test):
+        output.recorder.observe(SHARED_PROCESS, obstacle)
     start_workers = clients.launcher.start_workers if clients else None
-    return Pool(session, start_workers) if start_workers and suits_pool(session.test) else None
+    return Pool(cluster, world, output, start_workers) if start_workers and suits_pool(cluster.test) else None

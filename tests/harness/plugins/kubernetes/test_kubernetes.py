@@ -26,6 +26,7 @@ from sunder.harness.common import exits
 from sunder.harness.config.build import build_test
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.cluster.custom_faults import inject_custom
 from sunder.harness.plugins.kubernetes.cluster import Cluster, open_cluster
 from sunder.harness.plugins.kubernetes.helpers import RUN_LABEL
@@ -98,7 +99,7 @@ def made(monkeypatch: pytest.MonkeyPatch, **more: str) -> tuple[NodesWorld, sund
     monkeypatch.setitem(DATABASES, "tiny", Pods)
     given = {"system": "tiny", "kubernetes": NAME, "context": CONTEXT, "nemesis": "kill,pause,clock"}
     settings = resolve({**given, **more})
-    system = sunder.Cluster.open(build_test(settings))
+    system = RunningCluster.open(build_test(settings))
     world = system.world
     assert isinstance(world, NodesWorld)
     assert world.nodes == NODES
