@@ -1,15 +1,93 @@
-"""Translates the words in files that earlier versions of sunder have saved. No other code knows these words."""
+"""Translates the words in files that earlier versions of sunder have saved.
 
-from collections.abc import Mapping
-from typing import Any
+A mutant is now a planted bug, and a point is a failpoint. Each function leaves the content of a newer file as it is.
+"""
 
-_KEYS = {"mutant": "planted_bug"}
+import re
+from collections.abc import Callable, Mapping
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from sunder.history.op import NEMESIS, Header, Op
+
+_KEYS = {"mutant": "planted_bug", "point": "failpoint", "points": "failpoints"}
+
+_NAME = re.compile(r"(?:^|(?<=\b(?:hold|kill|loss)-at-)|(?<=\bfault:)|(?<=\bheal:))point(?=$|[+\"',}\s])")
+_FIELD = re.compile(r"""([{,\n][ -]*["']?)point(?=["']?\s*:)""")
+
+
+def has_old_faults(content: bytes) -> bool:
+    """Whether a file, or a part of it, may have a fault with an old name. This is much faster than a translation."""
+    return b"-at-point" in content
+
+
+def translate_names(text: str) -> str:
+    """Translates the name of a family, or the names of all faults and obligations in a text.
+
+    >>> [*map(translate_names, ["point", "heal:point", "set_full/lost+kill-at-point+cache", "endpoint"])]
+    ['failpoint', 'heal:failpoint', 'set_full/lost+kill-at-failpoint+cache', 'endpoint']
+    """
+    return _NAME.sub("failpoint", text)
 
 
 def translate_settings(saved: Mapping[str, Any]) -> dict[str, Any]:
     """Translates the settings or the environment of a run.
 
-    >>> translate_settings({"mutant": "no-dots", "seed": 1})
-    {'planted_bug': 'no-dots', 'seed': 1}
+    >>> translate_settings({"mutant": "no-dots", "faults": "[{fault: kill-at-point, point: sync}]"})
+    {'planted_bug': 'no-dots', 'faults': '[{fault: kill-at-failpoint, failpoint: sync}]'}
     """
-    return {_KEYS.get(key, key): value for key, value in saved.items()}
+    found = _translate_keys(saved)
+    for key in found.keys() & {"nemesis", "waive"}:
+        if isinstance(found[key], list):
+            found[key] = [translate_names(each) if isinstance(each, str) else each for each in found[key]]
+    if isinstance(script := found.get("faults"), str) and has_old_faults(script.encode(errors="replace")):
+        found["faults"] = _FIELD.sub(r"\1failpoint", translate_names(script))
+    return found
+
+
+def translate_header(header: Header) -> Header:
+    """Translates the header of a history."""
+    return replace(
+        header,
+        config=translate_settings(header.config),
+        families=tuple(map(translate_names, header.families)),
+        mechanisms=_translate_keys(header.mechanisms),
+        obligations=tuple(map(translate_names, header.obligations)),
+        waived={translate_names(name): reason for name, reason in header.waived.items()},
+    )
+
+
+def translate_event(op: Op) -> Op:
+    """Translates an event of a history: a fault at a failpoint, its evidence, or its heal."""
+    if op.process != NEMESIS:
+        return op
+    meta = {**op.meta, "family": "failpoint"} if op.meta.get("family") == "point" else op.meta
+    if (name := translate_names(op.f)) == op.f:
+        return replace(op, meta=meta)
+    value = _change_field(translate_fault(op.value), "after", _translate_keys)
+    return replace(op, f=name, value=value, meta=meta)
+
+
+def translate_step(step: Any) -> Any:
+    """Translates one of the `faults` of a schedule."""
+    return _change_field(step, "fault", translate_fault)
+
+
+def translate_fault(fault: Any) -> Any:
+    """Translates the fields of a fault."""
+    renamed = _change_field(fault, "fault", lambda name: translate_names(str(name)))
+    return fault if renamed == fault else _translate_keys(renamed)
+
+
+def _change_field(fields: Any, key: str, change: Callable[[Any], Any]) -> Any:
+    """Changes a field of a JSON object. Leaves anything else as it is, so that its reader reports the damage."""
+    if isinstance(fields, dict) and key in fields:
+        return {**cast("dict[str, Any]", fields), key: change(fields[key])}
+    return cast("Any", fields)
+
+
+def _translate_keys(fields: Any) -> Any:
+    if isinstance(fields, Mapping):
+        return {_KEYS.get(key, key): value for key, value in cast("Mapping[str, Any]", fields).items()}
+    return fields

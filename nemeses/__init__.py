@@ -8,10 +8,10 @@ from sunder.nemeses.disk import rollback as ROLLBACK
 from sunder.nemeses.disk import rot as ROT
 from sunder.nemeses.disk import slow_disk as SLOW_DISK
 from sunder.nemeses.disk import wipe as WIPE
+from sunder.nemeses.failpoint import failpoint as FAILPOINT
 from sunder.nemeses.membership import MEMBERSHIP
 from sunder.nemeses.network import network as NETWORK
 from sunder.nemeses.partition import partition as PARTITION
-from sunder.nemeses.point import point as POINT
 from sunder.nemeses.process import kill as KILL
 from sunder.nemeses.process import new_address as NEW_ADDRESS
 from sunder.nemeses.process import pause as PAUSE
@@ -23,6 +23,7 @@ __all__ = [
     "CLIENT",
     "CLOCK",
     "DISK_FULL",
+    "FAILPOINT",
     "FSYNC",
     "KILL",
     "MEMBERSHIP",
@@ -30,7 +31,6 @@ __all__ = [
     "NEW_ADDRESS",
     "PARTITION",
     "PAUSE",
-    "POINT",
     "POWER",
     "ROLLBACK",
     "ROT",

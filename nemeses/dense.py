@@ -11,15 +11,15 @@ from msgspec.structs import replace
 from sunder.history.generator import NEVER
 from sunder.nemeses import partition, series
 from sunder.nemeses.draw import Draw, choose, log_uniform, shuffle_items
+from sunder.nemeses.failpoint import HOLD_NS_MAX, WAIT_NS_MAX, AtFailpoint, FailpointFault, HoldAtFailpoint
 from sunder.nemeses.fault import Disruption, Partition, Pause, Settle, Wipe, undo
 from sunder.nemeses.plan import CRASHES, Scope, Strikes
-from sunder.nemeses.point import HOLD_NS_MAX, WAIT_NS_MAX, AtPoint, HoldAtPoint, PointFault
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.target import FOLLOWER, LAST, LEADER, VICTIM, find_victim, resolve_targets
 
-SHARES = {"partition": 6, "point": 6, "kill": 5, "pause": 4, "power": 3, "wipe": 3, "membership": 3}
+SHARES = {"partition": 6, "failpoint": 6, "kill": 5, "pause": 4, "power": 3, "wipe": 3, "membership": 3}
 """How likely each family is, if the others have the share 1. Partitions, crashes and new members set off the most code. A
-crash at a point meets far more narrow windows than one at a random time."""
+crash at a failpoint meets far more narrow windows than one at a random time."""
 
 STRIKES = (1, 2, 2, 3, 4, 6)
 """The number of strikes in a round."""
@@ -33,8 +33,8 @@ FLUSH_HOLD = (0.25, 1)
 LENGTHS = ((0.01, 3), (0.01, 10))
 """The limits for the length of a fault. Even waiting costs CPU, so only half of the runs have long faults."""
 
-PATIENCE, POINT_WAIT = 6, 2
-"""How long a step waits for an acknowledged write, and how long for a thread to reach a point."""
+PATIENCE, FAILPOINT_WAIT = 6, 2
+"""How long a step waits for an acknowledged write, and how long for a thread to reach a failpoint."""
 
 AIMS = (LEADER, LEADER, VICTIM, "")
 
@@ -127,12 +127,12 @@ class DenseStrikes(Strikes):
         is_cornered = name == "wipe" and "partition" in self._list_away() and self._is("corner", 2)
         locks = self._locks(name) | ({"partition"} if is_relay or is_cornered else set[str]())
         at_ns = max(at_ns, *(self._free_ns.get(lock, 0) for lock in locks)) + self._span(GAP, "gap")
-        at_ns = max(at_ns, self._held_until_ns) if name == "point" else at_ns  # it would end the hold
+        at_ns = max(at_ns, self._held_until_ns) if name == "failpoint" else at_ns  # it would end the hold
         self._is_in_hold = at_ns < self._held_until_ns
         length_ns = self._span(self._lengths, "length")
         steps = self._relay(name, length_ns) if is_relay else self._faults(name, length_ns, self._election_ns)
-        if steps and isinstance(steps[0].fault, AtPoint):
-            steps = self._at_point(steps[0].fault, steps[1:], at_ns, is_first=is_first)
+        if steps and isinstance(steps[0].fault, AtFailpoint):
+            steps = self._at_failpoint(steps[0].fault, steps[1:], at_ns, is_first=is_first)
         elif name in (*AWAY, *NEED_TRAFFIC) and not is_relay:
             steps = self._await_writes(steps)
         elif is_cornered:
@@ -166,18 +166,18 @@ class DenseStrikes(Strikes):
             second = replace(second, awaits_write_ns=patience_ns)
         return [first, second, *rest]
 
-    def _at_point(
-        self, fault: PointFault, heals: list[TimedFault], at_ns: int, *, is_first: bool
+    def _at_failpoint(
+        self, fault: FailpointFault, heals: list[TimedFault], at_ns: int, *, is_first: bool
     ) -> list[TimedFault]:
         """Lets half of the holds last across the next faults and heals, and half of the crashes wait for a flush."""
-        wait_ns = min(POINT_WAIT * self._election_ns, WAIT_NS_MAX)
+        wait_ns = min(FAILPOINT_WAIT * self._election_ns, WAIT_NS_MAX)
         fault = replace(fault, wait_ns=wait_ns, during="" if is_first else "faults")
         # On real nodes, faults on clocks use ptrace too, and a process can have only one tracer.
-        if isinstance(fault, HoldAtPoint) and "clock" not in self._allowed and self._is("lasts", 2):
+        if isinstance(fault, HoldAtFailpoint) and "clock" not in self._allowed and self._is("lasts", 2):
             hold_ns = min(self._span(LASTING_HOLD, "hold"), HOLD_NS_MAX)
             self._held_until_ns = max(self._held_until_ns, at_ns + hold_ns)
             return [TimedFault(0, replace(fault, hold_ns=hold_ns, lasting=True))]
-        if not isinstance(fault, HoldAtPoint) and self._is("flushes", 2):
+        if not isinstance(fault, HoldAtFailpoint) and self._is("flushes", 2):
             fault = replace(fault, hold_ns=min(self._span(FLUSH_HOLD, "hold"), HOLD_NS_MAX))
         return [TimedFault(0, fault), *heals]
 

@@ -5,7 +5,7 @@ from typing import get_args
 import msgspec
 
 from sunder.history.op import SETTLE
-from sunder.nemeses import client, clock, disk, membership, network, partition, point, process
+from sunder.nemeses import client, clock, disk, failpoint, membership, network, partition, process
 from sunder.nemeses.base import Base, Family
 from sunder.nemeses.client import CutOffClients, KillClients, PauseClients, ReconnectClients, ResumeClients
 from sunder.nemeses.clock import Drift, ResetClocks, Skew, Strobe
@@ -21,10 +21,10 @@ from sunder.nemeses.disk import (
     Snapshot,
     Wipe,
 )
+from sunder.nemeses.failpoint import HoldAtFailpoint, KillAtFailpoint, PowerLossAtFailpoint
 from sunder.nemeses.membership import Join, Leave, Replace, SettleRing
 from sunder.nemeses.network import Impair, ResetConnections, RestoreLinks
 from sunder.nemeses.partition import HealPartition, Partition
-from sunder.nemeses.point import HoldAtPoint, KillAtPoint, PowerLossAtPoint
 from sunder.nemeses.process import Kill, NewAddress, Pause, PowerLoss, Restart, Resume, Stop, Throttle
 
 
@@ -75,9 +75,9 @@ Disruption = (
     | PauseClients
     | KillClients
     | CutOffClients
-    | HoldAtPoint
-    | KillAtPoint
-    | PowerLossAtPoint
+    | HoldAtFailpoint
+    | KillAtFailpoint
+    | PowerLossAtFailpoint
     | Custom
 )
 """All faults except heals. Each of them is healed later."""
@@ -109,7 +109,7 @@ Action = Disruption | Heal | Snapshot | Quiesce | Settle
 
 def is_instant(fault: Action) -> bool:
     """Whether the fault lasts only a moment, so that it needs no heal."""
-    return isinstance(fault, ResetConnections | KillClients | HoldAtPoint) or (
+    return isinstance(fault, ResetConnections | KillClients | HoldAtFailpoint) or (
         isinstance(fault, Custom) and fault.instant
     )
 
@@ -140,7 +140,7 @@ class Evidence(msgspec.Struct, frozen=True):
 
 FAMILY = {
     family.name: family
-    for module in (partition, process, clock, network, disk, membership, client, point)
+    for module in (partition, process, clock, network, disk, membership, client, failpoint)
     for family in vars(module).values()
     if isinstance(family, Family)
 }

@@ -9,7 +9,7 @@ from sunder.history.generator import SECOND
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
-from sunder.nemeses.point import AtPoint
+from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.process import Kill, Pause, PowerLoss, Restart, Resume, Stop
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.target import nodes_in
@@ -61,7 +61,7 @@ def add_maintenance(
     earlier_ns = window_ns[0]
     for event in planned:
         if (
-            isinstance(event.fault, (*STOPPING, AtPoint))
+            isinstance(event.fault, (*STOPPING, AtFailpoint))
             and not event.awaits_write_ns
             and draw("aimed", event.order) % 2
         ):
@@ -104,17 +104,17 @@ def _in_background(
 def _aim(event: TimedFault, operations: Mapping[str, str], earliest_ns: int, draw: Draw) -> list[TimedFault]:
     """Returns an operation on a node that the fault will hit, and the fault. It strikes during the operation, or right after it.
 
-    A fault at a point must first learn the points of the operation, and then meet one of them. So the operation repeats.
+    A fault at a failpoint must first learn the failpoints of the operation, and then meet one of them. So the operation repeats.
     """
     name = shuffle_items(tuple(operations), draw, "aimed-operation", event.order)[0]
     node = operations[name] or shuffle_items(nodes_in(event.fault), draw, "aimed-node", event.order)[0]
     lead_ns = log_uniform(LEAD_NS_MIN, LEAD_NS_MAX, draw, "aimed-lead", event.order)
-    repeated = isinstance(event.fault, AtPoint)
+    repeated = isinstance(event.fault, AtFailpoint)
     awaited = not repeated and bool(draw("aimed-after", event.order) % 2)
     operation = TimedFault(
         min(max(earliest_ns, event.time - lead_ns), event.time - 1),
         make_operation(name, node, awaited=awaited, repeated=repeated),
         event.order + SERIES_MAX // 2,  # it belongs to the same strike
     )
-    fault = replace(event.fault, during=name) if isinstance(event.fault, AtPoint) else event.fault
+    fault = replace(event.fault, during=name) if isinstance(event.fault, AtFailpoint) else event.fault
     return [operation, replace(event, fault=fault)]

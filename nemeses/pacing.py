@@ -17,7 +17,7 @@ import msgspec
 from sunder.history.generator import NEMESIS_THREAD
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS
-from sunder.nemeses.point import AtPoint
+from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp, select_scheduled_operations
 
 Event = TimedOp | TimedFault
@@ -29,7 +29,7 @@ def order_schedule(schedule: Schedule, history: History) -> Schedule:
     """Makes the events of a schedule wait for one another, so that they keep their order from `history`.
 
     A fault waits for all events that had completed before it began. Later events wait for the fault, unless it is a
-    fault at a point. A client operation also waits for earlier operations on the same key. If `history` does not belong
+    fault at a failpoint. A client operation also waits for earlier operations on the same key. If `history` does not belong
     to this schedule, nothing changes.
     """
     matching = match_schedule(schedule, history)
@@ -102,8 +102,8 @@ def _predecessors(matching: Matched) -> Iterator[tuple[Event, list[int]]]:
     for o, event, thread in sorted(events, key=lambda each: each[0].index):
         while completions and completions[0][0] < (o.invoke.time, o.index):
             _, earlier, before, other = completions.popleft()
-            if isinstance(before, TimedFault) and isinstance(before.fault, AtPoint):
-                continue  # a node reaches most points only while clients go on
+            if isinstance(before, TimedFault) and isinstance(before.fault, AtFailpoint):
+                continue  # a node reaches most failpoints only while clients go on
             completed[other].append((before.time, before.order))
             completed[other, earlier.key].append((before.time, before.order))
         orders: list[int] = []

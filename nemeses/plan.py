@@ -12,6 +12,7 @@ from sunder.history.op import BACKUP
 from sunder.nemeses import client, disk, membership, partition, series
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
+from sunder.nemeses.failpoint import KillAtFailpoint, add_power_loss
 from sunder.nemeses.fault import (
     DESTRUCTIVE,
     FAMILY,
@@ -32,7 +33,6 @@ from sunder.nemeses.fault import (
     Stop,
     undo,
 )
-from sunder.nemeses.point import KillAtPoint, add_power_loss
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.target import LAST, LEADER, VICTIM, nodes_in, primaries_of, resolve_targets
 
@@ -264,7 +264,7 @@ class Strikes:
         number = self.number
         self._struck[name] += 1
         hold_ns = between(interval_ns // 5, interval_ns, draw, "hold", number)
-        if self.in_rounds and name in (*CRASHES, "point"):
+        if self.in_rounds and name in (*CRASHES, "failpoint"):
             hold_ns = log_uniform(interval_ns // 32, interval_ns, draw, "hold", number)
         faults = self._stages(name, hold_ns, interval_ns) or self._faults(name, hold_ns, interval_ns)
         if not faults:
@@ -331,7 +331,7 @@ class Strikes:
             choose = FAMILY[name].choose
             assert choose is not None, name
             disruption = choose(nodes, draw, number)
-        if isinstance(disruption, KillAtPoint) and "power" in self._allowed:
+        if isinstance(disruption, KillAtFailpoint) and "power" in self._allowed:
             disruption = add_power_loss(disruption, draw, number)
         if self.in_rounds and name == "partition" and scope.keys and draw("primaries", number) % 8 == 0:
             key = scope.keys[draw("primaries-key", number) % len(scope.keys)]

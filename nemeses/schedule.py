@@ -23,10 +23,10 @@ from sunder.history.generator import (
 )
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.journal import UNDECODABLE, describe_decoding_error
-from sunder.history.old_words import translate_settings
+from sunder.history.old_words import has_old_faults, translate_settings, translate_step
 from sunder.history.op import NEMESIS
+from sunder.nemeses.failpoint import WAIT_NS_MAX, AtFailpoint
 from sunder.nemeses.fault import Action, Disruption, Heal, Restart, Settle, tag_of, takes_nodes, undo
-from sunder.nemeses.point import WAIT_NS_MAX, AtPoint
 from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolve_targets
 
 FORMAT = "sunder-schedule"
@@ -141,7 +141,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             faults = [
                 TimedFault(
                     op.time,
-                    _pin_point(o, msgspec.convert(op.value, Action)),
+                    _pin_failpoint(o, msgspec.convert(op.value, Action)),
                     op.index,
                     aim=str(op.meta.get("aim", "")),
                     left_starting=o.complete is not None and bool(o.complete.meta.get(LEFT_STARTING)),
@@ -168,28 +168,29 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 class _Struck(msgspec.Struct):
-    """The part of the evidence of a fault at a point that a replay needs."""
+    """The part of the evidence of a fault at a failpoint that a replay needs."""
 
-    point: str = ""
+    failpoint: str = ""
     armed: str = ""
 
 
-class _PointEvidence(msgspec.Struct):
+class _FailpointEvidence(msgspec.Struct):
     after: _Struck
 
 
-def _pin_point(o: Operation, fault: Action) -> Action:
-    """Gives a fault at a point the point that it has struck, and enough time to reach it. Leaves other faults as they are.
+def _pin_failpoint(o: Operation, fault: Action) -> Action:
+    """Gives a fault at a failpoint the failpoint that it has struck, and enough time to reach it. Leaves other faults as they are.
 
-    If the fault has reached no point, it gets the first one that was armed, so that a replay chooses no new one.
+    If the fault has reached no failpoint, it gets the first one that was armed, so that a replay chooses no new one.
     """
-    if not isinstance(fault, AtPoint) or o.complete is None or o.type != "ok":
+    if not isinstance(fault, AtFailpoint) or o.complete is None or o.type != "ok":
         return fault
-    seen = msgspec.convert(o.complete.value, _PointEvidence).after
-    if seen.point and not fault.point:  # the original first had to learn, and a replay begins to wait at once
+    seen = msgspec.convert(o.complete.value, _FailpointEvidence).after
+    # The original first had to learn, and a replay begins to wait at once.
+    if seen.failpoint and not fault.failpoint:
         wait_ns = min(fault.wait_ns + o.complete.time - o.invoke.time, WAIT_NS_MAX)
         fault = msgspec.structs.replace(fault, wait_ns=wait_ns)
-    return msgspec.structs.replace(fault, point=seen.point or seen.armed or fault.point)
+    return msgspec.structs.replace(fault, failpoint=seen.failpoint or seen.armed or fault.failpoint)
 
 
 def select_scheduled_operations(history: History) -> Iterator[Operation]:
@@ -271,7 +272,7 @@ def _decode_schedule(content: bytes) -> Schedule:
     try:
         if (version := msgspec.json.decode(content, type=_Version).version) != VERSION:
             raise Malformed(limits.describe_other_version(version, VERSION))
-        schedule = msgspec.json.decode(content, type=Schedule)
+        schedule = msgspec.json.decode(_translate_faults(content), type=Schedule)
     except UNDECODABLE as problem:
         raise Malformed(
             f"this is not a schedule ({describe_decoding_error(problem)}); use the output of `sunder replay --dry-run`"
@@ -279,6 +280,14 @@ def _decode_schedule(content: bytes) -> Schedule:
     if wrong := _mistake(schedule):
         raise Malformed(wrong)
     return msgspec.structs.replace(schedule, config=translate_settings(schedule.config))
+
+
+def _translate_faults(content: bytes) -> bytes:
+    if not has_old_faults(content):
+        return content
+    fields = msgspec.json.decode(content, type=dict[str, Any])
+    steps = msgspec.convert(fields.get("faults", []), list[Any])
+    return msgspec.json.encode({**fields, "faults": [*map(translate_step, steps)]})
 
 
 def _mistake(schedule: Schedule) -> str:

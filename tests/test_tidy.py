@@ -189,6 +189,7 @@ RETIRED = {
     r"\b([Aa]|[Tt]he|[Tt]his|[Ee]ach) night\b(?! runs the rest|\.)|\b[Nn]ights\b(?!/)|\bNight\b|night_|_night": "campaign",
     r"\b[Cc]ards?\b": "bug, or symptom for failures that were not shrunk",
     r"[Mm]utant|MUTANT": "planted bug",
+    r"-at-point|[a-z]AtPoint|--point|nemesis point|[Ff]aults? at (a )?point": "failpoint",
 }
 """Words that only this project used, each with what the field says."""
 

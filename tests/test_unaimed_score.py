@@ -18,9 +18,9 @@ def test_the_pages_count_the_campaigns_that_found_each_bug_and_say_what_the_othe
     runs = [
         bench["Run"](release="etcd-3.5.2", verdict="invalid", campaign=number, signs=frozenset(signs.split()))
         for number, signs in (
-            (1, "member-behind point audit_lag"),  # another bug explains this too
+            (1, "member-behind failpoint audit_lag"),  # another bug explains this too
             (2, "member-behind kill"),
-            (2, "member-behind point"),
+            (2, "member-behind failpoint"),
         )
     ]
     bench["write_pages"](runs, {"etcd-3.5.2": Counter(minutes=50, fault=4000)}, tmp_path)

@@ -122,7 +122,7 @@ def _start_in_lockstep(folder: Path) -> RealNodes:
     from sunder.harness.worlds.lockstep.roots import plan_on_machine
 
     families = tuple(
-        each for each in FAMILIES if each not in ("membership", "client", "point", "new-address")
+        each for each in FAMILIES if each not in ("membership", "client", "failpoint", "new-address")
     )
     faults = [FAMILY[each] for each in families]
     test = sunder.Test(

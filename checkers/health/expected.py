@@ -5,7 +5,7 @@ from typing import Any, NamedTuple, cast
 
 from sunder.checkers.guarantees import CrashGuarantee, ExpectedExit, guarantee_of
 from sunder.checkers.health.faults import (
-    CRASH_AT_POINT,
+    CRASH_AT_FAILPOINT,
     description,
     evidence,
     family_of,
@@ -16,7 +16,7 @@ from sunder.history.cluster_state import STARTING, read_state
 from sunder.history.history import NEVER, History, Operation
 
 HEALED_AS = {
-    **dict.fromkeys(("stop", "new-address", "power", "wipe", "rollback", "point"), "kill"),
+    **dict.fromkeys(("stop", "new-address", "power", "wipe", "rollback", "failpoint"), "kill"),
     **dict.fromkeys(("rot", "fsync", "slow-disk"), "disk-full"),
     "throttle": "pause",
 }
@@ -50,8 +50,8 @@ def windows(history: History, node: str) -> list[Window]:
         for fault in disruptions(history):
             hit = nodes_hit(fault, history.header.nodes)
             has_killed = evidence(fault).get("verified") is True or description(fault).get("starting")
-            is_crash = fault.f in CRASH_AT_POINT and has_killed
-            families = (family_of(fault), CRASH_AT_POINT[fault.f] if is_crash else None)
+            is_crash = fault.f in CRASH_AT_FAILPOINT and has_killed
+            families = (family_of(fault), CRASH_AT_FAILPOINT[fault.f] if is_crash else None)
             families += ("kill",) * (fault.f == "new-address")
             if expected.fault not in families or not (node in hit or expected.any_node):
                 continue

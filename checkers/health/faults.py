@@ -49,22 +49,22 @@ PRINTED = "printed"
 """The entry in the evidence of a user's fault that says that this evidence is only the output of a command."""
 
 CANDIDATES = "candidates"
-"""The field of the evidence with further points that a fault could have struck."""
+"""The field of the evidence with further failpoints that a fault could have struck."""
 
 STRIKE = "strike"
-"""The entry in the evidence of a fault at a point that says in words where the thread was held, and how long."""
+"""The entry in the evidence of a fault at a failpoint that says in words where the thread was held, and how long."""
 
-WHOLE_DISK = ("power-loss", "power-loss-at-point", "wipe", "rollback")
+WHOLE_DISK = ("power-loss", "power-loss-at-failpoint", "wipe", "rollback")
 """The faults that must reach all data of a node."""
 
-CRASH_AT_POINT = {"kill-at-point": "kill", "power-loss-at-point": "power"}
-"""The faults at points that end a process, each with the family whose faults end it in the same way."""
+CRASH_AT_FAILPOINT = {"kill-at-failpoint": "kill", "power-loss-at-failpoint": "power"}
+"""The faults at failpoints that end a process, each with the family whose faults end it in the same way."""
 
 HEAL_OF = {
     "partition": "heal-partition",
     "impair": "restore-links",
     **dict.fromkeys(("kill", "stop", "new-address", "power-loss", "wipe", "rollback"), "restart"),
-    **dict.fromkeys(CRASH_AT_POINT, "restart"),
+    **dict.fromkeys(CRASH_AT_FAILPOINT, "restart"),
     **dict.fromkeys(("pause", "throttle"), "resume"),
     **dict.fromkeys(("skew", "drift", "strobe"), "reset-clocks"),
     **dict.fromkeys(("rot", "damage", "fail-fsync", "slow-fsync", "fill-disk"), "mend-disk"),
@@ -125,8 +125,8 @@ class Faults(Checker):
             why = idle.get(op.index)
             if why is None and _packets(history, position) != 0:
                 seen["verified"] += 1
-                if describe_point(op):
-                    seen.setdefault("points", []).append(str(seen_after(op).get("point")))
+                if describe_failpoint(op):
+                    seen.setdefault("failpoints", []).append(str(seen_after(op).get("failpoint")))
                 continue
             if why not in (UNCHANGED, UNSEEN, ONLY_KILLED):
                 seen.setdefault("error", why or NO_PACKETS)
@@ -197,8 +197,8 @@ def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequenc
     stopped = (
         f", and stopped {seen.get('fired', 0):,} packets of the database" if family == "partition" else ""
     )
-    points = [*dict.fromkeys(seen.get("points", ()))]
-    where = f", at `{points[0]}`{and_more(len(points) - 1)}" if points else ""
+    failpoints = [*dict.fromkeys(seen.get("failpoints", ()))]
+    where = f", at `{failpoints[0]}`{and_more(len(failpoints) - 1)}" if failpoints else ""
     return mark_met(
         name,
         f"{seen['verified']} of {_faults(seen['requested'])} took effect{stopped}{where}",
@@ -341,9 +341,9 @@ def name_of(fault: Operation) -> str:
     return family_of(fault) if fault.f == "custom" else fault.f
 
 
-def describe_point(fault: Operation) -> str:
+def describe_failpoint(fault: Operation) -> str:
     """Returns an addition to the name of a fault, such as " (killed in `wal.sync`, after 12 ms)". Most faults have none."""
-    said = seen_after(fault).get(STRIKE) if family_of(fault) == "point" else None
+    said = seen_after(fault).get(STRIKE) if family_of(fault) == "failpoint" else None
     return f" ({said})" if isinstance(said, str) else ""
 
 

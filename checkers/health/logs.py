@@ -38,7 +38,7 @@ DISK_FAULTS = (
     "wipe",
     "rollback",
     "power-loss",
-    "power-loss-at-point",
+    "power-loss-at-failpoint",
 )
 """The faults that can explain a disk error of the built-in store on the same node."""
 

@@ -20,7 +20,7 @@ import msgspec
 
 from sunder.checkers.guarantees import OutageGuarantee
 from sunder.checkers.health.faults import (
-    describe_point,
+    describe_failpoint,
     description,
     faults_without_effect,
     find_strike,
@@ -79,7 +79,9 @@ class Fault(msgspec.Struct, frozen=True):
         if isinstance(nodes, dict):  # the error of each node's clock
             nodes = [name for name, error in cast("dict[str, Any]", nodes).items() if error]
         names = map(str, cast("list[Any]", nodes)) if isinstance(nodes, list) else ()
-        return f"{' '.join((name_of(self.op), *names))} at {self.at_ns / 1e9:.1f} s{describe_point(self.op)}"
+        return (
+            f"{' '.join((name_of(self.op), *names))} at {self.at_ns / 1e9:.1f} s{describe_failpoint(self.op)}"
+        )
 
 
 class Cost(msgspec.Struct, frozen=True, kw_only=True):

@@ -285,7 +285,7 @@ LOSES_DATA = frozenset(
         "fail-fsync",
         "new-address",
         "power-loss",
-        "power-loss-at-point",
+        "power-loss-at-failpoint",
         "leave",
         "join",
         "replace",

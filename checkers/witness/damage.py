@@ -15,7 +15,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.faults import describe_point, description
+from sunder.checkers.health.faults import describe_failpoint, description
 from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.registers.overwrites import WRITES, get_found_value
 from sunder.checkers.verdict import LOST, OPERATIONS_MAX, Anomaly, Checker, Valid, Verdict, reason_of
@@ -36,7 +36,7 @@ DESTROYING = frozenset(
         "fsync",
         "disk-full",
         "membership",
-        "point",
+        "failpoint",
     ]
 )
 """The fault families after which a node may lack data that it had before."""
@@ -185,7 +185,7 @@ def _with_context(history: History, anomaly: Anomaly, node: str | None) -> Anoma
     rows = sorted(
         [
             *zip(anomaly.witness, anomaly.why, without, strict=True),
-            (fault.index, relation + describe_point(fault), ""),
+            (fault.index, relation + describe_failpoint(fault), ""),
         ]
     )
     return replace(

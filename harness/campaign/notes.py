@@ -16,6 +16,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.reproduce.conditions import Conditions
 from sunder.harness.results import run_folder
+from sunder.history.old_words import translate_names
 
 
 class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -66,7 +67,8 @@ def read(file: Path) -> dict[str, Note]:
     if not file.exists():
         return {}
     try:
-        return msgspec.convert(read_yaml(file), dict[str, Note])
+        saved = msgspec.json.encode(msgspec.convert(read_yaml(file), dict[str, Note]))
+        return msgspec.json.decode(translate_names(saved.decode()), type=dict[str, Note])
     except msgspec.ValidationError as problem:
         raise UsageError(
             f"{file} is not valid ({problem}): correct it, or write it with `sunder bugs`"

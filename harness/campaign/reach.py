@@ -1,4 +1,4 @@
-"""Says what a job could have reached, and how often it did. A campaign adds these counts, and remembers its points."""
+"""Says what a job could have reached, and how often it did. A campaign adds these counts, and remembers its failpoints."""
 
 import sqlite3
 from collections import Counter
@@ -22,12 +22,12 @@ from sunder.history.op import BACKUP, MAINTENANCE
 from sunder.models.draws import Draws
 from sunder.nemeses.target import LEADER
 
-FAULT, OPERATION, POINT, SETTING = "fault", "maintenance", "point", "setting"
+FAULT, OPERATION, FAILPOINT, SETTING = "fault", "maintenance", "failpoint", "setting"
 
 KINDS = {
     FAULT: "Faults",
     OPERATION: "Maintenance",
-    POINT: "Points",
+    FAILPOINT: "Failpoints",
     LEADER: "Leaders that were hit",
     SETTING: "Settings",
     "": "Situations",
@@ -38,7 +38,7 @@ REQUIRED = (FAULT, OPERATION)
 """A single run leaves most of these out, so the campaign as a whole must prove each of them."""
 
 PREFERRED_MAX = 12
-"""A job prefers this many of the points that all campaigns have struck least."""
+"""A job prefers this many of the failpoints that all campaigns have struck least."""
 
 FILLING_JOBS = range(8, 48)
 """These jobs of a campaign add a missing fault. Later ones do not, so that a fault without any effect cannot spoil them all."""
@@ -61,17 +61,19 @@ def add_missing_fault(settings: Settings, database: Path) -> Settings:
     return replace(settings, nemesis=tuple(dict.fromkeys([*chosen, *settings.nemesis])))
 
 
-def prefer_new_points(settings: Settings, database: Path) -> Settings:
-    """Returns the settings with points that earlier jobs of the campaign have seen, and have struck least."""
-    if POINT not in settings.nemesis or settings.points or not database.is_file():
+def prefer_new_failpoints(settings: Settings, database: Path) -> Settings:
+    """Returns the settings with failpoints that earlier jobs of the campaign have seen, and have struck least."""
+    if FAILPOINT not in settings.nemesis or settings.failpoints or not database.is_file():
         return settings
     question = (
         "SELECT name, total(reached) FROM situation WHERE name LIKE ? AND length(name) < 200 GROUP BY name"
     )
-    strikes = {split_name(str(name))[1]: count for name, count in _query(database, question, f"{POINT}: _%")}
+    strikes = {
+        split_name(str(name))[1]: count for name, count in _query(database, question, f"{FAILPOINT}: _%")
+    }
     draw = Draws(settings.seed or 0, "points")
     order = sorted(strikes, key=lambda name: draw(name) * (1 + strikes[name]) ** 2)
-    return replace(settings, points=tuple(map(Phrase, order[:PREFERRED_MAX])) or None)
+    return replace(settings, failpoints=tuple(map(Phrase, order[:PREFERRED_MAX])) or None)
 
 
 def _query(database: Path, question: str, *values: str) -> list[Any]:
@@ -84,7 +86,7 @@ def list_situations(asked: Settings, drawn: Settings, result: Result) -> dict[st
     """Returns the situations that a job with the settings `asked` can be in, and how often this run was in each.
 
     These are the rare situations of the simulator, the `sometimes` of the client and of the database, the maintenance
-    operations, the points at which faults struck, and everything among which the seed has chosen the settings `drawn`.
+    operations, the failpoints at which faults struck, and everything among which the seed has chosen the settings `drawn`.
     """
     evidence = [verdict.evidence for verdict in result.checks if verdict.checker in ("properties", "logs")]
     found: dict[str, int] = {
@@ -109,8 +111,8 @@ def list_situations(asked: Settings, drawn: Settings, result: Result) -> dict[st
         for name in list_targets(make_test(drawn)):
             found[f"{OPERATION}: {name}"] = sum(each.has_worked for each in attempts.get(name, ()))
     steps = result.history.nemesis
-    found |= {f"{POINT}: {name}": 0 for op in steps for name in seen_after(op).get(CANDIDATES, ())}
-    found |= Counter(f"{POINT}: {name}" for name in families.get(POINT, {}).get("points", ()))
+    found |= {f"{FAILPOINT}: {name}": 0 for op in steps for name in seen_after(op).get(CANDIDATES, ())}
+    found |= Counter(f"{FAILPOINT}: {name}" for name in families.get(FAILPOINT, {}).get("failpoints", ()))
     aimed = (description(op).get("nodes", ()) for op in steps if op.invoke.meta.get("aim") == LEADER)
     found |= Counter(f"{LEADER}: {nodes[0]}" for nodes in aimed if len(nodes) == 1)
     options = options_of_system(drawn.system) or {}

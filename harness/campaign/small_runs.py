@@ -33,6 +33,7 @@ from sunder.harness.results import environment, run_folder, wording
 from sunder.harness.results.recording import Recording
 from sunder.history import limits
 from sunder.history.history import Malformed
+from sunder.history.old_words import translate_names
 from sunder.nemeses.fault import tag_of
 from sunder.nemeses.schedule import Schedule, load_schedule
 
@@ -106,7 +107,9 @@ def read_conditions(run: Path) -> Conditions | None:
     """Returns what `write_conditions` has written. Returns None if the file is missing or damaged."""
     try:
         with limits.regular(run / CONDITIONS) as file:
-            return msgspec.json.decode(file.read(CONDITIONS_BYTES_MAX), type=Conditions)
+            return msgspec.json.decode(
+                translate_names(file.read(CONDITIONS_BYTES_MAX).decode()), type=Conditions
+            )
     except (OSError, ValueError, RecursionError, Malformed):
         return None
 

@@ -23,7 +23,7 @@ from sunder.harness.campaign.reach import (
     list_gaps,
     list_proved,
     list_situations,
-    prefer_new_points,
+    prefer_new_failpoints,
 )
 from sunder.harness.campaign.small_runs import Order
 from sunder.harness.common.child import serve_parent
@@ -114,7 +114,7 @@ def work(
     try:
         if request.runs is not None and settings.vary:
             database = Path(request.runs, DATABASE)
-            settings = prefer_new_points(draw_settings(add_missing_fault(settings, database)), database)
+            settings = prefer_new_failpoints(draw_settings(add_missing_fault(settings, database)), database)
         else:
             settings = draw_settings(settings)
         if request.runs is not None and not find_world(settings.world).simulated:

@@ -179,11 +179,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             by_file=True,
         ),
     ] = None
-    points: Annotated[
+    failpoints: Annotated[
         tuple[Phrase, ...] | None,
         Help(
-            "a point that `--nemesis point` prefers, such as 'wal.*'; may be repeated",
-            name="point",
+            "a failpoint that `--nemesis failpoint` prefers, such as 'wal.*'; may be repeated",
+            name="failpoint",
             by_file=True,
         ),
     ] = None

@@ -41,7 +41,7 @@ class Service(sunder.Database):
                 "power",
                 "disk-full",
                 "slow-disk",
-                "point",
+                "failpoint",
             ),
             OWN_NODES,
         ),

@@ -18,7 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.checkers.health import errors, maintenance
-from sunder.checkers.health.faults import describe_point, seen_after
+from sunder.checkers.health.faults import describe_failpoint, seen_after
 from sunder.checkers.obligations import PROGRESS, Status
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import processes, scratch
@@ -57,7 +57,7 @@ class Attempt(msgspec.Struct, frozen=True):
     message: str = ""
     fingerprints: tuple[str, ...] = ()
     tested: tuple[str, ...] = ()
-    """What it has tested of the things that another build may lack: points, maintenance operations and guarantees."""
+    """What it has tested of the things that another build may lack: failpoints, maintenance operations and guarantees."""
     refused: str = ""
     """An operation that a fault has held up, if a control run had to show that the build serves it (refusals.py)."""
 
@@ -148,9 +148,9 @@ class Original(msgspec.Struct, frozen=True):
 
 
 def _list_targets(result: Result) -> Iterator[str]:
-    """Yields the points that faults have struck, and the maintenance operations that have worked."""
-    for fault in filter(describe_point, result.history.nemesis):
-        yield f"the point `{seen_after(fault).get('point')}`"
+    """Yields the failpoints that faults have struck, and the maintenance operations that have worked."""
+    for fault in filter(describe_failpoint, result.history.nemesis):
+        yield f"the failpoint `{seen_after(fault).get('failpoint')}`"
     for _, each in maintenance.list_attempts(result.history):
         if each.has_worked:
             yield f"the operation `{each.operation}`"

@@ -10,13 +10,15 @@ from sunder.harness.config.registry import options_of_system
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.failure_names import is_alarm
 from sunder.history.op import MAINTENANCE
+from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.fault import Action, Custom, Disruption, tag_of
-from sunder.nemeses.point import AtPoint
 from sunder.nemeses.schedule import Schedule
 
 MILDER = {
-    "power-loss-at-point": ("kill", "power-loss", "kill-at-point"),
-    **dict.fromkeys(("kill-at-point", "power-loss", "wipe", "rollback", "new-address", "stop"), ("kill",)),
+    "power-loss-at-failpoint": ("kill", "power-loss", "kill-at-failpoint"),
+    **dict.fromkeys(
+        ("kill-at-failpoint", "power-loss", "wipe", "rollback", "new-address", "stop"), ("kill",)
+    ),
 }
 """The faults that include others. For example, a bug that needs a kill also shows after a power loss."""
 
@@ -104,6 +106,6 @@ def name_fault(fault: Action) -> str:
     """Returns the kind of a fault: mostly its family, or the operation of maintenance. Returns "" for a heal."""
     if isinstance(fault, Custom) and fault.family == MAINTENANCE:
         return str(dict(fault.values).get("operation", MAINTENANCE))
-    if isinstance(fault, AtPoint) or tag_of(fault) in MILDER:
+    if isinstance(fault, AtFailpoint) or tag_of(fault) in MILDER:
         return tag_of(fault)
     return fault.family if isinstance(fault, Disruption) else ""

@@ -18,6 +18,7 @@ from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import of_schedule, retune, settings_in
 from sunder.harness.reproduce.series import Series
 from sunder.harness.worlds.simulator.world import Simulator
+from sunder.history.old_words import translate_names
 
 
 def replay_in_test(
@@ -59,6 +60,7 @@ def replay_in_test(
         load(str(find_file() or name) if name == FILE else name, is_default=False)
     source = of_schedule(schedule, world)
     settings, source = settings_in(source, world, own), retune(source, own)
+    unproved = unproved and [*map(translate_names, unproved)]
     run = Original((), unproved, ineffective, broken).prepare(
         replace(source, schedule=rounds.repeat_schedule(source.schedule, world)), settings
     )

@@ -17,7 +17,7 @@ from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.results import output
 from sunder.history import limits
-from sunder.history.old_words import translate_settings
+from sunder.history.old_words import has_old_faults, translate_names, translate_settings
 
 T = TypeVar("T")
 
@@ -148,7 +148,8 @@ def _read_result(path: Path) -> Result:
         result = output.parse_saved(_content(path, dict[str, msgspec.Raw]))
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as problem:
         raise UsageError(f"{path} cannot be read: {problem}") from None
-    return msgspec.structs.replace(result, path=str(path.parent))
+    obligations = (msgspec.structs.replace(o, name=translate_names(o.name)) for o in result.obligations)
+    return msgspec.structs.replace(result, path=str(path.parent), obligations=tuple(obligations))
 
 
 def _content(path: Path, kind: type[T]) -> T:
@@ -205,9 +206,9 @@ def list_logs(folder: Path) -> dict[str, LogFile]:
 
 def repeating(saved: SavedRun) -> str:
     """Returns the command that repeats a saved run."""
-    return command_of(
-        saved.settings, folder=saved.folder if (saved.folder / run_files.FAULTS).is_file() else None
-    )
+    file = saved.folder / run_files.FAULTS
+    is_usable = file.is_file() and not file.is_symlink() and not has_old_faults(limits.read_stored_file(file))
+    return command_of(saved.settings, folder=saved.folder if is_usable else None)
 
 
 def command_of(

@@ -11,7 +11,7 @@ Its files, in the order in which to read them:
       links, addresses, tcp, udp, interfaces, sockets
       files, contents, metadata, disk
       procfs, system
-    stepper, preemption, points          run one thread until its next stop
+    stepper, preemption, failpoints      run one thread until its next stop
     output, trace                        what nodes print, and what makes two runs equal
     cores                                core dumps
     sandbox, control, __main__           build the nodes, and answer the controller

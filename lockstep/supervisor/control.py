@@ -24,9 +24,9 @@ from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.clock import BEGIN_NS
 from sunder.lockstep.supervisor.descriptors import Descriptor
 from sunder.lockstep.supervisor.disk import Disk
+from sunder.lockstep.supervisor.failpoints import Failpoints
 from sunder.lockstep.supervisor.kernel import Kernel
 from sunder.lockstep.supervisor.output import Pieces
-from sunder.lockstep.supervisor.points import Points
 from sunder.lockstep.supervisor.processes import list_program
 from sunder.lockstep.supervisor.sandbox import Sandbox
 from sunder.lockstep.supervisor.scheduler import Blocking, Job, Node, Process, Thread, Wait
@@ -411,12 +411,12 @@ class Control:
             for entry in os.scandir(self._sandbox.find_data(name)):
                 shutil.rmtree(entry) if entry.is_dir(follow_symlinks=False) else os.unlink(entry)
 
-    def ask_points(self, name: str, request: dict[str, Any]) -> dict[str, Any]:
-        node, watched = self._nodes[name], self._kernel.points
+    def ask_failpoints(self, name: str, request: dict[str, Any]) -> dict[str, Any]:
+        node, watched = self._nodes[name], self._kernel.failpoints
         if request["do"] == "attach":
             if node in watched:
                 watched[node].answer({"do": "leave"})
-            watched[node] = Points(self._scheduler, node, request["directory"])
+            watched[node] = Failpoints(self._scheduler, node, request["directory"])
         if node not in watched:
             return {"seen": {}}
         return (watched.pop(node) if request["do"] == "leave" else watched[node]).answer(request)

@@ -2,11 +2,11 @@
 
 from sunder.lockstep.supervisor.contents import RegularFiles
 from sunder.lockstep.supervisor.descriptors import Descriptors
+from sunder.lockstep.supervisor.failpoints import Failpoints
 from sunder.lockstep.supervisor.files import Files
 from sunder.lockstep.supervisor.futexes import Futexes
 from sunder.lockstep.supervisor.metadata import Metadata
 from sunder.lockstep.supervisor.output import Outputs
-from sunder.lockstep.supervisor.points import Points
 from sunder.lockstep.supervisor.polling import Polling
 from sunder.lockstep.supervisor.processes import Processes
 from sunder.lockstep.supervisor.procfs import ProcFiles
@@ -35,10 +35,10 @@ class Kernel:
         self.processes = Processes(scheduler, self.futexes, self.files, self.descriptors, self.tracer)
         self.polling = Polling(scheduler, self.descriptors)
         self.signals = Signals(scheduler, self.time, self.processes, self.descriptors)
-        self.points: dict[Node, Points] = {}
-        """The nodes in which a fault waits for a point."""
-        self.processes.on_program.append(self._tell_points_of_program)
-        self.processes.on_end.append(self._tell_points_of_end)
+        self.failpoints: dict[Node, Failpoints] = {}
+        """The nodes in which a fault waits for a failpoint."""
+        self.processes.on_program.append(self._tell_failpoints_of_program)
+        self.processes.on_end.append(self._tell_failpoints_of_end)
         self.processes.on_program.append(lambda process: self._note(process, "starts"))
         self.processes.on_end.append(lambda process: self._note(process, "ends"))
 
@@ -48,10 +48,10 @@ class Kernel:
                 self.scheduler.now_ns, process.node.name, f"the process {process.name} {what}"
             )
 
-    def _tell_points_of_program(self, process: Process) -> None:
-        if points := self.points.get(process.node):
-            points.notice_program(process)
+    def _tell_failpoints_of_program(self, process: Process) -> None:
+        if failpoints := self.failpoints.get(process.node):
+            failpoints.notice_program(process)
 
-    def _tell_points_of_end(self, process: Process) -> None:
-        if points := self.points.get(process.node):
-            points.notice_end(process)
+    def _tell_failpoints_of_end(self, process: Process) -> None:
+        if failpoints := self.failpoints.get(process.node):
+            failpoints.notice_end(process)

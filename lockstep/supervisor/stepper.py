@@ -137,8 +137,10 @@ class Stepper:
             if new := thread.new_call:
                 thread.new_call = None
                 arguments = new.order(new.unpack(thread.registers))
-                if (points := self._kernel.points.get(thread.node)) and points.watches_call(thread):
-                    outcome = points.watch_call(thread, partial(new.model, thread, *arguments))
+                if (failpoints := self._kernel.failpoints.get(thread.node)) and failpoints.watches_call(
+                    thread
+                ):
+                    outcome = failpoints.watch_call(thread, partial(new.model, thread, *arguments))
                 else:
                     outcome = new.model(thread, *arguments)
             if outcome.__class__ is GeneratorType:
@@ -221,14 +223,14 @@ class Stepper:
         return "" if event else self._notice_signal(thread, os.WSTOPSIG(status))
 
     def _notice_signal(self, thread: Thread, number: int) -> str:
-        clock, points = thread.node.clock, self._kernel.points.get(thread.node)
+        clock, failpoints = thread.node.clock, self._kernel.failpoints.get(thread.node)
         random = self._scheduler.get_stream("rdrand", thread.node.name)
         if number == signal.SIGSEGV and processor.emulate(thread, thread.memory, clock, random):
             if clock.page[READINGS_LEFT] > 0:
                 return ""
             thread.call = self._scheduler.give_way(thread)
             return "reads the clock in a loop"
-        if number == signal.SIGTRAP and points and points.notice_trap(thread):
-            return "reaches a point" if thread.call else ""
+        if number == signal.SIGTRAP and failpoints and failpoints.notice_trap(thread):
+            return "reaches a failpoint" if thread.call else ""
         thread.signal = number
         return f"gets signal {number}"

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 
 BEFORE, AFTER, LOG = "before ", "after ", "log "
-"""The first words of the points at system calls. The name of a function has no space."""
+"""The first words of the failpoints at system calls. The name of a function has no space."""
 
 WRITE, WRITEV = 1, 20
 ON_DESCRIPTOR = {
@@ -46,7 +46,7 @@ _MESSAGE = re.compile(r'\b(?:msg|message)"?[:=] ?"([^"]+)')
 
 
 def may_name_call(pattern: str) -> bool:
-    """Whether a pattern can match a point at a system call.
+    """Whether a pattern can match a failpoint at a system call.
 
     >>> [may_name_call(each) for each in ("log lost leader", "before*", "*sync", "log.Open", "wal.*")]
     [True, True, True, False, False]
@@ -58,7 +58,7 @@ def may_name_call(pattern: str) -> bool:
 def name_call(
     thread: int, number: int, arguments: Sequence[int], read: Callable[[int, int], bytes], directory: str
 ) -> tuple[str, str]:
-    """Returns the points before and after a call. Each may be empty. `read(address, size)` reads the caller's memory."""
+    """Returns the failpoints before and after a call. Each may be empty. `read(address, size)` reads the caller's memory."""
     if number in ON_PATH:
         verb, position = ON_PATH[number]
         if number == OPENAT and not arguments[2] & os.O_CREAT:
@@ -113,10 +113,10 @@ def name_line(text: str) -> str:
 
 
 def match_any(patterns: list[str]) -> Callable[[str], bool]:
-    """Returns a function that says whether a point matches one of these patterns, in which `*` stands for any text."""
+    """Returns a function that says whether a failpoint matches one of these patterns, in which `*` stands for any text."""
     names = {*patterns}
     # Unlike a plain `.*` for each star, `fnmatch` stays fast if a pattern has many stars.
     loose = ["*".join(map(glob.escape, each.split("*"))) for each in patterns if "*" in each]
     if not loose:
         return names.__contains__
-    return lambda point: point in names or any(fnmatchcase(point, each) for each in loose)
+    return lambda failpoint: failpoint in names or any(fnmatchcase(failpoint, each) for each in loose)

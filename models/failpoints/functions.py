@@ -19,7 +19,7 @@ _OF_LANGUAGE = re.compile(r"_|<|(std|core|alloc|__gnu_cxx)::")
 """Matches the functions of the compiler and the standard library in C, C++ and Rust."""
 
 _WRAPPER = re.compile(r"(ba|da|a)?sh|busybox|sleep|tee|cat|tini|dumb-init|docker-init|runuser|su|sudo")
-"""Matches the programs around a database, which have no points."""
+"""Matches the programs around a database, which have no failpoints."""
 _INTERPRETER = re.compile(r"(python|ruby|perl|node|java|beam)[\d.]*(smp)?")
 """Matches the programs whose functions are not those of the database."""
 
@@ -190,10 +190,10 @@ class Process:
         """Raises OSError if the process has exited."""
         path = f"/proc/{pid}/exe"
         name, file = os.path.basename(os.readlink(path)), os.stat(path)
-        self.has_points = not _WRAPPER.fullmatch(name)
+        self.has_failpoints = not _WRAPPER.fullmatch(name)
         key = file.st_dev, file.st_ino, file.st_mtime_ns
         if key not in _programs:
             _programs[key] = (
-                read_functions(path) if self.has_points and not _INTERPRETER.fullmatch(name) else {}
+                read_functions(path) if self.has_failpoints and not _INTERPRETER.fullmatch(name) else {}
             )
         self.code = Code(pid, _programs[key])

@@ -81,7 +81,7 @@ class Bug(msgspec.Struct, frozen=True):
 
 
 OLD, MIDDLE, NEW = "etcd-3.5.2", "etcd-3.5.5", "etcd-3.5.17"
-CRASH = "kill|power|point"
+CRASH = "kill|power|failpoint"
 LOSS = "set_full/lost|linearizability|watch/lost"
 
 BUGS = (
@@ -106,7 +106,7 @@ BUGS = (
         "a compaction must end at a delete, and the member must restart before the next one"),
     Bug("etcd #20221", "a watch in the future gets old changes", (NEW,), "watch/unrequested|watch/reordered in-future !digests",
         "a watch in the future must stay open on a member until this member gets a snapshot"),
-    Bug("etcd #20418", "a read is stale after a pause", (NEW,), "linearizability pause|throttle|point !digests",
+    Bug("etcd #20418", "a read is stale after a pause", (NEW,), "linearizability pause|throttle|failpoint !digests",
         "a pause must begin within one round trip, and two messages must then arrive in the wrong order"),
 )  # fmt: skip
 

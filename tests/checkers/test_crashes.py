@@ -114,13 +114,17 @@ def test_an_expected_exit_needs_its_fault_its_time_and_its_text(
 
 @pytest.mark.parametrize(
     ("fault", "has_struck", "is_expected"),
-    [("kill-at-point", True, True), ("kill-at-point", False, False), ("hold-at-point", True, False)],
+    [
+        ("kill-at-failpoint", True, True),
+        ("kill-at-failpoint", False, False),
+        ("hold-at-failpoint", True, False),
+    ],
 )
-def test_an_exit_that_is_expected_after_a_kill_is_expected_at_a_point_only_after_a_kill(
+def test_an_exit_that_is_expected_after_a_kill_is_expected_at_a_failpoint_only_after_a_kill(
     fault: str, has_struck: bool, is_expected: bool
 ) -> None:
     terms = {"expected": [{"fault": "kill", "log": "cannot register"}]}
-    faults: list[Fault] = [(2, fault, "point", {"verified": has_struck}), *RESTARTS]
+    faults: list[Fault] = [(2, fault, "failpoint", {"verified": has_struck}), *RESTARTS]
     crashes, _ = verdicts(run([ended(10.5)], [logged(10.5, "panic: cannot register")], faults, terms))
     assert crashes.valid is (Valid.VALID if is_expected else Valid.INVALID)
 

@@ -56,7 +56,7 @@ HEALED = did("heal-partition", fired=9)
 
 
 def test_the_checker_knows_the_heal_of_every_fault() -> None:
-    instant = ("reset-connections", "kill-clients", "hold-at-point")
+    instant = ("reset-connections", "kill-clients", "hold-at-failpoint")
     assert {tag_of(f): tag_of(f.heal) for f in get_args(Disruption) if tag_of(f) not in instant} == HEAL_OF
 
 

@@ -27,9 +27,9 @@ OTHERS = (
     "end-custom",
     "damage",
     "new-address",
-    "hold-at-point",
-    "kill-at-point",
-    "power-loss-at-point",
+    "hold-at-failpoint",
+    "kill-at-failpoint",
+    "power-loss-at-failpoint",
 )
 """Faults that the simulated world does not inject itself. They have tests in tests/harness/."""
 
@@ -103,7 +103,7 @@ def page() -> str:
             f"|---|---|{'---|' * len(TESTED)}---|",
             *rows,
             "",
-            "A schedule can also contain `quiesce`, faults on clients, faults at points, new addresses, and your own faults.",
+            "A schedule can also contain `quiesce`, faults on clients, faults at failpoints, new addresses, and your own faults.",
             "They have their own tests.",
             "",
         ]

@@ -69,7 +69,7 @@ KILL = "at: 3.5s, fault: kill, nodes: n3, for: 0.5s"
 KILL_PRIMARY = "at: 3.5s, fault: kill, nodes: n1, for: 0.3s"
 CUT = "at: 3.5s, fault: partition, between: [[n1, n2], [n3]], for: 1.5s"
 LONG_CUT = "at: 3.5s, fault: partition, between: [[n1, n2], [n3]], for: 3s"
-AT_POINT = "at: 3.5s, fault: {}-at-point, nodes: n1, point: {}, hold: 0.6s, wait: 3s, for: 1s"
+AT_FAILPOINT = "at: 3.5s, fault: {}-at-failpoint, nodes: n1, failpoint: {}, hold: 0.6s, wait: 3s, for: 1s"
 LONGER = "--time 9s"
 """Leaves time for several looks at a fault that has ended early, even on a busy machine."""
 LIMITS = "--memory-max 150MB --disk-max 100MB --files-max 150"
@@ -178,13 +178,15 @@ VARIANTS = {
         client="WithStreams",
         flags="--workload watch",
     ),
-    # Faults at points
+    # Faults at failpoints
     "aborts-after-a-slow-write": Variant(
-        "invalid", "node:n1", (ARM_ALL, AT_POINT.format("hold", "before sync log"))
+        "invalid", "node:n1", (ARM_ALL, AT_FAILPOINT.format("hold", "before sync log"))
     ),
-    "acknowledges-before-it-writes": Variant("invalid", DATA, (AT_POINT.format("kill", "before write log"),)),
-    "point-is-never-reached": Variant(
-        "unknown", "fault:point", (AT_POINT.format("kill", "before sync snapshot"),)
+    "acknowledges-before-it-writes": Variant(
+        "invalid", DATA, (AT_FAILPOINT.format("kill", "before write log"),)
+    ),
+    "failpoint-is-never-reached": Variant(
+        "unknown", "fault:failpoint", (AT_FAILPOINT.format("kill", "before sync snapshot"),)
     ),
     # Limits
     "leaks-memory": Variant("invalid", "limit:memory", (ARM,), flags=LIMITS),

@@ -198,7 +198,7 @@ def _render_coverage(s: Summary) -> Markup:
 
 
 def _render_reach(s: Summary) -> Markup | None:
-    """Returns a table that counts the campaign's faults, maintenance operations, points, settings and situations."""
+    """Returns a table that counts the campaign's faults, maintenance operations, failpoints, settings and situations."""
     rows: list[dict[str, str]] = []
     named = [(*reach.split_name(situation), times) for situation, times in s.situations.items()]
     for kind, title in reach.KINDS.items():
@@ -213,8 +213,8 @@ def _render_reach(s: Summary) -> Markup | None:
                         [f"{name} ({times:,})" for name, times in order if times], REACHED_SHOWN
                     )
                     or "—",
-                    "Never happened in this campaign": f"{len(never):,} of {len(own):,} known points; later jobs prefer them"
-                    if kind == reach.POINT and never
+                    "Never happened in this campaign": f"{len(never):,} of {len(own):,} known failpoints; later jobs prefer them"
+                    if kind == reach.FAILPOINT and never
                     else "; ".join(never) or "—",
                 }
             )

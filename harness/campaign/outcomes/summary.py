@@ -144,9 +144,9 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def never(self) -> list[str]:
-        """The situations that did not occur. No campaign can strike all points, so these are left out."""
+        """The situations that did not occur. No campaign can strike all failpoints, so these are left out."""
         missed = (name for name, times in self.situations.items() if not times)
-        return [name for name in missed if reach.split_name(name)[0] != reach.POINT]
+        return [name for name in missed if reach.split_name(name)[0] != reach.FAILPOINT]
 
     @property
     def unreached(self) -> list[str]:
@@ -451,7 +451,7 @@ def repeat_command(row: Row, chosen: Mapping[str, Settings]) -> str:
 def replay_command(folder: Path, row: Row, chosen: Mapping[str, Settings]) -> str:
     """Returns the command that replays a job with drawn settings and a run folder, and "" for other jobs.
 
-    Its seed is not enough, because the campaign in `folder` has also given it points and faults.
+    Its seed is not enough, because the campaign in `folder` has also given it failpoints and faults.
     """
     if (
         (row.verdict is Valid.INVALID or not find_world(row.world).simulated)

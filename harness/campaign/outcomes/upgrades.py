@@ -9,7 +9,7 @@ import msgspec
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
-from sunder.history.old_words import translate_settings
+from sunder.history.old_words import translate_names, translate_settings
 
 _ADD_TALLIES = """
 CREATE TABLE tally (
@@ -56,7 +56,17 @@ _RENAME_NIGHT = "ALTER TABLE night RENAME TO campaign;" + "".join(
 
 _RENAME_MUTANT = "ALTER TABLE configuration RENAME COLUMN mutant TO planted_bug;"
 
-_SCRIPTS = {7: _ADD_TALLIES, 8: _ADD_OBLIGATIONS, 9: _RENAME_NIGHT + _RENAME_MUTANT}
+_RENAME_POINT = """
+UPDATE bug SET id = translate_names(id), about = translate_names(about);
+UPDATE finding SET bug = translate_names(bug) WHERE bug IS NOT NULL;
+UPDATE outage SET fault = translate_names(fault);
+UPDATE proof SET obligation = translate_names(obligation);
+UPDATE gap SET obligation = translate_names(obligation);
+UPDATE situation SET name = 'fail' || name WHERE name LIKE 'point: %';
+UPDATE situation SET name = 'fault: failpoint' WHERE name = 'fault: point';
+"""
+
+_SCRIPTS = {7: _ADD_TALLIES, 8: _ADD_OBLIGATIONS, 9: _RENAME_NIGHT + _RENAME_MUTANT + _RENAME_POINT}
 """For each earlier version, the script that leads to the next one."""
 
 EARLIER_VERSIONS = tuple(_SCRIPTS)
@@ -64,6 +74,7 @@ EARLIER_VERSIONS = tuple(_SCRIPTS)
 
 def upgrade(connection: sqlite3.Connection, version: int, current: int) -> None:
     """Upgrades a database from one of the EARLIER_VERSIONS, in one transaction."""
+    connection.create_function("translate_names", 1, translate_names)
     with connection:
         connection.executescript(
             "BEGIN IMMEDIATE;" + "".join(_SCRIPTS[each] for each in range(version, current))

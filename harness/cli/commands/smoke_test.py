@@ -24,7 +24,7 @@ from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.world import World
 from sunder.harness.results.wording import count
 
-CRASHES = {"kill", "stop", "power", "point", "all"}
+CRASHES = {"kill", "stop", "power", "failpoint", "all"}
 
 PLACES = ("world", "compose", "roles", "containers", "options")
 """The settings that say where the database runs, and its options. The options of worlds are added."""

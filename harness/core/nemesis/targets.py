@@ -7,7 +7,7 @@ from sunder.checkers.health.faults import UNAIMED
 from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.running_world import RunningWorld
 from sunder.nemeses.draw import Draw, shuffle_items
-from sunder.nemeses.fault import Action, Disruption, HoldAtPoint, undo
+from sunder.nemeses.fault import Action, Disruption, HoldAtFailpoint, undo
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import (
     LEADER,
@@ -78,7 +78,7 @@ class Targets:
                 nodes |= self._choose_nodes(target, known, nodes_in(fault))
                 aims.append(target if known else f"{target}, {UNAIMED}")
         found = resolve_targets(fault, nodes)
-        has_heal = not (isinstance(fault, HoldAtPoint) and fault.lasting)
+        has_heal = not (isinstance(fault, HoldAtFailpoint) and fault.lasting)
         if has_heal and isinstance(fault, Disruption) and isinstance(found, Disruption):
             self._heals.setdefault(undo(fault), []).append(undo(found))
         return found, ", ".join(aims)

@@ -27,8 +27,8 @@ from sunder.history.generator import (
 )
 from sunder.history.op import MAINTENANCE, Op
 from sunder.nemeses.draw import choose, log_uniform
+from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.fault import Disruption, Settle
-from sunder.nemeses.point import AtPoint
 from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule
 from sunder.nemeses.target import nodes_in
 from sunder.workloads.several import parts_of
@@ -87,14 +87,14 @@ class Bursts:
             if isinstance(step.fault, Settle):
                 break
             await self._await(lambda ctx: not ctx.busy & bit(NEMESIS_THREAD))
-            if not (is_quiet or step.fault.family == MAINTENANCE or isinstance(step.fault, AtPoint)):
+            if not (is_quiet or step.fault.family == MAINTENANCE or isinstance(step.fault, AtFailpoint)):
                 await self._prepare(step)
             if self._now_ns() >= limit_ns:
                 break
             await self._work(follow_schedule(Schedule(faults=(replace(step, time=0),))))
             if isinstance(step.fault, Disruption) and step.fault.family != MAINTENANCE:
-                # An injection takes a moment, and a thread reaches most points only while clients work.
-                sparse_ns = election_ns // 8 if isinstance(step.fault, AtPoint) else NEVER
+                # An injection takes a moment, and a thread reaches most failpoints only while clients work.
+                sparse_ns = election_ns // 8 if isinstance(step.fault, AtFailpoint) else NEVER
                 self._flow(sparse_ns if is_quiet else self._rate_ns)
                 await self._await(lambda _: nemesis.has_struck)
             nemesis.lag_ns = self._now_ns() - step.time

@@ -11,7 +11,7 @@ from sunder.checkers.guarantees import (
     CrashGuarantee,
     ExpectedExit,
 )
-from sunder.checkers.health.faults import CRASH_AT_POINT
+from sunder.checkers.health.faults import CRASH_AT_FAILPOINT
 from sunder.harness.core.spec.client import has_method, takes
 from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.parts import Diagnostics, Part, Replication, Tolerance
@@ -125,7 +125,7 @@ def of_nodes(database: Database, families: Sequence[str]) -> dict[str, Any]:
 
 def list_expected_exits(database: Database, families: Sequence[str]) -> tuple[ExpectedExit, ...]:
     """Returns the exits that a database expects under these faults, or under others that end a process in the same way."""
-    alike = {*families, *(CRASH_AT_POINT.values() if "point" in families else ())}
+    alike = {*families, *(CRASH_AT_FAILPOINT.values() if "failpoint" in families else ())}
     alike.update(["kill"] * ("new-address" in families))
     return tuple(each for each in Tolerance.of(database).expected_exits if each.fault in alike)
 

@@ -22,7 +22,7 @@ from sunder.history.op import MAINTENANCE
 from sunder.models.draws import Draws
 from sunder.nemeses.base import Family
 from sunder.nemeses.draw import Draw
-from sunder.nemeses.point import PowerLossAtPoint
+from sunder.nemeses.failpoint import PowerLossAtFailpoint
 from sunder.nemeses.process import Restart
 from sunder.nemeses.schedule import Schedule, TimedFault
 from sunder.workloads.workload import Options, Workload
@@ -84,8 +84,8 @@ class Test:
     at its end. With 0, most bursts of faults are a round of their own."""
     dense: bool = False
     """Whether faults are short and overlap, and clients send their requests in bursts around them, as in a campaign."""
-    points: Sequence[str] = ()
-    """The points that faults at random points prefer, such as `wal.*`."""
+    failpoints: Sequence[str] = ()
+    """The failpoints that faults at random failpoints prefer, such as `wal.*`."""
     creeping_rot: bool = False
     """Whether to damage the disks of all nodes one after another, and then restart all nodes."""
     unrestricted: bool = False
@@ -135,7 +135,7 @@ class Test:
             "checkers",
             "waive",
             "reseed",
-            "points",
+            "failpoints",
             "alarm_lines",
             "known_lines",
             "known_errors",
@@ -179,13 +179,13 @@ class Test:
 
     @property
     def needed_families(self) -> tuple[str, ...]:
-        """The families that the world and the database must support. A power loss at a point also needs `power`."""
+        """The families that the world and the database must support. A power loss at a failpoint also needs `power`."""
         written = [*(self.schedule.faults if self.schedule else ())]
         if self.script:
             # A saved run may name nodes of a compose file that is not loaded yet. The script's own check reports wrong names.
             with suppress(UsageError):
                 written += self.script.plan(self.all_nodes, Draws(self.seed))
-        cuts_power = any(isinstance(each.fault, PowerLossAtPoint) for each in written)
+        cuts_power = any(isinstance(each.fault, PowerLossAtFailpoint) for each in written)
         moves = any(isinstance(each.fault, Restart) and each.fault.new_address for each in written)
         return tuple(dict.fromkeys([*self.families, *["power"] * cuts_power, *["new-address"] * moves]))
 

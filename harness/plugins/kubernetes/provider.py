@@ -34,7 +34,7 @@ LOGGER = logging.getLogger(__name__)
 
 TRY_S = 60.0
 
-NO_POINTS = "sunder puts no breakpoints into the programs of pods: use --world docker"
+NO_FAILPOINTS = "sunder puts no breakpoints into the programs of pods: use --world docker"
 
 
 class Pods(Provider):
@@ -76,7 +76,7 @@ class Pods(Provider):
         processes = mechanisms(PodNode.mechanisms)
         supports |= {family: Support(family, mechanism) for family, mechanism in processes.items()}
         supports[UNMOVABLE.family] = UNMOVABLE
-        supports["point"] = Support("point", remedy=NO_POINTS)
+        supports["failpoint"] = Support("failpoint", remedy=NO_FAILPOINTS)
         remedy = "disk faults could destroy the data of pods that sunder did not create"
         return supports | {family: Support(family, remedy=remedy) for family in Disks.families}
 

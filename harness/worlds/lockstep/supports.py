@@ -2,7 +2,7 @@
 
 from sunder.harness.core.spec.running_world import Support
 from sunder.harness.worlds.nodes.diagnosis import ALWAYS
-from sunder.harness.worlds.nodes.mechanisms.points import MECHANISM
+from sunder.harness.worlds.nodes.mechanisms.failpoints import MECHANISM
 from sunder.nemeses.fault import FAMILIES
 
 HOW = {
@@ -19,6 +19,6 @@ HOW = {
     "slow-disk": "the simulated disk delays every fsync",
     "disk-full": "the simulated disk reports that it is full",
     "new-address": "SIGKILL, then the node gets a new address in the simulated network and in every /etc/hosts",
-    "point": MECHANISM,
+    "failpoint": MECHANISM,
 }
 SUPPORTS = {family: Support(family, HOW[family]) for family in FAMILIES}

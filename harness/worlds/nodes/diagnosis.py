@@ -5,14 +5,14 @@ from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.mechanisms.client_links import ClientLinks
 from sunder.harness.worlds.nodes.mechanisms.clocks import Clocks
 from sunder.harness.worlds.nodes.mechanisms.disks import Disks
+from sunder.harness.worlds.nodes.mechanisms.failpoints import Failpoints
 from sunder.harness.worlds.nodes.mechanisms.links import Partitioner
-from sunder.harness.worlds.nodes.mechanisms.points import Points
 from sunder.harness.worlds.nodes.mechanisms.traffic import Traffic
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.processes import mechanisms
 from sunder.nemeses.fault import FAMILIES
 
-MECHANISMS: tuple[type[Mechanism], ...] = (Partitioner, Clocks, Traffic, Disks, ClientLinks, Points)
+MECHANISMS: tuple[type[Mechanism], ...] = (Partitioner, Clocks, Traffic, Disks, ClientLinks, Failpoints)
 
 ALWAYS = (
     BY_THE_DATABASE,

@@ -43,7 +43,7 @@ from sunder.harness.worlds.nodes.diagnosis import ALWAYS, select_mechanisms
 from sunder.harness.worlds.nodes.health_checks import await_health, list_unhealthy
 from sunder.harness.worlds.nodes.log_files import lost_at
 from sunder.harness.worlds.nodes.mechanism import Mechanism
-from sunder.harness.worlds.nodes.mechanisms.points import Points
+from sunder.harness.worlds.nodes.mechanisms.failpoints import Failpoints
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode
 from sunder.harness.worlds.nodes.observer import observe
 from sunder.harness.worlds.nodes.program import VERSION, BuildProgram, Program
@@ -58,8 +58,8 @@ from sunder.history.generator import NEVER
 from sunder.history.recorder import Recorder
 from sunder.nemeses.client import ClientFault
 from sunder.nemeses.disk import MendDisk
+from sunder.nemeses.failpoint import FailpointFault, PowerLossAtFailpoint
 from sunder.nemeses.fault import SUPPORT_FAMILIES, Action, Evidence, Quiesce, Settle
-from sunder.nemeses.point import PointFault, PowerLossAtPoint
 from sunder.nemeses.process import Kill, NewAddress, Pause, PowerLoss, ProcessFault, Restart, Resume, Stop
 from sunder.nemeses.target import nodes_in
 
@@ -92,7 +92,7 @@ class NodesWorld:
         *,
         supporting: tuple[str, ...] = (),
         families: tuple[str, ...] = (),
-        points: tuple[str, ...] = (),
+        failpoints: tuple[str, ...] = (),
         begin: Callable[[Mapping[str, RunningNode]], Awaitable[None]] | None = None,
         clients: ClientProcesses | None = None,
         open_pool: Callable[[RunningWorld, PoolOutput], Pool | None] = lambda world, output: None,
@@ -100,13 +100,13 @@ class NodesWorld:
     ) -> None:
         """`families` are the families of faults that can be injected. The seed decides random details of the faults.
 
-        `supporting` are further nodes, which get faults but no clients. Faults at random points prefer `points`.
+        `supporting` are further nodes, which get faults but no clients. Faults at random failpoints prefer `failpoints`.
 
         `begin` is called with the nodes when all of them are ready, just before the run's clock starts. With
         `clients`, the clients run in processes of their own.
         """
         self.seed = seed
-        self._points = points
+        self._failpoints = failpoints
         self.provider = provider
         self.nodes = tuple(nodes)
         self._all = (*self.nodes, *supporting)
@@ -613,8 +613,8 @@ class NodesWorld:
         if isinstance(fault, DatabaseFault | Quiesce | Settle):
             raise by_others(fault)
         assert not isinstance(fault, ClientFault) and set(nodes_in(fault)) <= self._nodes.keys(), fault
-        if isinstance(fault, PointFault):
-            return await self._strike_point(fault)
+        if isinstance(fault, FailpointFault):
+            return await self._strike_failpoint(fault)
         # MendDisk also ends disk faults of other families, so allow it even if its own family does not work.
         return await self._mechanism(fault.family, heals=isinstance(fault, MendDisk)).inject(fault)
 
@@ -659,15 +659,15 @@ class NodesWorld:
         )
         return Evidence(verified, mechanism, injected_ns, self.now_ns(), {**before}, {**during})
 
-    async def _strike_point(self, fault: PointFault) -> Evidence:
-        """Holds a thread at a point. Ends the process as other faults do, so that the same rules judge its exit."""
-        points = self._mechanism(fault.family)
-        assert isinstance(points, Points), points
-        if isinstance(fault, PowerLossAtPoint):
+    async def _strike_failpoint(self, fault: FailpointFault) -> Evidence:
+        """Holds a thread at a failpoint. Ends the process as other faults do, so that the same rules judge its exit."""
+        failpoints = self._mechanism(fault.family)
+        assert isinstance(failpoints, Failpoints), failpoints
+        if isinstance(fault, PowerLossAtFailpoint):
             crash = partial(self._mechanism("power").inject, PowerLoss(fault.nodes))
         else:
             crash = partial(self._processes.inject, Kill(fault.nodes))
-        return await points.strike(fault, crash, self._points)
+        return await failpoints.strike(fault, crash, self._failpoints)
 
     async def _upgrade(self, nodes: list[RunningNode], version: str) -> Evidence:
         """Starts another version of the system on each node whose process has exited.

@@ -93,7 +93,7 @@ class RealWorld(World):
             programs.build,
             provider,
             test.seed,
-            points=tuple(test.points),
+            failpoints=tuple(test.failpoints),
             supporting=test.supporting_nodes,
             families=test.needed_families,
             begin=begin,
@@ -119,8 +119,8 @@ class RealWorld(World):
                 "membership needs nodes that sunder starts from `command`, or from `image` and `data`: "
                 f"add them to {name}, or leave out membership"
             )
-        if "point" in test.families and self.finds_running_nodes(database):
-            yield "faults at points put breakpoints into the program, so sunder must start the nodes itself: leave out point"
+        if "failpoint" in test.families and self.finds_running_nodes(database):
+            yield "faults at failpoints put breakpoints into the program, so sunder must start the nodes itself: leave out failpoint"
         if "client" in test.families and not (self.moves_controller or processes.has_proc()):
             yield "faults on clients need a controller on Linux here: leave out client"
         if not database.port:

@@ -28,7 +28,7 @@ from sunder.nemeses.base import Link
 from sunder.nemeses.client import ClientFault, ClientLinkFault
 from sunder.nemeses.clock import STROBE_NS_MAX, ClockFault
 from sunder.nemeses.disk import DiskFault
-from sunder.nemeses.point import PointFault
+from sunder.nemeses.failpoint import FailpointFault
 from sunder.nemeses.process import ProcessFault
 from sunder.nemeses.target import nodes_in
 
@@ -46,7 +46,7 @@ MECHANISMS = {
     "disk-full": "an append fails after a part of its data was written",
 }
 
-NO_POINTS = "the simulator runs no program that could be held at a point: use --world docker"
+NO_FAILPOINTS = "the simulator runs no program that could be held at a failpoint: use --world docker"
 
 CLOCK_LOOK_NS = 5_000_000
 """The time between two readings of a clock."""
@@ -107,8 +107,8 @@ class FaultInjector:
             return await self._clocks.inject(fault, tuple(self._machines) if resets else nodes_in(fault))
         if isinstance(fault, faults.Damage):
             raise Unsupported("the simulator damages only random places: use the fault `rot`, or real nodes")
-        if isinstance(fault, PointFault):
-            raise Unsupported(NO_POINTS)
+        if isinstance(fault, FailpointFault):
+            raise Unsupported(NO_FAILPOINTS)
         if isinstance(fault, DiskFault):
             seen = await self._disks.inject(fault)
             # Do not report the number of lost writes here, because the restart after the power loss reports it.

@@ -31,7 +31,7 @@ from sunder.harness.core.spec.running_world import (
 from sunder.harness.core.spec.transport import Transport
 from sunder.harness.worlds.link_quality import link_states
 from sunder.harness.worlds.simulator.client_faults import ClientFaults
-from sunder.harness.worlds.simulator.injector import MECHANISMS, NO_POINTS, FaultInjector
+from sunder.harness.worlds.simulator.injector import MECHANISMS, NO_FAILPOINTS, FaultInjector
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.processes import SimProcess
@@ -118,8 +118,8 @@ def find_support(family: str) -> Support:
         return Support(family, "frozen and cut connections of clients")
     if family == UNMOVABLE.family:
         return UNMOVABLE
-    if family == "point":
-        return Support(family, remedy=NO_POINTS)
+    if family == "failpoint":
+        return Support(family, remedy=NO_FAILPOINTS)
     if family in MECHANISMS:
         return Support(family, MECHANISMS[family])
     return Support(

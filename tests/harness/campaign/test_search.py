@@ -1,4 +1,4 @@
-"""The rules of a campaign's search: dense rounds, the choice of worlds, and the points that campaigns remember."""
+"""The rules of a campaign's search: dense rounds, the choice of worlds, and the failpoints that campaigns remember."""
 
 import json
 import re
@@ -114,9 +114,9 @@ def test_all_times_follow_the_election_timeout() -> None:
     assert fast > 5 * slow
 
 
-def test_some_crashes_at_a_point_strike_at_once_and_others_wait_for_a_flush() -> None:
-    words = "run --system etcd --dense --nemesis point --time 20s --seed 1 --dry-run"
-    holds = [*map(float, re.findall(r"kill-at-point.* hold: ([\d.]+)s", printed(words.split()).out))]
+def test_some_crashes_at_a_failpoint_strike_at_once_and_others_wait_for_a_flush() -> None:
+    words = "run --system etcd --dense --nemesis failpoint --time 20s --seed 1 --dry-run"
+    holds = [*map(float, re.findall(r"kill-at-failpoint.* hold: ([\d.]+)s", printed(words.split()).out))]
     assert min(holds) < 0.02 and max(holds) > 0.5
 
 
@@ -394,16 +394,16 @@ def test_a_database_that_lockstep_cannot_run_gets_containers(place: Path) -> Non
 
 
 @pytest.mark.nightly
-def test_the_next_campaign_in_lockstep_prefers_the_points_that_were_struck_least(place: Path) -> None:
-    usual = "{system: tiny, world: lockstep, nemesis: point, vary: keys, nodes: 1, concurrency: 3, dense: true, time: 4s}"
+def test_the_next_campaign_in_lockstep_prefers_the_failpoints_that_were_struck_least(place: Path) -> None:
+    usual = "{system: tiny, world: lockstep, nemesis: failpoint, vary: keys, nodes: 1, concurrency: 3, dense: true, time: 4s}"
     (place / "campaign.yaml").write_text(f"{{seeds: 1, again: 0, defaults: {usual}}}")
     words = ("-m", "sunder", "campaign", "campaign.yaml", "--plugin", "tiny_store.py")
     python(*words, at=place)
     counts = json.loads((place / "runs/campaign/summary.json").read_text())["counts"]
-    known = {name.removeprefix("point: ") for name in counts if name.startswith("point: ")}
+    known = {name.removeprefix("failpoint: ") for name in counts if name.startswith("failpoint: ")}
     with closing(sqlite3.connect(place / "runs/campaign/campaign.sqlite")) as database, database:
         database.executemany(
-            "INSERT INTO situation VALUES (1, ?, 1000)", [(f"point: worn{n}",) for n in range(50)]
+            "INSERT INTO situation VALUES (1, ?, 1000)", [(f"failpoint: worn{n}",) for n in range(50)]
         )
     python(*words, at=place)
     first, second = (
@@ -412,7 +412,7 @@ def test_the_next_campaign_in_lockstep_prefers_the_points_that_were_struck_least
     with closing(Outcomes(place / "runs/campaign" / DATABASE)) as outcomes:
         green = replace(outcomes.select("campaign = 2")[0], verdict=sunder.Valid.VALID)
     assert summary.replay_command(place / "runs/campaign", green, {}).startswith("sunder replay ")
-    assert known and not first.get("points") and {*second["points"][: len(known)]} <= known
+    assert known and not first.get("failpoints") and {*second["failpoints"][: len(known)]} <= known
 
 
 @pytest.mark.parametrize(
@@ -443,7 +443,7 @@ def test_jobs_add_a_fault_that_the_campaign_has_not_reached(
 @pytest.mark.parametrize("world", ["lockstep", pytest.param("docker", marks=pytest.mark.docker)])
 def test_a_thread_is_held_across_a_fault_and_its_heal(place: Path, world: str) -> None:
     (place / "faults.yaml").write_text(
-        "- {at: 0.2s, fault: hold-at-point, nodes: n1, point: before sync log, hold: 5s, lasting: true}\n"
+        "- {at: 0.2s, fault: hold-at-failpoint, nodes: n1, failpoint: before sync log, hold: 5s, lasting: true}\n"
         "- {at: 0.6s, fault: pause, nodes: n1, for: 0.3s}"
     )
     words = f"run --client tiny_store.py --world {world} --nodes 1 --rate 20 --time 10s --faults faults.yaml --seed 1"

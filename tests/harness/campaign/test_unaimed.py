@@ -181,10 +181,10 @@ def test_an_operation_repeats_until_the_next_fault(run: Any) -> None:
     assert max(each.value["began_ns"] for each in attempts) - attempts[0].value["began_ns"] < 2_100_000_000
 
 
-def test_a_fault_at_a_point_is_aimed_at_an_operation_that_repeats() -> None:
-    words = ["run", "--system", "etcd", "--nemesis", "point,maintenance", "--seed", "1", "--dry-run"]
+def test_a_fault_at_a_failpoint_is_aimed_at_an_operation_that_repeats() -> None:
+    words = ["run", "--system", "etcd", "--nemesis", "failpoint,maintenance", "--seed", "1", "--dry-run"]
     lines = printed(words).out.splitlines()
-    assert any("repeated" in first and "point" in then for first, then in pairwise(lines)), lines
+    assert any("repeated" in first and "failpoint" in then for first, then in pairwise(lines)), lines
 
 
 def test_each_run_in_rounds_leaves_out_other_operations() -> None:

@@ -22,7 +22,7 @@ from sunder.nemeses.fault import FAMILIES
 
 NIGHTLY_SECONDS = 3_600.0
 
-SIMULATED = [family for family in FAMILIES if family not in ("point", "new-address")]
+SIMULATED = [family for family in FAMILIES if family not in ("failpoint", "new-address")]
 
 
 def drawn(number: int) -> dict[str, Any]:

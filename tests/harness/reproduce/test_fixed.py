@@ -162,14 +162,14 @@ def test_attempts_of_another_folder_or_world_are_made_again(run: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("outcome", "point", "is_rarer"),
+    ("outcome", "failpoint", "is_rarer"),
     [("passed", "sync", True), ("passed", "other", None), ("failed differently", "other", None)],
 )
-def test_a_build_must_reach_the_points_that_all_failures_have_struck(
-    outcome: Outcome, point: str, is_rarer: bool | None
+def test_a_build_must_reach_the_failpoints_that_all_failures_have_struck(
+    outcome: Outcome, failpoint: str, is_rarer: bool | None
 ) -> None:
     old = series.Series("", lambda ns: (Attempt(n, "failed", tested=("sync", f"rare{n % 2}")) for n in ns))
-    new = series.Series("", lambda ns: (Attempt(n, outcome, tested=(point,)) for n in ns))
+    new = series.Series("", lambda ns: (Attempt(n, outcome, tested=(failpoint,)) for n in ns))
     assert series.is_rarer(new, old) is is_rarer
 
 

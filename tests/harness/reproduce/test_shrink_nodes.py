@@ -236,7 +236,7 @@ class Tuned(Etcd):
         "2m",
         "always",
         varies=("always",),
-        protects_from=("power-loss", "power-loss-at-point"),
+        protects_from=("power-loss", "power-loss-at-failpoint"),
     )
 
 

@@ -9,7 +9,7 @@ from sunder.harness.results.wording import cut, duration, mapping, plain
 from sunder.history.history import Operation
 from sunder.nemeses import fault as faults
 from sunder.nemeses.base import Link
-from sunder.nemeses.point import PointFault, describe_strike
+from sunder.nemeses.failpoint import FailpointFault, describe_strike
 
 TEXT_MAX = 160
 
@@ -25,9 +25,9 @@ def read_fault(o: Operation) -> faults.Action | None:
         fault = msgspec.convert({**mapping(o.invoke.value), "fault": o.f}, faults.FAULTS[o.f])
     except (msgspec.ValidationError, UnicodeEncodeError):
         return None
-    if isinstance(fault, PointFault) and o.complete is not None:
-        struck = mapping(mapping(o.complete.value).get("after")).get("point")
-        return msgspec.structs.replace(fault, point=struck if isinstance(struck, str) else "")
+    if isinstance(fault, FailpointFault) and o.complete is not None:
+        struck = mapping(mapping(o.complete.value).get("after")).get("failpoint")
+        return msgspec.structs.replace(fault, failpoint=struck if isinstance(struck, str) else "")
     return fault
 
 
@@ -64,7 +64,9 @@ def describe_fault(fault: faults.Action, nodes: Sequence[str]) -> tuple[dict[str
         case faults.Drift():
             words = {n: f"{ppm:+,} ppm" for n, ppm in fault.rates_ppm.items() if ppm}
             return {n: f"{fault.effect} {word}" for n, word in words.items()}, _join_nodes(name, words)
-        case faults.HoldAtPoint() | faults.KillAtPoint() | faults.PowerLossAtPoint() if fault.point:
+        case faults.HoldAtFailpoint() | faults.KillAtFailpoint() | faults.PowerLossAtFailpoint() if (
+            fault.failpoint
+        ):
             said = cut(describe_strike(fault), TEXT_MAX)
             return dict.fromkeys(fault.nodes, said), f"{' '.join(fault.nodes)} {said}"
         case faults.Custom() | faults.EndCustom():

@@ -130,7 +130,8 @@ class Story:
     def _list_faults(self) -> Iterator[Row]:
         for rank, each in enumerate(self._faults):
             at_ns, remark = each.start_ns, ""
-            if each.fault in ("kill-at-point", "power-loss-at-point"):  # the node lives until the hold ends
+            # The node lives until the hold ends.
+            if each.fault in ("kill-at-failpoint", "power-loss-at-failpoint"):
                 at_ns += min(max(0, integer(mapping(each.after).get("held_ns")) or 0), self._run.last_ns)
             if each.fault.startswith("power-loss") and each.verified and each.hits is not None:
                 remark = (

@@ -17,7 +17,7 @@ from sunder.harness.worlds.lockstep.supports import HOW, SUPPORTS
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.mechanisms.client_links import ClientLinks
 from sunder.harness.worlds.nodes.mechanisms.disks import Disks
-from sunder.harness.worlds.nodes.mechanisms.points import Points
+from sunder.harness.worlds.nodes.mechanisms.failpoints import Failpoints
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.history.cluster_state import Clock
 from sunder.lockstep.requests import ask
@@ -140,12 +140,12 @@ class SimulatedClientLinks(_Simulated, ClientLinks):
         ask("cut_off_clients", self._cut)
 
 
-class SimulatedPoints(_Simulated, Points):
+class SimulatedFailpoints(_Simulated, Failpoints):
     async def _start_agent(self, node: RunningNode) -> None:
         """Does nothing, because the supervisor follows all threads anyway."""
 
     async def _ask(self, node: RunningNode, do: str, **details: object) -> dict[str, Any]:
-        return ask("ask_points", node.name, {"do": do, **details})
+        return ask("ask_failpoints", node.name, {"do": do, **details})
 
 
-MECHANISMS = (SimulatedLinks, SimulatedClocks, SimulatedDisks, SimulatedClientLinks, SimulatedPoints)
+MECHANISMS = (SimulatedLinks, SimulatedClocks, SimulatedDisks, SimulatedClientLinks, SimulatedFailpoints)

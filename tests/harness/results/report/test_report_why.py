@@ -105,11 +105,11 @@ def test_long_messages_about_other_keys_are_folded_unless_they_answer() -> None:
 
 def report_members(events: Sequence[Event] = ()) -> str:
     """A thread of n2 is held from 1 s until it is killed at 1.2 s. Later, n2 differs from n1."""
-    asked = {"nodes": ["n2"], "point": "apply", "hold_ns": 200 * MS}
+    asked = {"nodes": ["n2"], "failpoint": "apply", "hold_ns": 200 * MS}
     seen = {"verified": True, "injected_ns": 1_000 * MS, "after": {"held_ns": 200 * MS}}
     ops = [
-        Op("nemesis", "invoke", "kill-at-point", None, asked, time=900 * MS),
-        Op("nemesis", "ok", "kill-at-point", None, seen, time=1_210 * MS),
+        Op("nemesis", "invoke", "kill-at-failpoint", None, asked, time=900 * MS),
+        Op("nemesis", "ok", "kill-at-failpoint", None, seen, time=1_210 * MS),
     ]
     for at_ms, node in ((9_000, "n1"), (9_100, "n2")):
         ops += [Op("probe", each, "member-digest", node=node, time=at_ms * MS) for each in ("invoke", "ok")]
@@ -153,11 +153,11 @@ def test_pages_that_change_during_a_hold_come_before_the_kill() -> None:
     held, written, killed, asked, *_ = list_open_rows(report_members(events))
     assert held == "n2 is held"
     assert written.endswith("changed since 0.500000: byte 6 (after index) <07> → <09>")
-    assert "kill-at-point" in killed and "member-digest" in asked
+    assert "kill-at-failpoint" in killed and "member-digest" in asked
 
 
 def test_the_bar_of_a_fault_begins_when_it_strikes() -> None:
-    assert "kill-at-point by nemesis at 1.000 s" in report_members()
+    assert "kill-at-failpoint by nemesis at 1.000 s" in report_members()
 
 
 def test_without_an_earlier_fault_only_errors_stand_out() -> None:

@@ -160,7 +160,7 @@ def test_the_report_offers_a_core_dump_that_does_not_change_the_run(failed: Path
 @pytest.mark.nightly
 def test_the_report_shows_where_a_thread_was_held(place: Path) -> None:
     (place / "faults.yaml").write_text(
-        "- {at: 0.8s, fault: power-loss-at-point, nodes: n1, point: '* write log', for: 0.3s}"
+        "- {at: 0.8s, fault: power-loss-at-failpoint, nodes: n1, failpoint: '* write log', for: 0.3s}"
     )
     sunder(f"{RUN} --time 2s --rate 60 --keys 20 --faults faults.yaml --option syncs=false", place, 1)
     assert re.search(
@@ -180,8 +180,8 @@ def test_with_the_fsync_a_power_loss_loses_nothing(place: Path) -> None:
 @pytest.mark.slow
 def test_a_node_is_killed_at_a_file_operation_and_at_a_log_line(place: Path) -> None:
     (place / "faults.yaml").write_text(
-        "- {at: 0.2s, fault: kill-at-point, nodes: n1, point: before sync log, for: 0.3s}\n"
-        "- {at: 1s, fault: kill-at-point, nodes: n2, point: log the store *, starting: true, for: 0.3s}"
+        "- {at: 0.2s, fault: kill-at-failpoint, nodes: n1, failpoint: before sync log, for: 0.3s}\n"
+        "- {at: 1s, fault: kill-at-failpoint, nodes: n2, failpoint: log the store *, starting: true, for: 0.3s}"
     )
     sunder(f"{RUN} --time 2s --faults faults.yaml", place)
     history = str(read_run(place)["history"])
@@ -190,7 +190,8 @@ def test_a_node_is_killed_at_a_file_operation_and_at_a_log_line(place: Path) -> 
         and "killed at the log line `the store is ready` while starting" in history
     )
     assert (
-        "the point `before sync log`" in Original((), (), None).judge(1, check(place / "runs/latest")).tested
+        "the failpoint `before sync log`"
+        in Original((), (), None).judge(1, check(place / "runs/latest")).tested
     )
 
 

@@ -234,7 +234,7 @@ def test_the_errors_of_an_agent_are_not_in_the_logs_of_the_database(
     monkeypatch.setattr(agent, "FOLDER", str(folder))
 
     async def scene(node: RunningNode) -> None:
-        for path in (Path(agent.Agent(node, "points").output), folder / "server" / "log"):
+        for path in (Path(agent.Agent(node, "failpoints").output), folder / "server" / "log"):
             path.parent.mkdir()
             path.write_text("Traceback (most recent call last):\n")
         await node.notice_exits(is_last=True)

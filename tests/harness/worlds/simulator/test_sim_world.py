@@ -407,10 +407,10 @@ async def test_a_skew_changes_only_the_wall_clock_of_its_node(w: SimWorld) -> No
     assert {n: seen["offset_ns"] for n, seen in before.items()} == {"n1": -60 * SECOND, "n2": 0, "n3": 0}
 
 
-def test_every_family_but_point_has_a_mechanism_and_an_unknown_one_a_remedy() -> None:
+def test_every_family_but_failpoint_has_a_mechanism_and_an_unknown_one_a_remedy() -> None:
     w = world()
-    assert [family for family in FAMILIES if not w.support(family).mechanism] == ["new-address", "point"]
-    assert "--world docker" in w.support("point").remedy
+    assert [family for family in FAMILIES if not w.support(family).mechanism] == ["new-address", "failpoint"]
+    assert "--world docker" in w.support("failpoint").remedy
     assert not w.support("earthquake").mechanism
     assert "partition" in w.support("earthquake").remedy
 

@@ -1,4 +1,4 @@
-"""Injects faults at points into real nodes. A program on each node (agents/points) traces the database meanwhile."""
+"""Injects faults at failpoints into real nodes. A program on each node (agents/failpoints) traces the database meanwhile."""
 
 import asyncio
 import contextlib
@@ -19,18 +19,18 @@ from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.models.draws import Draws
 from sunder.models.failpoints.calls import match_any
-from sunder.nemeses.fault import Evidence
-from sunder.nemeses.point import (
+from sunder.nemeses.failpoint import (
     Catalog,
-    CrashAtPoint,
-    HoldAtPoint,
-    PointFault,
+    CrashAtFailpoint,
+    FailpointFault,
+    HoldAtFailpoint,
     describe_place,
     describe_strike,
 )
+from sunder.nemeses.fault import Evidence
 
 MECHANISM = "ptrace holds one thread at a breakpoint or at a system call"
-REMEDY = "Faults at points need x86-64, Linux 5.3, python3 and the right to use ptrace: remove `point` from the faults."
+REMEDY = "Faults at failpoints need x86-64, Linux 5.3, python3 and the right to use ptrace: remove `failpoint` from the faults."
 
 TRY_TRACING = """\
 import ctypes, os, platform, signal
@@ -46,42 +46,44 @@ ROUND_S = 0.3
 ROUNDS_MIN, LEARNS_EVERY = 2, 6
 """Faults learn until their activity has had this many rounds. Later, one in so many does, because it is expensive."""
 ROUNDS_MAX = 15
-"""On a busy machine, a program may pass no point for several rounds."""
+"""On a busy machine, a program may pass no failpoint for several rounds."""
 START_S = 3.0
-"""The maximum time to learn the points of a recovery."""
+"""The maximum time to learn the failpoints of a recovery."""
 ARMED_COUNTS = (2, 4, 8, 16, 64, 1024)
-"""How many points are armed in each part of the wait. If none of them is reached, the next part adds more."""
+"""How many failpoints are armed in each part of the wait. If none of them is reached, the next part adds more."""
 POLL_S = 0.03
 CANDIDATES_MAX = 12
-"""The evidence names this many of the points that came next. A campaign remembers them."""
+"""The evidence names this many of the failpoints that came next. A campaign remembers them."""
 STARTING = "start"
 
 
-class Points(Mechanism):
-    families = ("point",)
+class Failpoints(Mechanism):
+    families = ("failpoint",)
     capabilities = ("SYS_PTRACE",)
     probe = f"python3 -I -S -c {shlex.quote(TRY_TRACING)}"
 
     def __post_init__(self) -> None:
-        self._agents = {name: Agent(node, "points") for name, node in self.nodes.items()}
+        self._agents = {name: Agent(node, "failpoints") for name, node in self.nodes.items()}
         self._catalogs = defaultdict[str, Catalog](Catalog)
-        """The points of each activity. Those of a calm node have the key ""."""
+        """The failpoints of each activity. Those of a calm node have the key ""."""
         self._number = 0
 
     @staticmethod
     def supports(printed: str) -> dict[str, Support]:
         works = printed.split() == ["works"]
-        return {"point": Support("point", MECHANISM) if works else Support("point", remedy=REMEDY)}
+        return {
+            "failpoint": Support("failpoint", MECHANISM) if works else Support("failpoint", remedy=REMEDY)
+        }
 
     async def set_up(self) -> None:
         await super().set_up()
-        if self.supported["point"].mechanism:
+        if self.supported["failpoint"].mechanism:
             await concurrently(map(self._start_agent, self.nodes.values()))
 
     async def strike(
-        self, fault: PointFault, crash: Callable[[], Awaitable[Evidence]], preferred: Sequence[str] = ()
+        self, fault: FailpointFault, crash: Callable[[], Awaitable[Evidence]], preferred: Sequence[str] = ()
     ) -> Evidence:
-        """Waits until a thread reaches a point, and holds it. If the fault ends the process, then calls `crash`.
+        """Waits until a thread reaches a failpoint, and holds it. If the fault ends the process, then calls `crash`.
 
         The fault is verified if the kernel shows the thread as stopped at the end of the hold, and if a process that
         should end was alive until then, and is dead afterwards.
@@ -91,7 +93,7 @@ class Points(Mechanism):
         node, began_ns = self.nodes[fault.nodes[0]], self.now_ns()
         before: dict[str, object] = {node.name: await node.state()}
         if before[node.name] != "running":
-            problem = f"{node.name} was {before[node.name]}, so it reached no point"
+            problem = f"{node.name} was {before[node.name]}, so it reached no failpoint"
             return Evidence(False, MECHANISM, began_ns, self.now_ns(), before, {"problem": problem})
         self._number += 1
         goes_on = False
@@ -109,37 +111,41 @@ class Points(Mechanism):
 
     async def _strike(
         self,
-        fault: PointFault,
+        fault: FailpointFault,
         node: RunningNode,
         crash: Callable[[], Awaitable[Evidence]],
         preferred: Sequence[str],
     ) -> Evidence:
-        is_starting = isinstance(fault, CrashAtPoint) and fault.starting
+        is_starting = isinstance(fault, CrashAtFailpoint) and fault.starting
         catalog = self._catalogs[STARTING if is_starting else fault.during]
-        if is_starting and not (fault.point or catalog.seen):
+        if is_starting and not (fault.failpoint or catalog.seen):
             await self._learn_start(node)
         await self._attach(node, restarts=is_starting)
-        if not (is_starting or fault.point):
+        if not (is_starting or fault.failpoint):
             await self._learn(node, catalog)
-        points = [fault.point] if fault.point else self._choose(catalog, preferred)
-        seen = await self._await_point(node, fault, points, catalog)
+        failpoints = [fault.failpoint] if fault.failpoint else self._choose(catalog, preferred)
+        seen = await self._await_failpoint(node, fault, failpoints, catalog)
         injected_ns = self.now_ns() - (seen["ago_ns"] if seen["reached"] else 0)
         after: dict[str, object] = {
-            "armed": next(iter(points), ""),
-            CANDIDATES: points[1 : 1 + CANDIDATES_MAX],
+            "armed": next(iter(failpoints), ""),
+            CANDIDATES: failpoints[1 : 1 + CANDIDATES_MAX],
         }
         if not seen["held_ns"]:
-            after["problem"] = _explain_miss(node.name, fault, seen, len(points))
+            after["problem"] = _explain_miss(node.name, fault, seen, len(failpoints))
             return Evidence(False, MECHANISM, injected_ns, self.now_ns(), {}, after)
         catalog.struck[seen["reached"]] += 1
-        after |= {"point": seen["reached"], "held_ns": seen["held_ns"], "known_points": len(catalog.seen)}
-        after[STRIKE] = describe_strike(msgspec.structs.replace(fault, point=seen["reached"]))
-        if not isinstance(fault, CrashAtPoint):
+        after |= {
+            "failpoint": seen["reached"],
+            "held_ns": seen["held_ns"],
+            "known_failpoints": len(catalog.seen),
+        }
+        after[STRIKE] = describe_strike(msgspec.structs.replace(fault, failpoint=seen["reached"]))
+        if not isinstance(fault, CrashAtFailpoint):
             return Evidence(True, MECHANISM, injected_ns, self.now_ns(), {}, after)
         crashed = await crash()
         after[node.name] = await node.state()
         after |= {UNCONFIRMED: crashed.after[UNCONFIRMED]} if UNCONFIRMED in crashed.after else {}
-        # A power loss at a point counts even if everything was synced there.
+        # A power loss at a failpoint counts even if everything was synced there.
         was_alive = "dead" not in str(crashed.before[node.name])
         verified, mechanism = was_alive and after[node.name] == "dead", f"{MECHANISM}; {crashed.mechanism}"
         return Evidence(verified, mechanism, injected_ns, self.now_ns(), {}, after, crashed.fired)
@@ -157,7 +163,7 @@ class Points(Mechanism):
         others = (
             each for activity, each in self._catalogs.items() if each is not catalog and activity != STARTING
         )
-        usual = {point for each in others for point in each.seen}
+        usual = {failpoint for each in others for failpoint in each.seen}
         wanted = {*filter(match_any([*preferred]), catalog.seen)}
         return catalog.choose(Draws(self.seed()), self._number, usual, wanted)
 
@@ -172,19 +178,19 @@ class Points(Mechanism):
                 return
 
     async def _learn_start(self, node: RunningNode) -> None:
-        """Restarts a node, and learns the points that it passes until it serves clients."""
+        """Restarts a node, and learns the failpoints that it passes until it serves clients."""
         await self._attach(node, restarts=True)
         await self._ask(node, "learn")
         await node.answers(START_S)
         self._catalogs[STARTING].add_round((await self._ask(node, "leave"))["seen"])
 
-    async def _await_point(
-        self, node: RunningNode, fault: PointFault, points: Sequence[str], catalog: Catalog
+    async def _await_failpoint(
+        self, node: RunningNode, fault: FailpointFault, failpoints: Sequence[str], catalog: Catalog
     ) -> dict[str, Any]:
-        """Arms more and more points, until a hold has ended or the wait is over. Returns the agent's last answer."""
-        # A recovery passes most points only once, so its points are armed together.
+        """Arms more and more failpoints, until a hold has ended or the wait is over. Returns the agent's last answer."""
+        # A recovery passes most failpoints only once, so its failpoints are armed together.
         counts = ARMED_COUNTS[2:3] if catalog is self._catalogs[STARTING] else ARMED_COUNTS
-        hold = {"hold_ns": fault.hold_ns, "freeze": isinstance(fault, CrashAtPoint)}
+        hold = {"hold_ns": fault.hold_ns, "freeze": isinstance(fault, CrashAtFailpoint)}
         passed: dict[str, str] = {}
         seen: dict[str, Any] = {}
 
@@ -194,9 +200,9 @@ class Points(Mechanism):
             if seen["reached"] and seen["traced"] and _is_lasting(fault):
                 seen["held_ns"] = max(1, seen["ago_ns"])
 
-        for count in counts if points else ():
+        for count in counts if failpoints else ():
             deadline = time.monotonic() + fault.wait_ns / 1e9 / len(counts)
-            await ask("arm", points=points[:count], **hold)
+            await ask("arm", failpoints=failpoints[:count], **hold)
             while seen["traced"] and not seen["held_ns"] and (seen["reached"] or time.monotonic() < deadline):
                 await asyncio.sleep(POLL_S)
                 await ask("look")
@@ -205,7 +211,7 @@ class Points(Mechanism):
         if not seen.get("held_ns"):
             await ask("leave")
             seen["held_ns"] = 0  # a hold may have ended just before, but the thread has gone on since then
-        if not fault.point:  # functions that did not run while learning still had their breakpoints
+        if not fault.failpoint:  # functions that did not run while learning still had their breakpoints
             catalog.add({name: owner for name, owner in passed.items() if name not in catalog.seen})
         return seen
 
@@ -216,16 +222,16 @@ class Points(Mechanism):
         return await self._agents[node.name].ask(do=do, **details)
 
 
-def _is_lasting(fault: PointFault) -> bool:
-    return isinstance(fault, HoldAtPoint) and fault.lasting
+def _is_lasting(fault: FailpointFault) -> bool:
+    return isinstance(fault, HoldAtFailpoint) and fault.lasting
 
 
-def _explain_miss(node: str, fault: PointFault, seen: dict[str, Any], known: int) -> str:
+def _explain_miss(node: str, fault: FailpointFault, seen: dict[str, Any], known: int) -> str:
     wait = f"within {fault.wait_ns / 1e9:g} s"
     if seen["reached"]:
         return f"the hold {describe_place(seen['reached'])} ended early"
-    if fault.point:
-        return f"{node} did not reach the point `{fault.point}` {wait}: correct its name, or increase `wait`"
+    if fault.failpoint:
+        return f"{node} did not reach the failpoint `{fault.failpoint}` {wait}: correct its name, or increase `wait`"
     if known:
-        return f"{node} reached none of the armed points {wait}"
-    return f"{node} showed no points: it was idle or very slow, or it has no symbols and writes no files"
+        return f"{node} reached none of the armed failpoints {wait}"
+    return f"{node} showed no failpoints: it was idle or very slow, or it has no symbols and writes no files"

@@ -1,6 +1,6 @@
 """Holds a thread at a function, a file operation or a log line.
 
-The requests, and the names of the points, are those of the agent on real nodes (worlds/nodes/agents/points).
+The requests, and the names of the failpoints, are those of the agent on real nodes (worlds/nodes/agents/failpoints).
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from sunder.models.failpoints.calls import ON_DESCRIPTOR, ON_PATH, match_any, na
 CALLS = {*ON_DESCRIPTOR, *ON_PATH}
 
 
-class Points:
-    """The points of one node, from the request `attach` until `leave`."""
+class Failpoints:
+    """The failpoints of one node, from the request `attach` until `leave`."""
 
     def __init__(self, scheduler: Scheduler, node: Node, directory: str) -> None:
         self._scheduler, self._node, self._directory = scheduler, node, directory
@@ -45,10 +45,10 @@ class Points:
 
     def answer(self, request: dict[str, Any]) -> dict[str, Any]:
         if request["do"] == "learn":
-            self._watch(lambda point: True)
+            self._watch(lambda failpoint: True)
         elif request["do"] == "arm":
             self._is_armed, self._hold_ns, self._freezes = True, request["hold_ns"], request["freeze"]
-            self._watch(match_any(request["points"]))
+            self._watch(match_any(request["failpoints"]))
         elif request["do"] == "leave":
             self._leave()
         seen, self._seen = self._seen, {}
@@ -84,10 +84,10 @@ class Points:
 
     def watches_call(self, thread: Thread) -> bool:
         program = self._programs.get(thread.process)
-        return program is not None and program.has_points and thread.registers[NUMBER] in CALLS
+        return program is not None and program.has_failpoints and thread.registers[NUMBER] in CALLS
 
     def watch_call(self, thread: Thread, start: Callable[[], Outcome]) -> Blocking:
-        """Makes a system call, and passes the points before and after it."""
+        """Makes a system call, and passes the failpoints before and after it."""
         arguments = [thread.registers[each] for each in ARGUMENTS]
         read = self._programs[thread.process].code.read
         before, after = name_call(thread.tid, thread.registers[NUMBER], arguments, read, self._directory)
@@ -111,14 +111,14 @@ class Points:
         code.set_breakpoints(addresses)
         self._addresses.update(addresses)
 
-    def _reach(self, point: str, owner: str = "") -> bool:
-        """Notes that a thread has reached a point. Returns whether it must be held."""
-        if not point:
+    def _reach(self, failpoint: str, owner: str = "") -> bool:
+        """Notes that a thread has reached a failpoint. Returns whether it must be held."""
+        if not failpoint:
             return False
-        self._seen[point] = owner
-        if self._reached or self._has_left or not (self._is_armed and self._is_watched(point)):
+        self._seen[failpoint] = owner
+        if self._reached or self._has_left or not (self._is_armed and self._is_watched(failpoint)):
             return False
-        self._reached, self._reached_ns = point, self._scheduler.now_ns
+        self._reached, self._reached_ns = failpoint, self._scheduler.now_ns
         return True
 
     def _hold(self) -> Generator[Wait, None, None]:

@@ -1,18 +1,18 @@
-"""Learns the points of a node's processes, and holds a thread at one of them.
+"""Learns the failpoints of a node's processes, and holds a thread at one of them.
 
-    python3 -m agents.points SHELL FOLDER
+    python3 -m agents.failpoints SHELL FOLDER
 
 The program answers requests in FOLDER (see requests.py), until the process SHELL exits. The requests are:
 
     attach   follows the processes `roots` and their descendants, whose data is in `directory`
-    learn    notes all points that they pass
-    arm      holds the first thread that reaches one of `points` for `hold_ns`. With `freeze`, it then pauses all
+    learn    notes all failpoints that they pass
+    arm      holds the first thread that reaches one of `failpoints` for `hold_ns`. With `freeze`, it then pauses all
              processes, so that the harness can kill them in this state
     look     changes nothing
     leave    removes all breakpoints, and lets all threads go on
 
-Each answer has the points that were `seen` since the last one, the point that was `reached`, and whether any thread is
-still `traced`. `ago_ns` is the time since the point was reached. `held_ns` is 0 until the hold has ended.
+Each answer has the failpoints that were `seen` since the last one, the failpoint that was `reached`, and whether any thread is
+still `traced`. `ago_ns` is the time since the failpoint was reached. `held_ns` is 0 until the hold has ended.
 
 The program leaves by itself before it exits, and if the harness sends no request for LEASE_S.
 """
@@ -59,7 +59,7 @@ class Control:
                 self.tracer.learn()
             case "arm":
                 self._hold_ns, self._freezes = request["hold_ns"], request["freeze"]
-                self.tracer.arm(request["points"])
+                self.tracer.arm(request["failpoints"])
             case "leave":
                 self.leave()
             case _:

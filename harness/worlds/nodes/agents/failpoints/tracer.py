@@ -1,4 +1,4 @@
-"""Follows all threads of a node with ptrace, notes the points that they pass, and holds one of them at an armed point.
+"""Follows all threads of a node with ptrace, notes the failpoints that they pass, and holds one of them at an armed failpoint.
 
 A function gets a breakpoint, which is removed at its first hit. System calls stop a thread twice, so they are followed
 only while they are needed. A breakpoint without a tracer would crash the program. So `leave` first restores the code,
@@ -53,9 +53,9 @@ class Tracer:
 
     def __init__(self, directory: str) -> None:
         self.seen: dict[str, str] = {}
-        """The points that threads have passed, each with the owner of its function."""
+        """The failpoints that threads have passed, each with the owner of its function."""
         self.reached = ""
-        """The armed point at which a thread is held, or was held."""
+        """The armed failpoint at which a thread is held, or was held."""
         self.reached_ns = 0
         self.held = 0
         """The thread that is held."""
@@ -66,8 +66,8 @@ class Tracer:
         self._stopped: set[int] = set()
         """The threads that have stopped at least once."""
         self._after: dict[int, str] = {}
-        """The point that each thread reaches when its system call returns."""
-        self._is_armed: Callable[[str], object] = lambda point: False
+        """The failpoint that each thread reaches when its system call returns."""
+        self._is_armed: Callable[[str], object] = lambda failpoint: False
         self._breaks_at: Callable[[str], object] | None = None
         self._follows_calls = False
         self._is_leaving = False
@@ -104,11 +104,11 @@ class Tracer:
             raise OSError(error, f"its processes cannot be traced ({os.strerror(error)})")
 
     def learn(self) -> None:
-        """Notes all points from now on."""
+        """Notes all failpoints from now on."""
         self._watch(lambda name: True, follows_calls=True)
 
     def arm(self, patterns: list[str]) -> None:
-        """Holds the first thread that reaches one of these points."""
+        """Holds the first thread that reaches one of these failpoints."""
         self._is_armed = match_any(patterns)
         self._watch(self._is_armed, follows_calls=any(map(may_name_call, patterns)))
 
@@ -156,7 +156,7 @@ class Tracer:
             self._processes.popitem()[1].code.close()
 
     def step(self, wait_s: float) -> None:
-        """Handles the stops of threads for this long, or until one reaches an armed point. SIGCHLD must be blocked."""
+        """Handles the stops of threads for this long, or until one reaches an armed failpoint. SIGCHLD must be blocked."""
         deadline, reached = time.monotonic() + wait_s, self.reached
         while self._threads and reached == self.reached and (left := deadline - time.monotonic()) > 0:
             try:
@@ -201,7 +201,7 @@ class Tracer:
         process = self._threads.get(thread)
         if process is None:
             process = self._threads[thread] = self._find_process(int(read_status(thread, "Tgid") or 0))
-        point, passed = "", 0
+        failpoint, passed = "", 0
         if event in BIRTHS:
             if (child := _read_event(thread)) not in self._gone:
                 self._threads.setdefault(child, None)
@@ -209,12 +209,12 @@ class Tracer:
             LIBC.ptrace(LISTEN, thread, 0, 0)  # the process is paused, and must stay so
             return
         elif number == AT_CALL:
-            point = self._pass_call(thread, process) if process and process.has_points else ""
+            failpoint = self._pass_call(thread, process) if process and process.has_failpoints else ""
         elif not event:
-            point = self._pass_breakpoint(thread, process) if process and number == signal.SIGTRAP else ""
-            passed = 0 if point else number
-        if point and not (self._is_leaving or self.reached) and self._is_armed(point):
-            self.reached, self.reached_ns, self.held = point, time.monotonic_ns(), thread
+            failpoint = self._pass_breakpoint(thread, process) if process and number == signal.SIGTRAP else ""
+            passed = 0 if failpoint else number
+        if failpoint and not (self._is_leaving or self.reached) and self._is_armed(failpoint):
+            self.reached, self.reached_ns, self.held = failpoint, time.monotonic_ns(), thread
             self._follows_calls = False  # the other threads run at full speed during the hold
         else:
             self._resume(thread, passed)
@@ -229,7 +229,7 @@ class Tracer:
             self._forget(thread)
 
     def _pass_breakpoint(self, thread: int, process: Process) -> str:
-        """Removes the breakpoint that a thread has hit, and returns its point. Returns "" for any other trap."""
+        """Removes the breakpoint that a thread has hit, and returns its failpoint. Returns "" for any other trap."""
         LIBC.ptrace(GETSIGINFO, thread, 0, _AT)
         address = LIBC.ptrace(PEEKUSER, thread, RIP, 0) - 1
         function = process.code.functions.get(address)
@@ -241,20 +241,20 @@ class Tracer:
         return function.name
 
     def _pass_call(self, thread: int, process: Process) -> str:
-        """Returns the point of a thread that begins or ends a system call, or ""."""
+        """Returns the failpoint of a thread that begins or ends a system call, or ""."""
         if LIBC.ptrace(GET_SYSCALL_INFO, thread, len(_BUFFER), _AT) <= 0:
             return ""
-        point = self._after.pop(thread, "")
+        failpoint = self._after.pop(thread, "")
         if _BUFFER[0] == b"\1":
             number, *arguments = struct.unpack_from("<5Q", _BUFFER, 24)
             if number not in ON_DESCRIPTOR and number not in ON_PATH:
                 return ""
-            point, self._after[thread] = name_call(
+            failpoint, self._after[thread] = name_call(
                 thread, number, arguments, process.code.read, self._directory
             )
-        if point:
-            self.seen[point] = ""
-        return point
+        if failpoint:
+            self.seen[failpoint] = ""
+        return failpoint
 
 
 def _read_event(thread: int) -> int:

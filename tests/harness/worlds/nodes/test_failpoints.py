@@ -1,4 +1,4 @@
-"""Faults at points: in an image without tools, in a package, in a replay, and after the harness was killed."""
+"""Faults at failpoints: in an image without tools, in a package, in a replay, and after the harness was killed."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ from sunder.history.journal import read_text
 from sunder.models.draws import Draws
 from sunder.models.failpoints.calls import WRITE, name_call, name_line
 from sunder.models.failpoints.functions import read_functions
-from sunder.nemeses.fault import HoldAtPoint, KillAtPoint, PowerLossAtPoint, Restart
-from sunder.nemeses.point import Catalog
+from sunder.nemeses.failpoint import Catalog
+from sunder.nemeses.fault import HoldAtFailpoint, KillAtFailpoint, PowerLossAtFailpoint, Restart
 
 N1 = ("n1",)
 MS = 1_000_000
@@ -65,16 +65,16 @@ from building import build_world
 from foreign_image import Tiny
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
-from sunder.nemeses.fault import HoldAtPoint
+from sunder.nemeses.fault import HoldAtFailpoint
 
 DATABASES["tiny"] = Tiny
-world = build_world(resolve({"system": "tiny", "nodes": 1, "nemesis": "point", "seed": 1}))
+world = build_world(resolve({"system": "tiny", "nodes": 1, "nemesis": "failpoint", "seed": 1}))
 
 
 async def arm():
     await world.start()
     print(world.provider.run_id, world.node("n1").pid, world.node("n1").address, flush=True)
-    await world.inject(HoldAtPoint(("n1",), "stored", wait_ns=60 * 10**9))
+    await world.inject(HoldAtFailpoint(("n1",), "stored", wait_ns=60 * 10**9))
 
 
 world.run(arm())
@@ -119,8 +119,8 @@ int main(void) {
 
 TRACES = """
 import signal, subprocess, sys, time
-from sunder.harness.worlds.nodes.agents.points.__main__ import Control
-from sunder.harness.worlds.nodes.agents.points.tracer import read_status
+from sunder.harness.worlds.nodes.agents.failpoints.__main__ import Control
+from sunder.harness.worlds.nodes.agents.failpoints.tracer import read_status
 
 signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
 program = subprocess.Popen(["./busy"], stdout=subprocess.PIPE)
@@ -131,7 +131,7 @@ try:
         control.answer({"do": "attach", "roots": [program.pid], "directory": "/data"})
         control.answer({"do": "learn"})
         if turn % 2:
-            control.answer({"do": "arm", "points": ["second"], "hold_ns": 100_000, "freeze": turn % 4 == 1})
+            control.answer({"do": "arm", "failpoints": ["second"], "hold_ns": 100_000, "freeze": turn % 4 == 1})
             while not (answer := control.answer({"do": "look"}))["held_ns"]:
                 assert answer["traced"], turn
                 seen |= answer["seen"].keys()
@@ -146,7 +146,7 @@ finally:
 
 FORKS = """
 import resource, signal, subprocess
-from sunder.harness.worlds.nodes.agents.points.__main__ import Control
+from sunder.harness.worlds.nodes.agents.failpoints.__main__ import Control
 
 signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
 program = subprocess.Popen(["./busy"], stdout=subprocess.PIPE)
@@ -166,7 +166,7 @@ finally:
 
 DIES = """
 import os, signal, sys
-from sunder.harness.worlds.nodes.agents.points.__main__ import Control
+from sunder.harness.worlds.nodes.agents.failpoints.__main__ import Control
 
 control = Control()
 control.answer({"do": "attach", "roots": [int(sys.argv[1])], "directory": "/data"})
@@ -180,7 +180,7 @@ def busy(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A folder with the program `busy`."""
     if (compiler := shutil.which("cc")) is None:
         pytest.skip("no C compiler here: apt-get install gcc")
-    folder = tmp_path_factory.mktemp("points")
+    folder = tmp_path_factory.mktemp("failpoints")
     subprocess.run(
         [compiler, "-pthread", "-x", "c", "-", "-o", folder / "busy"], input=BUSY.encode(), check=True
     )
@@ -199,14 +199,14 @@ def plan(nemesis: str) -> str:
     return printed(words.split()).out
 
 
-def test_a_plan_cuts_the_power_at_points_only_if_the_run_has_power_losses() -> None:
-    alone = plan("point")
-    assert all(each in alone for each in ("kill-at-point", "hold-at-point", "starting: true"))
-    assert "power-loss-at-point" not in alone
-    assert "power-loss-at-point" in plan("point,power")
+def test_a_plan_cuts_the_power_at_failpoints_only_if_the_run_has_power_losses() -> None:
+    alone = plan("failpoint")
+    assert all(each in alone for each in ("kill-at-failpoint", "hold-at-failpoint", "starting: true"))
+    assert "power-loss-at-failpoint" not in alone
+    assert "power-loss-at-failpoint" in plan("failpoint,power")
 
 
-def test_half_of_the_choices_prefer_rare_points_and_few_choose_a_library() -> None:
+def test_half_of_the_choices_prefer_rare_failpoints_and_few_choose_a_library() -> None:
     catalog = Catalog()
     usual = {**{f"hot{i}": "db" for i in range(9)}, "library": "other"}
     for _ in range(30):
@@ -225,7 +225,7 @@ def test_half_of_the_choices_prefer_rare_points_and_few_choose_a_library() -> No
         ("raftpb.Entry.Marshal", {}),
     ],
 )
-def test_unusual_and_preferred_points_come_early_and_codecs_late(
+def test_unusual_and_preferred_failpoints_come_early_and_codecs_late(
     other: str, hints: dict[str, set[str]]
 ) -> None:
     catalog = Catalog()
@@ -241,8 +241,8 @@ def test_unusual_and_preferred_points_come_early_and_codecs_late(
         ("--system etcd --containers a,b,c", "sunder must start the nodes itself"),
     ],
 )
-def test_other_worlds_refuse_points(words: str, reason: str, tmp_path: Path) -> None:
-    told = printed(["run", "--nemesis", "point", "--runs", str(tmp_path), *words.split()], exits.USAGE)
+def test_other_worlds_refuse_failpoints(words: str, reason: str, tmp_path: Path) -> None:
+    told = printed(["run", "--nemesis", "failpoint", "--runs", str(tmp_path), *words.split()], exits.USAGE)
     assert reason in told.err
 
 
@@ -279,7 +279,7 @@ def test_a_write_is_a_file_operation_in_the_data_directory_and_a_log_line_elsewh
     assert name(tmp_path / "server.log", tmp_path / "data") == ("", "log is now leader")
 
 
-def test_a_log_line_is_the_same_point_on_any_day() -> None:
+def test_a_log_line_is_the_same_failpoint_on_any_day() -> None:
     lines = (
         "31 Dec 2025 23:59:01 * saved",
         "Thu Jan  1 00:00:01 2026 saved",
@@ -296,7 +296,7 @@ def test_a_file_that_is_no_whole_program_has_no_functions(tmp_path: Path) -> Non
 
 def strikes(folder: str) -> list[dict[str, Any]]:
     events = map(json.loads, read_text(Path(folder, "history.jsonl.gz")).splitlines()[1:])
-    return [each["value"] for each in events if each.get("f") == "kill-at-point"]
+    return [each["value"] for each in events if each.get("f") == "kill-at-failpoint"]
 
 
 @pytest.mark.nightly
@@ -305,7 +305,7 @@ def strikes(folder: str) -> list[dict[str, Any]]:
 def test_a_kill_between_two_file_operations_is_named_and_replayed(tmp_path: Path) -> None:
     # The program empties its file before it writes the new value.
     (client := tmp_path / "tiny_client.py").write_text(CLIENT)
-    fault = "[{at: 1s, fault: kill-at-point, nodes: n1, point: before write *, hold: 12ms, wait: 9s}]"
+    fault = "[{at: 1s, fault: kill-at-failpoint, nodes: n1, failpoint: before write *, hold: 12ms, wait: 9s}]"
     own = ["--client", str(client), "--runs", str(tmp_path)]
     words = "--nodes 1 --keys 1 --concurrency 1 --time 6s --rate 50 --seed 1"
     out = printed(["run", *own, *words.split(), "--faults", fault], exits.INVALID).out
@@ -317,7 +317,7 @@ def test_a_kill_between_two_file_operations_is_named_and_replayed(tmp_path: Path
     again = json.loads(printed(["replay", folder, "--plugin", *own[1:], "--times", "1", "--json"]).out)
     assert again["verdict"] == "invalid"
     asked, seen = strikes(again["path"])
-    assert asked["point"] == seen["after"]["point"] == "before write value"
+    assert asked["failpoint"] == seen["after"]["failpoint"] == "before write value"
 
 
 @contextmanager
@@ -340,28 +340,28 @@ def keep_writing(node: sunder.Node) -> Iterator[None]:
 
 @pytest.mark.nightly
 @pytest.mark.docker
-def test_points_of_a_go_program_are_learned_and_struck() -> None:
-    world = build_world(resolve({"system": "etcd", "nodes": 1, "nemesis": "point,power", "seed": 1}))
+def test_failpoints_of_a_go_program_are_learned_and_struck() -> None:
+    world = build_world(resolve({"system": "etcd", "nodes": 1, "nemesis": "failpoint,power", "seed": 1}))
     assert isinstance(world, NodesWorld)
 
     async def scene() -> None:
         await world.start()
-        held = await world.inject(HoldAtPoint(N1, hold_ns=20 * MS, wait_ns=20_000 * MS))
+        held = await world.inject(HoldAtFailpoint(N1, hold_ns=20 * MS, wait_ns=20_000 * MS))
         assert held.verified, held
         assert await world.node("n1").state() == "running"
 
-        missed = await world.inject(KillAtPoint(N1, "no.such.Function", wait_ns=100 * MS))
+        missed = await world.inject(KillAtFailpoint(N1, "no.such.Function", wait_ns=100 * MS))
         assert not missed.verified
-        assert "did not reach the point `no.such.Function`" in str(missed.after["problem"])
+        assert "did not reach the failpoint `no.such.Function`" in str(missed.after["problem"])
 
-        killed = await world.inject(KillAtPoint(N1, "raft.*.tick*", wait_ns=20_000 * MS))
+        killed = await world.inject(KillAtFailpoint(N1, "raft.*.tick*", wait_ns=20_000 * MS))
         assert (killed.verified, killed.after["n1"]) == (True, "dead")
         assert (await world.inject(Restart(N1))).verified
 
         # On a busy machine, tracing may begin only after the last sync of the start.
         with keep_writing(sunder.Node("n1", *world.node("n1").endpoint)):
             cut = await world.inject(
-                PowerLossAtPoint(N1, "before sync *.wal", wait_ns=20_000 * MS, starting=True)
+                PowerLossAtFailpoint(N1, "before sync *.wal", wait_ns=20_000 * MS, starting=True)
             )
         assert (cut.verified, cut.after["n1"]) == (True, "dead")
         assert cut.fired, "the write before the sync was lost"

@@ -1,7 +1,9 @@
-"""Faults at a point inside the database's program: a function, a file operation or a log line.
+"""Faults at a failpoint inside the database's program: a function, a file operation or a log line.
 
-One thread is held at the point, while the others go on. Then the node is killed, loses power, or goes on too. The
-points are known only when the program runs, so the plan leaves them open, and `Catalog` chooses them during the run.
+One thread is held at the failpoint, while the others go on. Then the node is killed, loses power, or goes on too. The
+failpoints are known only when the program runs, so the plan leaves them open, and `Catalog` chooses them during the run.
+
+The purposes of the random numbers begin with `point`. Other names would give other numbers, also in a replay.
 """
 
 import math
@@ -22,29 +24,29 @@ HOLD_NS_MAX = 5_000_000_000
 WAIT_NS_MAX = 60_000_000_000
 
 
-class AtPoint(OfNodes, frozen=True):
-    """A fault that begins when a thread of one node reaches a point."""
+class AtFailpoint(OfNodes, frozen=True):
+    """A fault that begins when a thread of one node reaches a failpoint."""
 
-    family, heal = "point", Restart
+    family, heal = "failpoint", Restart
 
-    point: str = ""
-    """The name of the point, in which `*` stands for any text. If it is empty, sunder learns points and chooses some."""
+    failpoint: str = ""
+    """The name of the failpoint, in which `*` stands for any text. If it is empty, sunder learns failpoints and chooses some."""
     hold_ns: int = 30_000_000
     wait_ns: int = 3_000_000_000
-    """The maximum time to wait until a thread reaches the point."""
+    """The maximum time to wait until a thread reaches the failpoint."""
     during: str = ""
-    """What else goes on, such as a maintenance operation. Each such activity has its own points to choose from."""
+    """What else goes on, such as a maintenance operation. Each such activity has its own failpoints to choose from."""
 
     def problem(self) -> str:
         if len(self.nodes) != 1:
-            return "a point is inside one process: name one node"
+            return "a failpoint is inside one process: name one node"
         if not 0 <= self.hold_ns <= HOLD_NS_MAX:
             return "hold must be between 0s and 5s"
         return "" if 0 < self.wait_ns <= WAIT_NS_MAX else "wait must be longer than 0s, and at most 60s"
 
 
-class HoldAtPoint(AtPoint, frozen=True, tag="hold-at-point"):
-    """Holds one thread at a point, and then lets it go on. This widens races between threads."""
+class HoldAtFailpoint(AtFailpoint, frozen=True, tag="hold-at-failpoint"):
+    """Holds one thread at a failpoint, and then lets it go on. This widens races between threads."""
 
     effect = "held"
 
@@ -52,44 +54,44 @@ class HoldAtPoint(AtPoint, frozen=True, tag="hold-at-point"):
     """Whether later faults strike while the thread is held."""
 
 
-class CrashAtPoint(AtPoint, frozen=True):
-    """A fault at a point that ends the process."""
+class CrashAtFailpoint(AtFailpoint, frozen=True):
+    """A fault at a failpoint that ends the process."""
 
     starting: bool = False
-    """Whether the point is in the node's recovery. Then the node is first killed and started again."""
+    """Whether the failpoint is in the node's recovery. Then the node is first killed and started again."""
 
 
-class KillAtPoint(CrashAtPoint, frozen=True, tag="kill-at-point"):
-    """Holds one thread at a point, and then kills the process with SIGKILL."""
+class KillAtFailpoint(CrashAtFailpoint, frozen=True, tag="kill-at-failpoint"):
+    """Holds one thread at a failpoint, and then kills the process with SIGKILL."""
 
     effect = "killed"
 
 
-class PowerLossAtPoint(CrashAtPoint, frozen=True, tag="power-loss-at-point"):
-    """Holds one thread at a point, and then cuts the node's power. Some or all of its unsynced data may be lost."""
+class PowerLossAtFailpoint(CrashAtFailpoint, frozen=True, tag="power-loss-at-failpoint"):
+    """Holds one thread at a failpoint, and then cuts the node's power. Some or all of its unsynced data may be lost."""
 
     effect = "power lost"
 
 
-PointFault = HoldAtPoint | KillAtPoint | PowerLossAtPoint
+FailpointFault = HoldAtFailpoint | KillAtFailpoint | PowerLossAtFailpoint
 
 
 @family("processes", color="kill")
-def point(nodes: tuple[str, ...], draw: Draw, number: int) -> HoldAtPoint | KillAtPoint:
+def failpoint(nodes: tuple[str, ...], draw: Draw, number: int) -> HoldAtFailpoint | KillAtFailpoint:
     """Holds a thread at a function, a file operation or a log line for 3 to 300 ms. Then usually kills its node."""
     hit = shuffle_items(nodes, draw, "point-node", number)[:1]
     hold_ns = log_uniform(HOLD_MS_MIN, HOLD_MS_MAX, draw, "point-hold", number) * 1_000_000
     end = draw("point-end", number) % 8
     if end < 2:
-        return HoldAtPoint(hit, hold_ns=hold_ns)
-    return KillAtPoint(hit, hold_ns=hold_ns, starting=end == 2)
+        return HoldAtFailpoint(hit, hold_ns=hold_ns)
+    return KillAtFailpoint(hit, hold_ns=hold_ns, starting=end == 2)
 
 
-def add_power_loss(fault: KillAtPoint, draw: Draw, number: int) -> KillAtPoint | PowerLossAtPoint:
+def add_power_loss(fault: KillAtFailpoint, draw: Draw, number: int) -> KillAtFailpoint | PowerLossAtFailpoint:
     """In half of the cases, cuts the power instead of killing. Use this if the database must survive power losses."""
     if draw("point-power", number) % 2:
         return fault
-    return PowerLossAtPoint(**asdict(fault))
+    return PowerLossAtFailpoint(**asdict(fault))
 
 
 def _draw_share(draw: Draw, *identity: object) -> float:
@@ -98,8 +100,8 @@ def _draw_share(draw: Draw, *identity: object) -> float:
 
 
 KINDS = {"function": 3, "file": 3, "log": 1}
-"""How often each kind of point is chosen, times the logarithm of its number. Programs have far more functions than other
-points, so these would hardly be struck otherwise."""
+"""How often each kind of failpoint is chosen, times the logarithm of its number. Programs have far more functions than other
+failpoints, so these would hardly be struck otherwise."""
 
 LIBRARY_WEIGHT = 0.05
 """The weight of a function in a library, if a function of the database itself has the weight 1."""
@@ -111,11 +113,11 @@ CODEC = re.compile(
 """Matches the functions that only convert data. They change nothing that another thread or a recovery could see."""
 
 UNUSUAL_WEIGHT, PREFERRED_WEIGHT = 20, 50
-"""The weights of a point that no other activity passes, and of one that the test asks for."""
+"""The weights of a failpoint that no other activity passes, and of one that the test asks for."""
 
 
 def kind_of(name: str) -> str:
-    """Returns the kind of a point.
+    """Returns the kind of a failpoint.
 
     >>> kind_of("wal.Log.sync"), kind_of("before sync wal/#.wal"), kind_of("log lost leader")
     ('function', 'file', 'log')
@@ -135,38 +137,38 @@ def describe_place(name: str) -> str:
     return places[kind_of(name)]
 
 
-def describe_strike(fault: PointFault) -> str:
-    """Says what happens at the point of a fault.
+def describe_strike(fault: FailpointFault) -> str:
+    """Says what happens at the failpoint of a fault.
 
-    >>> describe_strike(KillAtPoint(("n1",), "wal.sync", 12_000_000))
+    >>> describe_strike(KillAtFailpoint(("n1",), "wal.sync", 12_000_000))
     'killed in `wal.sync`, after 12 ms'
     """
-    place, hold = describe_place(fault.point), f"{fault.hold_ns / 1e6:g} ms"
-    if isinstance(fault, HoldAtPoint):
+    place, hold = describe_place(fault.failpoint), f"{fault.hold_ns / 1e6:g} ms"
+    if isinstance(fault, HoldAtFailpoint):
         return f"{fault.effect} {place}, for {hold}"
     return f"{fault.effect} {place}{' while starting' * fault.starting}, after {hold}"
 
 
-def _name_package(point: str) -> str:
+def _name_package(failpoint: str) -> str:
     """
     >>> _name_package("wal.Log.sync"), _name_package("db::log::sync"), _name_package("before sync wal")
     ('wal', 'db', 'before')
     """
-    return re.split(r"[.:_ ]", point, maxsplit=1)[0]
+    return re.split(r"[.:_ ]", failpoint, maxsplit=1)[0]
 
 
 class Catalog:
-    """The points that a program has passed, and how often."""
+    """The failpoints that a program has passed, and how often."""
 
     def __init__(self) -> None:
         self.rounds = 0
         self.seen: Counter[str] = Counter()
-        """For each point, the number of rounds in which a thread has passed it."""
+        """For each failpoint, the number of rounds in which a thread has passed it."""
         self.struck: Counter[str] = Counter()
         self._owners: dict[str, str] = {}
 
     def add_round(self, seen: Mapping[str, str]) -> None:
-        """Adds the points of a short time. `seen` maps each point to the publisher of its code, or to ""."""
+        """Adds the failpoints of a short time. `seen` maps each failpoint to the publisher of its code, or to ""."""
         self.rounds += 1
         self.add(seen)
 
@@ -177,10 +179,10 @@ class Catalog:
     def choose(
         self, draw: Draw, number: int, usual: Collection[str] = (), preferred: Collection[str] = ()
     ) -> list[str]:
-        """Returns all points in the order in which to arm them. The points of one random kind come first.
+        """Returns all failpoints in the order in which to arm them. The failpoints of one random kind come first.
 
-        Points that are `preferred` are more likely to come early, and so are those that are not `usual`. In half of the
-        cases, rare points are too. Less likely are points that have been struck, codecs, the functions of large packages,
+        Failpoints that are `preferred` are more likely to come early, and so are those that are not `usual`. In half of the
+        cases, rare failpoints are too. Less likely are failpoints that have been struck, codecs, the functions of large packages,
         and libraries: code of others than the most frequent publisher.
         """
         sizes = Counter(map(_name_package, self.seen))
