@@ -209,6 +209,11 @@ def split_round(planned: Sequence[TimedFault]) -> tuple[Sequence[TimedFault], Ti
     return planned[:end], None if end is None else planned[end]
 
 
+def reseeded(schedule: Schedule, step: int) -> Schedule:
+    """Returns the schedule with a later seed. In simulated time, its messages then have other delays."""
+    return msgspec.structs.replace(schedule, seed=(schedule.seed + step) % 2**63)
+
+
 def aimed_at_leader(schedule: Schedule) -> Schedule:
     """Aims each fault that hit the leader in the original run at the leader again.
 

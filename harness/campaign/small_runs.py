@@ -25,7 +25,7 @@ from sunder.harness.config import configuration
 from sunder.harness.config.registry import WORLDS, find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import failure_names, run_files
-from sunder.harness.reproduce import emitting, inputs, smallest
+from sunder.harness.reproduce import emitting, inputs, shrinking
 from sunder.harness.reproduce.conditions import Conditions, find_conditions
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.shrinking import Shrunk
@@ -250,7 +250,7 @@ def shrink(order: Order, settings: Settings) -> None:
     for source in sources:
         for signature, failure in source.signatures().items():
             if failure_names.fingerprint(settings.system, *signature) == order.fingerprint:
-                small, shrunk = smallest.shrink(
+                small, shrunk = shrinking.shrink(
                     source, own, [failure], order.seconds, None, order.operations_seconds
                 )
                 _save(sources[-1], small, shrunk, folder)

@@ -15,7 +15,7 @@ from sunder.harness.config import configuration, plugins
 from sunder.harness.config.project.place import FILE, find_file
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
-from sunder.harness.reproduce import series
+from sunder.harness.reproduce import races, series
 from sunder.harness.reproduce.attempts import Original
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
@@ -55,10 +55,9 @@ Keep the bug next to this test, so that CI can show that the test fails with it.
 def measure(settings: Settings, shrunk: Shrunk, folder: Path, seconds: float) -> Rate:
     """Returns how often a shrunk run fails with new seeds. Saves the attempts in its folder, for `sunder fixed`."""
     assert shrunk.result is not None, shrunk
-    if not find_world(settings.world).deterministic:
-        return shrunk.rate  # shrinking ends with new attempts there
     original, end = Original.of(shrunk.result, is_shrunk=True), time.monotonic() + seconds
-    make = original.prepare(Input(name=str(folder), settings=settings, schedule=shrunk.schedule), settings)
+    schedule = races.multiply(shrunk.schedule, find_world(settings.world))
+    make = original.prepare(Input(name=str(folder), settings=settings, schedule=schedule), settings)
 
     def go_on(_: int) -> bool:
         return time.monotonic() < end
@@ -81,8 +80,7 @@ def write_test(
 
     Returns the file, or None if it could not be written.
     """
-    result, wanted = shrunk.result, shrunk.failure
-    rate = rate or (Rate() if find_world(settings.world).deterministic else shrunk.rate)
+    result, wanted, rate = shrunk.result, shrunk.failure, rate or Rate()
     assert result is not None, shrunk
     content: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(_bare(shrunk.schedule)))
     shown = [(v.checker, a) for v in result.checks for a in v.anomalies if v.judged]

@@ -12,7 +12,7 @@ from sunder.harness.config.plugins import load_all
 from sunder.harness.config.project.place import FILE, find_file
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Result
-from sunder.harness.reproduce import rounds
+from sunder.harness.reproduce import races
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import of_schedule, retune, settings_in
@@ -62,7 +62,7 @@ def replay_in_test(
     settings, source = settings_in(source, world, own), retune(source, own)
     unproved = unproved and [*map(translate_names, unproved)]
     run = Original((), unproved, ineffective, broken).prepare(
-        replace(source, schedule=rounds.repeat_schedule(source.schedule, world)), settings
+        replace(source, schedule=races.multiply(source.schedule, kind)), settings
     )
     last: list[Result] = []
 

@@ -20,7 +20,7 @@ from sunder.harness.judging import failure_names, resource_limits
 from sunder.harness.judging.result import Attempts, Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.reproduce.reseeding import branch, variant
+from sunder.harness.reproduce.reseeding import branch
 from sunder.harness.results import environment as surroundings
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
@@ -29,7 +29,7 @@ from sunder.history.history import Operation
 from sunder.history.journal import read_journal
 from sunder.history.op import NEMESIS
 from sunder.nemeses.fault import FAMILY_OF
-from sunder.nemeses.schedule import Schedule, aimed_at_leader
+from sunder.nemeses.schedule import Schedule
 
 CHANGES_MAX = 5
 
@@ -89,13 +89,13 @@ def prepare(
     """Returns a function that makes the attempt with a number. Attempt 0 has the original seed. See `replay` for the rest."""
     limited = (allowed or resource_limits.ResourceLimits()).memory
     with limited():
-        world, schedule = find_world(settings.world), aim(source.pace(settings.world), settings.world)
+        world, schedule = find_world(settings.world), source.pace(settings.world)
     # In a deterministic world of real programs, sunder's own work affects the timing of the nodes. Choosing operations and faults is a part
     # of this work. So the repeated run must choose them again, or its history would differ.
     from_seed = is_repeatable(source, settings) and not world.simulated
 
     def attempt(number: int) -> Result:
-        planned = None if from_seed and number == 0 else variant(schedule, settings.world, number)
+        planned = None if from_seed and number == 0 else world.repeat(schedule, number)
         try:
             with (
                 limited() if world.simulated else nullcontext(),
@@ -111,11 +111,6 @@ def prepare(
         return result
 
     return attempt
-
-
-def aim(schedule: Schedule, world: str) -> Schedule:
-    """Aims the faults that hit the leader at the leader again, if the nodes may elect another one in this world."""
-    return schedule if find_world(world).deterministic else aimed_at_leader(schedule)
 
 
 def _run(settings: Settings, schedule: Schedule | None, saves: bool, watch: Watch) -> Result:

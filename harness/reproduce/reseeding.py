@@ -1,9 +1,8 @@
-"""Repeats a run with other seeds, to see what else could have happened.
+"""Continues a run with other seeds, to see what else could have happened.
 
-* A variant has the same operations and faults, but messages have other delays.
-* A branch is the same run up to some time. From then on, another seed decides everything, including the operations and
-  faults. A bug often needs several rare events. A branch that begins after one of these events needs to reach only the
-  remaining ones.
+A branch is the same run up to some time. From then on, another seed decides everything, including the operations and
+faults. A bug often needs several rare events. A branch that begins after one of these events needs to reach only the
+remaining ones.
 """
 
 import re
@@ -13,19 +12,8 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.registry import find_world
-from sunder.harness.config.settings import SEED_MAX, Settings
+from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Result
-from sunder.nemeses.schedule import Schedule
-
-
-def variant(schedule: Schedule, world: str, number: int) -> Schedule:
-    """Returns the schedule for the attempt with this number. The first attempt (0) repeats the run exactly.
-
-    Only attempts in simulated time get different seeds, because the delays of messages depend on the seed only there.
-    """
-    seed = (schedule.seed + number) % (SEED_MAX + 1)
-    kind = find_world(world)
-    return msgspec.structs.replace(schedule, seed=seed) if kind.simulated or kind.simulates_time else schedule
 
 
 def branch(settings: Settings, seconds: float, seed: int) -> Settings:

@@ -18,7 +18,7 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.planted_bugs import apply
-from sunder.harness.reproduce import emitting, inputs, replaying, smallest
+from sunder.harness.reproduce import emitting, inputs, replaying, shrinking
 from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import next_steps
 from sunder.harness.results.report.charts.fault_text import describe_fault
@@ -73,7 +73,7 @@ def shrink(
         return running.repeat_with_bug(source.settings.planted_bug)
     replaying.note_changes(source.environment)
     with allowed.memory() if find_world(world or source.settings.world).simulated else nullcontext():
-        settings, shrunk = smallest.shrink(source, own, wanted, budget_seconds, world)
+        settings, shrunk = shrinking.shrink(source, own, wanted, budget_seconds, world)
     return conclude(source, settings, shrunk, emit, budget_seconds)
 
 
@@ -107,7 +107,7 @@ def conclude(
     screen.prose(
         f"{screen.paint('SHRUNK', 'green')}  from {total} to {len(left)} operations and faults in {shrunk.attempts} executions; {end}"
     )
-    instead = {id(n.event): n.instead for n in shrunk.needed}
+    instead = dict(zip(map(id, left), shrunk.instead, strict=False))
     for event in sorted(left, key=lambda e: (e.time, e.order))[:LISTED_MAX]:
         screen.prose(f"    {event.time / 1e9:7.3f} s  {words(event, shrunk.schedule)}")
         if id(event) in instead:
@@ -119,21 +119,18 @@ def conclude(
     if settings.nodes < source.settings.nodes:
         screen.prose(f"    on {count(settings.nodes, 'node')} instead of {source.settings.nodes}")
     running.print_verdict(replace(last, obligations=()))  # such a small run leaves many of them open
-    if not world.deterministic:
-        repeated = (
-            "" if shrunk.schedule.faults else "; each attempt repeats the operations many times, on new keys"
-        )
-        screen.out(f"rate     the smaller schedule failed in {shrunk.rate}{repeated}")
-    saved, test = smallest.save(source, settings, last), None
+    saved, test = shrinking.save(source, settings, last), None
     saved.note_problems()
     if emit is not None:
         rate = emitting.measure(
             settings, shrunk, saved.folder, 0 if shrunk.interrupted else budget_seconds / 4
         )
+        if rate.times:
+            screen.out(f"rate     the smaller schedule failed in {rate}")
         test = emitting.write_test(source, settings, shrunk, emit, rate)
     screen.out(f"report   {saved.folder / run_files.REPORT}")
     screen.out(f"replay   {saved.command}")
-    if source.settings.world != settings.world and world.simulated:
+    if source.settings.world != settings.world:
         screen.out(f"confirm  {saved.command} --world {source.settings.world} --times 3")
     if test is None:
         screen.out(f"test     {dict(next_steps.next_commands(saved.folder, settings))['shrink']}")

@@ -6,7 +6,7 @@ A `World` is a plain description, such as `Docker(nodes=3)`. For each run, it op
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar, Protocol
 
@@ -19,6 +19,7 @@ from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.running_world import FIXED_ADDRESSES, CountCallers, RunningWorld, Support
 from sunder.harness.judging.result import Recorded
 from sunder.history.controls import Controls
+from sunder.nemeses.schedule import Schedule, aimed_at_leader
 
 if TYPE_CHECKING:
     from sunder.harness.core.spec.database import Database
@@ -42,6 +43,8 @@ class World:
     """Whether the same test always gives the same history, byte for byte."""
     simulates_time: ClassVar[bool] = False
     """Whether real programs run in simulated time, in which computing takes none. Reports then say so."""
+    attempts_max: ClassVar[int] = 10
+    """How often shrinking may try a schedule. One is enough if removing an event leaves the others as they were."""
     confirmed_in: ClassVar[str] = ""
     """The world in which to try a failure again, because only this world's model may have caused it."""
     dumps_cores: ClassVar[bool] = False
@@ -139,6 +142,18 @@ class World:
     ) -> Recorded:
         """Records a run. `here` does that in this process. A world may run the harness somewhere else instead."""
         return here()
+
+    @classmethod
+    def repeat(cls, schedule: Schedule, attempt: int) -> Schedule:
+        """Returns the schedule for an attempt to repeat a run. The first attempt has the number 0.
+
+        In real time, attempts differ by themselves, and may elect another leader.
+        """
+        return aimed_at_leader(schedule)
+
+    def abridge(self, test: Test, checker: str) -> Test:
+        """Returns a faster test for shrinking, which shows the same anomalies of this checker, or else `test` itself."""
+        return replace(test, lean=True) if test.schedule and not test.schedule.end else test
 
     def try_database(self, test: Test, tell: Tell, here: Callable[[], list[str]]) -> list[str]:
         """Takes the steps of `sunder try`, and returns the workloads that work. `here` does that in this process."""

@@ -15,6 +15,7 @@ from sunder.harness.core.spec.world import Diagnosis, Tell
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.lockstep.protocol import TRACE, Dump
+from sunder.nemeses.schedule import Schedule, reseeded
 
 MEMORY_MB = 2_000
 """What a run may need."""
@@ -71,6 +72,13 @@ class Lockstep(ContainerWorld):
         from sunder.harness.worlds.lockstep import outside
 
         return outside.try_database(self, test, tell)
+
+    @classmethod
+    def repeat(cls, schedule: Schedule, attempt: int) -> Schedule:
+        return reseeded(schedule, attempt)
+
+    def abridge(self, test: Test, checker: str) -> Test:
+        return test  # whatever sunder leaves out changes the timing of the nodes
 
     def diagnose(self) -> Diagnosis:
         from sunder.harness.worlds.lockstep import doctor

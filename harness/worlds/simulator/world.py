@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
+from sunder.checkers.registry import CHECKERS
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.live_judging import is_followed
 from sunder.harness.core.spec.test import Test
@@ -14,7 +15,11 @@ from sunder.harness.core.spec.world import ClusterView, Diagnosis, World
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.simulation import SimWorld, Watcher, find_support
 from sunder.nemeses.fault import FAMILIES
+from sunder.nemeses.schedule import Schedule, reseeded
 from sunder.store.runtime import Runtime
+
+SHORT_RECOVERY_SECONDS = 5.0
+"""How long an abridged run waits for the nodes to recover."""
 
 
 class Simulated:
@@ -45,6 +50,7 @@ class Simulator(World):
     simulated = True
     measures = ("disk",)
     deterministic = True
+    attempts_max = 1
 
     def open(self, cluster: ClusterView, folder: Path | None) -> SimWorld:
         test, database, nodes = cluster.test, cluster.test.database, cluster.test.nodes
@@ -65,6 +71,14 @@ class Simulator(World):
             yield problem
         if test.preload_mb:
             yield "preload needs real nodes: add --world docker"
+
+    @classmethod
+    def repeat(cls, schedule: Schedule, attempt: int) -> Schedule:
+        return reseeded(schedule, attempt)
+
+    def abridge(self, test: Test, checker: str) -> Test:
+        recovery_seconds = min(SHORT_RECOVERY_SECONDS, test.recovery_time_seconds)
+        return replace(test, lean=True, checkers=(CHECKERS[checker],), recovery_time_seconds=recovery_seconds)
 
     def diagnose(self) -> Diagnosis:
         return Diagnosis({family: find_support(family) for family in FAMILIES}, ())

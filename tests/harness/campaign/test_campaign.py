@@ -38,10 +38,9 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.settings import Settings
+from sunder.harness.core import execution
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
-from sunder.harness.reproduce import on_nodes
-from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import run_folder
 
 FAKE = "fake_runner:run"
@@ -717,16 +716,15 @@ def test_failures_of_real_databases_are_shrunk_on_real_nodes(
 ) -> None:
     shrunk: list[tuple[str, str]] = []
 
-    def shrink(source: Any, settings: Settings, wanted: Any, budget_s: float) -> Shrunk:
-        assert 0 < budget_s <= small_runs.NODES_SECONDS
-        shrunk.append((settings.system, settings.world))
-        return Shrunk(schedule=source.schedule, attempts=1, interrupted=True)
+    def run(test: Any) -> Result:
+        shrunk.append((test.database.name, test.world.name))
+        raise KeyboardInterrupt
 
-    monkeypatch.setattr(on_nodes, "shrink", shrink)
     settings = resolve({"system": "etcd", "workload": "register", "world": "docker", "seed": 7})
     answer = work(Request(settings=settings, runs=str(tmp_path)), fake_runner.run)
     assert (answer.verdict, answer.result.error) == (Valid.INVALID, "")
     assert answer.result.path is not None
+    monkeypatch.setattr(execution, "run", run)
     with pytest.raises(KeyboardInterrupt):  # the worker must end, and start no more nodes
         small_runs.shrink(
             small_runs.Order(answer.result.path, f"{answer.result.fingerprints[0]}/etcd", 60, 20), settings

@@ -29,12 +29,10 @@ from sunder.harness.campaign.worker import Request
 from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
-from sunder.harness.reproduce import inputs, smallest
-from sunder.harness.reproduce.conditions import Conditions, list_faults
-from sunder.harness.reproduce.needs import Search
+from sunder.harness.reproduce import inputs, shrinking
+from sunder.harness.reproduce.conditions import Conditions
 from sunder.harness.results import environment
-from sunder.nemeses.fault import Kill, PowerLoss, Settle
-from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
+from sunder.nemeses.schedule import Schedule, TimedOp
 
 LOST, DIVERGED = "lost_writes/lost", "convergence/diverged"
 FOLDER = Path("runs/dynamo")
@@ -311,24 +309,6 @@ def test_another_machine_stops_shrinking_in_time_to_send_the_failure(monkeypatch
     assert len(limits) == 1 and limits[0] < 25
 
 
-def test_a_loss_that_only_the_last_read_proves_is_first_tried_in_its_own_round() -> None:
-    ops = tuple(TimedOp(time=n, thread=0, f="put", order=n) for n in (1, 3, 5))
-    whole = Schedule(ops=ops, faults=tuple(TimedFault(n, Settle(), n) for n in (2, 4, 6)), end=6)
-    search = Search(Mock(repeat=lambda schedule, complete: schedule), resolve({}), whole)
-    search.keep_rounds(Anomaly(kind="lost", message="", witness=(3, 9)))
-    assert [each.order for each in search.best.events] == [3, 4]
-
-
-def test_a_kill_is_not_needed_if_another_power_loss_can_take_its_place() -> None:
-    def repeat(schedule: Schedule, complete: bool) -> Schedule | None:
-        return schedule if len(schedule.faults) == 2 and "power-loss" in list_faults(schedule) else None
-
-    whole = Schedule(faults=(TimedFault(1, Kill(("n1",)), 1), TimedFault(2, PowerLoss(("n2",)), 2)))
-    search = Search(Mock(repeat=repeat), resolve({}), whole)
-    search.remove_faults()
-    assert list_faults(search.best) == ["power-loss"]
-
-
 def write_partly_shrunk(*fingerprints: str) -> Path:
     write_run(run := small_runs.folder_of(FOLDER / "cart/1-0", LOST), "kill", *fingerprints)
     (run / small_runs.CONDITIONS).rename(run / small_runs.TEST)
@@ -339,7 +319,7 @@ def test_a_resumed_campaign_continues_with_the_partly_shrunk_run(monkeypatch: py
     run = write_partly_shrunk(LOST)
     shown = {("lost_writes", "lost"): None}
     monkeypatch.setattr(inputs, "read", lambda folder: Mock(folder=folder, signatures=lambda: shown))
-    monkeypatch.setattr(smallest, "shrink", shrink := Mock(side_effect=KeyboardInterrupt))
+    monkeypatch.setattr(shrinking, "shrink", shrink := Mock(side_effect=KeyboardInterrupt))
     with pytest.raises(KeyboardInterrupt):
         small_runs.shrink(small_runs.Order(str(run.parent), LOST, 1, 1), resolve({}))
     assert shrink.call_args.args[0].folder == run

@@ -10,7 +10,7 @@ from sunder.harness.cli.commands import run
 from sunder.harness.cli.main import call
 from sunder.harness.common import exits
 from sunder.harness.core.spec.progress import Progress
-from sunder.harness.reproduce import smallest
+from sunder.harness.reproduce import shrinking
 from sunder.harness.reproduce.shrinking import Shrunk
 
 
@@ -36,6 +36,6 @@ def test_a_run_that_kept_its_size_is_not_called_shrunk(
     def give_up(source: Any, *_: Any) -> Any:
         return source.settings, Shrunk(schedule=source.schedule, attempts=3, result=result)
 
-    monkeypatch.setattr(smallest, "shrink", give_up)
+    monkeypatch.setattr(shrinking, "shrink", give_up)
     assert call(["shrink", str(result.folder)]) == exits.UNKNOWN
     assert "NOT SHRUNK" in capsys.readouterr().out

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import msgspec
 import pytest
 
-from sunder.checkers.verdict import Anomaly, Valid
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Result
-from sunder.harness.reproduce import in_simulator
 from sunder.nemeses.schedule import Schedule
 
 SHORT = {"preset": "register", "time": "2s", "seed": 3}
@@ -36,29 +33,3 @@ def test_fewer_observations_do_not_change_what_clients_see(recorded: tuple[Setti
     whole = run_settings(settings, schedule)
     lean = run_settings(settings, schedule, lean=True)
     assert clients_of(lean) == clients_of(whole)
-
-
-def test_a_valid_schedule_cannot_become_a_test(recorded: tuple[Settings, Schedule]) -> None:
-    settings, schedule = recorded
-    for test in in_simulator.tests_of(settings, ("lost_writes", "vanished", "k1")):
-        assert not test.judge(schedule).same
-
-
-@pytest.mark.parametrize(
-    ("kind", "key", "said"),
-    [
-        ("vanished", "k2", "another key fails"),
-        ("phantom", "k1", "it fails in another way: phantom"),
-    ],
-)
-def test_another_kind_or_another_key_is_not_the_same_failure(
-    recorded: tuple[Settings, Schedule], kind: str, key: str, said: str
-) -> None:
-    settings, schedule = recorded
-    outcome = run_settings(msgspec.structs.replace(settings, checkers=("lost_writes",)), schedule)
-    wanted = ("lost_writes", "vanished", "k1")
-    assert in_simulator.difference(outcome, wanted) == in_simulator.GONE
-    other = msgspec.structs.replace(
-        outcome.checks[0], valid=Valid.INVALID, anomalies=(Anomaly(kind=kind, key=key, message="it is"),)
-    )
-    assert in_simulator.difference(msgspec.structs.replace(outcome, checks=(other,)), wanted) == said

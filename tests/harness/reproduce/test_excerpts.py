@@ -5,7 +5,6 @@ import re
 import shutil
 import sys
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 from commands import ROOT, python
@@ -14,12 +13,11 @@ from sunder.checkers.verdict import Anomaly
 from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.settings import Settings
-from sunder.harness.reproduce import needs
-from sunder.harness.reproduce.excerpts import ELECTIONS, list_excerpts
+from sunder.harness.reproduce.shrinking.excerpts import ELECTIONS, list_excerpts
 from sunder.history.op import Header
 from sunder.history.text import parse
-from sunder.nemeses.fault import Pause, Resume, Settle
-from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
+from sunder.nemeses.fault import Pause, Resume
+from sunder.nemeses.schedule import Schedule
 
 STORE = Path(__file__).with_name("careless_leader.py")
 
@@ -57,15 +55,6 @@ def test_an_excerpt_moves_the_replaced_leader_and_its_reader_to_the_first_leader
     assert put.time - pause.time == ELECTIONS * test.election_ns
     assert put.order in get.after and get.order not in resume.after
     assert {each.faults[0].fault for each in others if each.faults} == {Pause((n,)) for n in test.nodes}
-
-
-def test_the_round_of_a_lost_write_is_also_tried_with_the_earlier_ones() -> None:
-    ops = tuple(TimedOp(time, 0, "put", "k", time, order=time) for time in (1, 3, 5))
-    schedule = Schedule(ops=ops, faults=tuple(TimedFault(time, Settle(), time) for time in (2, 4, 6)), end=6)
-    attempts = Mock(repeat=lambda part, complete: part if {1, 3} <= {o.value for o in part.ops} else None)
-    search = needs.Search(attempts, Settings(), schedule)
-    assert search.keep_rounds(Anomaly(kind="lost", message="", witness=(3, 99)))
-    assert [o.value for o in search.best.ops] == [1, 3]
 
 
 @pytest.mark.nightly

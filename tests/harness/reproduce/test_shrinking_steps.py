@@ -1,10 +1,11 @@
-"""Tests shrinking of failures that do not appear in every run. The simulator takes the place of real nodes."""
+"""Tests the steps of shrinking, in every world. Simple conditions for a failure take the place of runs."""
 
 from __future__ import annotations
 
 import ast
 import runpy
 import sys
+import time
 from collections.abc import Callable, Iterator
 from itertools import cycle
 from pathlib import Path
@@ -16,34 +17,29 @@ import pytest
 from commands import printed, refused
 from containers import needs_compose
 
-from sunder import option
+from sunder import Docker, option
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.databases import Etcd
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.configuration import resolve
-from sunder.harness.config.objects import make_settings, make_test
+from sunder.harness.config.objects import make_settings, make_test, read_tuning
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
 from sunder.harness.core.spec.test import Test
 from sunder.harness.judging.result import Failure, Result
-from sunder.harness.reproduce import (
-    emitting,
-    in_simulator,
-    inputs,
-    on_nodes,
-    rounds,
-    smallest,
-)
-from sunder.harness.reproduce.conditions import find_conditions
+from sunder.harness.reproduce import emitting, inputs, races, shrinking
+from sunder.harness.reproduce.conditions import find_conditions, list_faults
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.regression import replay_in_test
 from sunder.harness.reproduce.shrinking import Shrunk
+from sunder.harness.reproduce.shrinking.guesses import Guesses
+from sunder.harness.reproduce.shrinking.oracle import GONE
 from sunder.history.journal import MemoryJournal
 from sunder.history.op import Header
 from sunder.history.text import parse
-from sunder.nemeses.fault import Kill, Pause, PowerLoss, Restart, Settle
+from sunder.nemeses.fault import Kill, Partition, Pause, PowerLoss, Restart, Settle
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 
 SECOND = 1_000_000_000
@@ -64,14 +60,14 @@ def schedule() -> Schedule:
     )
 
 
-def saved() -> Input:
+def saved(world: str = "docker", whole: Schedule | None = None) -> Input:
     """A run that lost put 4 to k4."""
     anomaly = Anomaly(kind=WANTED[1], key="k4", message="put 4 of key k4 is lost", witness=(4, 300))
     verdict = Verdict(checker="durability", valid=Valid.INVALID, anomalies=(anomaly,))
     return Input(
         name="runs/x",
-        settings=Settings(world="docker", seed=1),
-        schedule=schedule(),
+        settings=Settings(world=world, workload="register", seed=1),
+        schedule=whole or schedule(),
         result=Result(verdict=Valid.INVALID, message="put 4 of key k4 is lost", seed=1, checks=(verdict,)),
         journal=MemoryJournal(Header()).bytes(),
     )
@@ -94,7 +90,6 @@ def nodes_that_fail(
     tried: list[int] = []
 
     def run(settings: Settings, candidate: Schedule, **_: Any) -> Any:
-        assert settings.world == "docker"
         tried.append(len(candidate.events))
         return outcome(candidate, WANTED if needs(candidate) and next(turns) else None)
 
@@ -120,16 +115,101 @@ def four_and_a_kill(candidate: Schedule) -> bool:
     return 4 in {o.value for o in candidate.ops} and KILL in [f.fault for f in candidate.faults]
 
 
-def minimised(budget_s: float = 1e6) -> Shrunk:
-    return on_nodes.shrink(saved(), saved().settings, WANTED, budget_s)
+def minimised(budget_s: float = 1e6, world: str = "docker", whole: Schedule | None = None) -> Shrunk:
+    return shrinking.shrink(saved(world, whole), {}, [WANTED], budget_s, world)[1]
 
 
-def test_a_constant_failure_needs_one_attempt_for_each_candidate(monkeypatch: pytest.MonkeyPatch) -> None:
+def shrink_while(
+    monkeypatch: pytest.MonkeyPatch, needs: Callable[[Schedule], bool], world: str = "sim", **changes: Any
+) -> Shrunk:
+    """Shrinks `schedule()` with these changes. Each run fails if its schedule fulfils `needs`."""
+    nodes_that_fail(monkeypatch, cycle([True]), needs)
+    return minimised(world=world, whole=msgspec.structs.replace(schedule(), **changes))
+
+
+def has_puts(*values: int) -> Callable[[Schedule], bool]:
+    return lambda candidate: {o.value for o in candidate.ops} >= {*values}
+
+
+@pytest.mark.parametrize("world", ["sim", "lockstep", "docker"])
+def test_every_world_removes_all_that_is_not_needed(monkeypatch: pytest.MonkeyPatch, world: str) -> None:
+    cut = TimedFault(1, Partition("halves", (("n1", "n2"), ("n1", "n3"), ("n1", "n3"))), 199)
+
+    def needs(candidate: Schedule) -> bool:
+        blocked = [link for each in candidate.faults for link in getattr(each.fault, "blocked", ())]
+        return has_puts(17, 83)(candidate) and ("n1", "n3") in blocked
+
+    found = shrink_while(monkeypatch, needs, world, faults=(cut, *schedule().faults))
+    assert [o.value for o in found.schedule.ops] == [17, 83]
+    assert [each.fault for each in found.schedule.faults] == [Partition("halves", (("n1", "n3"),))]
+    assert found.schedule.end == found.schedule.ops[-1].time, "nothing happens after the last event"
+    assert found.minimal and len(found.instead) == 3 and all(found.instead)
+
+
+def test_the_simulator_runs_no_candidate_twice(monkeypatch: pytest.MonkeyPatch) -> None:
+    seen: list[Schedule] = []
+    found = shrink_while(monkeypatch, lambda each: seen.append(each) or has_puts(17, 18)(each))
+    *candidates, confirmed = seen
+    assert confirmed == found.schedule
+    assert all(each not in candidates[:place] for place, each in enumerate(candidates))
+    assert found.attempts <= 80
+
+
+@pytest.mark.parametrize("needed", [{}, {"hints.WINDOW": 1}, {"hints.WINDOW": 1, "merkle.DEPTH_MIN": 1}])
+def test_unnecessary_constants_get_their_defaults(
+    monkeypatch: pytest.MonkeyPatch, needed: dict[str, int]
+) -> None:
+    changed = {"epochs.EPOCH_BITS": 3, "exchange.SLICE": 4, "hints.WINDOW": 1, "merkle.DEPTH_MIN": 1}
+    found = shrink_while(
+        monkeypatch, lambda each: read_tuning(each).items() >= needed.items(), config={"options": changed}
+    )
+    assert read_tuning(found.schedule) == needed
+
+
+def test_events_that_only_let_time_pass_are_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+    def needs(candidate: Schedule) -> bool:
+        over_ns = max(candidate.end, *(e.time for e in candidate.events), 0)
+        return has_puts(17, 33)(candidate) and over_ns >= 800_000_000
+
+    found = shrink_while(monkeypatch, needs)
+    assert ([o.value for o in found.schedule.events], found.minimal) == ([17, 33], True)
+
+
+def test_events_are_removed_although_they_wait_for_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    waiting = tuple(msgspec.structs.replace(o, after=(o.order - 1,)) for o in schedule().ops)
+    alone, found = (shrink_while(monkeypatch, has_puts(3, 5), ops=ops) for ops in (schedule().ops, waiting))
+    assert ([o.value for o in found.schedule.ops], found.attempts) == ([3, 5], alone.attempts)
+
+
+def test_a_kill_is_not_needed_if_another_power_loss_can_take_its_place(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    found = shrink_while(
+        monkeypatch,
+        lambda each: len(each.faults) == 2 and "power-loss" in list_faults(each),
+        faults=(TimedFault(1, KILL, 200), TimedFault(2, PowerLoss(("n2",)), 201)),
+    )
+    assert list_faults(found.schedule) == ["power-loss"]
+
+
+@pytest.mark.parametrize(("needed", "kept"), [((3,), [3]), ((1, 3), [1, 3])])
+def test_a_campaign_tries_the_round_of_a_lost_write_alone_and_then_with_the_earlier_ones(
+    monkeypatch: pytest.MonkeyPatch, needed: tuple[int, ...], kept: list[int]
+) -> None:
+    ops = tuple(TimedOp(time, 0, "put", "k", time, order=time) for time in (1, 3, 5))
+    ends = tuple(TimedFault(time, Settle(), time) for time in (2, 4, 6))
+    source = saved("sim", msgspec.structs.replace(schedule(), ops=ops, faults=ends, end=6))
+    nodes_that_fail(monkeypatch, cycle([True]), has_puts(*needed))
+    monkeypatch.setattr(Input, "anomaly", lambda *_: Anomaly(kind="lost", message="", witness=(3, 99)))
+    _, found = shrinking.shrink(source, {}, [WANTED], 1e6, operations_seconds=0)
+    assert [o.value for o in found.schedule.ops] == kept
+
+
+def test_a_constant_failure_needs_few_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
     tried = nodes_that_fail(monkeypatch, cycle([True]), four_and_a_kill)
     found = minimised()
     assert found.result is not None
     assert ([o.value for o in found.schedule.ops], len(found.schedule.faults)) == ([4], 1)
-    assert found.rate == Rate(3, 3)
     assert len(tried) == found.attempts <= 40
 
 
@@ -145,18 +225,9 @@ def test_transactions_of_a_race_first_run_at_the_same_time() -> None:
         for i in range(4)
     )
     witness = Anomaly(kind="write-skew", message="", witness=(1, 2, 3))
-    first, second, *_ = on_nodes._parts(Schedule(ops=ops, concurrency=4), witness, repeats=False)
+    first, second, *_ = Guesses(Schedule(ops=ops, concurrency=4), witness).of_witness()
     assert [(o.time, o.after) for o in first.ops] == [(0, ())] * 3
     assert [o.time for o in second.ops] == [SECOND, 2 * SECOND, 3 * SECOND]
-
-
-def test_a_lost_write_is_repeated_with_the_operations_around_it() -> None:
-    """A concurrent write may have overwritten it, even without a fault."""
-    lost = Anomaly(kind="lost", key="k4", message="", witness=(20, 300))
-    _, around, of_key, whole = on_nodes._parts(schedule(), lost, repeats=False)
-    assert {o.key for o in of_key.ops} == {"k4"} and len(of_key.faults) == len(whole.faults)
-    assert ([o.order for o in around.ops], around.faults) == ([*range(10, 31)], ())
-    assert whole == schedule()
 
 
 def in_five_minutes(monkeypatch: pytest.MonkeyPatch, needs: Callable[[Schedule], bool]) -> Shrunk:
@@ -170,7 +241,7 @@ def in_five_minutes(monkeypatch: pytest.MonkeyPatch, needs: Callable[[Schedule],
         return ran(make_test(settings, candidate))
 
     replace_runs(monkeypatch, run)
-    monkeypatch.setattr(on_nodes.time, "monotonic", lambda: now_s)
+    monkeypatch.setattr(time, "monotonic", lambda: now_s)
     found = minimised(budget_s=300)
     assert now_s < 330, "the attempt under way is not cut off"
     return found
@@ -196,14 +267,13 @@ def test_a_failure_in_half_of_the_attempts_is_shrunk_as_far(monkeypatch: pytest.
     found = minimised()
     assert found.result is not None
     assert len(found.schedule.events) == 2
-    assert 1 <= found.rate.matched <= 2
 
 
 def test_a_failure_that_never_appears_again_is_not_shrunk(monkeypatch: pytest.MonkeyPatch) -> None:
     tried = nodes_that_fail(monkeypatch, cycle([False]), four_and_a_kill)
     found = minimised()
     assert found.result is None
-    assert len(tried) == found.attempts <= 21
+    assert len(tried) == found.attempts <= 30
 
 
 def test_the_time_limit_keeps_the_smallest_schedule(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -211,12 +281,11 @@ def test_the_time_limit_keeps_the_smallest_schedule(monkeypatch: pytest.MonkeyPa
     found = minimised(budget_s=0.0)
     assert found.result is not None
     assert (len(found.schedule.events), found.minimal) == (2, False)
-    assert found.rate.times == 1  # without a time budget, the result is still tested once
 
 
 def test_an_interrupt_keeps_the_smallest_so_far(monkeypatch: pytest.MonkeyPatch) -> None:
     def turns() -> Iterator[bool]:
-        yield from (True, True)
+        yield True
         raise KeyboardInterrupt
 
     nodes_that_fail(monkeypatch, turns(), four_and_a_kill)
@@ -274,7 +343,7 @@ def test_lockstep_finds_the_round_the_fault_and_the_settings_with_several_seeds(
         faults=tuple(TimedFault(2 * i * SECOND, step, 2 * i) for i, step in enumerate(steps * 3, 1)),
     )
     source = msgspec.structs.replace(saved(), settings=settings, schedule=whole)
-    small, found = smallest.shrink(source, {}, [WANTED], 1e6, operations_seconds=0)
+    small, found = shrinking.shrink(source, {}, [WANTED], 1e6, operations_seconds=0)
     assert found.knows_needs and find_conditions(small, found.schedule).words == needs
     assert [(o.value, o.time / SECOND) for o in found.schedule.ops] == [(9, 1), (11, 3), (13, 5), (15, 7)]
     assert small.nodes < 5
@@ -294,7 +363,7 @@ def stale(client: int) -> Schedule:
 
 
 def test_a_race_is_repeated_on_new_keys_and_by_other_clients() -> None:
-    many = rounds.repeat_schedule(stale(0), "docker")
+    many = races.multiply(stale(0), Docker)
     assert [(o.time / 1e6, o.thread, o.key, o.order, o.after) for o in many.ops[:4]] == [
         (0, 0, "x-0", 7, ()),
         (0, 1, "x-0", 9, (7,)),
@@ -308,7 +377,7 @@ def test_a_race_is_repeated_on_new_keys_and_by_other_clients() -> None:
 @pytest.mark.parametrize("changes", [{"faults": (TimedFault(1, KILL),)}, {"workload": "queue"}])
 def test_faults_and_workloads_with_fixed_keys_are_not_repeated(changes: dict[str, Any]) -> None:
     once = msgspec.structs.replace(stale(0), **changes)
-    assert rounds.repeat_schedule(once, "docker") is once
+    assert races.multiply(once, Docker) is once
 
 
 def test_a_witness_of_single_requests_stands_for_the_whole_operations() -> None:
@@ -345,11 +414,11 @@ def test_operations_that_prove_the_failure_are_not_tried_again(monkeypatch: pyte
         return msgspec.structs.replace(found, history=parse(text), checks=(verdict,))
 
     replace_runs(monkeypatch, run)
-    monkeypatch.setattr(rounds, "OPERATIONS_MAX", 0)
+    monkeypatch.setattr(races, "OPERATIONS_MAX", 0)
     source = msgspec.structs.replace(saved(), schedule=stale(0))
-    found = on_nodes.shrink(source, source.settings, WANTED, 1e6)
+    _, found = shrinking.shrink(source, {}, [WANTED], 1e6, "docker")
     assert found.result is not None and found.minimal
-    assert [n.instead for n in found.needed] == [in_simulator.GONE, "all is well"]
+    assert found.instead == [GONE, "all is well"]
     assert set(tried) == {2}
 
 
@@ -366,17 +435,18 @@ def test_the_simulator_may_show_a_less_serious_failure(monkeypatch: pytest.Monke
         return outcome(candidate, elsewhere)
 
     replace_runs(monkeypatch, run)
-    found = in_simulator.shrink(source, source.settings, source.failures(), 1e6)
+    settings, found = shrinking.shrink(source, {}, source.failures(), 1e6)
+    assert settings.world == "sim"
     assert found.result is not None and found.failure == elsewhere
-    assert in_simulator.shrink(source, source.settings, [WANTED], 1e6).result is None
+    assert shrinking.shrink(source, {}, [WANTED], 1e6, "sim")[1].result is None
 
 
 @pytest.mark.parametrize(("rate", "times"), [(Rate(5, 5), 5), (Rate(1, 5), 20)])
 def test_a_test_for_real_nodes_states_its_failure_rate(tmp_path: Path, rate: Rate, times: int) -> None:
     found = outcome(schedule(), WANTED)
-    shrunk = Shrunk(schedule=schedule(), attempts=9, result=found, failure=WANTED, rate=rate)
+    shrunk = Shrunk(schedule=schedule(), attempts=9, result=found, failure=WANTED)
     file = tmp_path / "test_it.py"
-    emitting.write_test(saved(), saved().settings, shrunk, file)
+    emitting.write_test(saved(), saved().settings, shrunk, file, rate)
     text = file.read_text()
     kinds = [type(node).__name__ for node in ast.parse(text).body]
     assert kinds == ["Expr", "ImportFrom", "Assign", "FunctionDef"]
@@ -385,19 +455,26 @@ def test_a_test_for_real_nodes_states_its_failure_rate(tmp_path: Path, rate: Rat
     assert str(rate) in text
     assert "Found in containers by" in text
     file.unlink()
-    emitting.write_test(saved(), saved().settings, msgspec.structs.replace(shrunk, rate=Rate()), file)
+    emitting.write_test(saved(), saved().settings, shrunk, file)
     assert "attempts" not in file.read_text()
 
 
-def test_the_worst_failure_of_the_run_is_shrunk_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    keys = [(*WANTED[:2], key) for key in ("k4", "k3", "k5")]
+@pytest.mark.parametrize(
+    ("shown", "counts"), [((*WANTED[:2], "k9"), True), ((WANTED[0], "phantom", "k4"), False)]
+)
+def test_another_key_is_the_same_failure_but_another_kind_is_not(
+    monkeypatch: pytest.MonkeyPatch, shown: Failure, counts: bool
+) -> None:
+    replace_runs(monkeypatch, lambda _, candidate, **__: outcome(candidate, shown))
+    assert (minimised(world="sim").result is not None) == counts
 
-    def run(_settings: Settings, candidate: Schedule, **__: Any) -> Result:
-        found = [outcome(candidate, failure) for failure in reversed(keys)]
-        return msgspec.structs.replace(found[0], checks=tuple([v for each in found for v in each.checks]))
+
+def test_a_failure_that_fast_tests_miss_is_shrunk_in_complete_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    def run(_: Settings, candidate: Schedule, *, lean: bool) -> Result:
+        return outcome(candidate, WANTED if four_and_a_kill(candidate) and not lean else None)
 
     replace_runs(monkeypatch, run)
-    assert in_simulator.shrink(saved(), saved().settings, keys, 1e6).failure == keys[0]
+    assert len(minimised(world="sim").schedule.events) == 2
 
 
 def test_a_schedule_that_fails_only_in_fast_tests_is_shrunk_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -410,7 +487,7 @@ def test_a_schedule_that_fails_only_in_fast_tests_is_shrunk_again(monkeypatch: p
         return outcome if enough else msgspec.structs.replace(outcome, checks=())
 
     replace_runs(monkeypatch, run)
-    found = in_simulator.shrink(saved(), saved().settings, [WANTED], 1e6)
+    found = minimised(world="sim")
     assert found.result is not None and len(found.schedule.events) == 3
 
 
@@ -459,8 +536,8 @@ def test_an_emitted_test_loads_the_client_and_the_compose_file(
     )
     source = Input(name="it", settings=settings, schedule=kept)
     found = outcome(kept, WANTED)
-    shrunk = Shrunk(schedule=kept, attempts=9, result=found, failure=WANTED, rate=Rate(5, 5))
-    emitting.write_test(source, settings, shrunk, Path("test_it.py"))
+    shrunk = Shrunk(schedule=kept, attempts=9, result=found, failure=WANTED)
+    emitting.write_test(source, settings, shrunk, Path("test_it.py"), Rate(5, 5))
 
     del DATABASES[system], sys.modules["lists_client"]  # unload the plugin, as in a new process
     monkeypatch.setenv(plugins.VARIABLE, "")

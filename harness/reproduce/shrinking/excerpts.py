@@ -1,4 +1,4 @@
-"""Guesses tiny schedules for a failure in simulated time: its witness, and the faults around it.
+"""Guesses tiny schedules for a failure: its witness, and the faults around it.
 
 Removing events from a run changes its elections. Another node then leads, or leads later, and the remaining events miss
 it. So an excerpt keeps the roles of the nodes instead of their names, and gives each election enough time. It is only a
@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from sunder.checkers.health.formation import serving
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.core.cluster.cluster import follows_leader
+from sunder.harness.core.spec.parts import Replication
 from sunder.harness.core.spec.test import Test
 from sunder.history.generator import NEMESIS_THREAD, NEVER
 from sunder.history.history import History, Operation
@@ -56,7 +57,8 @@ def list_excerpts(test: Test, schedule: Schedule, history: History, anomaly: Ano
     as_played = pacing.change_events(schedule, lambda event: {"time": played[event.order].invoke.time})
     run = _Run(test, as_played, played, anomaly, reads_everywhere=bool(serving(history)))
     # If the first leader is unknown, or if it is guessed wrongly, one of the other rotations fits.
-    ways = [(0, True), (0, False), *((turn, True) for turn in range(1, len(schedule.nodes)))]
+    turns = range(1, len(schedule.nodes)) if run.can_rotate else ()
+    ways = [(0, True), (0, False), *((turn, True) for turn in turns)]
     found = [run.cut(spans, turn, waits=waits) for turn, waits in ways for spans in run.choose_faults()]
     return [each for place, each in enumerate(found) if each not in found[:place]]
 
@@ -80,6 +82,9 @@ class _Run:
         self.witness = sorted((o for o in self.schedule.ops if o.order in self.anomaly.proof), key=_when)
         self.spans = [*_find_spans(sorted(self.schedule.faults, key=_when))]
         self.needs_final_reads = len(self.witness) < len(self.anomaly.proof)
+        # Nodes cannot swap their roles if each has other keys, or if some are spare.
+        is_spread = Replication.of(self.test.database).replicas is not None
+        self.can_rotate = not is_spread and "membership" not in self.test.families
         self.end_ns = NEVER if self.needs_final_reads else max(map(self._completed_ns, self.witness))
 
     def choose_faults(self) -> list[list[_Span]]:
@@ -143,7 +148,7 @@ class _Run:
         seen = sorted((ns, min(names)) for ns, names in (*hit, *served) if len(names) == 1)
         if leaders := [nodes.index(name) for ns, name in seen if ns <= begin_ns and name in nodes]:
             turn += leaders[0] - leaders[-1]
-        if "membership" in self.test.families:  # spare nodes cannot take the roles of members
+        if not self.can_rotate:
             turn = 0
         return {node: nodes[(place + turn) % len(nodes)] for place, node in enumerate(nodes)}
 

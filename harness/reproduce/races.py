@@ -4,16 +4,16 @@ from itertools import pairwise
 
 import msgspec
 
-from sunder.harness.config.registry import find_world
 from sunder.harness.core.cluster.connection import with_suffix
+from sunder.harness.core.spec.world import World
 from sunder.nemeses.schedule import Schedule, TimedOp
 from sunder.workloads import find_workload
 
 OPERATIONS_MAX = 1_000
-"""The maximum number of requests in all rounds together."""
+"""The maximum number of requests in all copies together."""
 
-ROUND_NS = 2_000_000
-"""The pause between two rounds. If the nodes answer more slowly than planned, the rounds overlap."""
+GAP_NS = 2_000_000
+"""The pause between two copies. If the nodes answer more slowly than planned, the copies overlap."""
 
 PAUSE_NS_MAX = 20_000_000
 """The maximum pause between two operations. Longer pauses are shortened. This does no harm, because only the order and
@@ -21,10 +21,10 @@ the overlap of operations matter in a schedule without faults.
 """
 
 
-def repeat_schedule(schedule: Schedule, world: str) -> Schedule:
+def multiply(schedule: Schedule, world: type[World]) -> Schedule:
     """Returns the schedule with its operations repeated many times.
 
-    Each round uses new keys. The clients swap roles after each round, so that the same operations reach other nodes. If
+    Each copy uses new keys. The clients swap roles after each copy, so that the same operations reach other nodes. If
     an operation must come after some earlier ones, it starts as soon as these have ended, because most races need this
     timing.
 
@@ -33,17 +33,17 @@ def repeat_schedule(schedule: Schedule, world: str) -> Schedule:
     """
     ops = sorted(schedule.ops, key=lambda o: (o.time, o.order))
     workload = find_workload(schedule.workload)
-    if find_world(world).deterministic or schedule.faults or not ops or not workload.empty_at_first:
+    if world.deterministic or schedule.faults or not ops or not workload.empty_at_first:
         return schedule
     if any(o.key is None and o.f != "txn" for o in ops):
         return schedule
-    rounds = OPERATIONS_MAX // workload.calls_per_operation // len(ops)
-    if rounds < 2:
+    copies = OPERATIONS_MAX // workload.calls_per_operation // len(ops)
+    if copies < 2:
         return schedule
     times = [0]
     for earlier, later in pairwise(ops):
         times.append(times[-1] + (0 if later.after else min(later.time - earlier.time, PAUSE_NS_MAX)))
-    length_ns, step = times[-1] + ROUND_NS, ops_step(schedule)
+    length_ns, step = times[-1] + GAP_NS, ops_step(schedule)
 
     def move_operation(op: TimedOp, time: int, turn: int) -> TimedOp:
         renamed = (
@@ -64,14 +64,14 @@ def repeat_schedule(schedule: Schedule, world: str) -> Schedule:
         schedule,
         ops=tuple(
             move_operation(op, time, turn)
-            for turn in range(rounds)
+            for turn in range(copies)
             for op, time in zip(ops, times, strict=True)
         ),
-        keys=tuple(f"{key}-{turn}" for turn in range(rounds) for key in schedule.keys),
+        keys=tuple(f"{key}-{turn}" for turn in range(copies) for key in schedule.keys),
         end=0,
     )
 
 
 def ops_step(schedule: Schedule) -> int:
-    """Returns the difference between the `order` of an operation and that of its copy in the next round."""
+    """Returns the difference between the `order` of an operation and that of its next copy."""
     return 1 + max((event.order for event in schedule.events), default=0)

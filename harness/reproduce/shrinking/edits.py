@@ -1,0 +1,100 @@
+"""Makes a schedule smaller or simpler in one way. Each function returns a new schedule."""
+
+from collections.abc import Collection, Iterable, Iterator
+
+from msgspec.structs import asdict, replace
+
+from sunder.harness.config.configuration import encode_settings
+from sunder.harness.config.objects import read_tuning
+from sunder.harness.config.registry import options_of_system
+from sunder.harness.config.settings import Settings
+from sunder.harness.reproduce.conditions import name_fault
+from sunder.nemeses import pacing
+from sunder.nemeses.fault import FAULTS, Disruption, tag_of
+from sunder.nemeses.schedule import Schedule, TimedFault
+from sunder.nemeses.target import nodes_in, resolve_targets
+from sunder.workloads import find_workload
+
+
+def in_order(schedule: Schedule) -> list[pacing.Event]:
+    """Returns the events by time."""
+    return sorted(schedule.events, key=lambda event: (event.time, event.order))
+
+
+def without(schedule: Schedule, gone: Iterable[pacing.Event]) -> Schedule:
+    ids = {id(event) for event in gone}
+    left = replace(
+        schedule,
+        ops=tuple(o for o in schedule.ops if id(o) not in ids),
+        faults=tuple(f for f in schedule.faults if id(f) not in ids),
+    )
+    return pacing.reconnect_events(left, schedule)
+
+
+def shorten_pauses(schedule: Schedule, pause_ns_max: int) -> Schedule:
+    times: dict[int, int] = {}
+    before_ns = now_ns = 0
+    for event in in_order(schedule):
+        now_ns += min(event.time - before_ns, pause_ns_max)
+        before_ns, times[id(event)] = event.time, now_ns
+    sooner = pacing.change_events(schedule, lambda event: {"time": times[id(event)]})
+    return replace(sooner, end=max(0, schedule.end - (before_ns - now_ns)))
+
+
+def simplify_operation(schedule: Schedule, number: int) -> Iterator[Schedule]:
+    """Yields the schedule with smaller versions of an operation, if its workload knows any."""
+    op = schedule.ops[number]
+    for value in find_workload(schedule.workload).simplify(op.f, op.value):
+        smaller = replace(op, value=value)
+        yield replace(schedule, ops=(*schedule.ops[:number], smaller, *schedule.ops[number + 1 :]))
+
+
+def change_fault(schedule: Schedule, number: int, **fields: object) -> Schedule:
+    faults = [*schedule.faults]
+    faults[number] = replace(faults[number], fault=replace(faults[number].fault, **fields))
+    return replace(schedule, faults=tuple(faults))
+
+
+def remove_kind(schedule: Schedule, name: str) -> Schedule:
+    """Removes the faults of one kind, and the heals that only they need."""
+    rest = without(schedule, [each for each in schedule.faults if name_fault(each.fault) == name])
+    before, after = (
+        {each.fault.heal for each in one.faults if isinstance(each.fault, Disruption)}
+        for one in (schedule, rest)
+    )
+    return without(rest, [each for each in rest.faults if type(each.fault) in before - after])
+
+
+def replace_kind(schedule: Schedule, name: str, other: str) -> Schedule:
+    def convert(event: TimedFault) -> TimedFault:
+        fields = asdict(event.fault)
+        kept = {field: fields[field] for field in FAULTS[other].__struct_fields__ if field in fields}
+        return replace(event, fault=FAULTS[other](**kept))
+
+    faults = (convert(each) if name_fault(each.fault) == name else each for each in schedule.faults)
+    return replace(schedule, faults=tuple(faults))
+
+
+def move_faults(schedule: Schedule, settings: Settings, nodes: tuple[str, ...]) -> Schedule | None:
+    """Returns the schedule for a cluster of only these nodes. Returns None if its faults hit more nodes than that."""
+    hit = {node for each in schedule.faults for node in nodes_in(each.fault) if node in schedule.nodes}
+    if len(hit) > len(nodes):
+        return None
+    moved = {old: (new,) for old, new in zip(sorted(hit - {*nodes}), sorted({*nodes} - hit), strict=False)}
+    faults = tuple(replace(each, fault=resolve_targets(each.fault, moved)) for each in schedule.faults)
+    config = {**encode_settings(settings), "options": schedule.config.get("options", {})}
+    return replace(schedule, nodes=nodes, faults=faults, config=config)
+
+
+def list_tuning(schedule: Schedule) -> list[str]:
+    """Returns the options that shrinking may reset. Leaves out those that protect from a fault of the schedule."""
+    known, tags = options_of_system(schedule.system) or {}, {tag_of(each.fault) for each in schedule.faults}
+    return [name for name in read_tuning(schedule) if tags.isdisjoint(known[name].protects_from)]
+
+
+def reset_tuning(schedule: Schedule, names: Collection[str]) -> Schedule:
+    """Gives these options their defaults."""
+    if not names:
+        return schedule
+    options = {name: value for name, value in schedule.config["options"].items() if name not in names}
+    return replace(schedule, config={**schedule.config, "options": options})
