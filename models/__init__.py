@@ -5,7 +5,8 @@
     links        packets on an impaired link
     wallclock    the error of a clock
     logs         which files are logs
+    syscalls     the numbers of system calls
     draws        random numbers that depend only on the seed and their purpose
 
-`disk` and `failpoints` are also copied to real nodes, so they import only the standard library and each other.
+`disk`, `failpoints` and `syscalls` also run on real nodes, so they import only the standard library and each other.
 """

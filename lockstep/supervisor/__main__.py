@@ -102,7 +102,8 @@ def _explain(thread: Thread | None, cause: Unmodelled, now_ns: int) -> str:
     program = "a program"
     with suppress(OSError):
         program = os.path.basename(os.readlink(f"/proc/{thread.tid}/exe"))
-        program += f" (thread {linux.Status(thread.tid)['Name']})" * (thread.tid != thread.process.pid)
+        if thread.tid != thread.process.pid:
+            program += f" (thread {linux.Status(thread.tid)['Name']})"
     place = "in sunder's own process or a client" if thread.node.is_controller else f"on {thread.node.name}"
     return f"After {max(0, now_ns - BEGIN_NS) / 1e9:.1f} simulated seconds, {program} {place} {cause}"
 

@@ -21,6 +21,7 @@ HEADER, SEGMENT = struct.Struct("<16sHHIQQQIHHH6x"), struct.Struct("<IIQQQQQQ")
 ET_CORE, X86_64, PT_LOAD, PT_NOTE = 4, 62, 1, 4
 NT_PRSTATUS, NT_FPREGSET, NT_PRPSINFO, NT_AUXV, NT_FILE = 1, 2, 3, 6, 0x46494C45
 GETFPREGS = 14
+PF_X, PF_W, PF_R = 1, 2, 4
 CHUNK_BYTES = 1 << 16
 
 
@@ -79,7 +80,7 @@ def _write_core(file: BinaryIO, process: Process, regions: list[Region]) -> None
         at += -at % PAGE_BYTES
         size, flags = (
             _copy_memory(process, each, file, at),
-            4 + 2 * ("w" in each.rights) + ("x" in each.rights),
+            PF_R | (PF_W if "w" in each.rights else 0) | (PF_X if "x" in each.rights else 0),
         )
         segments.append(SEGMENT.pack(PT_LOAD, flags, at, each.start, 0, size, size, PAGE_BYTES))
         at += size

@@ -40,10 +40,10 @@ from sunder.lockstep.supervisor.tracee import (
     Address,
     Long,
 )
+from sunder.models.syscalls import Call
 
 T = TypeVar("T", bound="OpenFile")
 
-SOCKET = 41
 DONT_WAIT, WAIT_ALL, PEEK = map(int, (socket.MSG_DONTWAIT, socket.MSG_WAITALL, socket.MSG_PEEK))
 """Plain numbers, because `&` is slow with an enum."""
 RANDOM_DEVICES = (os.makedev(1, 8), os.makedev(1, 9))
@@ -294,7 +294,7 @@ class Descriptors:
         """Replaces the current system call with one that opens a modelled file. Returns its result."""
         kind = socket.SOCK_DGRAM if isinstance(file, Invented) else socket.SOCK_STREAM
         number = thread.execute_other(
-            SOCKET, socket.AF_UNIX, kind | flags & (os.O_NONBLOCK | os.O_CLOEXEC), 0
+            Call.socket, socket.AF_UNIX, kind | flags & (os.O_NONBLOCK | os.O_CLOEXEC), 0
         )
         if number >= 0:
             descriptor = self.attach(thread, number, file)

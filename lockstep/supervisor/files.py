@@ -32,8 +32,8 @@ from sunder.lockstep.supervisor.scheduler import (
 from sunder.lockstep.supervisor.tracee import NUMBER, RDX, RSI, Address, Long
 from sunder.models.disk.journal import File
 from sunder.models.disk.tree import Folder
+from sunder.models.syscalls import Call
 
-OPEN, OPENAT = 2, 257
 KEEP_SIZE, MS_SYNC, NO_FOLLOW = 1, 4, 0x100
 UTIME_NOW, UTIME_OMIT = (1 << 30) - 1, (1 << 30) - 2
 EXT4, BLOCKS = 0xEF53, 1 << 24
@@ -70,7 +70,7 @@ class Files:
 
     def only_reads(self, thread: Thread) -> bool:
         """Whether the thread's call of `open` or `openat` changes nothing."""
-        return not thread.registers[RSI if thread.registers[NUMBER] == OPEN else RDX] & (
+        return not thread.registers[RSI if thread.registers[NUMBER] == Call.open else RDX] & (
             os.O_CREAT | os.O_TRUNC
         )
 
@@ -108,7 +108,7 @@ class Files:
             ) as file:
                 file.write(content)
         thread.memory.write(SCRATCH, f"{INVENTED}\0".encode())
-        return thread.execute_other(OPENAT, AT_FDCWD, SCRATCH, flags)
+        return thread.execute_other(Call.openat, AT_FDCWD, SCRATCH, flags)
 
     def _resolve(self, thread: Thread, folder: int, name: Address) -> str:
         """Returns the absolute path in the node's root. It may still contain links."""

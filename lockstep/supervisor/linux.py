@@ -4,12 +4,16 @@ import ctypes
 import os
 from collections.abc import Sequence
 
+from sunder.models.syscalls import Call
+
 CLONE_THREAD, CLONE_CHILD_CLEARTID = 0x10000, 0x200000
 NEWNS, NEWUTS, NEWIPC, NEWUSER, NEWPID, NEWNET = (1 << bit for bit in (17, 26, 27, 28, 29, 30))
 MS_BIND, MS_REC, MS_PRIVATE = 0x1000, 0x4000, 0x40000
 AT_FDCWD = -100
 PR_SET_PDEATHSIG, PR_CAPBSET_DROP, PR_SET_TSC, PR_SET_NO_NEW_PRIVS = 1, 24, 26, 38
-ARCH_PRCTL, ARCH_SET_CPUID = 158, 0x1012
+ARCH_SET_CPUID = 0x1012
+ADDR_NO_RANDOMIZE = 0x40000
+SECCOMP_SET_MODE_FILTER = 1
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _LIBC.syscall.restype = ctypes.c_long
@@ -18,7 +22,7 @@ ptrace = ctypes.PyDLL(None).ptrace
 """Returns -1 if the thread is gone. Its next status then says so. Pass addresses with `ctypes.byref`."""
 
 
-def call(number: int, *arguments: int | bytes | str) -> int:
+def call(number: Call, *arguments: int | bytes | str) -> int:
     """Makes a system call. Raises OSError if it fails."""
     words = [ctypes.c_long(each) if isinstance(each, int) else os.fsencode(each) for each in arguments]
     result = _LIBC.syscall(ctypes.c_long(number), *words, *[ctypes.c_long()] * (6 - len(words)))
@@ -28,39 +32,39 @@ def call(number: int, *arguments: int | bytes | str) -> int:
 
 
 def unshare(namespaces: int) -> None:
-    call(272, namespaces)
+    call(Call.unshare, namespaces)
 
 
 def enter_namespaces(pidfd: int, namespaces: int) -> None:
-    call(308, pidfd, namespaces)
+    call(Call.setns, pidfd, namespaces)
 
 
 def mount(source: str, target: str, kind: str = "", flags: int = 0, options: str = "") -> None:
-    call(165, source, target, kind, flags, options)
+    call(Call.mount, source, target, kind, flags, options)
 
 
 def bind_read_only(source: str, target: str) -> None:
     """Shows a folder, and all mounts below it, at another path where nobody can change them."""
     recursive, read_only = 0x8000, (1).to_bytes(32, "little")
     mount(source, target, flags=MS_BIND | MS_REC)
-    call(442, AT_FDCWD, target, recursive, read_only, len(read_only))
+    call(Call.mount_setattr, AT_FDCWD, target, recursive, read_only, len(read_only))
 
 
 def change_root(folder: str) -> None:
     """Makes a mount the root of this mount namespace, and removes all mounts outside of it."""
     detach = 2
     os.chdir(folder)
-    call(155, ".", ".")
-    call(166, ".", detach)
+    call(Call.pivot_root, ".", ".")
+    call(Call.umount2, ".", detach)
     os.chdir("/")
 
 
 def prctl(option: int, value: int) -> None:
-    call(157, option, value)
+    call(Call.prctl, option, value)
 
 
 def turn_off_random_addresses() -> None:
-    call(135, 0x40000)
+    call(Call.personality, ADDR_NO_RANDOMIZE)
 
 
 def install_filter(instructions: Sequence[int]) -> None:
@@ -69,19 +73,19 @@ def install_filter(instructions: Sequence[int]) -> None:
     code = (ctypes.c_uint64 * len(instructions))(*instructions)
     program = (ctypes.c_uint64 * 2)(len(instructions), ctypes.addressof(code))
     prctl(PR_SET_NO_NEW_PRIVS, 1)
-    call(317, 1, keep_speculation, ctypes.addressof(program))
+    call(Call.seccomp, SECCOMP_SET_MODE_FILTER, keep_speculation, ctypes.addressof(program))
 
 
 def copy_descriptor(pidfd: int, number: int) -> int:
     """Returns a copy of another process's file descriptor, as `dup` would make it."""
-    return call(438, pidfd, number, 0)
+    return call(Call.pidfd_getfd, pidfd, number, 0)
 
 
 def open_in_root(root: int, path: str, flags: int, mode: int = 0) -> int:
     """Opens a path as if the open folder `root` were the root. No link can lead out of it."""
     in_root = 0x10
     how = (ctypes.c_uint64 * 3)(flags | os.O_CLOEXEC, mode, in_root)
-    return call(437, root, path, ctypes.addressof(how), ctypes.sizeof(how))
+    return call(Call.openat2, root, path, ctypes.addressof(how), ctypes.sizeof(how))
 
 
 def read_proc(tid: int, name: str) -> str:
@@ -104,8 +108,8 @@ def avoid_own_vdso() -> None:
     """Makes this process read clocks by system calls, so that it never executes `rdtsc`. Raises OSError if it cannot."""
     vdso = ctypes.CDLL("linux-vdso.so.1", os.RTLD_NOLOAD)
     with open("/proc/self/mem", "r+b", buffering=0) as memory:
-        for name, number in (("clock_gettime", 228), ("gettimeofday", 96), ("time", 201)):
-            address = ctypes.cast(vdso[f"__vdso_{name}"], ctypes.c_void_p).value or 0
+        for number in (Call.clock_gettime, Call.gettimeofday, Call.time):
+            address = ctypes.cast(vdso[f"__vdso_{number.name}"], ctypes.c_void_p).value or 0
             os.pwrite(
                 memory.fileno(), bytes([0xB8, number, 0, 0, 0, 0x0F, 0x05, 0xC3]), address
             )  # mov, syscall, ret

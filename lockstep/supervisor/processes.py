@@ -35,8 +35,8 @@ from sunder.lockstep.supervisor.tracee import (
     Tracer,
     Unmodelled,
 )
+from sunder.models.syscalls import Call
 
-OPEN, CLOSE, MMAP, CLONE = 2, 3, 9, 56
 MAP_SHARED, MAP_ANONYMOUS, MAP_32BIT, MAP_FIXED_NOREPLACE = 1, 0x20, 0x40, 0x100000
 PROT_WRITE, PROT_EXEC = 2, 4
 MAY_MOVE, MOVE_TO = 1, 2
@@ -74,7 +74,7 @@ class Processes:
         """Follows the thread or the process that a thread has just created."""
         tid, registers = parent.read_event(), parent.registers
         self._tracer.wait(tid)
-        flags = registers[RDI] if registers[NUMBER] == CLONE else 0
+        flags = registers[RDI] if registers[NUMBER] == Call.clone else 0
         process = parent.process if flags & linux.CLONE_THREAD else self._add_process(tid, parent.process.job)
         child = self._add_thread(tid, process)
         child.users, child.groups = parent.users, parent.groups
@@ -107,7 +107,7 @@ class Processes:
         thread.finish_call()
         self._map_clock(thread)
         if self.hides_processor:
-            thread.inject(thread.memory, linux.ARCH_PRCTL, linux.ARCH_SET_CPUID, 0)
+            thread.inject(thread.memory, Call.arch_prctl, linux.ARCH_SET_CPUID, 0)
         else:
             with suppress(PermissionError), open(f"/proc/{process.pid}/exe", "rb") as program:
                 entropy.patch(process, program.fileno())
@@ -146,11 +146,14 @@ class Processes:
     def _map_clock(self, thread: Thread) -> None:
         memory, path, every_right = thread.memory, thread.registers[RSP] - 256, 7
         memory.write(path, f"{clock.FILE}\0".encode())
-        fd = thread.inject(memory, OPEN, path, os.O_RDWR)
+        fd = thread.inject(memory, Call.open, path, os.O_RDWR)
         flags = MAP_SHARED | MAP_FIXED_NOREPLACE
-        if thread.inject(memory, MMAP, clock.ADDRESS, 2 * clock.PAGE_BYTES, every_right, flags, fd, 0) < 0:
+        if (
+            thread.inject(memory, Call.mmap, clock.ADDRESS, 2 * clock.PAGE_BYTES, every_right, flags, fd, 0)
+            < 0
+        ):
             raise Unmodelled("is no 64-bit program, or has no room for the simulated clock")
-        thread.inject(memory, CLOSE, fd)
+        thread.inject(memory, Call.close, fd)
 
     def _describe_machine(self, thread: Thread) -> None:
         """Changes the auxiliary vector, which follows the arguments and the environment on the stack."""

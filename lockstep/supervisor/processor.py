@@ -17,6 +17,7 @@ from sunder.lockstep.supervisor.tracee import (
     Memory,
     Tracee,
 )
+from sunder.models.syscalls import Call
 
 CORES = 2
 FEATURES = 0x078BFBFF
@@ -43,7 +44,7 @@ OPERANDS = (10, 11, 12, 5, 19, 4, 13, 14, 9, 8, 7, 6, 3, 2, 1, 0)
 def can_trap_cpuid() -> bool:
     """Whether this machine can hide its processor. Many virtual machines cannot."""
     try:
-        linux.call(linux.ARCH_PRCTL, linux.ARCH_SET_CPUID, 1)
+        linux.call(Call.arch_prctl, linux.ARCH_SET_CPUID, 1)
     except OSError:
         return False
     return True
@@ -57,7 +58,7 @@ def trap_own_instructions() -> None:
     with suppress(OSError):
         linux.avoid_own_vdso()
         trap_rdtsc()
-        linux.call(linux.ARCH_PRCTL, linux.ARCH_SET_CPUID, 0)
+        linux.call(Call.arch_prctl, linux.ARCH_SET_CPUID, 0)
 
 
 def trap_rdtsc() -> None:

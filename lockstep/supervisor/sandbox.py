@@ -31,6 +31,7 @@ from sunder.lockstep.supervisor.linux import (
 from sunder.lockstep.supervisor.procfs import FIXED
 from sunder.lockstep.supervisor.scheduler import Node
 from sunder.lockstep.supervisor.tracee import CONT, EXEC, OPTIONS, SEIZE, Tracer
+from sunder.models.syscalls import Call
 
 DEVICES = ("null", "zero", "full", "random", "urandom")
 LINKS = {"/dev/fd": "/proc/self/fd"} | {
@@ -141,7 +142,7 @@ class Sandbox:
             _become_program(node, command, streams, reader, self.filter)
         linux.enter_namespaces(self._own, NEWPID)
         with needing("trace processes"):
-            linux.call(101, SEIZE, pid, 0, OPTIONS)
+            linux.call(Call.ptrace, SEIZE, pid, 0, OPTIONS)
         os.write(writer, b".")
         for fd in {reader, writer, *streams.values()}:
             os.close(fd)

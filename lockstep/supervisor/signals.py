@@ -31,8 +31,8 @@ from sunder.lockstep.supervisor.scheduler import (
 )
 from sunder.lockstep.supervisor.time import IS_ABSOLUTE, Time, read_span_ns, write_span_ns
 from sunder.lockstep.supervisor.tracee import RESTART, RESTART_UNLESS_HANDLED, RSI, Address
+from sunder.models.syscalls import Call
 
-SIGTIMEDWAIT = 128
 RETRY_NS = 2 * MS
 """The time between two attempts to get a file lock or a semaphore."""
 SIGNAL_INFO_BYTES, USAGE_BYTES = 128, 144
@@ -107,7 +107,7 @@ class SignalFile(Invented):
         if transfer.size < SIGNAL_INFO_BYTES:
             return -errno.EINVAL
         thread.memory.pack("Qqq", SCRATCH, self.mask, 0, 0)
-        number = thread.execute_other(SIGTIMEDWAIT, SCRATCH, SCRATCH + 24, SCRATCH + 8, 8)
+        number = thread.execute_other(Call.rt_sigtimedwait, SCRATCH, SCRATCH + 24, SCRATCH + 8, 8)
         if not _read_pending(linux.Status(thread.tid)) & self.mask:
             self.set_unreadable(descriptor)
         if number < 0:

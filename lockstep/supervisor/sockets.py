@@ -27,6 +27,7 @@ from sunder.lockstep.supervisor.scheduler import (
 from sunder.lockstep.supervisor.tcp import Connections, TcpSocket
 from sunder.lockstep.supervisor.tracee import RDX, RSI, Address
 from sunder.lockstep.supervisor.udp import Datagrams, UdpSocket
+from sunder.models.syscalls import Call
 
 SYN_ATTEMPTS = 7
 """A connection times out after this many attempts. They are 1, 2, 4 and more seconds apart."""
@@ -38,7 +39,6 @@ PLUG = bytes(1 << 16)
 OF_KERNEL = (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO, socket.SO_TYPE, socket.SO_ACCEPTCONN)
 """The options that the Unix socket keeps."""
 NETLINK_ROUTE = 0
-CLOSE, DUP3 = 3, 292
 DOOR = "sockets/door"
 
 
@@ -182,7 +182,7 @@ class Sockets:
         elif (level, name) == (socket.IPPROTO_IP, socket.IP_OPTIONS):
             content = b""
         else:
-            usual = struct.pack("i", own.get_option(level, name)).ljust(8 * (name == socket.SO_LINGER), b"\0")
+            usual = struct.pack("i4x" if name == socket.SO_LINGER else "i", own.get_option(level, name))
             content = own.options.get((level, name), usual)
         thread.memory.write(value, content[:room])
         thread.memory.pack("i", size, len(content[:room]))
@@ -203,8 +203,8 @@ class Sockets:
         client = TcpSocket(thread.node)
         client.options = failed.options
         made = self._descriptors.create(thread, client, old.flags)
-        thread.inject(thread.memory, DUP3, made, number, flags & os.O_CLOEXEC)
-        thread.inject(thread.memory, CLOSE, made)
+        thread.inject(thread.memory, Call.dup3, made, number, flags & os.O_CLOEXEC)
+        thread.inject(thread.memory, Call.close, made)
         for each in (made, number):
             self._descriptors.close(thread, each)
         return self._descriptors.find(thread, number), client

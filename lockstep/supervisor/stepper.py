@@ -19,11 +19,7 @@ from sunder.lockstep.supervisor.clock import NOW, READINGS_LEFT, SPIN, US
 from sunder.lockstep.supervisor.kernel import Kernel
 from sunder.lockstep.supervisor.scheduler import Interrupted, Job, Thread, spread
 from sunder.lockstep.supervisor.syscalls import (
-    EXECVE,
-    EXECVEAT,
-    EXIT,
-    EXIT_GROUP,
-    KILL,
+    OWN_CALLS,
     Table,
 )
 from sunder.lockstep.supervisor.tracee import (
@@ -40,6 +36,7 @@ from sunder.lockstep.supervisor.tracee import (
     VFORK,
     Unmodelled,
 )
+from sunder.models.syscalls import Call
 
 STEP_NS = 2 * US
 """The simulated time that a thread needs from one system call to the next. Quiet calls do not count."""
@@ -50,10 +47,19 @@ BUSY_TURNS = 12
 """A thread that has had this many turns without waiting stalls too, for up to 10 ms. Otherwise, time would hardly pass."""
 QUIET_CALLS_MAX = 100_000
 
-MAY_END = {EXIT, EXIT_GROUP, EXECVE, EXECVEAT}
-ENDS_TURN = {*MAY_END, KILL}
+MAY_END = {Call.exit, Call.exit_group, Call.execve, Call.execveat}
+ENDS_TURN = {*MAY_END, Call.kill}
 """The supervisor reads what a process has printed only between turns. That must happen before the process ends."""
-POLLING = {7, 23, 24, 232, 270, 271, 281, SPIN}
+POLLING = {
+    Call.poll,
+    Call.ppoll,
+    Call.select,
+    Call.pselect6,
+    Call.epoll_wait,
+    Call.epoll_pwait,
+    Call.sched_yield,
+    SPIN,
+}
 """The calls that may be part of a loop that polls."""
 OF_SUPERVISOR = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 """If a model gets one of these errors, the supervisor is at its limit, and not the program."""
@@ -64,7 +70,9 @@ class Stepper:
         self._kernel, self._scheduler = kernel, kernel.scheduler
         self._stall_share, self._preemption_share = start.stall_share, start.preemption_share
         self._table = {
-            number: (name, how) for number, (name, how) in table.items() if not isinstance(how, int)
+            number: (OWN_CALLS.get(number) or Call(number).name, how)
+            for number, how in table.items()
+            if not isinstance(how, int)
         }
         self._random = self._scheduler.get_stream("stalls")
         self.current: Thread | None = None
@@ -212,7 +220,7 @@ class Stepper:
             thread.call = self._scheduler.give_way(thread)
             return "spins"
         if not os.WIFSTOPPED(status):
-            kernel.processes.notice_end(thread, status, is_alone=number == EXIT)
+            kernel.processes.notice_end(thread, status, is_alone=number == Call.exit)
             return "ends"
         if event in (FORK, VFORK, CLONE):
             kernel.processes.notice_child(thread, event)

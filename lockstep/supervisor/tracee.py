@@ -13,6 +13,7 @@ from typing import Any
 
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.linux import ptrace
+from sunder.models.syscalls import Call
 
 CONT, SINGLESTEP, GETREGS, SETREGS, SYSCALL = 7, 9, 12, 13, 24
 GETEVENTMSG, SEIZE, INTERRUPT, GETSIGMASK, SETSIGMASK = 0x4201, 0x4206, 0x4207, 0x420A, 0x420B
@@ -46,7 +47,6 @@ RESTART, RESTART_UNLESS_HANDLED = -512, -514
 """The kernel's results for a call that a signal has interrupted. It repeats the call, or returns EINTR. After a signal
 handler, it repeats only the first kind, and only with SA_RESTART."""
 
-PAUSE, SIGSUSPEND = 34, 130
 
 TICK_S = 0.02
 ASLEEP_TICKS_MAX = 500
@@ -127,7 +127,9 @@ class Tracer:
         if self._asleep > ASLEEP_TICKS_MAX:
             if state == "Z":
                 raise Unmodelled("was killed from outside, perhaps for lack of memory")
-            raise Unmodelled(f"waits inside system call {linux.read_proc(tid, 'syscall').split()[0]}")
+            number = linux.read_proc(tid, "syscall").split()[0]
+            name = next((each.name for each in Call if str(each.value) == number), number)
+            raise Unmodelled(f"waits inside system call {name}")
         if used_ns > COMPUTE_NS_MAX:
             raise Unmodelled(
                 f"computes for {COMPUTE_NS_MAX / 1e9:g} s without a system call, perhaps to wait for another thread"
@@ -233,7 +235,7 @@ class Tracee:
             self.save_registers()
         return registers[RAX]
 
-    def execute_other(self, number: int, *arguments: int, may_block: bool = False) -> int:
+    def execute_other(self, number: Call, *arguments: int, may_block: bool = False) -> int:
         """Does the same as `execute`, with another system call in place of the current one."""
         return self.execute(
             {NUMBER: number, **dict(zip(ARGUMENTS, arguments, strict=False))}, may_block=may_block
@@ -247,10 +249,10 @@ class Tracee:
     def interrupt(self, result: int, mask: Address) -> None:
         """Ends the current call as a signal does. `mask` has the signals that the call blocks, if it changes them."""
         if self.is_before_call:  # the real call would compare a simulated deadline with the real clock
-            self.execute_other(SIGSUSPEND if mask else PAUSE, mask, 8, may_block=True)
+            self.execute_other(Call.rt_sigsuspend if mask else Call.pause, mask, 8, may_block=True)
         self.answer(result)
 
-    def inject(self, memory: Memory, number: int, *arguments: int) -> int:
+    def inject(self, memory: Memory, number: Call, *arguments: int) -> int:
         """Makes a system call that the program has not asked for. The thread must have just returned from a call."""
         registers, saved = self.registers, self.registers[:]
         mask, everything = ctypes.c_long(), ctypes.c_long(-1)

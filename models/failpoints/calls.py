@@ -7,35 +7,35 @@ import struct
 from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 
+from sunder.models.syscalls import Call
+
 BEFORE, AFTER, LOG = "before ", "after ", "log "
 """The first words of the failpoints at system calls. The name of a function has no space."""
 
-WRITE, WRITEV = 1, 20
-ON_DESCRIPTOR = {
-    **dict.fromkeys((WRITE, 18, WRITEV, 296, 328), "write"),
-    **dict.fromkeys((74, 75, 277), "sync"),
-    77: "truncate",
-    285: "allocate",
+ON_DESCRIPTOR: dict[int, str] = {
+    **dict.fromkeys((Call.write, Call.pwrite64, Call.writev, Call.pwritev, Call.pwritev2), "write"),
+    **dict.fromkeys((Call.fsync, Call.fdatasync, Call.sync_file_range), "sync"),
+    Call.ftruncate: "truncate",
+    Call.fallocate: "allocate",
 }
-"""The calls of x86-64 whose first argument is an open file, by their numbers."""
+"""The calls whose first argument is an open file."""
 
-ON_PATH = {
-    76: ("truncate", 0),
-    82: ("rename", 0),
-    83: ("mkdir", 0),
-    84: ("delete", 0),
-    86: ("link", 0),
-    87: ("delete", 0),
-    257: ("create", 1),
-    258: ("mkdir", 1),
-    263: ("delete", 1),
-    264: ("rename", 1),
-    265: ("link", 1),
-    316: ("rename", 1),
+ON_PATH: dict[int, tuple[str, int]] = {
+    Call.truncate: ("truncate", 0),
+    Call.rename: ("rename", 0),
+    Call.mkdir: ("mkdir", 0),
+    Call.rmdir: ("delete", 0),
+    Call.link: ("link", 0),
+    Call.unlink: ("delete", 0),
+    Call.openat: ("create", 1),
+    Call.mkdirat: ("mkdir", 1),
+    Call.unlinkat: ("delete", 1),
+    Call.renameat: ("rename", 1),
+    Call.linkat: ("link", 1),
+    Call.renameat2: ("rename", 1),
 }
 """The calls that take a path, each with the position of this argument."""
 
-OPENAT = 257
 WORDS_MAX = 8
 
 _NO_FILE = re.compile(r"/(proc|sys|dev)/")
@@ -61,7 +61,7 @@ def name_call(
     """Returns the failpoints before and after a call. Each may be empty. `read(address, size)` reads the caller's memory."""
     if number in ON_PATH:
         verb, position = ON_PATH[number]
-        if number == OPENAT and not arguments[2] & os.O_CREAT:
+        if number == Call.openat and not arguments[2] & os.O_CREAT:
             return "", ""
         path = read(arguments[position], 512).partition(b"\0")[0].decode(errors="replace")
     else:
@@ -83,8 +83,8 @@ def name_call(
 
 
 def _read_written(number: int, arguments: Sequence[int], read: Callable[[int, int], bytes]) -> str:
-    parts = [(arguments[1], arguments[2])] if number == WRITE else []
-    if number == WRITEV:
+    parts = [(arguments[1], arguments[2])] if number == Call.write else []
+    if number == Call.writev:
         vector = read(arguments[1], 16 * min(arguments[2], 4))
         parts = [*struct.iter_unpack("<QQ", vector[: len(vector) // 16 * 16])]
     return b"".join(read(address, min(size, 1024)) for address, size in parts).decode(errors="replace")

@@ -145,7 +145,7 @@ def test_a_thread_that_waits_in_a_loop_lets_others_run(tmp_path: Path) -> None:
     ("code", "cause"),
     [
         ("import ctypes; ctypes.CDLL(None).syscall(321, 0, 0, 0)", "makes system call 321"),
-        ("import os; os.mkfifo('/tmp/pipe'); open('/tmp/pipe')", "waits inside system call 257"),
+        ("import os; os.mkfifo('/tmp/pipe'); open('/tmp/pipe')", "waits inside system call openat"),
     ],
 )
 def test_what_has_no_model_ends_the_run(code: str, cause: str) -> None:

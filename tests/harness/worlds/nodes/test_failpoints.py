@@ -31,8 +31,9 @@ from sunder.harness.worlds.containers.reap import remove
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.history.journal import read_text
 from sunder.models.draws import Draws
-from sunder.models.failpoints.calls import WRITE, name_call, name_line
+from sunder.models.failpoints.calls import name_call, name_line
 from sunder.models.failpoints.functions import read_functions
+from sunder.models.syscalls import Call
 from sunder.nemeses.failpoint import Catalog
 from sunder.nemeses.fault import HoldAtFailpoint, KillAtFailpoint, PowerLossAtFailpoint, Restart
 
@@ -272,7 +273,7 @@ def test_a_write_is_a_file_operation_in_the_data_directory_and_a_log_line_elsewh
         with path.open("w") as file:
             arguments = (file.fileno(), 0, 30)
             return name_call(
-                os.getpid(), WRITE, arguments, lambda *_: b"12:00:01 n2 is now leader", str(directory)
+                os.getpid(), Call.write, arguments, lambda *_: b"12:00:01 n2 is now leader", str(directory)
             )
 
     assert name(tmp_path / "000017.log", tmp_path) == ("before write #.log", "after write #.log")
