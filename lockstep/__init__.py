@@ -10,13 +10,25 @@ The real kernel still does most of the work: memory, files, pipes, signals, proc
 only one thread runs and no call blocks. The supervisor models the rest: waiting, time, random numbers, the network,
 and whatever would show the host. One table says how each system call is treated (supervisor/syscalls.py).
 
-sunder itself runs inside too, as the controller, with the user's hooks and drivers. It records the history, and asks
-the supervisor for faults. The history is judged outside.
+How to use it
+
+`supervise` runs one command, the controller, on a machine that `Start` describes:
+
+    mounts, links = mount_machine()
+    machine = Machine(name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links)
+    end = supervise(Start(seed=1, machine=machine, command=Command(words=("./raft.test",))), empty_folder, print)
+
+The controller may be any program. One in Python can also add nodes and inject faults, as sunder does:
+
+    supervisor = connect()
+    supervisor.add_node(Machine(name="n1", address="10.0.0.1", mounts=(*mounts,), links=links))
+    job, _ = supervisor.start("n1", Command(words=("etcd",)), is_program=True)
+    supervisor.partition([(CONTROLLER, "n1")])
 
     protocol     what a run starts with, and what it leaves
-    launch       starts the supervisor, and waits for its end
-    requests     how the controller asks the supervisor
-    supervisor/  the simulated kernel
+    requests     what the controller can ask
+    launch, wire, host     implement `supervise`, `connect` and `mount_machine`
+    supervisor/  the simulated kernel; no other package imports it
 
 Weak spots
 
@@ -25,9 +37,51 @@ Weak spots
 * A race between two plain instructions is found only within some thousand instructions after a system call.
 * A seed belongs to one version of all files that the run reads. The run folder has their hashes.
 * A driver may act differently if it orders objects by address. Objects in Python get numbers instead, but only if
-  their class was imported with the plugin, and not under faults on clients.
+  their class was imported with the user's plugin, and not under faults on clients.
 * Without a trap for `cpuid`, programs see the real processor. `rdrand` is then patched in memory, but not in
   generated code.
 * `cpuid` and `rdtsc` trap as SIGSEGV. In a thread that blocks this signal, the kernel then removes its handler.
 * An unreadable sector does not affect a mapped file, and no permissions are checked.
 """
+
+from sunder.lockstep.host import mount_machine
+from sunder.lockstep.launch import KERNEL_MIN, SupervisorDied, find_wrong_system, supervise
+from sunder.lockstep.protocol import (
+    BEGIN_NS,
+    CONTROLLER,
+    CONTROLLER_ADDRESS,
+    EPOCH_NS,
+    TRACE,
+    TRUE_OFFSET_NS,
+    Command,
+    Dump,
+    End,
+    Machine,
+    Mount,
+    Start,
+)
+from sunder.lockstep.requests import Pieces, Supervisor
+from sunder.lockstep.wire import connect
+
+__all__ = [
+    "BEGIN_NS",
+    "CONTROLLER",
+    "CONTROLLER_ADDRESS",
+    "EPOCH_NS",
+    "KERNEL_MIN",
+    "TRACE",
+    "TRUE_OFFSET_NS",
+    "Command",
+    "Dump",
+    "End",
+    "Machine",
+    "Mount",
+    "Pieces",
+    "Start",
+    "Supervisor",
+    "SupervisorDied",
+    "connect",
+    "find_wrong_system",
+    "mount_machine",
+    "supervise",
+]

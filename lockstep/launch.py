@@ -31,7 +31,11 @@ def find_wrong_system() -> str:
 
 
 def supervise(start: Start, folder: Path, hear: Callable[[bytes], object]) -> End:
-    """Runs a command in lockstep. `folder` must be empty, and gets the trace. `hear` gets the lines that it tells."""
+    """Runs the controller until it exits. Raises SupervisorDied. Check `find_wrong_system` first.
+
+    `folder` must be empty, and gets the file TRACE. `hear` gets each line of `Supervisor.tell`. What the controller
+    prints goes to the standard error of this process.
+    """
     (folder / protocol.START).write_bytes(msgspec.msgpack.encode(start))
     command = [sys.executable, "-P", "-X", "faulthandler", "-m", SUPERVISOR, str(folder)]
     paths = os.pathsep.join(each for each in map(os.path.abspath, sys.path) if os.path.exists(each))

@@ -1,13 +1,19 @@
-"""What sunder, the supervisor and the controller tell each other. They share one folder, with the files named here."""
+"""What a run starts with, and what it leaves. The supervisor and its caller exchange both as files in one folder."""
 
 import msgspec
 
 REQUEST = 1000
-"""The system call with which the controller asks the supervisor (supervisor/control.py)."""
+"""The system call with which the controller asks the supervisor (wire.py)."""
 
 CONTROLLER, CONTROLLER_ADDRESS = "sunder-controller", "10.0.0.254"
-CLIENTS, CLIENTS_ADDRESS = "sunder-clients", "10.0.0.253"
-"""The machine for a client program in an image."""
+"""The machine with this name is the controller's."""
+
+BEGIN_NS = 2_000 * 10**9
+"""The monotonic clock after the request `begin`."""
+EPOCH_NS = 1_800_000_000 * 10**9
+"""The wall clock at BEGIN_NS: 15 January 2027."""
+TRUE_OFFSET_NS = EPOCH_NS - BEGIN_NS
+"""How far a true wall clock is ahead of the monotonic one."""
 
 START, END, TRACE = "start", "end", "lockstep-trace.gz"
 """The supervisor reads the first file, and writes the others."""
@@ -26,6 +32,8 @@ class Mount(msgspec.Struct, frozen=True):
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):
+    """A node: its own files, processes, clock and IPv4 address."""
+
     name: str
     address: str
     hostname: str = ""
@@ -44,6 +52,8 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True):
+    """A program with its arguments. It gets no other variables than these."""
+
     words: tuple[str, ...]
     environment: dict[str, str] = {}
     folder: str = "/"
@@ -60,6 +70,8 @@ class Dump(msgspec.Struct, frozen=True):
 
 
 class Start(msgspec.Struct, frozen=True, kw_only=True):
+    """Describes a run. With the same files, the same description gives the same run."""
+
     seed: int
     stall_share: float = 0
     """In this share of its turns, a thread of a node first stalls for 0.2 to 50 ms, as on a busy machine."""
@@ -72,6 +84,8 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class End(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of a run. With a `refusal` or an `obstacle`, the other fields say nothing."""
+
     status: int = 0
     """The exit status of the controller."""
     trace: str = ""
@@ -85,30 +99,3 @@ class End(msgspec.Struct, frozen=True, kw_only=True):
     """What a node has done that lockstep cannot model, as a sentence without its period."""
     obstacle: str = ""
     """What this machine does not allow."""
-
-
-class Blueprint(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node is made of, before the database adds its own files and its command."""
-
-    mounts: tuple[Mount, ...]
-    links: dict[str, str] = {}
-    files: dict[str, bytes] = {}
-    command: Command
-    """The image's own command, with its environment. Without an image, it has no words."""
-    entrypoint: tuple[str, ...] | None = None
-    """The words that come before a command. None without an image."""
-    software: dict[str, str] = {}
-    # The rest comes from a compose file.
-    address: str = ""
-    hostname: str = ""
-    aliases: tuple[str, ...] = ()
-    conditions: dict[str, str] = {}
-    """The services that must start first, each with its condition in `depends_on`."""
-    health_check: tuple[str, ...] = ()
-    temporary: tuple[str, ...] = ()
-    """The folders in memory, which are empty at each start."""
-    volumes: tuple[str, ...] = ()
-    """The paths that keep their content, even if they are inside such a folder."""
-    stop_signal: str = "TERM"
-    restart: str = "no"
-    """When the program starts again after it has exited by itself, such as `always` or `on-failure:3`."""

@@ -1,26 +1,264 @@
-"""Sends requests to the supervisor (supervisor/control.py)."""
+"""What the controller can ask the supervisor. `connect` returns an object with these methods."""
 
-import ctypes
-from typing import Any
+from __future__ import annotations
 
-import msgspec
+from collections.abc import Sequence
+from signal import Signals
+from typing import Any, Literal, NamedTuple, Protocol
 
-from sunder.lockstep.protocol import REQUEST
+from sunder.lockstep.protocol import Command, Machine
+from sunder.models.links import Quality, Train
+from sunder.models.wallclock import Deviation
+from sunder.nemeses.base import Link
+from sunder.nemeses.network import Impair
 
-ANSWER_BYTES = 4096
+State = Literal["running", "paused", "dead"]
 
-_LIBC = ctypes.CDLL(None)
+Pieces = list[tuple[int, bytes]]
+"""What was written, each piece with its time."""
 
 
-def ask(name: str, *arguments: object) -> Any:
-    """Calls a method of `Control`, and returns its result as plain data. Raises its OSError."""
-    request, answer = msgspec.msgpack.encode((name, arguments)), ctypes.create_string_buffer(ANSWER_BYTES)
-    size = _LIBC.syscall(REQUEST, request, ctypes.c_long(len(request)), answer, ctypes.c_long(ANSWER_BYTES))
-    assert size > 0, "this process does not run in lockstep"
-    if size > ANSWER_BYTES:
-        answer = ctypes.create_string_buffer(size)
-        _LIBC.syscall(REQUEST, None, ctypes.c_long(0), answer, ctypes.c_long(size))
-    error, result = msgspec.msgpack.decode(answer.raw[:size])
-    if error:
-        raise OSError(error, result)
-    return result
+class Supervisor(Protocol):
+    """The requests. Each takes effect at once, and only `wait` waits.
+
+    `node` is the name of a machine, and a path or a `pid` is what that machine sees. Times are nanoseconds of the
+    monotonic clock. A job is a started command with all its descendants. A node's program is its server, together with
+    the processes that ended jobs have left behind.
+
+    A request raises the OSError of a failed file operation. An unknown node or job is a bug, and ends the run.
+    """
+
+    # The run
+
+    def begin(self, seed: int) -> None:
+        """Sets the clock to BEGIN_NS, and starts the trace and the random numbers anew. Call it at most once.
+
+        What follows is then independent of what the controller has done to load its code.
+        """
+        ...
+
+    def reseed(self, seed: int) -> None:
+        """Takes all further turns and delays from another seed."""
+        ...
+
+    def tell(self, line: bytes) -> None:
+        """Passes a line to the function `hear` of `supervise`."""
+        ...
+
+    # Nodes and their files
+
+    def add_node(self, machine: Machine) -> None:
+        """Builds a machine, on which nothing runs yet."""
+        ...
+
+    def write_file(self, node: str, path: str, content: bytes, *, is_input: bool = False) -> None:
+        """Replaces a file with an executable one, and makes its folders. With `is_input`, `End.inputs` lists it."""
+        ...
+
+    def read_file(self, node: str, path: str, offset: int = 0) -> bytes: ...
+
+    def list_files(self, node: str, folder: str) -> list[str]:
+        """Returns the paths of the regular files below a folder, or none if it does not exist."""
+        ...
+
+    def resolve(self, node: str, path: str) -> str:
+        """Returns an absolute path without links. Its last parts need not exist."""
+        ...
+
+    def empty_folder(self, node: str, path: str, *, kept: Sequence[str]) -> None:
+        """Deletes all that a folder has, except the `kept` paths. They must include all mounts, and have no links."""
+        ...
+
+    def empty_data(self, node: str) -> None:
+        """Empties the data directory for good."""
+        ...
+
+    # Jobs
+
+    def start(
+        self,
+        node: str,
+        command: Command,
+        *,
+        is_program: bool = False,
+        ends_with_first: bool = False,
+        pipes: tuple[int, int] | None = None,
+    ) -> Started:
+        """Starts a job. With `ends_with_first`, all its processes end when the first one does, as in a container.
+
+        `pipes` are descriptors of the controller, which become the job's standard input and output.
+        """
+        ...
+
+    def wait(self, job: int) -> Exit:
+        """Blocks the calling thread until the first process of a job has ended."""
+        ...
+
+    def read_status(self, job: int) -> int | None:
+        """Returns `Exit.status`, or None while the first process runs."""
+        ...
+
+    def read_job_state(self, job: int) -> State: ...
+
+    def signal_job(self, job: int, number: Signals) -> None:
+        """Sends a signal to all processes of a job."""
+        ...
+
+    def kill_commands(self, node: str) -> None:
+        """Kills all jobs of a node that were started without `is_program`."""
+        ...
+
+    # The program of a node
+
+    def read_state(self, node: str) -> State: ...
+
+    def signal_program(self, node: str, number: Signals, *, stopping: int | None = None) -> None:
+        """Sends a signal to all processes of the program.
+
+        To stop a job as a service manager does, pass it as `stopping`. While its first process lives, only that one
+        gets the signal. Without `ends_with_first`, so do its process group and the processes that have opened a port.
+        """
+        ...
+
+    def read_end_ns(self, node: str) -> int:
+        """Returns when a process of the program has last ended."""
+        ...
+
+    def take_child_exits(self, node: str) -> list[ChildExit]:
+        """Returns the processes of the program that have ended since the last call, except the first ones of jobs."""
+        ...
+
+    def list_processes(self, node: str) -> list[ProcessInfo]:
+        """Returns the processes of the program, oldest first."""
+        ...
+
+    def has_process(self, node: str, pid: int) -> bool: ...
+
+    def find_stream(self, node: str, pid: int, descriptor: int) -> str:
+        """Returns where a descriptor leads, such as `/dev/null` or `pipe:`. Returns "" if it is not open."""
+        ...
+
+    # Output
+
+    def read_log(self, node: str) -> Pieces:
+        """Returns all that the program has printed."""
+        ...
+
+    def take_logs(self, node: str) -> bytes:
+        """Returns what the program has printed, or written to log files, since the last call."""
+        ...
+
+    def take_assertions(self, node: str) -> list[tuple[str, bytes]]:
+        """Returns the writes of the Antithesis SDK since the last call, each with its file."""
+        ...
+
+    def list_written(self, node: str, *, with_logs: bool = False) -> list[FileInfo]:
+        """Returns the files to which the node has written."""
+        ...
+
+    def write_control(self, node: str, pid: int, kind: str, place: str, line: str) -> str:
+        """Records a line as if a process had written it. Returns the path under which the requests above report it.
+
+        `kind` is `stream` if `place` is the number of a descriptor, and `log` or `assertions` if it is a path.
+        """
+        ...
+
+    # The network
+
+    def list_ports(self, node: str) -> list[int]:
+        """Returns the TCP ports on which the node listens for other machines."""
+        ...
+
+    def find_server(self, node: str, port: int) -> ServerInfo | None:
+        """Returns the oldest process that listens on a port."""
+        ...
+
+    def list_callers(self, node: str) -> tuple[int, list[tuple[str, int, int]]]:
+        """Returns how many connections the node has accepted, and the address, port and segments of each open one."""
+        ...
+
+    def set_address(self, node: str, address: str) -> list[str]:
+        """Gives a node a new IPv4 address. Returns the names of all machines, whose files may still have the old one."""
+        ...
+
+    def partition(self, links: Sequence[Link], *, rejects: bool = False) -> int:
+        """Cuts these links, and heals all others. Returns how many packets the previous partition has stopped."""
+        ...
+
+    def block(self, links: Sequence[Link]) -> None:
+        """Drops all packets on these links until the next call, whatever `partition` does."""
+        ...
+
+    def impair(self, fault: Impair | None) -> dict[str, int]:
+        """Replaces the impairment. Returns how many packets the previous one has affected, by kind."""
+        ...
+
+    def measure_links(self, nodes: Sequence[str], train: Train) -> dict[Link, Quality]:
+        """Calculates how test packets would arrive between these nodes. Sends nothing."""
+        ...
+
+    def reset_connections(self, links: Sequence[Link]) -> int:
+        """Breaks the connections on these links, in both directions. Returns their number."""
+        ...
+
+    # Clocks, disks and failpoints
+
+    def set_clock(self, node: str, deviation: Deviation) -> None: ...
+
+    def read_clock(self, node: str) -> Deviation: ...
+
+    def ask_disk(self, node: str, request: dict[str, Any]) -> dict[str, Any]:
+        """Passes a message to a disk with `has_disk_faults`. Real nodes get the same JSON (models/disk/control.py)."""
+        ...
+
+    def ask_failpoints(self, node: str, request: dict[str, Any]) -> dict[str, Any]:
+        """Passes a message to the failpoints of a node. Real nodes get the same JSON."""
+        ...
+
+
+class Started(NamedTuple):
+    job: int
+    pid: int
+    """The job's first process, or -1 if it could not start."""
+
+
+class Exit(NamedTuple):
+    status: int
+    """As a shell reports it: 128 and the number of the signal, if one has ended the process."""
+    output: bytes
+
+
+class ChildExit(NamedTuple):
+    name: str
+    status: int
+    age_ns: int
+    is_fork: bool
+    """Whether it has run no program of its own."""
+    parent: int
+
+
+class ProcessInfo(NamedTuple):
+    pid: int
+    names: tuple[str, ...]
+    """The names of the process and of its executable file, which differ for a script."""
+    has_socket: bool
+    folder: str
+    variables: list[str]
+    """Its environment, as `NAME=value`."""
+
+
+class ServerInfo(NamedTuple):
+    pid: int
+    opener: int
+    """The process that has opened the port."""
+    parent_names: tuple[str, ...]
+
+
+class FileInfo(NamedTuple):
+    path: str
+    written_ns: int
+    """The time of the last write."""
+    is_log: bool
+    is_stderr: bool
+    pieces: Pieces
+    """Empty unless the file is a log, and the request has `with_logs`."""

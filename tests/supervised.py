@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from commands import ROOT
 
+from sunder import lockstep
 from sunder.harness.common import scratch
 from sunder.harness.worlds.lockstep import roots
-from sunder.lockstep import launch
-from sunder.lockstep.protocol import (
+from sunder.lockstep import (
     CONTROLLER,
     CONTROLLER_ADDRESS,
     Command,
@@ -25,7 +25,7 @@ from sunder.lockstep.protocol import (
 
 def supervise(*words: str | Path, seed: int = 1, **variables: str) -> End:
     """What the program prints goes to the standard error of this process."""
-    mounts, links = roots.mount_machine([ROOT, *map(Path, (sys.prefix, sys.base_prefix, *sys.path))])
+    mounts, links = lockstep.mount_machine([ROOT, *map(Path, (sys.prefix, sys.base_prefix, *sys.path))])
     mounts += [Mount(str(each.parent), (str(each.parent),)) for each in words[:1] if isinstance(each, Path)]
     mounts += [Mount(cache, (cache,))] if (cache := sys.pycache_prefix) and os.path.isdir(cache) else []
     environment = {
@@ -46,7 +46,7 @@ def supervise(*words: str | Path, seed: int = 1, **variables: str) -> End:
         command=Command(words=(*map(str, words),), environment=environment, folder=str(ROOT)),
     )
     with scratch.folder("lockstep") as folder:
-        end = launch.supervise(start, folder, print)
+        end = lockstep.supervise(start, folder, print)
     if end.obstacle:
         pytest.fail(f"lockstep cannot {end.obstacle} here: run `sunder doctor --world lockstep`")
     return end

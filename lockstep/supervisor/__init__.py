@@ -11,8 +11,8 @@ Its files, in the order in which to read them:
       links, addresses, tcp, udp, interfaces, sockets
       files, contents, metadata, disk
       procfs, system
-    stepper, preemption, failpoints      run one thread until its next stop
-    output, trace                        what nodes print, and what makes two runs equal
+    stepper, preemption, failpoints     run one thread until its next stop
+    output, trace, hashes                what nodes print, and what makes two runs equal
     cores                                core dumps
-    sandbox, control, __main__           build the nodes, and answer the controller
+    sandbox, control, __main__           build the nodes, and answer the controller's requests
 """

@@ -18,9 +18,8 @@ from pathlib import Path
 import msgspec
 
 from sunder.lockstep import protocol
-from sunder.lockstep.protocol import CONTROLLER, End, Start
-from sunder.lockstep.supervisor import cores, linux, processor, sandbox
-from sunder.lockstep.supervisor.clock import BEGIN_NS, TRUE_OFFSET_NS
+from sunder.lockstep.protocol import BEGIN_NS, CONTROLLER, TRUE_OFFSET_NS, End, Start
+from sunder.lockstep.supervisor import cores, hashes, linux, processor, sandbox
 from sunder.lockstep.supervisor.control import Control
 from sunder.lockstep.supervisor.kernel import Kernel
 from sunder.lockstep.supervisor.scheduler import Scheduler, Thread
@@ -63,12 +62,12 @@ def supervise(start: Start, folder: Path) -> End:
         trace.close()
         return End(refusal=_explain(stepper.current, cause, kernel.scheduler.now_ns))
     kernel.scheduler.notice_events()
-    control.trace_data()
+    hashes.trace_data(kernel, machines)
     return End(
         status=controller.status or 0,
         trace=trace.close(),
         capture=kernel.scheduler.capture.encode(),
-        inputs=control.hash_inputs(),
+        inputs=control.given + hashes.hash_inputs(kernel),
         hides_processor=kernel.processes.hides_processor,
     )
 

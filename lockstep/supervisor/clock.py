@@ -7,6 +7,7 @@ Each reading adds 200 ns, so a loop that waits for a time ends. After READINGS_M
 import mmap
 import struct
 
+from sunder.lockstep.protocol import TRUE_OFFSET_NS
 from sunder.models.wallclock import TRUE
 
 US, MS, SECOND = 1_000, 1_000_000, 1_000_000_000
@@ -14,11 +15,6 @@ NEVER = 1 << 62
 
 BOOT_NS = 1_000 * SECOND
 """The monotonic clock when the controller starts."""
-BEGIN_NS = 2_000 * SECOND
-"""The monotonic clock when the first node starts."""
-EPOCH_NS = 1_800_000_000 * SECOND
-"""The wall clock at BEGIN_NS: 15 January 2027."""
-TRUE_OFFSET_NS = EPOCH_NS - BEGIN_NS
 
 WALL_CLOCKS = (0, 5, 11)
 """CLOCK_REALTIME, CLOCK_REALTIME_COARSE and CLOCK_TAI. All other clocks show the monotonic time."""

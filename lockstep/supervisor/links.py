@@ -20,14 +20,15 @@ class Links:
         self.cut: frozenset[Link] = frozenset()
         self.rejects = False
         """Whether a cut link answers with an error, instead of dropping packets silently."""
-        self.cut_for_clients: frozenset[Link] = frozenset()
+        self.blocked: frozenset[Link] = frozenset()
+        """Further links that carry nothing. They are no part of a partition."""
         self.stopped = 0
         """The number of packets that the current partition has stopped."""
         self._impairments: dict[Link, Impairment] = {}
 
     def carries(self, source: Node, target: Node) -> bool:
         link = source.name, target.name
-        return link not in self.cut and link not in self.cut_for_clients
+        return link not in self.cut and link not in self.blocked
 
     def is_rejecting(self, source: Node, target: Node) -> bool:
         return self.rejects and (source.name, target.name) in self.cut

@@ -11,7 +11,8 @@ import stat
 import struct
 from dataclasses import dataclass
 
-from sunder.lockstep.supervisor.clock import EPOCH_NS, SECOND
+from sunder.lockstep.protocol import EPOCH_NS
+from sunder.lockstep.supervisor.clock import SECOND
 from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread
 from sunder.lockstep.supervisor.time import REALTIME
 from sunder.lockstep.supervisor.tracee import Address

@@ -11,12 +11,10 @@ from fnmatch import fnmatchcase
 
 from sunder.history.capture import WRITE_BYTES_MAX, Event
 from sunder.lockstep.protocol import Machine
+from sunder.lockstep.requests import Pieces
 from sunder.lockstep.supervisor.descriptors import Descriptor
 from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread
 from sunder.models.logs import BYTES_MAX, HEAD_BYTES, is_log
-
-Pieces = list[tuple[int, bytes]]
-"""What was written, each piece with its time."""
 
 
 @dataclass(eq=False)

@@ -8,6 +8,7 @@ import struct
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
+from sunder.lockstep.requests import ChildExit
 from sunder.lockstep.supervisor import clock, entropy, linux, processor
 from sunder.lockstep.supervisor.descriptors import Descriptors, draw_bytes, forget_all
 from sunder.lockstep.supervisor.files import Files
@@ -57,7 +58,7 @@ class Processes:
         self.on_end: list[Callable[[Process], None]] = []
         self.on_parent_end: list[Callable[[Node], None]] = []
         """Functions that are called when a thread ends that has started a process, which may get a signal then."""
-        self.ends: dict[Node, list[tuple[str, int, int, bool, int]]] = {}
+        self.ends: dict[Node, list[ChildExit]] = {}
         """The children of programs that have ended: the name, the status, the age, `is_fork` and the parent."""
 
     # Beginnings
@@ -216,7 +217,8 @@ class Processes:
         if job.first is process:
             self.end_job(job, code)
         elif job.is_program or job.status is not None:
-            end = process.name, code, job.ended_ns - process.started_ns, process.is_fork, process.parent_id
+            age_ns = job.ended_ns - process.started_ns
+            end = ChildExit(process.name, code, age_ns, process.is_fork, process.parent_id)
             self.ends.setdefault(process.node, []).append(end)
         for notice in self.on_end:
             notice(process)

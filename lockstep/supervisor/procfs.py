@@ -8,9 +8,10 @@ import socket
 import uuid
 from itertools import count
 
+from sunder.lockstep.protocol import BEGIN_NS, EPOCH_NS
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.addresses import Ports
-from sunder.lockstep.supervisor.clock import BEGIN_NS, EPOCH_NS, MS, SECOND
+from sunder.lockstep.supervisor.clock import MS, SECOND
 from sunder.lockstep.supervisor.descriptors import draw_bytes
 from sunder.lockstep.supervisor.processor import CORES
 from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread

@@ -32,7 +32,7 @@ from sunder.harness.config.variation import list_families
 from sunder.harness.reproduce.determinism import digest
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import run_in_folder
-from sunder.lockstep.protocol import TRACE
+from sunder.lockstep import TRACE
 
 
 class Repeats(NamedTuple):

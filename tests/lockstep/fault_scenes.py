@@ -43,25 +43,25 @@ def connect(**options):
 
 
 def heal_after(ask, seconds):
-    threading.Timer(seconds, ask, ("partition", [], False)).start()
+    threading.Timer(seconds, ask, ["partition"], {"links": []}).start()
 
 
 @scene
 def connecting_times_out(ask):
-    ask("partition", [["b", "a"]], False)
+    ask("partition", links=[["b", "a"]])
     return time_call(socket.socket().connect, ECHO)
 
 
 @scene
 def connecting_is_refused(ask):
-    ask("partition", BOTH_WAYS, True)
+    ask("partition", links=BOTH_WAYS, rejects=True)
     return time_call(socket.socket().connect, ECHO)
 
 
 @scene
 def bytes_wait_for_the_retransmission_after_the_heal(ask):
     client = connect()
-    ask("partition", BOTH_WAYS, False)
+    ask("partition", links=BOTH_WAYS)
     heal_after(ask, 4)
     client.send(b"x")
     return time_call(client.recv, 1)
@@ -70,7 +70,7 @@ def bytes_wait_for_the_retransmission_after_the_heal(ask):
 @scene
 def sending_times_out(ask):
     client = connect(TCP_USER_TIMEOUT=5000)
-    ask("partition", BOTH_WAYS, False)
+    ask("partition", links=BOTH_WAYS)
     client.send(b"x")
     return time_call(client.recv, 1)
 
@@ -78,7 +78,7 @@ def sending_times_out(ask):
 @scene
 def sending_is_reset(ask):
     client = connect()
-    ask("partition", BOTH_WAYS, True)
+    ask("partition", links=BOTH_WAYS, rejects=True)
     client.send(b"x")
     return time_call(client.recv, 1)
 
@@ -86,21 +86,21 @@ def sending_is_reset(ask):
 @scene
 def keepalive_times_out(ask):
     client = connect(TCP_KEEPIDLE=10, TCP_KEEPINTVL=2, TCP_KEEPCNT=3)
-    ask("partition", BOTH_WAYS, False)
+    ask("partition", links=BOTH_WAYS)
     return time_call(client.recv, 1)
 
 
 @scene
 def keepalive_finds_a_half_open_connection(ask):
     client = connect(TCP_KEEPIDLE=10)
-    ask("partition", [["b", "a"]], True)
+    ask("partition", links=[["b", "a"]], rejects=True)
     client.send(b"x")  # the answer is rejected, so only the other end is reset
     heal_after(ask, 1)
     return time_call(client.recv, 1)
 
 
 def ask_disk(ask, do, **details):
-    return ask("ask_disk", "a", {"do": do, "seed": [1], **details})
+    return ask("ask_disk", node="a", request={"do": do, "seed": [1], **details})
 
 
 @scene
@@ -147,30 +147,31 @@ class Echo(socketserver.BaseRequestHandler):
 
 
 def play():
-    def ask(*request):
+    def ask(name, **arguments):
         with socket.create_connection(CONTROL) as controller:
-            controller.sendall(json.dumps(request).encode() + b"\n")
+            controller.sendall(json.dumps([name, arguments]).encode() + b"\n")
             return json.loads(controller.makefile().readline())
 
     time.sleep(1)
     for name, function in SCENES.items():
         print(json.dumps([name, function(ask)]))
-        ask("partition", [], False)
+        ask("partition", links=[])
 
 
 def control():
-    from sunder.harness.worlds.lockstep.roots import mount_machine
-    from sunder.lockstep.protocol import Command, Machine
-    from sunder.lockstep.requests import ask
+    from sunder.lockstep import Command, Machine, connect, mount_machine
+
+    supervisor = connect()
 
     class Relay(socketserver.StreamRequestHandler):
         def handle(self):
-            self.wfile.write(json.dumps(ask(*json.loads(self.rfile.readline()))).encode() + b"\n")
+            name, arguments = json.loads(self.rfile.readline())
+            self.wfile.write(json.dumps(getattr(supervisor, name)(**arguments)).encode() + b"\n")
 
     threading.Thread(
         target=socketserver.TCPServer(CONTROL, Relay).serve_forever, args=(999,), daemon=True
     ).start()
-    mounts, links = mount_machine(())
+    mounts, links = mount_machine()
     for number, name in ((2, "b"), (1, "a")):
         files = {"/scenes.py": open(__file__, "rb").read()}  # noqa: SIM115
         parts = {
@@ -180,15 +181,11 @@ def control():
             "data": "/data",
             "has_disk_faults": True,
         }
-        ask("add_node", Machine(name=name, address=f"10.0.0.{number}", **parts))
-        job, _ = ask(
-            "start",
-            name,
-            Command(words=(os.path.realpath(sys.executable), "-S", "/scenes.py", name)),
-            False,
-            False,
+        supervisor.add_node(Machine(name=name, address=f"10.0.0.{number}", **parts))
+        job, _ = supervisor.start(
+            name, Command(words=(os.path.realpath(sys.executable), "-S", "/scenes.py", name))
         )
-    print(ask("wait", job)[1].decode(), end="")
+    print(supervisor.wait(job).output.decode(), end="")
 
 
 if __name__ == "__main__":

@@ -22,8 +22,7 @@ from sunder.harness.core import execution
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.reproduce import inputs, replaying
 from sunder.harness.worlds.lockstep.world import Lockstep
-from sunder.lockstep.protocol import TRACE
-from sunder.lockstep.supervisor.clock import BEGIN_NS
+from sunder.lockstep import BEGIN_NS, TRACE
 
 CONTEXT_LINES = 8
 LINE_BYTES_MAX = 1_000

@@ -8,11 +8,20 @@ from pathlib import Path
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import MachineProblem
 from sunder.harness.core.spec.world import Check, Diagnosis
-from sunder.harness.worlds.lockstep import roots
 from sunder.harness.worlds.lockstep.supports import SUPPORTS
 from sunder.harness.worlds.nodes.diagnosis import without
-from sunder.lockstep import launch
-from sunder.lockstep.protocol import CONTROLLER, CONTROLLER_ADDRESS, Command, Machine, Start
+from sunder.lockstep import (
+    CONTROLLER,
+    CONTROLLER_ADDRESS,
+    KERNEL_MIN,
+    Command,
+    Machine,
+    Start,
+    SupervisorDied,
+    find_wrong_system,
+    mount_machine,
+    supervise,
+)
 
 RIGHTS = "rights"
 OTHER_WORLDS = "use --world docker"
@@ -40,20 +49,20 @@ def advise() -> str:
 
 
 def explain_system(found: str) -> str:
-    return f"lockstep needs Linux {'.'.join(map(str, launch.KERNEL_MIN))} or later on x86-64, and this is {found}"
+    return f"lockstep needs Linux {'.'.join(map(str, KERNEL_MIN))} or later on x86-64, and this is {found}"
 
 
 def examine() -> Diagnosis:
     """Runs a tiny program in lockstep."""
-    if found := launch.find_wrong_system():
+    if found := find_wrong_system():
         return _refuse(explain_system(found), OTHER_WORLDS)
-    mounts, links = roots.mount_machine(())
+    mounts, links = mount_machine()
     machine = Machine(name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links)
     start = Start(seed=0, machine=machine, command=Command(words=("/bin/sh", "-c", ":")))
     with scratch.folder("lockstep") as folder:
         try:
-            end = launch.supervise(start, folder, print)
-        except launch.SupervisorDied as problem:
+            end = supervise(start, folder, print)
+        except SupervisorDied as problem:
             raise MachineProblem(str(problem)) from None
     if end.obstacle:
         return _refuse(f"this user cannot {end.obstacle}", advise())

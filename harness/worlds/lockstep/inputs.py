@@ -15,7 +15,8 @@ from msgspec.structs import replace
 from xxhash import xxh3_64_hexdigest
 
 from sunder.harness.planted_bugs.apply import FROZEN
-from sunder.lockstep.protocol import CONTROLLER, Blueprint, End
+from sunder.harness.worlds.lockstep.blueprint import Blueprint
+from sunder.lockstep import CONTROLLER, End
 
 PACKAGE = re.compile(r".*/(?:site-packages|dist-packages|sunder/site)/([^/.-]+)|.*/lib/(python[\d.]+)/")
 JAVA = re.compile(r"(/usr/lib/jvm/[^/]+)/|.*\.jar$")

@@ -6,7 +6,7 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.compose import Project
-from sunder.lockstep.protocol import Blueprint
+from sunder.harness.worlds.lockstep.blueprint import Blueprint
 
 FOLDER = "/run/lockstep"
 JOB, ANSWER, RUN = "job", "answer", "run"

@@ -28,21 +28,27 @@ from sunder.harness.worlds.client_programs.client import ClientProgram, list_hel
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.lockstep import doctor, inputs, messages, own_classes, roots, services
+from sunder.harness.worlds.lockstep.blueprint import CLIENTS, Blueprint
 from sunder.harness.worlds.lockstep.messages import Answer, Event, Job
 from sunder.harness.worlds.nodes.programs import Programs
 from sunder.history import capture
-from sunder.lockstep import launch, protocol
-from sunder.lockstep.protocol import (
+from sunder.lockstep import (
     CONTROLLER,
     CONTROLLER_ADDRESS,
-    Blueprint,
+    EPOCH_NS,
+    TRACE,
+    TRUE_OFFSET_NS,
     Command,
+    Dump,
     End,
     Machine,
     Mount,
     Start,
+    SupervisorDied,
+    find_wrong_system,
+    mount_machine,
+    supervise,
 )
-from sunder.lockstep.supervisor.clock import EPOCH_NS, TRUE_OFFSET_NS
 from sunder.models.draws import Draws
 from sunder.nemeses.schedule import encode_schedule
 
@@ -61,7 +67,7 @@ def record(
     test: Test,
     folder: Path | None,
     progress: Callable[[Progress], None] | None,
-    dump: protocol.Dump | None = None,
+    dump: Dump | None = None,
 ) -> Recorded:
     """Does what `World.record` does. Raises UsageError if a program does something that lockstep cannot model."""
 
@@ -88,12 +94,11 @@ def record(
         if folder is not None:
             own = shutil.ignore_patterns(run_files.HISTORY, run_files.NODES)  # `Recorded` has these
             shutil.copytree(exchange / "shared" / messages.RUN, folder, ignore=own, dirs_exist_ok=True)
-            shutil.copy(exchange / protocol.TRACE, folder)
+            shutil.copy(exchange / TRACE, folder)
     assert answer.recorded is not None
     environment = {
         **answer.recorded.environment,
-        "inputs": inputs.summarize(end)
-        | inputs.hash_services({**job.blueprints, protocol.CLIENTS: job.client}),
+        "inputs": inputs.summarize(end) | inputs.hash_services({**job.blueprints, CLIENTS: job.client}),
     }
     is_cut = answer.recorded.is_cut or not is_saved
     captured = capture.pack(
@@ -131,9 +136,9 @@ def _ask(
     hear: Callable[[Event], object],
     *,
     only_tries: bool = False,
-    dump: protocol.Dump | None = None,
+    dump: Dump | None = None,
 ) -> tuple[Answer, End, Job]:
-    if found := launch.find_wrong_system():
+    if found := find_wrong_system():
         raise UsageError(f"{doctor.explain_system(found)}: {doctor.OTHER_WORLDS}")
     import_module(PROGRAM)  # the controller cannot keep what it compiles
     project, classes = world.read_project(test.database), [*own_classes.find(test)]
@@ -155,8 +160,8 @@ def _ask(
     (shared / messages.JOB).write_bytes(msgspec.msgpack.encode(job))
     start = msgspec.structs.replace(_plan_controller(test, shared, folders), dump=dump)
     try:
-        end = launch.supervise(start, exchange, lambda line: hear(msgspec.json.decode(line, type=Event)))
-    except launch.SupervisorDied as problem:
+        end = supervise(start, exchange, lambda line: hear(msgspec.json.decode(line, type=Event)))
+    except SupervisorDied as problem:
         raise MachineProblem(str(problem)) from None
     if end.obstacle:
         raise MachineProblem(f"Lockstep cannot {end.obstacle} on this machine: {doctor.advise()}.")
@@ -209,7 +214,7 @@ def _plan_controller(test: Test, shared: Path, folders: list[Path]) -> Start:
     ]
     with suppress(UsageError):  # the run reports it
         needed += [str(each.parent) for each in plugins.watch_nodes(test)[0]]
-    mounts, links = roots.mount_machine([*folders, *map(Path, needed)])
+    mounts, links = mount_machine([*folders, *map(Path, needed)])
     mounts = [each for each in mounts if not each.target.startswith("/tmp/")]
     mounts += [
         Mount("/tmp", ("/tmp",)),

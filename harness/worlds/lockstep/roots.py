@@ -17,13 +17,11 @@ import msgspec
 
 from sunder.harness.common import limits, screen
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.worlds.lockstep.blueprint import Blueprint
 from sunder.harness.worlds.nodes.dependencies import REQUIRED
 from sunder.harness.worlds.nodes.program import CODE, FOLDER, HOME, JARS, SITE
 from sunder.harness.worlds.nodes.programs import PATH
-from sunder.lockstep.protocol import Blueprint, Command, Mount
-
-OWN = ("dev", "proc", "run", "sys", "tmp", "var", "lost+found")
-"""The top folders that each node has for itself. It sees all others of this machine."""
+from sunder.lockstep import Command, Mount, mount_machine
 
 PROGRAMS = f"{HOME}/bin"
 """The folder with links to those programs of this machine that are outside the usual PATH."""
@@ -45,25 +43,6 @@ class Layer(msgspec.Struct, frozen=True, kw_only=True):
     """The users that the installation would have created."""
     config: dict[str, Any] = {}
     """The `Config` of an image."""
-
-
-def mount_machine(folders: Iterable[Path], layer: str = "") -> tuple[list[Mount], dict[str, str]]:
-    """Returns the mounts and the links that show this machine, with a layer on top.
-
-    `folders` are shown even if they are below a folder that each node has for itself.
-    """
-    mounts, links = [Mount("/", (layer,) if layer else ())], dict[str, str]()
-    for top in sorted(Path("/").iterdir()):
-        if top.is_symlink():
-            links[str(top)] = str(top.readlink())
-        elif top.name not in OWN and top.is_dir() and os.access(top, os.R_OK | os.X_OK):
-            above = [f"{layer}{top}"] if layer and os.path.isdir(f"{layer}{top}") else []
-            mounts.append(Mount(str(top), (*above, str(top))))
-    hidden = {each.resolve() for each in folders if each.is_dir()}
-    hidden = {each for each in hidden if len(each.parts) > 2 and each.parts[1] in ("run", "tmp", "var")}
-    return mounts + [
-        Mount(str(each), (str(each),)) for each in sorted(hidden) if hidden.isdisjoint(each.parents)
-    ], links
 
 
 def plan_on_machine(packages: Sequence[str], command: str, folders: Iterable[Path]) -> Blueprint:

@@ -12,8 +12,9 @@ from sunder.harness.worlds.containers import compose
 from sunder.harness.worlds.containers.compose import Project, Service
 from sunder.harness.worlds.containers.lifecycle import read_health_check
 from sunder.harness.worlds.lockstep import roots
+from sunder.harness.worlds.lockstep.blueprint import Blueprint
 from sunder.harness.worlds.nodes.programs import PATH
-from sunder.lockstep.protocol import Blueprint, Command, Mount
+from sunder.lockstep import Command, Mount
 
 UNMODELLED = (
     "devices",

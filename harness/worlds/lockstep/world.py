@@ -14,7 +14,7 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import Diagnosis, Tell
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.world import ContainerWorld
-from sunder.lockstep.protocol import TRACE, Dump
+from sunder.lockstep import TRACE, Dump
 from sunder.nemeses.schedule import Schedule, reseeded
 
 MEMORY_MB = 2_000

@@ -6,16 +6,10 @@ import os
 import signal
 
 from sunder.harness.worlds.client_programs.protocol import LOG, Conversation
+from sunder.harness.worlds.lockstep.blueprint import CLIENTS, CLIENTS_ADDRESS, Blueprint
+from sunder.harness.worlds.lockstep.controller import supervisor
 from sunder.harness.worlds.nodes.client_processes import Launcher, Process, Surroundings
-from sunder.lockstep.protocol import (
-    CLIENTS,
-    CLIENTS_ADDRESS,
-    CONTROLLER,
-    Blueprint,
-    Command,
-    Machine,
-)
-from sunder.lockstep.requests import ask
+from sunder.lockstep import CONTROLLER, Command, Machine
 
 RESOLVER_FILES = ("/etc/hosts", "/etc/nsswitch.conf", "/etc/resolv.conf")
 
@@ -26,9 +20,8 @@ class ImagePrograms(Launcher):
         self._has_begun = False
 
     def begin(self) -> None:
-        files = {path: ask("read_file", CONTROLLER, path) for path in RESOLVER_FILES}
-        ask(
-            "add_node",
+        files = {path: supervisor.read_file(CONTROLLER, path) for path in RESOLVER_FILES}
+        supervisor.add_node(
             Machine(name=CLIENTS, address=CLIENTS_ADDRESS, mounts=self._blueprint.mounts, files=files),
         )
         self._has_begun = True
@@ -39,16 +32,16 @@ class ImagePrograms(Launcher):
         return program
 
     async def send(self, process: Process, number: signal.Signals) -> None:
-        ask("signal_job", process.pid, int(number))
+        supervisor.signal_job(process.pid, number)
 
     async def read_state(self, process: Process) -> str:
-        return ask("read_job_state", process.pid)
+        return supervisor.read_job_state(process.pid)
 
     def close(self) -> None:
         """Only saves what the programs have printed, because they end with the supervisor."""
         if self._has_begun:
             (self._surroundings.folder / LOG).write_bytes(
-                b"".join(piece for _, piece in ask("read_log", CLIENTS))
+                b"".join(piece for _, piece in supervisor.read_log(CLIENTS))
             )
 
 
@@ -57,10 +50,12 @@ class _Program(Conversation):
 
     def __init__(self, command: Command, surroundings: Surroundings) -> None:
         (its_input, requests), (answers, its_output) = os.pipe(), os.pipe()
-        self.pid, _ = ask("start", CLIENTS, command, True, True, (its_input, its_output))
+        self.pid, _ = supervisor.start(
+            CLIENTS, command, is_program=True, ends_with_first=True, pipes=(its_input, its_output)
+        )
         os.close(its_input)
         os.close(its_output)
         super().__init__(os.fdopen(requests, "wb"), os.fdopen(answers, "rb"), surroundings.list_nodes)
 
     def kill(self) -> None:
-        ask("signal_job", self.pid, int(signal.SIGKILL))
+        supervisor.signal_job(self.pid, signal.SIGKILL)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping
-from contextlib import suppress
 from ipaddress import IPv4Network
 from itertools import count
 from pathlib import Path, PurePosixPath
@@ -16,10 +15,11 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.lifecycle import adapt_program
 from sunder.harness.worlds.link_quality import link_states
+from sunder.harness.worlds.lockstep.blueprint import CLIENTS_ADDRESS, Blueprint
+from sunder.harness.worlds.lockstep.controller import supervisor
 from sunder.harness.worlds.lockstep.controller.mechanisms import (
     MECHANISMS,
     SimulatedDisks,
-    measure_links,
 )
 from sunder.harness.worlds.lockstep.controller.node import SimulatedNode, split_lines
 from sunder.harness.worlds.lockstep.supports import SUPPORTS
@@ -30,15 +30,7 @@ from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, Program
 from sunder.harness.worlds.nodes.provider import Provider, choose_address
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.history.cluster_state import ClusterState
-from sunder.lockstep.protocol import (
-    CLIENTS_ADDRESS,
-    CONTROLLER,
-    CONTROLLER_ADDRESS,
-    Blueprint,
-    Machine,
-    Mount,
-)
-from sunder.lockstep.requests import ask
+from sunder.lockstep import CONTROLLER, CONTROLLER_ADDRESS, Machine, Mount
 
 LOOK_S = 0.2
 DEPENDENCY_SHARE = 0.8
@@ -67,7 +59,7 @@ class Machines(Provider):
     async def prepare(self) -> dict[str, str]:
         self._folder.mkdir(parents=True, exist_ok=True)
         for path, content in self._list_names().items():
-            ask("write_file", CONTROLLER, path, content, False)
+            supervisor.write_file(CONTROLLER, path, content)
         idle = Program(port=0, ready=connection_problem)
         self._starting = [asyncio.create_task(self.machine(name, idle)) for name in self.other_logs]
         return {name: self._addresses[name] for name in self._nodes}
@@ -89,15 +81,18 @@ class Machines(Provider):
             logs=tuple(str(PurePosixPath(FOLDER, each)) for each in program.logs),
             assertion_folders=(ASSERTIONS,),
         )
-        ask("add_node", machine)
+        supervisor.add_node(machine)
         made = SimulatedNode(node, machine.address, program, blueprint, has_data=has_data)
         await made.write_files()
         if blueprint.entrypoint is not None:
             for other, condition in blueprint.conditions.items():
-                with suppress(*[NotReady] * (other in program.optional)):
+                try:
                     await self._await_service(
                         node, other, condition, program.start_seconds * DEPENDENCY_SHARE
                     )
+                except NotReady:
+                    if other not in program.optional:
+                        raise
             await made.launch()
         self._made[node] = made
         return made
@@ -111,9 +106,11 @@ class Machines(Provider):
         old, taken = self._addresses[node], {*self._addresses.values(), CONTROLLER_ADDRESS, CLIENTS_ADDRESS}
         new = self._addresses[node] = choose_address(IPv4Network(f"{old}/24", False), taken, self._former)
         self._former.append(old)
-        for name in ask("move", node, new):  # a start script may have added lines
-            hosts = ask("read_file", name, "/etc/hosts").replace(f"\n{old} ".encode(), f"\n{new} ".encode())
-            ask("write_file", name, "/etc/hosts", hosts, False)
+        for name in supervisor.set_address(node, new):  # a start script may have added lines
+            hosts = supervisor.read_file(name, "/etc/hosts").replace(
+                f"\n{old} ".encode(), f"\n{new} ".encode()
+            )
+            supervisor.write_file(name, "/etc/hosts", hosts)
         return new
 
     async def watch_others(self) -> dict[str, RunningNode]:
@@ -133,7 +130,7 @@ class Machines(Provider):
         """Whether a service meets a condition of `depends_on`. Raises NotReady if it has failed."""
         if (node := self._made.get(name)) is None:
             return False
-        if (status := ask("read_status", node.job)) and not node.will_restart:
+        if (status := supervisor.read_status(node.job)) and not node.will_restart:
             raise NotReady(f"The service {name} exited with status {status}; {await node.log_end()}.")
         if condition == "service_healthy":
             return await node.is_healthy()
@@ -152,13 +149,13 @@ class Machines(Provider):
         return {**RESOLVER, "/etc/hosts": "".join(f"{line}\n" for line in lines).encode()}
 
     async def copy_log(self, node: str) -> None:
-        lines, times = split_lines(ask("read_log", node) if node in self._made else ())
+        lines, times = split_lines(supervisor.read_log(node) if node in self._made else [])
         offset_ns = time.time_ns() - time.monotonic_ns()
         self.log(node).write_bytes(b"".join(line + b"\n" for line in lines))
         self.line_times[node] = [at_ns + offset_ns for at_ns in times]
 
     async def take_log(self, node: str) -> bytes:
-        return ask("take_logs", node)
+        return supervisor.take_logs(node)
 
     def examine(self) -> dict[str, Support]:
         missing = () if self._knows_data() else SimulatedDisks.families
@@ -178,7 +175,7 @@ class SimulatedNodes(NodesWorld):
     async def _observe(self) -> ClusterState:
         states, links = (
             await from_each(self._nodes.values(), look_at_process),
-            measure_links(self._nodes, PROBE),
+            supervisor.measure_links([*self._nodes], PROBE),
         )
         return ClusterState(
             processes={name: state for name, state in states.items() if state not in ("running", "silent")},

@@ -25,13 +25,13 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.worlds.client_programs.client import HELLOS
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.lockstep import messages, own_classes
+from sunder.harness.worlds.lockstep.controller import supervisor
 from sunder.harness.worlds.lockstep.controller.clients import ImagePrograms
 from sunder.harness.worlds.lockstep.controller.hashes import Loop, number_objects
 from sunder.harness.worlds.lockstep.controller.machines import Machines, SimulatedNodes
 from sunder.harness.worlds.lockstep.messages import Answer, Event, Job
 from sunder.harness.worlds.lockstep.world import Lockstep
 from sunder.harness.worlds.nodes.client_processes import Launcher, ProcessClient, Surroundings
-from sunder.lockstep.requests import ask
 from sunder.nemeses.schedule import load_schedule
 
 
@@ -76,7 +76,7 @@ def _answer(job: Job, folder: Path) -> Answer:
     test = _build_test(job)
     folder.mkdir()
     # From here on, the run must not depend on what loading the code has done, such as compiling it.
-    ask("begin", test.seed)
+    supervisor.begin(test.seed)
     random.seed(test.seed)
     number_objects()
     gc.collect()
@@ -115,12 +115,12 @@ def _follow_seeds(test: Test) -> Seeds:
     """Yields the seeds of a branch. Each further one also decides the turns of threads and the delays."""
     for number, (seed, until_seconds) in enumerate(list_seeds(test)):
         if number:
-            ask("reseed", seed)
+            supervisor.reseed(seed)
         yield seed, until_seconds
 
 
 def _tell(event: Event) -> None:
-    ask("tell", msgspec.json.encode(event))
+    supervisor.tell(msgspec.json.encode(event))
 
 
 if __name__ == "__main__":

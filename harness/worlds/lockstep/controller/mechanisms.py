@@ -5,14 +5,14 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from itertools import count, permutations
+from itertools import count, permutations, product
 from typing import Any
-
-import msgspec
 
 from sunder.harness.worlds.clocks import ClockFaults, ClockReading, ClockReport
 from sunder.harness.worlds.disks import DiskFaults
 from sunder.harness.worlds.links import Impairments, Mode, PartitionFaults
+from sunder.harness.worlds.lockstep.blueprint import CLIENTS
+from sunder.harness.worlds.lockstep.controller import supervisor
 from sunder.harness.worlds.lockstep.supports import HOW, SUPPORTS
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.mechanisms.client_links import ClientLinks
@@ -20,7 +20,7 @@ from sunder.harness.worlds.nodes.mechanisms.disks import Disks
 from sunder.harness.worlds.nodes.mechanisms.failpoints import Failpoints
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.history.cluster_state import Clock
-from sunder.lockstep.requests import ask
+from sunder.lockstep import CONTROLLER
 from sunder.models.links import Quality, Train
 from sunder.models.wallclock import Deviation
 from sunder.nemeses.base import Link
@@ -38,10 +38,6 @@ class _Simulated(Mechanism):
 
     async def put_back(self, node: RunningNode) -> None:
         """Does nothing, because faults belong to a node, and not to its processes."""
-
-
-def measure_links(names: Iterable[str], train: Train) -> dict[Link, Quality]:
-    return dict(msgspec.convert(ask("measure_links", [*names], train), list[tuple[Link, Quality]]))
 
 
 class SimulatedLinks(_Simulated):
@@ -63,22 +59,24 @@ class SimulatedLinks(_Simulated):
             case RestoreLinks():
                 return await self._impairments.restore()
             case ResetConnections(links):
-                broken, now_ns = ask("reset_connections", links), self.now_ns()
+                broken, now_ns = supervisor.reset_connections(links), self.now_ns()
                 return Evidence(
                     broken > 0, HOW["network"], now_ns, now_ns, {}, {"connections broken": broken}, broken
                 )
 
     async def _cut(self, blocked: frozenset[Link], mode: Mode) -> int:
-        return ask("partition", sorted(blocked), mode == "reject")
+        return supervisor.partition(sorted(blocked), rejects=mode == "reject")
 
     async def _carrying(self, _expected_lost: Collection[Link]) -> dict[Link, bool]:
-        return {link: not seen.dead for link, seen in measure_links(self.nodes, Train()).items()}
+        return {
+            link: not seen.dead for link, seen in supervisor.measure_links([*self.nodes], Train()).items()
+        }
 
     async def _impair(self, fault: Impair | None) -> Counter[str]:
-        return Counter(ask("impair", fault))
+        return Counter(supervisor.impair(fault))
 
     async def _trains(self, sent: Train, _fault: object, _dead: object) -> dict[Link, Quality]:
-        return measure_links(self.nodes, sent)
+        return supervisor.measure_links([*self.nodes], sent)
 
 
 class SimulatedClocks(_Simulated):
@@ -89,26 +87,22 @@ class SimulatedClocks(_Simulated):
         return await ClockFaults(HOW["clock"], self.now_ns, self._look, self._change).inject(fault, names)
 
     async def clocks(self) -> dict[str, Clock]:
-        errors = {name: _read_clock(name).at(time.monotonic_ns()) for name in self.nodes}
+        errors = {name: supervisor.read_clock(name).at(time.monotonic_ns()) for name in self.nodes}
         return {name: Clock(error_ns) for name, error_ns in errors.items() if error_ns}
 
     async def _change(self, settings: Mapping[str, Deviation]) -> None:
         for name, deviation in settings.items():
-            ask("set_clock", name, deviation)
+            supervisor.set_clock(name, deviation)
 
     async def _look(self, names: Iterable[str]) -> dict[str, ClockReport]:
         """Calculates what these clocks would have shown during the last seconds with their current errors."""
         now_ns, reports = time.monotonic_ns(), dict[str, ClockReport]()
         for name in names:
-            error = _read_clock(name)
+            error = supervisor.read_clock(name)
             moments = range(now_ns - STROBE_NS_MAX, now_ns + 1, CLOCK_LOOK_NS)
             looks = tuple(ClockReading(at_ns, error.at(at_ns), 0) for at_ns in moments)
             reports[name] = ClockReport(looks, settings=error, hits=await self.nodes[name].state() != "dead")
         return reports
-
-
-def _read_clock(name: str) -> Deviation:
-    return msgspec.convert(ask("read_clock", name), Deviation)
 
 
 class SimulatedDisks(_Simulated, Disks):
@@ -130,14 +124,14 @@ class SimulatedDisks(_Simulated, Disks):
         self._requests += 1
         if do in ("lose-unsynced", "put-back"):  # the whole machine has stopped, and not only the database
             await self.nodes[name].kill_background_commands()
-        return ask("ask_disk", name, {"do": do, "seed": [self.seed(), name, self._requests], **details})
+        return supervisor.ask_disk(name, {"do": do, "seed": [self.seed(), name, self._requests], **details})
 
 
 class SimulatedClientLinks(_Simulated, ClientLinks):
     mechanism = "the simulated network drops what clients send to the node"
 
     async def _renew(self) -> None:
-        ask("cut_off_clients", self._cut)
+        supervisor.block([*product((CONTROLLER, CLIENTS), self._cut)])
 
 
 class SimulatedFailpoints(_Simulated, Failpoints):
@@ -145,7 +139,7 @@ class SimulatedFailpoints(_Simulated, Failpoints):
         """Does nothing, because the supervisor follows all threads anyway."""
 
     async def _ask(self, node: RunningNode, do: str, **details: object) -> dict[str, Any]:
-        return ask("ask_failpoints", node.name, {"do": do, **details})
+        return supervisor.ask_failpoints(node.name, {"do": do, **details})
 
 
 MECHANISMS = (SimulatedLinks, SimulatedClocks, SimulatedDisks, SimulatedClientLinks, SimulatedFailpoints)

@@ -21,6 +21,8 @@ from msgspec.structs import replace
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.core.spec.running_world import Output, Reply, State, Written
+from sunder.harness.worlds.lockstep.blueprint import Blueprint
+from sunder.harness.worlds.lockstep.controller import supervisor
 from sunder.harness.worlds.nodes.agents.logs import UNREACHABLE, WRITTEN
 from sunder.harness.worlds.nodes.assertion_files import list_paths
 from sunder.harness.worlds.nodes.callers import Callers
@@ -31,8 +33,7 @@ from sunder.harness.worlds.nodes.node import EXIT, HEALTH_S, RunningNode, reason
 from sunder.harness.worlds.nodes.program import ASSERTIONS, BEGUN, FOLDER, SDK_OUTPUT, VERSION, Program
 from sunder.harness.worlds.nodes.remote import TIMEOUT_S, Remote, RemoteBroken
 from sunder.harness.worlds.processes import Signal
-from sunder.lockstep.protocol import Blueprint, Command
-from sunder.lockstep.requests import ask
+from sunder.lockstep import Command, Pieces
 from sunder.models.logs import BYTES_MAX
 
 RECENT_NS = 1_000_000_000
@@ -41,16 +42,14 @@ NO_DATA = (ASSERTIONS, "/var/log", "/dev", "/proc", "/sys")
 RESTART_S, RESTART_S_MAX, STEADY_S = 0.1, 60.0, 10.0
 """As in Docker, the time before a restart doubles each time, until the program has run for STEADY_S."""
 
-Pieces = Sequence[tuple[int, bytes]]
-
 
 async def run_command(node: str, command: Command, limit_s: float) -> Reply:
     """Runs a command on a node. Raises RemoteBroken if it does not end in time."""
-    job, _ = ask("start", node, command, False, False)
+    job, _ = supervisor.start(node, command)
     try:
-        status, output = await limits.in_thread(limit_s, ask, "wait", job)
+        status, output = await limits.in_thread(limit_s, supervisor.wait, job)
     except (TimeoutError, asyncio.CancelledError) as problem:
-        ask("signal_job", job, int(signal.SIGKILL))
+        supervisor.signal_job(job, signal.SIGKILL)
         if isinstance(problem, TimeoutError):
             raise RemoteBroken(f"a command on {node} took more than {limit_s:g} s") from None
         raise
@@ -85,20 +84,23 @@ class _Shell(Remote):
 
 class _Listener(Listener):
     async def _find(self) -> Server | None:
-        found = ask("find_server", self._remote.called, self.port)
-        return found and Server(0, found[0], frozenset([str(found[1])]), not WRAPPERS.isdisjoint(found[2]))
+        found = supervisor.find_server(self._remote.called, self.port)
+        return found and Server(
+            0, found.pid, frozenset([str(found.opener)]), not WRAPPERS.isdisjoint(found.parent_names)
+        )
 
     async def list_ports(self) -> frozenset[int]:
-        return frozenset(ask("list_ports", self._remote.called))
+        return frozenset(supervisor.list_ports(self._remote.called))
 
     async def _list_elders(self, first: int, server: Server) -> list[Elder]:
         return [
-            Elder({*names}, has_socket)
-            for names, has_socket in ask("list_elders", self._remote.called, server.pid)
+            Elder({*each.names}, each.has_socket)
+            for each in supervisor.list_processes(self._remote.called)
+            if each.pid < server.pid
         ]
 
     async def _stat(self, pid: int) -> list[str]:
-        return ["0"] * 20 if ask("has_process", self._remote.called, pid) else []
+        return ["0"] * 20 if supervisor.has_process(self._remote.called, pid) else []
 
 
 class _Children(Children):
@@ -106,14 +108,14 @@ class _Children(Children):
         self.ordinary = self.ordinary or 0
         return [
             End(name, status, age_ns, is_fork, parent == server)
-            for name, status, age_ns, is_fork, parent in ask("take_ends", self._node)
+            for name, status, age_ns, is_fork, parent in supervisor.take_child_exits(self._node)
         ]
 
 
 class _LogFiles(LogFiles):
     def outputs(self, zero_ns: int) -> dict[str, Output]:
         found: dict[str, tuple[list[tuple[int, bytes]], bool]] = {}
-        for path, _, is_stderr, pieces in ask("list_written", self._remote.called, True):
+        for path, _, _, is_stderr, pieces in supervisor.list_written(self._remote.called, with_logs=True):
             if pieces:  # a log may have been rotated, or deleted and written anew
                 found[path] = [*(found[path][0] if path in found else ()), *pieces], is_stderr
                 if sum(len(piece) for _, piece in pieces) >= BYTES_MAX:
@@ -161,7 +163,9 @@ class SimulatedNode(RunningNode):
             words, {SDK_OUTPUT: f"{ASSERTIONS}/start-{self._launches}", **self.environment}
         )
         self._empty_temporary_folders()
-        self.job, self.pid = ask("start", self.name, command, True, entrypoint is not None)
+        self.job, self.pid = supervisor.start(
+            self.name, command, is_program=True, ends_with_first=entrypoint is not None
+        )
         self._version = self.environment.get(VERSION, "")
         if self.blueprint.restart != "no" and self._restarter is not asyncio.current_task():
             self._cancel_restarts()
@@ -170,7 +174,7 @@ class SimulatedNode(RunningNode):
 
     def _empty_temporary_folders(self) -> None:
         def resolve(path: str) -> PurePosixPath:
-            return PurePosixPath(ask("resolve", self.name, os.path.join(FOLDER, path)))
+            return PurePosixPath(supervisor.resolve(self.name, os.path.join(FOLDER, path)))
 
         blueprint, program = self.blueprint, self.program
         for folder in map(resolve, blueprint.temporary):
@@ -184,8 +188,10 @@ class SimulatedNode(RunningNode):
                     f"lockstep cannot keep only a part of {data} in the tmpfs {folder}: use --world docker"
                 )
             if loses_data and self._has_data:
-                ask("wipe", self.name)  # the journal of the disk must know
-            ask("empty_folder", self.name, str(folder), [*map(str, kept), *[str(data)] * self._has_data])
+                supervisor.empty_data(self.name)  # the journal of the disk must know
+            if self._has_data:
+                kept.append(data)
+            supervisor.empty_folder(self.name, str(folder), kept=[*map(str, kept)])
 
     @property
     def will_restart(self) -> bool:
@@ -216,7 +222,7 @@ class SimulatedNode(RunningNode):
         (policy, _, limit), delay_s = self.blueprint.restart.partition(":"), 0.0
         for _ in range(int(limit or 0)) or count():
             began = time.monotonic()
-            status, _ = await limits.in_thread(None, ask, "wait", self.job)
+            status, _ = await limits.in_thread(None, supervisor.wait, self.job)
             if policy == "on-failure" and not status:
                 return
             is_steady = time.monotonic() > began + STEADY_S
@@ -244,21 +250,21 @@ class SimulatedNode(RunningNode):
         """Gives the exit of the whole program its exact time."""
         known = len(self.exits)
         super()._record(ended, cause)
-        if ended and ask("read_state", self.name) == "dead":
-            at_ns = max(ask("read_end_ns", self.name), self._running_ns)
+        if ended and supervisor.read_state(self.name) == "dead":
+            at_ns = max(supervisor.read_end_ns(self.name), self._running_ns)
             self.exits[known:] = [
                 e if e.program else replace(e, running_ns=at_ns - 1, at_ns=at_ns) for e in self.exits[known:]
             ]
 
     async def state(self) -> State:
-        return ask("read_state", self.name)
+        return supervisor.read_state(self.name)
 
     async def exit(self) -> str:
-        status = ask("read_status", self.job)
+        status = supervisor.read_status(self.job)
         return "" if status is None else f"exit status {status}"
 
     async def list_callers(self) -> Callers | None:
-        accepted, callers = ask("list_callers", self.name)
+        accepted, callers = supervisor.list_callers(self.name)
         return Callers(accepted, {(address, port): segments for address, port, segments in callers})
 
     async def version(self) -> str:
@@ -270,8 +276,12 @@ class SimulatedNode(RunningNode):
     async def _send(self, name: Signal) -> None:
         if name in ("KILL", "TERM"):  # the node stays down until the heal
             self._cancel_restarts()
-        is_stop = name == "TERM"
-        ask("signal", self.name, self.job, self.blueprint.stop_signal if is_stop else name, is_stop)
+        if name == "TERM":
+            supervisor.signal_program(
+                self.name, signal.Signals[f"SIG{self.blueprint.stop_signal}"], stopping=self.job
+            )
+        else:
+            supervisor.signal_program(self.name, signal.Signals[f"SIG{name}"])
 
     async def kill_children(self) -> None:
         if self.job >= 0 and await self.exit() and await self.state() != "dead":
@@ -286,7 +296,7 @@ class SimulatedNode(RunningNode):
             await self._send("CONT")
 
     async def announce_run(self) -> None:
-        ask("write_file", self.name, BEGUN, b"", False)
+        supervisor.write_file(self.name, BEGUN, b"")
 
     # Commands
 
@@ -295,7 +305,7 @@ class SimulatedNode(RunningNode):
         return await run_command(self.name, described, self.program.start_seconds)
 
     async def kill_background_commands(self) -> None:
-        ask("kill_commands", self.name)
+        supervisor.kill_commands(self.name)
 
     async def keep_command(self, family: str, command: str) -> None:
         """Does nothing, because no node outlives the run."""
@@ -308,20 +318,20 @@ class SimulatedNode(RunningNode):
 
     async def write(self, path: str, content: bytes) -> None:
         try:
-            ask("write_file", self.name, os.path.join(FOLDER, path), content, not self._launches)
+            supervisor.write_file(self.name, os.path.join(FOLDER, path), content, is_input=not self._launches)
         except OSError as problem:
             raise NodeProblem(f"{path} could not be written on {self.name}: {problem.strerror}") from None
 
     async def wipe(self) -> None:
         await self.signal("KILL")
         await self.kill_background_commands()
-        ask("wipe", self.name)
+        supervisor.empty_data(self.name)
 
     async def pack_files(self, pattern: PurePosixPath, archive: IO[bytes]) -> PurePosixPath:
         top = next(each for each in pattern.parents if not {*"*?["} & {*str(each)})
         with tarfile.open(fileobj=archive, mode="w") as tar:
-            for path in ask("list_files", self.name, str(top)):
-                entry, content = tarfile.TarInfo(path[1:]), ask("read_file", self.name, path)
+            for path in supervisor.list_files(self.name, str(top)):
+                entry, content = tarfile.TarInfo(path[1:]), supervisor.read_file(self.name, path)
                 entry.size = len(content)
                 tar.addfile(entry, io.BytesIO(content))
         return PurePosixPath("/")
@@ -329,43 +339,49 @@ class SimulatedNode(RunningNode):
     async def written_outside(self) -> list[str]:
         spared = tuple(f"{each.rstrip('/')}/" for each in (self.program.directory, *NO_DATA))
         since_ns = time.monotonic_ns() - RECENT_NS
-        written = ask("list_written", self.name, False)
+        written = supervisor.list_written(self.name)
         return sorted(
             {
                 path
-                for path, last_ns, _, log in written
-                if log is None and last_ns > since_ns and not path.startswith(spared)
+                for path, last_ns, is_log, *_ in written
+                if not is_log and last_ns > since_ns and not path.startswith(spared)
             }
         )
 
     async def log_end(self) -> str:
         return reason_in(
-            b"".join(piece for _, piece in ask("read_log", self.name))[-20_000:].decode(errors="replace")
+            b"".join(piece for _, piece in supervisor.read_log(self.name))[-20_000:].decode(errors="replace")
         )
 
     async def _read_log_files(self, is_dead: bool) -> None:
         """Only looks where the standard error leads, because the supervisor sees each write."""
         is_needed = self._listener.server and not (is_dead or self.program.logs)
-        if is_needed and ask("find_stream", self.name, self._server_pid, "2") == os.devnull:
+        if is_needed and supervisor.find_stream(self.name, self._server_pid, 2) == os.devnull:
             self.log_files.problem = lost_at(os.devnull)
 
     async def write_controls(self, wanted: Sequence[tuple[str, str, str]]) -> list[tuple[str, str]]:
         def write(kind: str, place: str, line: str) -> tuple[str, str]:
-            if not ask("has_process", self.name, self._server_pid):
+            if not supervisor.has_process(self.name, self._server_pid):
                 return place, UNREACHABLE
             try:
-                return ask("write_control", self.name, self._server_pid, kind, place, line), WRITTEN
+                return supervisor.write_control(self.name, self._server_pid, kind, place, line), WRITTEN
             except OSError as problem:
                 return "nowhere" if kind == "stream" else place, str(problem.strerror).lower()
 
         return [write(*each) for each in wanted]
 
     async def find_assertion_files(self) -> list[str]:
-        return sorted({path for each in ask("list_environments", self.name) for path in list_paths(*each)})
+        return sorted(
+            {
+                path
+                for each in supervisor.list_processes(self.name)
+                for path in list_paths(each.variables, each.folder)
+            }
+        )
 
     async def _read_assertions(self, is_dead: bool) -> None:
         """The supervisor keeps each write, so nothing is lost when a file is emptied."""
-        new = ask("take_assertions", self.name)
+        new = supervisor.take_assertions(self.name)
         for path, piece in new:
             self._asserted.setdefault(path, bytearray()).extend(piece)
         for path in dict(new):
@@ -374,14 +390,14 @@ class SimulatedNode(RunningNode):
             )
 
     async def _read_files(self, *patterns: str) -> dict[str, list[str]]:
-        status = ask("read_status", self.job)
+        status = supervisor.read_status(self.job)
         found = {} if status is None else {EXIT: [str(status)]}
-        for path, *_ in ask("list_written", self.name, False):
+        for path, *_ in supervisor.list_written(self.name):
             if any(fnmatchcase(path, each) for each in patterns):
                 with suppress(FileNotFoundError):
-                    whole, newline, _ = ask("read_file", self.name, path, self._read.get(path, 0)).rpartition(
-                        b"\n"
-                    )
+                    whole, newline, _ = supervisor.read_file(
+                        self.name, path, self._read.get(path, 0)
+                    ).rpartition(b"\n")
                     found[path] = whole.decode(errors="replace").split("\n") if newline else []
                     self._read[path] = self._read.get(path, 0) + len(whole + newline)
         return found

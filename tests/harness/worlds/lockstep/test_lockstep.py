@@ -26,7 +26,7 @@ from sunder import check
 from sunder.harness.common import exits
 from sunder.harness.reproduce.attempts import Original
 from sunder.history.journal import read_journal
-from sunder.lockstep.protocol import TRACE
+from sunder.lockstep import TRACE
 
 RUN = "run --client tiny_store.py --world lockstep --nodes 2 --concurrency 2 --keys 4 --rate 20 --seed 1"
 POWER_LOSS = "- {at: 0.6s, fault: power-loss, nodes: n1, for: 0.3s}"
