@@ -29,7 +29,7 @@ from sunder.history.limits import (
     unpack_body,
     unreadable,
 )
-from sunder.history.old_words import has_old_faults, translate_event, translate_header
+from sunder.history.old_words import has_old_events, translate_event, translate_header
 from sunder.history.op import BOM, FORMAT, NEMESIS, PROBE, VERSION, Header, Op
 from sunder.history.stored import Lines, Stored, check_length, without_gc
 
@@ -343,7 +343,7 @@ def _decode_chunks(
 def decode_events(text: bytes, first: int) -> list[Op]:
     """Decodes one event from each line. `first` is the index of the first event. Raises Malformed for a wrong line."""
     events = _decode_lines(text, first)
-    if has_old_faults(text):
+    if has_old_events(text):
         events = [*map(translate_event, events)]
     for index, op in enumerate(events, start=first):
         if op.index != index:

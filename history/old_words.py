@@ -1,6 +1,7 @@
 """Translates the words in files that earlier versions of sunder have saved.
 
-A mutant is now a planted bug, and a point is a failpoint. Each function leaves the content of a newer file as it is.
+A mutant is now a planted bug, a point is a failpoint, and a marker is a canary.
+Each function leaves the content of a newer file as it is.
 """
 
 import re
@@ -9,9 +10,9 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from sunder.history.op import NEMESIS, Header, Op
+from sunder.history.op import NEMESIS, PROBE, Header, Op
 
-_KEYS = {"mutant": "planted_bug", "point": "failpoint", "points": "failpoints"}
+_KEYS = {"mutant": "planted_bug", "point": "failpoint", "points": "failpoints", "unmarked": "canary_error"}
 
 _NAME = re.compile(r"(?:^|(?<=\b(?:hold|kill|loss)-at-)|(?<=\bfault:)|(?<=\bheal:))point(?=$|[+\"',}\s])")
 _FIELD = re.compile(r"""([{,\n][ -]*["']?)point(?=["']?\s*:)""")
@@ -20,6 +21,11 @@ _FIELD = re.compile(r"""([{,\n][ -]*["']?)point(?=["']?\s*:)""")
 def has_old_faults(content: bytes) -> bool:
     """Whether a file, or a part of it, may have a fault with an old name. This is much faster than a translation."""
     return b"-at-point" in content
+
+
+def has_old_events(content: bytes) -> bool:
+    """Whether some lines of a history may need `translate_event`."""
+    return has_old_faults(content) or b'"unmarked"' in content
 
 
 def translate_names(text: str) -> str:
@@ -59,7 +65,9 @@ def translate_header(header: Header) -> Header:
 
 
 def translate_event(op: Op) -> Op:
-    """Translates an event of a history: a fault at a failpoint, its evidence, or its heal."""
+    """Translates an event of a history: a fault at a failpoint, its evidence, its heal, or the result of canaries."""
+    if op.process == PROBE and op.f == "formation":
+        return replace(op, value=_translate_keys(op.value))
     if op.process != NEMESIS:
         return op
     meta = {**op.meta, "family": "failpoint"} if op.meta.get("family") == "point" else op.meta

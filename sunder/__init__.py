@@ -79,12 +79,12 @@ if TYPE_CHECKING:
     from sunder.history.history import History as History
     from sunder.history.op import Op as Op
     from sunder.nemeses.schedule import Schedule
+    from sunder.workloads.canaries import CanaryOperations as CanaryOperations
     from sunder.workloads.connection import Compacted as Compacted
     from sunder.workloads.connection import Definite as Definite
     from sunder.workloads.connection import Indefinite as Indefinite
     from sunder.workloads.connection import Position as Position
     from sunder.workloads.connection import Siblings as Siblings
-    from sunder.workloads.markers import Marking as Marking
     from sunder.workloads.marks import KEY as KEY
     from sunder.workloads.marks import NAMESPACE as NAMESPACE
     from sunder.workloads.marks import VALUE as VALUE
@@ -102,6 +102,7 @@ __all__ = [
     "VALUE",
     "Anomaly",
     "Backups",
+    "CanaryOperations",
     "Checker",
     "Checks",
     "Client",
@@ -125,7 +126,6 @@ __all__ = [
     "Kubernetes",
     "Lockstep",
     "Maintenance",
-    "Marking",
     "Membership",
     "Model",
     "Node",
@@ -227,7 +227,7 @@ PUBLIC = {
     "history.op": ("Op",),
     "workloads.connection": ("Compacted", "Definite", "Indefinite", "Position", "Siblings"),
     "workloads.marks": ("KEY", "NAMESPACE", "VALUE", "earlier", "keys", "operation"),
-    "workloads.markers": ("Marking",),
+    "workloads.canaries": ("CanaryOperations",),
     "workloads.workload": ("Declaration", "Workload"),
 }
 """The modules that define the names in `__all__`. The shipped plugins provide a few more."""

@@ -190,6 +190,8 @@ RETIRED = {
     r"\b[Cc]ards?\b": "bug, or symptom for failures that were not shrunk",
     r"[Mm]utant|MUTANT": "planted bug",
     r"-at-point|[a-z]AtPoint|--point|nemesis point|[Ff]aults? at (a )?point": "failpoint",
+    r"Situation|SITUATION|[_.]situation|rare situation": "coverage goal",
+    r"\bMark(ing|ed|er)\b|markings|unmarked": "canary",
 }
 """Words that only this project used, each with what the field says."""
 

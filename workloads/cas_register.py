@@ -5,7 +5,7 @@ from itertools import islice
 from typing import Any
 
 from sunder.history.generator import Ask, Context
-from sunder.workloads.markers import mark_with
+from sunder.workloads.canaries import canary_with
 from sunder.workloads.pass_through import PassThrough, workload
 from sunder.workloads.registers import declare_register, try_new_key
 from sunder.workloads.workload import Declaration, Options, Perform
@@ -32,7 +32,7 @@ class _CasRegister(PassThrough, frozen=True, kw_only=True):
     final_f="get",
     generation_operations_max=20_000,
     reads=frozenset({"get"}),
-    markings=(mark_with("cas-register", "put", "get"),),
+    canary_operations=(canary_with("cas-register", "put", "get"),),
     may_ignore_key=True,
 )
 def cas_register(ctx: Context, i: int, options: Options) -> Ask:

@@ -1,8 +1,8 @@
 """Clients add to counters and read them."""
 
 from sunder.history.generator import Ask, Context
+from sunder.workloads.canaries import CanaryOperations
 from sunder.workloads.connection import Content
-from sunder.workloads.markers import Marking
 from sunder.workloads.pass_through import workload
 from sunder.workloads.workload import Options
 
@@ -17,7 +17,9 @@ AMOUNT_MAX = 5
     generation_operations_max=20_000,
     reads=frozenset({"read"}),
     content=Content(int, "the sum of all additions, a whole number", empty=0),
-    markings=(Marking("counter", lambda key, turn: Ask("add", key, 1), lambda key: Ask("read", key)),),
+    canary_operations=(
+        CanaryOperations("counter", lambda key, turn: Ask("add", key, 1), lambda key: Ask("read", key)),
+    ),
     may_ignore_key=True,
 )
 def counter(ctx: Context, i: int, options: Options) -> Ask:

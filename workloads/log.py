@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from sunder.history.generator import Ask, Context
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
+from sunder.workloads.canaries import SIGNALS, Signal
 from sunder.workloads.connection import Operations
-from sunder.workloads.markers import SIGNALS, Signal
 from sunder.workloads.pass_through import (
     PassThrough,
     PassThroughInvoker,

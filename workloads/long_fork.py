@@ -3,7 +3,7 @@
 from typing import Any
 
 from sunder.history.generator import Ask, Context
-from sunder.workloads.markers import mark_in_transactions
+from sunder.workloads.canaries import canary_in_transactions
 from sunder.workloads.pass_through import workload
 from sunder.workloads.workload import Options
 
@@ -18,7 +18,7 @@ READS_PER_WRITE = 3
     values={"txn": list[tuple[str, str, Any]]},
     empty_at_first=True,
     final_f="txn",
-    markings=(mark_in_transactions("long-fork", "w"),),
+    canary_operations=(canary_in_transactions("long-fork", "w"),),
     generation_operations_max=10_000,
     final_value=lambda key, options: [("r", key, None)],
 )

@@ -14,9 +14,9 @@ import msgspec
 from sunder.history.generator import Ask, Context, Generator, Step, fn, stagger
 from sunder.history.op import HOLD, Op, Process
 from sunder.history.recorder import Recorder
+from sunder.workloads.canaries import CanaryOperations, Signal
 from sunder.workloads.connection import METHODS, Content, Definite, Indefinite, Operations
 from sunder.workloads.invoker import Invoker
-from sunder.workloads.markers import Marking, Signal
 from sunder.workloads.workload import Options, Workload
 
 Keys = Callable[[Options], list[str]]
@@ -109,7 +109,7 @@ class Declared(Workload, msgspec.Struct, frozen=True, kw_only=True):
     values_grow: bool = False
     priority: int = 0
     content: Content = Content()
-    markings: tuple[Marking, ...] = ()
+    canary_operations: tuple[CanaryOperations, ...] = ()
     may_ignore_key: bool = False
     invoker_type: Callable[[Any, Any, Options], Invoker]
     """The class of the invokers."""
@@ -164,7 +164,7 @@ class Fields(TypedDict, total=False):
     values_grow: bool
     priority: int
     content: Content
-    markings: tuple[Marking, ...]
+    canary_operations: tuple[CanaryOperations, ...]
     may_ignore_key: bool
     final_value: Callable[[str, Options], Any]
     reads: frozenset[str]

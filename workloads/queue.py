@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from sunder.history.generator import Ask, Context
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
-from sunder.workloads.markers import SIGNALS, Signal
+from sunder.workloads.canaries import SIGNALS, Signal
 from sunder.workloads.pass_through import PassThrough, PassThroughInvoker, workload
 from sunder.workloads.workload import Options
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from sunder.history.generator import Ask, Context
-from sunder.workloads.markers import IN_REGISTER
+from sunder.workloads.canaries import IN_REGISTER
 from sunder.workloads.pass_through import workload
 from sunder.workloads.registers import declare_register, try_new_key
 from sunder.workloads.requests import StoreWorkload
@@ -43,7 +43,7 @@ class _Register(StoreWorkload, frozen=True, kw_only=True):
     final_f="get",
     generation_operations_max=20_000,
     priority=1,
-    markings=(IN_REGISTER,),
+    canary_operations=(IN_REGISTER,),
 )
 def register(ctx: Context, i: int, options: Options) -> Ask:
     """Many keys; clients get, put and delete with the context from the last response they received. Finds lost

@@ -7,7 +7,7 @@ from sunder.history.generator import Ask, Context
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads import body
-from sunder.workloads.markers import Marking
+from sunder.workloads.canaries import CanaryOperations
 from sunder.workloads.pass_through import workload
 from sunder.workloads.registers import try_new_key
 from sunder.workloads.requests import Read, StoreInvoker, StoreWorkload
@@ -46,7 +46,7 @@ class _Set(StoreWorkload, frozen=True, kw_only=True):
         await try_new_key(perform, guarantees, compares=True)
 
 
-def _replace_marker(key: str, turn: int) -> Ask:
+def _replace_canary(key: str, turn: int) -> Ask:
     return Ask("cas", key, [f"[{turn - 1}]" if turn > 1 else None, f"[{turn}]"])
 
 
@@ -68,7 +68,7 @@ def _replace_marker(key: str, turn: int) -> Ask:
     generation_operations_max=1_000,
     named=lambda options: [KEY],
     invoker_type=_Invoker,
-    markings=(Marking("set", _replace_marker, lambda key: Ask("get", key)),),
+    canary_operations=(CanaryOperations("set", _replace_canary, lambda key: Ask("get", key)),),
 )
 def set(ctx: Context, i: int, options: Options) -> Ask:
     """One key; clients read a set, add an element and write it back. Finds elements that are lost with last-write-wins.

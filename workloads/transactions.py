@@ -5,8 +5,8 @@ from typing import Any
 import msgspec
 
 from sunder.history.generator import PENDING, Ask, Context, Step
+from sunder.workloads.canaries import canary_in_transactions
 from sunder.workloads.connection import Content, Value
-from sunder.workloads.markers import mark_in_transactions
 from sunder.workloads.pass_through import PassThrough
 
 STEPS_MAX = 4
@@ -47,7 +47,7 @@ def _workload(name: str, write: str, description: str) -> PassThrough:
         values={"txn": list[tuple[str, str, Any]]},
         final_f="txn",
         content=Content(list[Value] | None, "a list or None") if write == "append" else Content(),
-        markings=(mark_in_transactions(name, write),),
+        canary_operations=(canary_in_transactions(name, write),),
         empty_at_first=True,
         generation_operations_max=10_000,
         final_value=lambda key, options: [("r", key, None)],

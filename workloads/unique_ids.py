@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from sunder.history.generator import Ask, Context
-from sunder.workloads.markers import Signal
+from sunder.workloads.canaries import Signal
 from sunder.workloads.pass_through import PassThrough, workload
 from sunder.workloads.workload import Options
 

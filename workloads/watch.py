@@ -7,8 +7,8 @@ import msgspec
 from sunder.history.generator import Ask, Context
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
+from sunder.workloads.canaries import IN_REGISTER, CanaryOperations, canary_with
 from sunder.workloads.connection import Definite, Indefinite, Position, Watches
-from sunder.workloads.markers import IN_REGISTER, Marking, mark_with
 from sunder.workloads.pass_through import PassThrough, PassThroughInvoker, workload
 from sunder.workloads.register import register
 from sunder.workloads.workload import Options
@@ -53,9 +53,9 @@ class _Watch(PassThrough, frozen=True, kw_only=True):
     watches = True
     campaign_weight = 4  # streams show each write and its order, as each node has applied it
 
-    def list_markings(self, client: type) -> Sequence[Marking]:
-        # After a compaction, a watch no longer shows the marker.
-        return [IN_REGISTER if register.accepts(client) else mark_with(self.name, "put", "watch", 0)]
+    def list_canary_operations(self, client: type) -> Sequence[CanaryOperations]:
+        # After a compaction, a watch no longer shows the canary.
+        return [IN_REGISTER if register.accepts(client) else canary_with(self.name, "put", "watch", 0)]
 
 
 @workload(

@@ -9,9 +9,9 @@ import msgspec
 from sunder.checkers.registry import CHECKERS, list_level_names, read_level
 from sunder.history.generator import Ask, Generator
 from sunder.history.op import Op, Process
+from sunder.workloads.canaries import CanaryOperations, Signal
 from sunder.workloads.connection import Content
 from sunder.workloads.invoker import Invoker
-from sunder.workloads.markers import Marking, Signal
 from sunder.workloads.marks import is_operation
 
 
@@ -91,10 +91,10 @@ class Workload:
     """What `sunder try` advises if one of its operations never succeeds."""
     has_model: bool = False
     """Whether a user's model defines its operations. They are then methods of the client, and any of them may change data."""
-    markings: tuple[Marking, ...] = ()
+    canary_operations: tuple[CanaryOperations, ...] = ()
     """The ways to change and read a new key. They prove that the cluster has formed, and that a restore took effect."""
     may_ignore_key: bool = False
-    """Whether clients may ignore the key in a run with one key. A marker would then change the workload's data."""
+    """Whether clients may ignore the key in a run with one key. A canary would then change the workload's data."""
 
     @property
     def operations(self) -> tuple[str, ...]:
@@ -160,12 +160,12 @@ class Workload:
             raise ValueError(f"{advice}, with one of {list_level_names(checker)}")
         return {checker: read_level(checker, level)}
 
-    def list_markings(self, client: type) -> Sequence[Marking]:
-        """Returns those `markings` that suit this class of clients, the most likely one first."""
-        return self.markings
+    def list_canary_operations(self, client: type) -> Sequence[CanaryOperations]:
+        """Returns those `canary_operations` that suit this class of clients, the most likely one first."""
+        return self.canary_operations
 
     def make_signal(self, options: Options, guarantees: Mapping[str, Any]) -> Signal | None:
-        """Returns what the controls may do with its own data. By default, they use only `markings`."""
+        """Returns what the controls may do with its own data. By default, they use only `canary_operations`."""
         return None
 
     async def try_client(self, perform: Perform, guarantees: Mapping[str, Any]) -> None:

@@ -1,8 +1,8 @@
 """Checks that the nodes formed one cluster. Otherwise a run tests single nodes, and its faults prove little.
 
-The best evidence is a marker: before the first fault, the harness writes a new key through one node, and reads it through
+The best evidence is a canary: before the first fault, the harness writes a new key through one node, and reads it through
 each node (harness/core/cluster/formation.py). Some clients cannot use a new key, such as those of one fixed queue. Then the
-workload's own values must have passed from node to node. At the end of the run, the harness writes markers again, because
+workload's own values must have passed from node to node. At the end of the run, the harness writes canaries again, because
 a node may accept connections but serve nothing after a fault.
 """
 
@@ -32,27 +32,27 @@ class Formed(msgspec.Struct, frozen=True, omit_defaults=True):
     """What the harness saw before the first fault, or at the end of the run. It is the value of the observation `formation`."""
 
     writer: str = ""
-    """The node through which the markers were written. Empty if none could be written."""
+    """The node through which the canaries were written. Empty if none could be written."""
     saw: tuple[str, ...] = ()
-    """The nodes that returned their marker."""
+    """The nodes that returned their canary."""
     missed: tuple[str, ...] = ()
-    """The nodes that answered reads, but never returned their marker."""
+    """The nodes that answered reads, but never returned their canary."""
     standbys: tuple[str, ...] = ()
     """The nodes that refuse reads by design."""
     silent: dict[str, str] = {}
     """The nodes that answered no read, each with its last error."""
     seconds: float = 0
     """How long the harness waited."""
-    unmarked: str = ""
-    """Why no marker could be written."""
+    canary_error: str = ""
+    """Why no canary could be written."""
     read_only: dict[str, str] = {}
-    """The nodes that returned their marker, but did not accept a write, each with its error."""
+    """The nodes that returned their canary, but did not accept a write, each with its error."""
     unreached: tuple[str, ...] = ()
     """The nodes to which no client connected, although a client was opened for each of them."""
     following: tuple[str, ...] = ()
     """The nodes that named another node as their leader."""
     unanswered: bool = False
-    """Whether no marker could be written because no node answered."""
+    """Whether no canary could be written because no node answered."""
     waited_seconds: float = 0
     """How long the harness has tried in vain, if the nodes do less at the end than before the faults."""
     bypassed: tuple[str, ...] = ()
@@ -83,7 +83,7 @@ class Formed(msgspec.Struct, frozen=True, omit_defaults=True):
         A failover exchanges the roles of nodes, so only the numbers of standbys and of read-only nodes are compared.
         """
         if not self.saw:
-            return f"no node accepted a write ({self.unmarked})"
+            return f"no node accepted a write ({self.canary_error})"
         if self.missed:
             return f"a write through {self.writer} was not seen through {', '.join(self.missed)}"
         if self.silent:
@@ -195,9 +195,9 @@ def _proof(history: History) -> Proof:
         return mark_unmet(
             name, f"the cluster did not form again after the faults: {decline}. Read the nodes' logs"
         )
-    # A marker proves nothing about queues and other objects that the workload uses beside it.
+    # A canary proves nothing about queues and other objects that the workload uses beside it.
     linked, alone = _by_workload(history)
-    weaker = f"no marker could be written ({formed.unmarked})"
+    weaker = f"no canary could be written ({formed.canary_error})"
     if alone:
         return mark_unmet(
             name,
@@ -211,7 +211,7 @@ def _proof(history: History) -> Proof:
             "Let `leader` return the name of the leader on every node, or inject a fault that makes another node take over",
         )
     if formed.unanswered and not linked:
-        return mark_unmet(name, f"no node accepted a write before the first fault ({formed.unmarked})")
+        return mark_unmet(name, f"no node accepted a write before the first fault ({formed.canary_error})")
     scope = Scope.of(
         history.select_observations(name), "checks", formed.saw or linked or history.header.serving
     )

@@ -86,7 +86,7 @@ def _find_patience(history: History) -> float:
 
 
 def _find_decline(history: History, faults: list[Operation]) -> Iterator[Anomaly]:
-    """Compares the markers of the end with those before the faults. This also finds a single node that serves nothing."""
+    """Compares the canaries of the end with those before the faults. This also finds a single node that serves nothing."""
     looks = history.select_observations(Formation.name)
     with suppress(msgspec.ValidationError, ValueError):  # `formation` reports this
         before, *_, after = (msgspec.convert(op.value, Formed) for op in looks)

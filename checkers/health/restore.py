@@ -41,8 +41,8 @@ from sunder.history.history import NEVER, History, Operation, match_events
 from sunder.history.op import NEMESIS, PROBE, Op
 
 
-class Marked(msgspec.Struct, frozen=True):
-    """The marker of a restored backup at the end of the run. It is the value of the observation `restored`."""
+class RestoredCanary(msgspec.Struct, frozen=True):
+    """The canary of a restored backup at the end of the run. It is the value of the observation `restored`."""
 
     key: str
     """The key that was written before the backup. Empty if none could be written."""
@@ -76,16 +76,17 @@ class Restore(Checker):
 
     def check(self, history: History) -> Verdict:
         try:
-            markers = [
-                (op, msgspec.convert(op.value, Marked)) for op in history.select_observations("restored")
+            canaries = [
+                (op, msgspec.convert(op.value, RestoredCanary))
+                for op in history.select_observations("restored")
             ]
         except msgspec.ValidationError as problem:
-            raise Undecidable(f"the markers of the restores are malformed: {problem}") from None
+            raise Undecidable(f"the canaries of the restores are malformed: {problem}") from None
         done = restores(history)
         failed = _failed_attempts(history, done)
         # A restore that failed may have left any data.
-        found = [*_failure(history, failed)] if failed else [*_losses(markers)]
-        proof = _proof(history, done, failed, [marked for _, marked in markers])
+        found = [*_failure(history, failed)] if failed else [*_losses(canaries)]
+        proof = _proof(history, done, failed, [canary for _, canary in canaries])
         return conclude(history, self, found, judged=BACKUP in history.header.families, proofs=[proof])
 
 
@@ -115,17 +116,19 @@ def _failure(history: History, attempts: list[Operation]) -> Iterator[Anomaly]:
         yield anomaly("restore-failed", None, message, steps)
 
 
-def _losses(markers: list[tuple[Operation, Marked]]) -> Iterator[Anomaly]:
-    for op, marked in markers:
-        if {*marked.states.values()} == {"empty"}:
+def _losses(canaries: list[tuple[Operation, RestoredCanary]]) -> Iterator[Anomaly]:
+    for op, canary in canaries:
+        if {*canary.states.values()} == {"empty"}:
             message = (
-                f"Lost in a restore: {marked.key} was written and read before the backup began, but after the restore "
-                f"{marked.nodes('empty')} returned nothing for it"
+                f"Lost in a restore: {canary.key} was written and read before the backup began, but after the restore "
+                f"{canary.nodes('empty')} returned nothing for it"
             )
-            yield anomaly("lost", marked.key, message, [(op, f"no node has {marked.key} any more")])
+            yield anomaly("lost", canary.key, message, [(op, f"no node has {canary.key} any more")])
 
 
-def _proof(history: History, done: list[Restored], failed: list[Operation], markers: list[Marked]) -> Proof:
+def _proof(
+    history: History, done: list[Restored], failed: list[Operation], canaries: list[RestoredCanary]
+) -> Proof:
     name = Restore.name
     backups = [op for op in history.nemesis if family_of(op) == BACKUP and not op.invoke.meta.get("heal")]
     missed = [op for op in backups if evidence(op).get("verified") is not True]
@@ -139,33 +142,33 @@ def _proof(history: History, done: list[Restored], failed: list[Operation], mark
     if not done:
         what = "the backup was never restored" if backups else "no backup was taken"
         return mark_untested(name, f"{what}: make the run longer, or the interval between faults shorter")
-    for marked in markers:
-        if marked.was_changed and (stale := marked.nodes("changed")):
+    for canary in canaries:
+        if canary.was_changed and (stale := canary.nodes("changed")):
             return mark_unmet(
                 name,
-                f"the restore had no effect: {stale} still returned what was written to {marked.key} after the backup. "
+                f"the restore had no effect: {stale} still returned what was written to {canary.key} after the backup. "
                 "`restore` must replace the data with that of the backup, on all nodes",
             )
-        if marked.nodes("empty"):
-            return mark_unmet(name, f"the restore did not bring {marked.key} back on {marked.nodes('empty')}")
+        if canary.nodes("empty"):
+            return mark_unmet(name, f"the restore did not bring {canary.key} back on {canary.nodes('empty')}")
     scope = Scope.of(history.select_observations("restored"), nodes=history.header.serving)
-    if proved := sum(each.was_changed and bool(each.nodes("saved")) for each in markers):
+    if proved := sum(each.was_changed and bool(each.nodes("saved")) for each in canaries):
         return mark_met(
             name,
             f"{proved} of {len(done)} restores undid a write that came after the backup",
             scope.counting(proved, "restores"),
         )
-    if not markers:
+    if not canaries:
         return mark_unmet(name, "the history does not show whether the restore had an effect")
     if undone := _undone_record(history, done):
         return mark_met(
             name,
-            f"no marker could be written, but the restore took back the record {undone}",
+            f"no canary could be written, but the restore took back the record {undone}",
             scope.counting(1, "restores"),
         )
     return mark_unmet(
         name,
-        "nothing shows that the restore had an effect, because no marker could be written before and after the backup. "
+        "nothing shows that the restore had an effect, because no canary could be written before and after the backup. "
         "The client needs `read(key)` and `write(key, value)`, or other operations that work on any key",
     )
 

@@ -21,8 +21,8 @@ class Index:
     def __init__(self, root: Path) -> None:
         self.root = root
         found = list(_walk(root, "", 0))
-        self.campaigns = sorted(path for path, marker in found if marker == DATABASE)
-        runs = (path for path, marker in found if marker == run_files.SETTINGS)
+        self.campaigns = sorted(path for path, name in found if name == DATABASE)
+        runs = (path for path, name in found if name == run_files.SETTINGS)
         self.runs = sorted(
             runs,
             key=lambda path: (_read_start_time(path) or _read_change_time(root / path), path),

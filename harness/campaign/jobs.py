@@ -104,8 +104,8 @@ class FinishedJob(msgspec.Struct, frozen=True, omit_defaults=True):
     they were watched."""
     tally: dict[str, int] = {}
     """Acknowledged and lost writes, siblings, and convergence times (harness/results/tally.py)."""
-    situations: dict[str, int] = {}
-    """The situations that should occur at least once in a campaign, and how often each occurred in this job."""
+    coverage: dict[str, int] = {}
+    """The coverage goals, which a campaign should reach at least once, and how often this job reached each."""
     proved: tuple[str, ...] = ()
     """The obligations that a valid or invalid job has met."""
     gaps: tuple[str, ...] = ()

@@ -30,9 +30,9 @@ KINDS = {
     FAILPOINT: "Failpoints",
     LEADER: "Leaders that were hit",
     SETTING: "Settings",
-    "": "Situations",
+    "": "Coverage goals",
 }
-"""The word before the colon in the name of a situation, with the title of its group."""
+"""The word before the colon in the name of a coverage goal, with the title of its group."""
 
 REQUIRED = (FAULT, OPERATION)
 """A single run leaves most of these out, so the campaign as a whole must prove each of them."""
@@ -55,7 +55,7 @@ def add_missing_fault(settings: Settings, database: Path) -> Settings:
     [[jobs]] = _query(database, f"SELECT count(*) FROM result {current}")
     if jobs not in FILLING_JOBS:
         return settings
-    never = {name for [name] in _query(database, f"SELECT name FROM situation {current} AND NOT reached")}
+    never = {name for [name] in _query(database, f"SELECT name FROM coverage {current} AND NOT reached")}
     missing = [each for each in list_families(settings) if f"{FAULT}: {each}" in never]
     chosen = sorted(missing, key=Draws(settings.seed or 0, "missing"))[:1]
     return replace(settings, nemesis=tuple(dict.fromkeys([*chosen, *settings.nemesis])))
@@ -66,7 +66,7 @@ def prefer_new_failpoints(settings: Settings, database: Path) -> Settings:
     if FAILPOINT not in settings.nemesis or settings.failpoints or not database.is_file():
         return settings
     question = (
-        "SELECT name, total(reached) FROM situation WHERE name LIKE ? AND length(name) < 200 GROUP BY name"
+        "SELECT name, total(reached) FROM coverage WHERE name LIKE ? AND length(name) < 200 GROUP BY name"
     )
     strikes = {
         split_name(str(name))[1]: count for name, count in _query(database, question, f"{FAILPOINT}: _%")
@@ -82,15 +82,15 @@ def _query(database: Path, question: str, *values: str) -> list[Any]:
         return connection.execute(question, values).fetchall()
 
 
-def list_situations(asked: Settings, drawn: Settings, result: Result) -> dict[str, int]:
-    """Returns the situations that a job with the settings `asked` can be in, and how often this run was in each.
+def measure_coverage(asked: Settings, drawn: Settings, result: Result) -> dict[str, int]:
+    """Returns the coverage goals of a job with the settings `asked`, and how often this run reached each.
 
-    These are the rare situations of the simulator, the `sometimes` of the client and of the database, the maintenance
+    These are the rare states of the simulator, the `sometimes` of the client and of the database, the maintenance
     operations, the failpoints at which faults struck, and everything among which the seed has chosen the settings `drawn`.
     """
     evidence = [verdict.evidence for verdict in result.checks if verdict.checker in ("properties", "logs")]
     found: dict[str, int] = {
-        **result.recorded.situations,
+        **result.recorded.coverage,
         **{name: False for each in evidence for name in each.get("never", ())},
         **{name: True for each in evidence for name in each.get("happened", ())},
     }
@@ -142,11 +142,11 @@ def _write(value: object) -> str:
     return f"{value:g}" if isinstance(value, float) else str(value)
 
 
-def split_name(situation: str) -> tuple[str, str]:
-    """Returns the kind of a situation, and the rest of its name.
+def split_name(goal: str) -> tuple[str, str]:
+    """Returns the kind of a coverage goal, and the rest of its name.
 
     >>> split_name("fault: kill"), split_name("a snapshot was sent")
     (('fault', 'kill'), ('', 'a snapshot was sent'))
     """
-    kind, colon, name = situation.partition(": ")
-    return (kind, name) if colon and kind in KINDS else ("", situation)
+    kind, colon, name = goal.partition(": ")
+    return (kind, name) if colon and kind in KINDS else ("", goal)

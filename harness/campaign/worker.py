@@ -22,7 +22,7 @@ from sunder.harness.campaign.reach import (
     add_missing_fault,
     list_gaps,
     list_proved,
-    list_situations,
+    measure_coverage,
     prefer_new_failpoints,
 )
 from sunder.harness.campaign.small_runs import Order
@@ -185,7 +185,7 @@ def work(
             agreed.watched_seconds if agreed.seconds is None else agreed.seconds,
         ),
         tally={} if result.verdict is Valid.HARNESS_ERROR else make_tally(result.checks),
-        situations=list_situations(request.settings, settings, result),
+        coverage=measure_coverage(request.settings, settings, result),
         proved=list_proved(result),
         gaps=list_gaps(result),
         templates=tuple(sorted(list_templates(result.history, result.recorded.logs)))

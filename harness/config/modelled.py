@@ -9,7 +9,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.core.spec.client import Client
 from sunder.harness.core.spec.properties import MARK
 from sunder.history.generator import Ask, Context
-from sunder.workloads.markers import mark_with
+from sunder.workloads.canaries import canary_with
 from sunder.workloads.pass_through import PassThrough, each
 from sunder.workloads.workload import Declaration, Options
 
@@ -58,7 +58,9 @@ def workload(name: str, client: type[Client]) -> PassThrough:
         empty_at_first=True,
         final_f=final_f,
         priority=2,
-        markings=tuple(mark_with(name, f, final_f) for f, kind in values.items() if kind is not None),
+        canary_operations=tuple(
+            canary_with(name, f, final_f) for f, kind in values.items() if kind is not None
+        ),
         may_ignore_key=True,
         asks=each(ask),
     )

@@ -196,7 +196,7 @@ class Session:
             is_cut=self.journal.is_cut,
             trace=summary.trace,
             capture=summary.capture,
-            situations=dict(summary.situations),
+            coverage=dict(summary.coverage),
             errors=tuple(errors),
             is_partial=bool(self.fatal),
             mistake=next((str(each) for each in self.fatal if isinstance(each, UsageError)), ""),

@@ -115,7 +115,7 @@ async def _try_steps(cluster: RunningCluster, tell: Tell) -> list[str]:
 def _advise_on_roles(cluster: RunningCluster) -> str:
     """Says what the client lacks, if not all nodes serve it. Returns "" if it lacks nothing."""
     formed = cluster.formation.first
-    if formed is None or not (formed.standbys or formed.read_only or formed.unmarked):
+    if formed is None or not (formed.standbys or formed.read_only or formed.canary_error):
         return ""
     if cluster.client.follow_leader == "none":
         return "if only the leader accepts requests, give the client `leader` and `follow_leader`"
@@ -130,12 +130,12 @@ def _advise_on_roles(cluster: RunningCluster) -> str:
 async def _forms_again(tell: Tell, cluster: RunningCluster, began: float) -> bool:
     """Reports whether the nodes share their data after a restart. An open port does not show that a node works."""
     formation, system = cluster.formation, cluster.database
-    formed, had_markers = await formation.prove(), bool(formation.first and formation.first.saw)
-    while had_markers and formed.unmarked:
+    formed, had_canaries = await formation.prove(), bool(formation.first and formation.first.saw)
+    while had_canaries and formed.canary_error:
         if time.monotonic() > began + max(
             Timing.of(system).restart_seconds, Timing.of(system).last_read_seconds
         ):
-            tell(False, f"after the restart, no write succeeds: {formed.unmarked}")
+            tell(False, f"after the restart, no write succeeds: {formed.canary_error}")
             return False
         await asyncio.sleep(1)
         formed = await formation.prove()

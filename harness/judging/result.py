@@ -46,8 +46,8 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     """A hash of all events in the simulator."""
     capture: bytes = b""
     """The messages and disk events of a red run, if the world sees them."""
-    situations: dict[str, bool] = {}
-    """The rare situations that can occur in the simulator, and whether each occurred in this run."""
+    coverage: dict[str, bool] = {}
+    """The coverage goals of the simulator, and whether this run reached each."""
 
 
 class Attempts(msgspec.Struct, frozen=True, kw_only=True):

@@ -146,7 +146,7 @@ def read_campaign(folder: Path, release: str, number: int) -> tuple[list[Run], C
     with closing(Outcomes(place / "etcd" / DATABASE)) as outcomes:
         campaign = outcomes.last()
         assert campaign is not None, place
-        for name, times in outcomes.list_situations(campaign).items():
+        for name, times in outcomes.get_coverage(campaign).items():
             totals[name.partition(":")[0]] += times
         for row in outcomes.rows(campaign):
             run = place / "etcd" / run_name(row.folder or "")

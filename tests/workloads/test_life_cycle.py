@@ -1,4 +1,4 @@
-"""A workload owns its guarantees, its markers and its checks in `sunder try`. The core asks for none by name."""
+"""A workload owns its guarantees, its canaries and its checks in `sunder try`. The core asks for none by name."""
 
 import asyncio
 from typing import Any, ClassVar
@@ -45,7 +45,9 @@ class Shared(sunder.Database):
 class Votes(sunder.Workload):
     name, description, checkers, final_f = "life-cycle", "Votes.", ("convergence",), "get"
     methods = ("read", "write", "cas")  # pyright: ignore[reportIncompatibleMethodOverride, reportAssignmentType]
-    markings = (sunder.Marking(name, lambda key, turn: Ask("vote", key, turn), lambda key: Ask("get", key)),)
+    canary_operations = (
+        sunder.CanaryOperations(name, lambda key, turn: Ask("vote", key, turn), lambda key: Ask("get", key)),
+    )
     declared: ClassVar[dict[str, Any]] = {"convergence": True}
 
     def declare(self, database: sunder.Declaration) -> dict[str, Any]:
@@ -65,7 +67,7 @@ def test_a_workload_gets_the_convergence_that_it_declares(own: Any, monkeypatch:
     assert [guarantees.derive(test.database, test.workload)["convergence"] for _ in range(2)] == [own, own]
 
 
-def test_the_markings_of_a_workload_prove_that_the_cluster_has_formed() -> None:
+def test_the_canary_operations_of_a_workload_prove_that_the_cluster_has_formed() -> None:
     cluster = open_cluster(Shared(), VirtualWorld(), Votes.name)
     asyncio.run(cluster.begin())
     assert cluster.formation.first is not None

@@ -385,9 +385,9 @@ class Outcomes:
                     [(campaign.id, job.settings.system, *each) for each in done.tally.items()],
                 )
                 self.connection.executemany(
-                    "INSERT INTO situation VALUES (?, ?, ?) ON CONFLICT DO UPDATE"
+                    "INSERT INTO coverage VALUES (?, ?, ?) ON CONFLICT DO UPDATE"
                     " SET reached = reached + excluded.reached",
-                    [(campaign.id, *situation) for situation in done.situations.items()],
+                    [(campaign.id, *goal) for goal in done.coverage.items()],
                 )
 
     def _configuration(self, job: Job) -> int:
@@ -455,10 +455,10 @@ class Outcomes:
             found.setdefault(system, {})[name] = number
         return found
 
-    def list_situations(self, campaign: Campaign) -> dict[str, int]:
-        """Returns the situations that should occur in a campaign, and how often each did in jobs without a planted bug."""
+    def get_coverage(self, campaign: Campaign) -> dict[str, int]:
+        """Returns the coverage goals of a campaign, and how often jobs without a planted bug reached each."""
         found = self._ask(
-            "SELECT name, CAST(reached AS INTEGER) FROM situation WHERE campaign = ? ORDER BY rowid",
+            "SELECT name, CAST(reached AS INTEGER) FROM coverage WHERE campaign = ? ORDER BY rowid",
             campaign.id,
         )
         return {str(name): int(reached or 0) for name, reached in found}

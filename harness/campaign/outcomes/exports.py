@@ -45,8 +45,8 @@ def body(s: Summary, page: str, earlier: Summary | None = None) -> dict[str, Any
         "convergence": [time._asdict() for time in s.convergence],
         "tallies": {system: dict(tally) for system, tally in s.tallies.items()},
         "never": s.never,
-        "reached": [name for name, reached in s.situations.items() if reached],
-        "counts": dict(s.situations),
+        "reached": [name for name, reached in s.coverage.items() if reached],
+        "counts": dict(s.coverage),
         "fixed": [{"id": bug.id, "title": message.title(bug)} for bug in s.gone],
     }
 

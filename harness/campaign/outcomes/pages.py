@@ -198,9 +198,9 @@ def _render_coverage(s: Summary) -> Markup:
 
 
 def _render_reach(s: Summary) -> Markup | None:
-    """Returns a table that counts the campaign's faults, maintenance operations, failpoints, settings and situations."""
+    """Returns a table that counts the campaign's faults, maintenance operations, failpoints, settings and other coverage goals."""
     rows: list[dict[str, str]] = []
-    named = [(*reach.split_name(situation), times) for situation, times in s.situations.items()]
+    named = [(*reach.split_name(goal), times) for goal, times in s.coverage.items()]
     for kind, title in reach.KINDS.items():
         if own := Counter({name: times for each, name, times in named if each == kind}):
             order = own.items() if kind == reach.SETTING else own.most_common()

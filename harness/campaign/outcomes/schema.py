@@ -97,8 +97,8 @@ CREATE TABLE convergence (
     PRIMARY KEY (campaign, configuration, agreed)
 ) WITHOUT ROWID;
 
--- Situations that should occur at least once in a campaign.
-CREATE TABLE situation (
+-- The coverage goals, which a campaign should reach at least once.
+CREATE TABLE coverage (
     campaign INTEGER NOT NULL REFERENCES campaign(id),
     name TEXT NOT NULL,
     reached INTEGER NOT NULL,

@@ -136,16 +136,16 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """For each system, what its jobs did to the data."""
     undecided: Mapping[str, str] = MappingProxyType({})
     """The configurations with an unknown job that the other jobs do not make up for, each with its seed and reason."""
-    situations: Mapping[str, int] = MappingProxyType({})
-    """The situations that should occur at least once in a campaign, and how often each did (harness/campaign/reach.py)."""
+    coverage: Mapping[str, int] = MappingProxyType({})
+    """The coverage goals, and how often the campaign reached each (harness/campaign/reach.py)."""
     settings: Mapping[str, Settings] = MappingProxyType({})
     """Maps the digest of each configuration to its settings as the user chose them for this campaign, including paths and
     hosts."""
 
     @property
     def never(self) -> list[str]:
-        """The situations that did not occur. No campaign can strike all failpoints, so these are left out."""
-        missed = (name for name, times in self.situations.items() if not times)
+        """The coverage goals that no job reached. No campaign can strike all failpoints, so these are left out."""
+        missed = (name for name, times in self.coverage.items() if not times)
         return [name for name in missed if reach.split_name(name)[0] != reach.FAILPOINT]
 
     @property
@@ -235,8 +235,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
                 yield mark_met(
                     f"{CAMPAIGN}:{bug}", "it was found", Scope(counts.get(Valid.INVALID, 0), "jobs")
                 )
-        for situation in self.unreached:
-            yield mark_unmet(f"{CAMPAIGN}:{situation}", "no job reached it")
+        for goal in self.unreached:
+            yield mark_unmet(f"{CAMPAIGN}:{goal}", "no job reached it")
         if self.is_masked:
             yield mark_unmet(f"{CAMPAIGN}:branch", "bugs of the main branch may hide new ones")
 
@@ -334,7 +334,7 @@ def summarise(
         convergence=tuple(outcomes.convergence(campaign)),
         tallies=outcomes.tallies(campaign),
         undecided=outcomes.explain_open_jobs(campaign),
-        situations=outcomes.list_situations(campaign),
+        coverage=outcomes.get_coverage(campaign),
         settings=settings,
     )
 

@@ -66,7 +66,13 @@ UPDATE situation SET name = 'fail' || name WHERE name LIKE 'point: %';
 UPDATE situation SET name = 'fault: failpoint' WHERE name = 'fault: point';
 """
 
-_SCRIPTS = {7: _ADD_TALLIES, 8: _ADD_OBLIGATIONS, 9: _RENAME_NIGHT + _RENAME_MUTANT + _RENAME_POINT}
+_RENAME_SITUATION = "ALTER TABLE situation RENAME TO coverage;"
+
+_SCRIPTS = {
+    7: _ADD_TALLIES,
+    8: _ADD_OBLIGATIONS,
+    9: _RENAME_NIGHT + _RENAME_MUTANT + _RENAME_POINT + _RENAME_SITUATION,
+}
 """For each earlier version, the script that leads to the next one."""
 
 EARLIER_VERSIONS = tuple(_SCRIPTS)

@@ -1,6 +1,6 @@
 """The fault `backup`: takes a backup of the database, and restores it later.
 
-Data that was acknowledged before the backup must survive this. A marker proves that the restore had an effect: it is
+Data that was acknowledged before the backup must survive this. A canary proves that the restore had an effect: it is
 written before the backup, changed after it, and must have its first value again at the end of the run.
 """
 
@@ -11,10 +11,10 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from sunder.checkers.health.restore import Marked
+from sunder.checkers.health.restore import RestoredCanary
 from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.cluster.canaries import Canary, list_canary_operations, writers
 from sunder.harness.core.cluster.cluster import RunningCluster
-from sunder.harness.core.cluster.markers import Marker, list_markings, writers
 from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.fault import Fault
@@ -22,19 +22,19 @@ from sunder.harness.core.spec.parts import Backups, Timing
 from sunder.history.op import BACKUP
 
 MARK_S = 4.0
-"""How long a backup or a restore waits for its marker. Another fault may keep all writes from succeeding."""
+"""How long a backup or a restore waits for its canary. Another fault may keep all writes from succeeding."""
 
 POLL_S = 0.1
 
 
 @dataclass
 class Taken:
-    """A backup, and what is known about its marker."""
+    """A backup, and what is known about its canary."""
 
     content: Any
-    marker: Marker | None
+    canary: Canary | None
     empty: Any
-    """What the marker's key returned before it was written."""
+    """What the canary's key returned before it was written."""
     saved: Any
     """What it returned before the backup."""
     changed: Any = None
@@ -51,15 +51,15 @@ class Backup(Fault):
 
     async def inject(self, cluster: Cluster, node: Node) -> str:
         assert isinstance(cluster, RunningCluster)
-        marker, empty, saved = await _write_marker(cluster)
+        canary, empty, saved = await _write_canary(cluster)
         content = await cluster.change(Backups.of(cluster.database).back_up)
         if content is None:
             raise ValueError("`back_up` returned nothing: return the backup, or the name of its file")
         if cluster.backup is not None and cluster.backup.changing is not None:
             cluster.backup.changing.cancel()
-        taken = cluster.backup = Taken(content, marker, empty, saved)
-        if marker is not None:
-            taken.changing = asyncio.create_task(_change(cluster, taken, marker))
+        taken = cluster.backup = Taken(content, canary, empty, saved)
+        if canary is not None:
+            taken.changing = asyncio.create_task(_change(cluster, taken, canary))
         size = f" of {len(content):,} bytes" if isinstance(content, bytes) else ""
         return f"a backup{size}"
 
@@ -78,62 +78,64 @@ class Backup(Fault):
         cluster.streams.close()  # they may still hold changes that the restore has undone
 
 
-async def _write_marker(cluster: RunningCluster) -> tuple[Marker | None, Any, Any]:
-    """Writes a new marker. Returns it with its answers before and after this write, or None if no write succeeds."""
+async def _write_canary(cluster: RunningCluster) -> tuple[Canary | None, Any, Any]:
+    """Writes a new canary. Returns it with its answers before and after this write, or None if no write succeeds."""
     with suppress(TimeoutError):
         async with asyncio.timeout(MARK_S):
-            for marking in list_markings(cluster):
+            for operations in list_canary_operations(cluster):
                 for node in writers(cluster):
-                    with closing(Marker(cluster, marking)) as marker:
-                        empty = await marker.read(node)
-                        if empty.type != "ok" or (await marker.write(node)).type != "ok":
+                    with closing(Canary(cluster, operations)) as canary:
+                        empty = await canary.read(node)
+                        if empty.type != "ok" or (await canary.write(node)).type != "ok":
                             continue
                         for _ in range(5):  # reads may be stale
                             # Read twice, because a read of a user's model may take the value away.
-                            saved = await marker.read(node)
-                            again = await marker.read(node) if saved.type == "ok" else saved
+                            saved = await canary.read(node)
+                            again = await canary.read(node) if saved.type == "ok" else saved
                             if again.type != "ok":
                                 break
                             if empty.value != saved.value == again.value:
-                                return marker, empty.value, saved.value
+                                return canary, empty.value, saved.value
                             await asyncio.sleep(POLL_S)
     return None, None, None
 
 
-async def _change(cluster: RunningCluster, taken: Taken, marker: Marker) -> None:
-    """Writes the marker again, until a node shows the change."""
+async def _change(cluster: RunningCluster, taken: Taken, canary: Canary) -> None:
+    """Writes the canary again, until a node shows the change."""
     while True:
         for node in writers(cluster):
-            with closing(marker):
+            with closing(canary):
                 # After a refusal, read anyway. An earlier attempt may have made the same change.
-                if (await marker.write(node, 2)).type == "info":
+                if (await canary.write(node, 2)).type == "info":
                     continue
                 await asyncio.sleep(POLL_S)
-                found = await marker.read(node)
+                found = await canary.read(node)
             if found.type == "ok" and found.value not in (taken.saved, taken.empty):
                 taken.changed = found.value
                 return
         await asyncio.sleep(POLL_S)
 
 
-async def restored_markers(cluster: RunningCluster, nodes: list[str]) -> list[Marked]:
-    """Reads the marker of each restored backup through these nodes. Waits a while for nodes that lag behind."""
+async def restored_canaries(cluster: RunningCluster, nodes: list[str]) -> list[RestoredCanary]:
+    """Reads the canary of each restored backup through these nodes. Waits a while for nodes that lag behind."""
     clock = asyncio.get_running_loop()
     end = clock.time() + Timing.of(cluster.database).formation_seconds
 
     async def state(taken: Taken, node: str) -> str:
-        if taken.marker is None or (found := await taken.marker.read(node)).type != "ok":
+        if taken.canary is None or (found := await taken.canary.read(node)).type != "ok":
             return ""
         return "saved" if found.value == taken.saved else "empty" if found.value == taken.empty else "changed"
 
-    async def await_marker(taken: Taken) -> Marked:
+    async def await_canary(taken: Taken) -> RestoredCanary:
         while True:
             states = await concurrently(state(taken, node) for node in nodes)
-            if taken.marker is not None:
-                taken.marker.close()
-            if taken.marker is None or {*states} - {""} == {"saved"} or clock.time() > end:
+            if taken.canary is not None:
+                taken.canary.close()
+            if taken.canary is None or {*states} - {""} == {"saved"} or clock.time() > end:
                 shown = {node: each for node, each in zip(nodes, states, strict=True) if each}
-                return Marked(taken.marker.key if taken.marker else "", taken.changed is not None, shown)
+                return RestoredCanary(
+                    taken.canary.key if taken.canary else "", taken.changed is not None, shown
+                )
             await asyncio.sleep(5 * POLL_S)
 
-    return [await await_marker(taken) for taken in cluster.restored]
+    return [await await_canary(taken) for taken in cluster.restored]

@@ -93,7 +93,7 @@ class RunningCluster(Cluster):
         """The latest backup, until it is restored."""
         self.restored: list[Any] = []
         """The backups that have been restored."""
-        self.marker_numbers = count()
+        self.canary_numbers = count()
         self.observed: dict[tuple[str, str], tuple[object, object]] = {}
         """Maps the family and the node of each active fault of the user to what `observe` returned before and during it."""
         self.unusable = set[str]()

@@ -15,12 +15,12 @@ from msgspec.structs import replace
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.cluster.markers import Marker, list_markings, make_key, writers
+from sunder.harness.core.cluster.canaries import Canary, list_canary_operations, make_key, writers
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.parts import Timing
 from sunder.harness.core.spec.running_world import Callers, CountCallers
 from sunder.history.generator import Ask
-from sunder.workloads.markers import Marking, Signal
+from sunder.workloads.canaries import CanaryOperations, Signal
 from sunder.workloads.several import parts_of
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ def are_wanted(cluster: RunningCluster) -> bool:
 
 
 def list_signals(cluster: RunningCluster) -> list[Signal]:
-    """Returns what the workloads offer in place of markers."""
+    """Returns what the workloads offer in place of canaries."""
     test, checks, found = cluster.test, Checks.of(cluster.database), list[Signal | None]()
     for part in parts_of(test.workload):
         with suppress(ValueError):  # `sunder try` also starts a database that lacks a guarantee
@@ -76,11 +76,14 @@ async def _pass_value(cluster: RunningCluster) -> str:
 
     Both are open at the same time. So if clients have processes, the value passes from one process to another.
     """
-    for marking in (*(each.marking for each in list_signals(cluster) if each.write), *list_markings(cluster)):
+    for operations in (
+        *(each.canary_operations for each in list_signals(cluster) if each.write),
+        *list_canary_operations(cluster),
+    ):
         for node in writers(cluster):
             with (
-                closing(Marker(cluster, marking, "load")) as writer,
-                closing(Marker(cluster, marking, "checks", writer.key)) as reader,
+                closing(Canary(cluster, operations, "load")) as writer,
+                closing(Canary(cluster, operations, "checks", writer.key)) as reader,
             ):
                 empty = await writer.read(node)
                 if empty.type == "ok" and await _write(writer, node):
@@ -90,7 +93,7 @@ async def _pass_value(cluster: RunningCluster) -> str:
     return ""
 
 
-async def _write(writer: Marker, node: str) -> bool:
+async def _write(writer: Canary, node: str) -> bool:
     """Tries a second connection too, so that one bad connection does not leave out the control."""
     if (outcome := (await writer.write(node)).type) == "fail":
         writer.close()
@@ -99,12 +102,12 @@ async def _write(writer: Marker, node: str) -> bool:
 
 
 async def _await_value(
-    cluster: RunningCluster, node: str, writer: Marker, reader: Marker, empty: object
+    cluster: RunningCluster, node: str, writer: Canary, reader: Canary, empty: object
 ) -> bool:
-    async def shows(marker: Marker, seconds: float) -> bool | None:
+    async def shows(canary: Canary, seconds: float) -> bool | None:
         """Returns None if the last read has failed."""
         end, looks = clock.time() + seconds, 0
-        while (read := await marker.read(node)).type != "ok" or read.value == empty:
+        while (read := await canary.read(node)).type != "ok" or read.value == empty:
             if clock.time() >= end:
                 return False if read.type == "ok" else None
             # An old connection may keep its snapshot, and a new one may need time to subscribe.
@@ -157,8 +160,8 @@ async def prove_connections(cluster: RunningCluster, count: CountCallers) -> Non
     if not (formed and are_wanted(cluster) and world.nodes[1:]) or cluster.test.world.has_service:
         return
     ways = [
-        *(list_markings(cluster) if formed.saw else ()),
-        *(each.marking for each in list_signals(cluster)),
+        *(list_canary_operations(cluster) if formed.saw else ()),
+        *(each.canary_operations for each in list_signals(cluster)),
     ]
     if not ways or formed.unanswered:
         return
@@ -187,7 +190,7 @@ async def prove_connections(cluster: RunningCluster, count: CountCallers) -> Non
 class _ConnectionControl:
     cluster: RunningCluster
     count: CountCallers
-    marking: Marking
+    operations: CanaryOperations
     may_write: bool
     _older: Counts = field(default_factory=Counts)
     """The callers of the visited node before its client was opened."""
@@ -203,8 +206,8 @@ class _ConnectionControl:
         return visits
 
     async def _visit(self, node: str) -> _Visit:
-        read = self.marking.read
-        with closing(Marker(self.cluster, self.marking)) as client:
+        read = self.operations.read
+        with closing(Canary(self.cluster, self.operations)) as client:
             self._older = await self._count([node])
             before = self._older[node]
             if (await client.read(node)).type != "ok":  # the handshake must not count as reads
@@ -227,21 +230,21 @@ class _ConnectionControl:
             readers, f"connects to {node}, but sends no read there" if own else f"never connects to {node}"
         )
 
-    async def _takes_writes(self, client: Marker, node: str, readers: frozenset[str]) -> bool:
+    async def _takes_writes(self, client: Canary, node: str, readers: frozenset[str]) -> bool:
         """Whether the clients of this node and of a reader each write to their own. Then neither is a sole primary."""
-        write = self.marking.write
+        write = self.operations.write
 
-        async def arrive(client: Marker, node: str) -> bool:
+        async def arrive(client: Canary, node: str) -> bool:
             if (await client.write(node)).type != "ok":
                 return False
             return bool(await self._trace(client, node, lambda key: write(key, 1), [node], is_strict=True))
 
-        with closing(Marker(self.cluster, self.marking)) as other:
+        with closing(Canary(self.cluster, self.operations)) as other:
             return bool(readers) and await arrive(client, node) and await arrive(other, min(readers))
 
     async def _trace(
         self,
-        client: Marker,
+        client: Canary,
         node: str,
         ask: Callable[[str], Ask],
         watched: Sequence[str],

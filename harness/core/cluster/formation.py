@@ -16,15 +16,15 @@ from sunder.checkers.health.formation import Formed
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, explain_delay
 from sunder.harness.core.cluster import sockets
+from sunder.harness.core.cluster.canaries import Canary, list_canary_operations, writers
 from sunder.harness.core.cluster.direct import MISTAKES
-from sunder.harness.core.cluster.markers import Marker, list_markings, writers
 from sunder.harness.core.spec.client import describe, on_client
 from sunder.harness.core.spec.database import defines
 from sunder.harness.core.spec.parts import Replication, Timing
 from sunder.harness.core.spec.properties import Violated, properties_of
 from sunder.history.op import NO_CONNECTION, Op
+from sunder.workloads.canaries import CanaryOperations
 from sunder.workloads.connection import Definite, Indefinite
-from sunder.workloads.markers import Marking
 
 if TYPE_CHECKING:
     from sunder.harness.core.cluster.cluster import RunningCluster
@@ -47,7 +47,7 @@ REFUSAL_S = 2.0
 """A node that refuses reads for this long, and may do so by design, is a standby."""
 
 PROBE_S = 5.0
-"""How long to wait until the node that took a marker returns it. Otherwise, the client cannot use new keys."""
+"""How long to wait until the node that took a canary returns it. Otherwise, the client cannot use new keys."""
 
 UNREACHED = re.compile(rf"{NO_CONNECTION}|\w*(Connect|Timeout)")
 """Matches the errors of requests that no node has answered."""
@@ -55,8 +55,8 @@ UNREACHED = re.compile(rf"{NO_CONNECTION}|\w*(Connect|Timeout)")
 OUTCOMES = ("saw", "missed", "standby")
 
 
-class _Unmarked(Exception):
-    """The client cannot write a marker in this way. The message says why."""
+class _NoCanary(Exception):
+    """The client cannot write a canary in this way. The message says why."""
 
 
 @dataclass
@@ -172,9 +172,9 @@ class Formation:
                     await connection.hold(name, about)
 
     async def prove(self) -> Formed:
-        """Writes a marker for each node through one node, and waits until each node that serves reads returns its own.
+        """Writes a canary for each node through one node, and waits until each node that serves reads returns its own.
 
-        Each node has its own marker, because a read may take the value away, as `pop` of a user's model does.
+        Each node has its own canary, because a read may take the value away, as `pop` of a user's model does.
         """
         if len(self.cluster.nodes) == 1:
             return Formed()
@@ -184,22 +184,22 @@ class Formation:
             False,
             "the client has no operations on keys of sunder's choice",
         )
-        for marking in list_markings(self.cluster):
+        for operations in list_canary_operations(self.cluster):
             try:
-                writer, markers, empty = await self._write_markers(marking)
+                writer, canaries, empty = await self._write_canaries(operations)
                 began = clock.time()
-                await self._await_own(writer, markers[writer], empty)
-            except _Unmarked as problem:
+                await self._await_own(writer, canaries[writer], empty)
+            except _NoCanary as problem:
                 # A client that cannot use a new key fails in another way than a cluster that does not answer.
                 failed, why = bool(UNREACHED.match(str(problem))), str(problem)
                 continue
-            others = [node for node in markers if node != writer]
-            answers = await concurrently(self._await(node, markers[node], empty) for node in others)
+            others = [node for node in canaries if node != writer]
+            answers = await concurrently(self._await(node, canaries[node], empty) for node in others)
             seen = {writer: "saw", **dict(zip(others, answers, strict=True))}
-            saw, missed, standbys = (tuple(n for n in markers if seen[n] == each) for each in OUTCOMES)
+            saw, missed, standbys = (tuple(n for n in canaries if seen[n] == each) for each in OUTCOMES)
             silent = {node: error for node, error in seen.items() if error not in OUTCOMES}
             seconds = round(clock.time() - began, 1)
-            refusals = await concurrently(self._refusal(marking, node) for node in saw if node != writer)
+            refusals = await concurrently(self._refusal(operations, node) for node in saw if node != writer)
             read_only = {node: error for node, error in refusals if error}
             return Formed(
                 writer,
@@ -213,12 +213,12 @@ class Formation:
                 self._find_unreached_nodes(),
                 self.cluster.following,
             )
-        return Formed(unmarked=why, unanswered=failed)
+        return Formed(canary_error=why, unanswered=failed)
 
     async def prove_again(self) -> Formed | None:
         """Like `prove`, but repeats it for a while if the nodes do less than before the faults.
 
-        Returns None if the first proof has failed or had no markers.
+        Returns None if the first proof has failed or had no canaries.
         """
         before = self.first
         if before is None or not before.saw or before.problem():
@@ -232,18 +232,18 @@ class Formation:
             replace(formed, waited_seconds=round(clock.time() - began)) if formed.decline(before) else formed
         )
 
-    async def _refusal(self, marking: Marking, node: str) -> tuple[str, str]:
+    async def _refusal(self, operations: CanaryOperations, node: str) -> tuple[str, str]:
         """Returns the node, and why it does not accept a write. The reason is empty if it does."""
-        with closing(Marker(self.cluster, marking)) as marker:
-            return node, (await marker.write(node)).error or ""
+        with closing(Canary(self.cluster, operations)) as canary:
+            return node, (await canary.write(node)).error or ""
 
     def _find_unreached_nodes(self) -> tuple[str, ...]:
         return () if self.cluster.test.world.has_service else sockets.find_unreached_nodes(self.cluster.nodes)
 
-    async def _write_markers(self, marking: Marking) -> tuple[str, dict[str, Marker], Any]:
-        """Returns a node that accepts writes, the marker of each node, and what a read of a new key returns.
+    async def _write_canaries(self, operations: CanaryOperations) -> tuple[str, dict[str, Canary], Any]:
+        """Returns a node that accepts writes, the canary of each node, and what a read of a new key returns.
 
-        Raises _Unmarked if no node accepts the writes in time.
+        Raises _NoCanary if no node accepts the writes in time.
         """
         clock = asyncio.get_running_loop()
         end = clock.time() + Timing.of(self.database).formation_seconds
@@ -251,35 +251,35 @@ class Formation:
             failures: list[Op] = []
             for writer in writers(self.cluster):
                 # Take new keys for each attempt, because a write without an answer may still take effect.
-                markers = {node.name: Marker(self.cluster, marking) for node in self.cluster.nodes}
-                with closing(markers[writer]) as own:
+                canaries = {node.name: Canary(self.cluster, operations) for node in self.cluster.nodes}
+                with closing(canaries[writer]) as own:
                     done = empty = await own.read(writer)
-                for marker in markers.values():
-                    with closing(marker):
-                        done = await marker.write(writer) if done.type == "ok" else done
+                for canary in canaries.values():
+                    with closing(canary):
+                        done = await canary.write(writer) if done.type == "ok" else done
                 if done.type == "ok":
-                    return writer, markers, empty.value
+                    return writer, canaries, empty.value
                 failures.append(done)
             if clock.time() > end or all(each.meta["is_mistake"] for each in failures):
-                raise _Unmarked(failures[0].error)
+                raise _NoCanary(failures[0].error)
             await asyncio.sleep(POLL_S)
 
-    async def _await_own(self, writer: str, marker: Marker, empty: Any) -> None:
-        """Raises _Unmarked if the node that took a marker does not return it, as after an UPDATE of a missing row."""
+    async def _await_own(self, writer: str, canary: Canary, empty: Any) -> None:
+        """Raises _NoCanary if the node that took a canary does not return it, as after an UPDATE of a missing row."""
         with suppress(TimeoutError):
             async with asyncio.timeout(PROBE_S):
-                while await self._await(writer, marker, empty) != "saw":
+                while await self._await(writer, canary, empty) != "saw":
                     await asyncio.sleep(POLL_S)
                 return
-        raise _Unmarked(f"{writer} accepted a write of a new key, but did not return it")
+        raise _NoCanary(f"{writer} accepted a write of a new key, but did not return it")
 
-    async def _await(self, node: str, marker: Marker, empty: Any) -> str:
-        """Reads a marker until the node returns it. Returns one of OUTCOMES, or the error of a node that never answered."""
+    async def _await(self, node: str, canary: Canary, empty: Any) -> str:
+        """Reads a canary until the node returns it. Returns one of OUTCOMES, or the error of a node that never answered."""
         clock = asyncio.get_running_loop()
         began, outcome = clock.time(), ""
-        with closing(marker):
+        with closing(canary):
             while True:
-                read = await marker.read(node)
+                read = await canary.read(node)
                 if read.type == "ok" and read.value != empty:
                     return "saw"
                 if read.type == "ok" or outcome == "missed":

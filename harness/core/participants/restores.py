@@ -1,8 +1,8 @@
-"""Records whether each restore has brought back the marker of its backup."""
+"""Records whether each restore has brought back the canary of its backup."""
 
 import msgspec
 
-from sunder.harness.core.cluster.backup import restored_markers
+from sunder.harness.core.cluster.backup import restored_canaries
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
 from sunder.history.op import BACKUP
@@ -17,5 +17,5 @@ class Restores(Participant):
         session = self.session
         absent = await session.world.absent()
         present = [node for node in session.world.nodes if node not in absent]
-        for marked in await restored_markers(session.cluster, present):
-            session.recorder.observe("restored", msgspec.to_builtins(marked))
+        for canary in await restored_canaries(session.cluster, present):
+            session.recorder.observe("restored", msgspec.to_builtins(canary))

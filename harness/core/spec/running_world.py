@@ -305,8 +305,8 @@ class Summary(NamedTuple):
     """The URLs of the nodes, if they still run."""
     trace: str | None = None
     """A hash of all events, if the world sees all of them."""
-    situations: Mapping[str, bool] = {}
-    """The rare situations that the world can recognize, and whether each occurred."""
+    coverage: Mapping[str, bool] = {}
+    """The coverage goals that the world can recognize, and whether the run reached each."""
     errors: Sequence[str] = ()
     """The world's own errors."""
     run_id: str = ""

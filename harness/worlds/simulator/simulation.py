@@ -139,8 +139,8 @@ class Watcher:
     def finish(self) -> None:
         """Records how much it has checked. Called before the nodes stop."""
 
-    def list_situations(self) -> dict[str, bool]:
-        """Returns the rare situations that it can recognize, and whether each has occurred."""
+    def get_coverage(self) -> dict[str, bool]:
+        """Returns the coverage goals that it can recognize, and whether the run has reached each."""
         return {}
 
     def close(self) -> None:
@@ -312,7 +312,7 @@ class SimWorld:
     def summary(self) -> Summary:
         return Summary(
             trace=self.trace.hash,
-            situations=self.watcher.list_situations(),
+            coverage=self.watcher.get_coverage(),
             errors=self.errors,
             capture=self._captured,
         )

@@ -54,7 +54,7 @@ def test_a_campaign_keeps_its_jobs_its_failpoints_and_the_decisions_about_its_bu
         assert {bug.conditions.faults for bug in outcomes.bugs(campaign).values() if bug.conditions} == {
             faults
         }
-        reached = outcomes.list_situations(campaign)
+        reached = outcomes.get_coverage(campaign)
         assert (reached["fault: failpoint"], reached["failpoint: before write log-#"]) == (5, 2)
     [run] = plan.folder.glob("set/*")
     assert small_runs.read_conditions(run) == Conditions(faults=faults, nodes=3)

@@ -403,7 +403,7 @@ def test_the_next_campaign_in_lockstep_prefers_the_failpoints_that_were_struck_l
     known = {name.removeprefix("failpoint: ") for name in counts if name.startswith("failpoint: ")}
     with closing(sqlite3.connect(place / "runs/campaign/campaign.sqlite")) as database, database:
         database.executemany(
-            "INSERT INTO situation VALUES (1, ?, 1000)", [(f"failpoint: worn{n}",) for n in range(50)]
+            "INSERT INTO coverage VALUES (1, ?, 1000)", [(f"failpoint: worn{n}",) for n in range(50)]
         )
     python(*words, at=place)
     first, second = (
@@ -431,7 +431,7 @@ def test_jobs_add_a_fault_that_the_campaign_has_not_reached(
             campaign = outcomes.begin("2026-01-01", None, jobs)
             for seed in range(jobs):
                 outcomes.record(
-                    campaign, FinishedJob(Job(choose(seed)), passed, situations={"fault: throttle": reached})
+                    campaign, FinishedJob(Job(choose(seed)), passed, coverage={"fault: throttle": reached})
                 )
     execute = Mock(side_effect=RuntimeError)
     for seed in range(5):

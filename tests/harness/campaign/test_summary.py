@@ -397,7 +397,7 @@ def test_a_campaign_shows_the_longest_outage_after_each_type_of_fault(
 def test_a_campaign_names_what_never_happened(outcomes: Outcomes, tmp_path: Path) -> None:
     def seeing(seed: int, first: bool, second: bool, **flags: Any) -> FinishedJob:
         happened = {"a log merge": first, "a slow link": second, "a new leader": False}
-        return FinishedJob(job(seed, **flags), Result(verdict=Valid.VALID, message=""), situations=happened)
+        return FinishedJob(job(seed, **flags), Result(verdict=Valid.VALID, message=""), coverage=happened)
 
     assert told(outcomes, store_campaign(outcomes, "aaa", good(1))).never == []
     planted = seeing(3, True, True, planted_bug="no-dots")

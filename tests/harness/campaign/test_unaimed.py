@@ -11,7 +11,7 @@ from commands import command, printed, python, refused
 
 import sunder
 from sunder.databases import Etcd
-from sunder.harness.campaign.reach import list_situations
+from sunder.harness.campaign.reach import measure_coverage
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.core.cluster.backup import Backup
@@ -324,8 +324,8 @@ def test_a_client_file_is_enough_for_a_campaign(file: Path, tmp_path: Path) -> N
 
 def test_a_campaign_on_one_node_need_not_reach_the_maintenance_of_followers(run: Any) -> None:
     settings = resolve({"system": "etcd", "nodes": 1, "nemesis": "maintenance", "seed": 1})
-    situations = list_situations(settings, settings, run(nemesis="none", time="1s"))
-    assert "maintenance: defragment" in situations and "maintenance: move-leader" not in situations
+    coverage = measure_coverage(settings, settings, run(nemesis="none", time="1s"))
+    assert "maintenance: defragment" in coverage and "maintenance: move-leader" not in coverage
 
 
 @pytest.mark.slow

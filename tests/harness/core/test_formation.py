@@ -98,8 +98,11 @@ def test_a_node_may_refuse_reads_but_must_not_be_dead(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize(("step", "reason"), [(1, ""), (0, "the cluster never formed: n1, n2, n3 never")])
-def test_without_a_marker_messages_must_pass_from_node_to_node(step: int, reason: str) -> None:
-    events = [Op(PROBE, "invoke", "formation"), Op(PROBE, "ok", "formation", value={"unmarked": "one queue"})]
+def test_without_a_canary_messages_must_pass_from_node_to_node(step: int, reason: str) -> None:
+    events = [
+        Op(PROBE, "invoke", "formation"),
+        Op(PROBE, "ok", "formation", value={"canary_error": "one queue"}),
+    ]
     for message in range(60):
         for f, node in (("enqueue", NODES[message % 3]), ("dequeue", NODES[(message + step) % 3])):
             events += [Op(0, kind, f, "queue", message, node=node) for kind in ("invoke", "ok")]
@@ -113,7 +116,7 @@ def test_without_a_marker_messages_must_pass_from_node_to_node(step: int, reason
     [
         ({"writer": "n1", "saw": ["n1"], "standbys": ["n2", "n3"], "following": ["n2", "n3"]}, ""),
         ({"writer": "n1", "saw": ["n1"], "standbys": ["n2", "n3"]}, "only n1 ever served clients"),
-        ({"unmarked": "TimeoutError", "unanswered": True}, "no node accepted a write"),
+        ({"canary_error": "TimeoutError", "unanswered": True}, "no node accepted a write"),
     ],
 )
 def test_nodes_that_answer_nothing_have_not_shown_that_they_joined(seen: dict[str, Any], reason: str) -> None:

@@ -94,7 +94,7 @@ def play(
     """
     monkeypatch.setattr(clusters, "LOOK_S", 0)
     monkeypatch.setattr(clusters, "REST_S", 0)
-    monkeypatch.setattr(sunder.Timing, "formation_seconds", 0)  # these clients cannot write a marker
+    monkeypatch.setattr(sunder.Timing, "formation_seconds", 0)  # these clients cannot write a canary
     Replicated.says.clear()
 
     async def say(**answers: Any) -> None:
@@ -324,7 +324,7 @@ def test_a_test_begins_when_a_node_answers_a_read(monkeypatch: pytest.MonkeyPatc
             asked.append(self.node)
             if key != "ready":
                 asked.pop()
-                raise NameError(key)  # so that no marker is written
+                raise NameError(key)  # so that no canary is written
             if len(asked) < 5:
                 raise ConnectionError("there is no leader yet")
 

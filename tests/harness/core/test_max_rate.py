@@ -36,7 +36,7 @@ from sunder.harness.worlds.nodes.pool.pool import open_pool
 from sunder.history.alarms import Processes
 from sunder.history.journal import read_journal
 from sunder.nemeses.schedule import Schedule, TimedOp
-from sunder.workloads import WORKLOADS, markers
+from sunder.workloads import WORKLOADS, canaries
 
 CALLS_MAX = 3_000
 """After this many calls, the server becomes slow. This keeps the histories short on fast machines."""
@@ -293,7 +293,7 @@ def list_outcomes(result: sunder.Result) -> set[tuple[int, str, str, str | None]
     assert {
         value
         for f, value, pid, _ in server.calls
-        if f == "write" and value < markers.FIRST and pid != os.getpid()
+        if f == "write" and value < canaries.FIRST and pid != os.getpid()
     } <= possible
     return {(int(op.process) % 4, op.f, op.type, op.error) for op in done}
 

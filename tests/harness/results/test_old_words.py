@@ -14,6 +14,8 @@ from commands import printed, python
 import sunder
 from sunder.harness.reproduce import inputs
 from sunder.harness.results import run_folder
+from sunder.history.journal import read_journal
+from sunder.history.op import PROBE
 from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.fault import tag_of
 from sunder.nemeses.schedule import Schedule
@@ -52,6 +54,16 @@ def test_an_old_history_keeps_the_status_of_each_obligation() -> None:
     statuses = {each.name: each.status for each in again.obligations}
     assert statuses == {each.name: each.status for each in saved.obligations}
     assert (statuses["fault:failpoint"], statuses["heal:failpoint"]) == ("waived", "met")
+
+
+def test_an_old_history_says_why_no_canary_was_written() -> None:
+    lines = [
+        {"format": "sunder-history", "version": 1},
+        {"process": PROBE, "type": "invoke", "f": "formation", "index": 0},
+        {"process": PROBE, "type": "ok", "f": "formation", "value": {"unmarked": "one queue"}, "index": 1},
+    ]
+    history = read_journal("".join(f"{json.dumps(each)}\n" for each in lines).encode())
+    assert [op.value for op in history.select_observations("formation")] == [{"canary_error": "one queue"}]
 
 
 def test_the_command_that_repeats_an_old_run_plans_its_faults() -> None:

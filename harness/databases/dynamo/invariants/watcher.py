@@ -1,4 +1,4 @@
-"""Connects the checks of invariants, and the search for rare situations, to a simulated run."""
+"""Connects the checks of invariants, and the measurement of coverage, to a simulated run."""
 
 from collections import Counter
 from contextlib import suppress
@@ -7,7 +7,7 @@ import msgspec
 
 from sunder.checkers.dynamo.invariants import CHECKED
 from sunder.harness.databases.dynamo.invariants.checks import Invariants
-from sunder.harness.databases.dynamo.invariants.situations import Situations
+from sunder.harness.databases.dynamo.invariants.coverage import Coverage
 from sunder.harness.worlds.simulator.simulation import SimWorld, Watcher
 from sunder.history.recorder import Recorder
 from sunder.store.invariants import Invariant
@@ -16,7 +16,7 @@ from sunder.store.invariants import Invariant
 class StoreWatcher(Watcher):
     def __init__(self, world: SimWorld) -> None:
         self.invariants = Invariants(world.machines, world.reachability, lambda: world.loop.now_ns)
-        self._situations = Situations(world.machines, world.network)
+        self._coverage = Coverage(world.machines, world.network)
         self._checked = Counter[str]()
         self._recorder: Recorder | None = None
 
@@ -28,7 +28,7 @@ class StoreWatcher(Watcher):
 
     def check(self, node: str, invariant: Invariant) -> None:
         with suppress(msgspec.DecodeError):  # a record is damaged, and other checkers judge that
-            self._situations.look(node, invariant)
+            self._coverage.record(node, invariant)
             self.invariants.check(node, invariant)
             self._checked[node] += 1
 
@@ -36,8 +36,8 @@ class StoreWatcher(Watcher):
         if self._recorder is not None:
             self._recorder.observe(CHECKED, dict(self._checked))
 
-    def list_situations(self) -> dict[str, bool]:
-        return self._situations.list_reached()
+    def get_coverage(self) -> dict[str, bool]:
+        return self._coverage.list_reached()
 
     def close(self) -> None:
         self.invariants.close()

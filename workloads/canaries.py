@@ -1,4 +1,4 @@
-"""Says how a client changes a marker: a key that no workload uses (harness/core/cluster/markers.py)."""
+"""Says how a client changes a canary: a key that no workload uses (harness/core/cluster/canaries.py)."""
 
 from collections.abc import Callable
 from typing import Any
@@ -8,10 +8,10 @@ import msgspec
 from sunder.history.generator import Ask
 
 FIRST = 900_000_001
-"""Markers and their values are numbered from here, far beyond those of the workloads."""
+"""Canaries and their values are numbered from here, far beyond those of the workloads."""
 
 
-class Marking(msgspec.Struct, frozen=True):
+class CanaryOperations(msgspec.Struct, frozen=True):
     """The operations that change a key and read it. They go straight to the client, and not to the workload's invoker."""
 
     workload: str
@@ -35,25 +35,25 @@ class Signal(msgspec.Struct, frozen=True):
     """Stores one of SIGNALS, which the workload's invoker then keeps out of the history. None if any write would be judged."""
 
     @property
-    def marking(self) -> Marking:
+    def canary_operations(self) -> CanaryOperations:
         """The same operations for every key. Without a write, it only reads."""
-        return Marking(
+        return CanaryOperations(
             self.workload,
             lambda key, turn: self.write(SIGNALS[turn > 1]) if self.write else self.read,
             lambda key: self.read,
         )
 
 
-def mark_with(workload: str, write: str, read: str, argument: Any = None) -> Marking:
-    """Returns the marking whose writes store a number, and whose reads have this argument."""
-    return Marking(
+def canary_with(workload: str, write: str, read: str, argument: Any = None) -> CanaryOperations:
+    """Returns canary operations whose writes store a number, and whose reads have this argument."""
+    return CanaryOperations(
         workload, lambda key, turn: Ask(write, key, FIRST + turn), lambda key: Ask(read, key, argument)
     )
 
 
-def mark_in_transactions(workload: str, write: str) -> Marking:
-    """Returns the marking whose transactions have one step."""
-    return Marking(
+def canary_in_transactions(workload: str, write: str) -> CanaryOperations:
+    """Returns canary operations that are transactions of one step."""
+    return CanaryOperations(
         workload,
         lambda key, turn: Ask("txn", key, [[write, key, turn]]),
         lambda key: Ask("txn", key, [["r", key, None]]),
@@ -61,5 +61,5 @@ def mark_in_transactions(workload: str, write: str) -> Marking:
     )
 
 
-IN_REGISTER = mark_with("register", "put", "get")
+IN_REGISTER = canary_with("register", "put", "get")
 """Any client with the methods `read` and `write` can do this."""

@@ -1,5 +1,4 @@
-"""Records which rare situations the nodes of a run were in. A campaign lists the situations that none of its runs
-reached.
+"""Records which rare states the nodes of a run reached. These are coverage goals: a campaign lists those that it missed.
 
 Many bugs need two unusual things at once, such as a log merge during a membership change.
 """
@@ -39,15 +38,15 @@ CONDITIONS = (
     "a wrong clock",
 )
 
-SITUATIONS = (*EVENTS.values(), *(f"{one} and {other}" for one, other in combinations(CONDITIONS, 2)))
-"""The situations that a nightly campaign should reach at least once: each event, and each pair of conditions."""
+GOALS = (*EVENTS.values(), *(f"{one} and {other}" for one, other in combinations(CONDITIONS, 2)))
+"""The goals that a campaign should reach at least once: each event, and each pair of conditions."""
 
 
 _IMPAIRMENT, _BLOCKED = attrgetter("impairment"), attrgetter("blocked")
 
 
-class Situations:
-    """Records the situations of one run."""
+class Coverage:
+    """Records the coverage of one run."""
 
     def __init__(self, machines: Mapping[str, Machine], network: Network) -> None:
         self._machines = machines
@@ -55,8 +54,8 @@ class Situations:
         self._events: set[type[invariants.Invariant]] = set()
         self._conditions: set[tuple[bool, ...]] = set()
 
-    def look(self, name: str, invariant: invariants.Invariant) -> None:
-        """Records the situation of a node that reports an invariant."""
+    def record(self, name: str, invariant: invariants.Invariant) -> None:
+        """Records the state of a node that reports an invariant."""
         machine, links = self._machines[name], self._network.links[name].values()
         node = cast("Node", machine.node)
         self._events.add(type(invariant))
@@ -72,11 +71,11 @@ class Situations:
         )
 
     def list_reached(self) -> dict[str, bool]:
-        """Returns for each of the `SITUATIONS` whether it occurred. The dict is empty if no node has reported an invariant."""
+        """Returns for each of the `GOALS` whether it was reached. The dict is empty if no node has reported an invariant."""
         if not self._events:
             return {}
         found = {EVENTS[event] for event in self._events}
         for conditions in self._conditions:
             true = [name for name, holds in zip(CONDITIONS, conditions, strict=True) if holds]
             found |= {f"{one} and {other}" for one, other in combinations(true, 2)}
-        return {situation: situation in found for situation in SITUATIONS}
+        return {goal: goal in found for goal in GOALS}
