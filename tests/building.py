@@ -86,6 +86,6 @@ def declared_by(settings: Settings) -> dict[str, Any]:
 async def run_load(session: Session) -> None:
     """Lets the clients and the nemesis of a session work for one round."""
     load = Load(session)
-    await load.start(lambda faults: faults)
+    await load.start()
     await load.run_round()
     await load.finish()

@@ -119,3 +119,19 @@ def list_keys(op: Op) -> Iterator[Any]:
         for step in cast("list[Any]", steps):
             if isinstance(step, list | tuple):
                 yield from (key for key in cast("list[Any]", step)[1:2] if isinstance(key, str | int))
+
+
+def find_written_key(ask: Ask, final_f: str) -> str:
+    """Returns a key to which an operation surely adds a value, or ""."""
+    if ask.f == "txn":
+        return next((key for f, key, _ in ask.value if f != "r"), "")
+    return "" if ask.f in (final_f, "delete", "remove", "cas") else ask.key
+
+
+def answer_of(read: Op) -> Any:
+    """Returns what a read of one key has found, in a form that can be compared. Siblings come in any order."""
+    if read.type != "ok":
+        return read.value
+    if read.f == "txn":
+        return read.value[0][2]
+    return sorted(read.value, key=str) if read.f == "get" and type(read.value) is list else read.value

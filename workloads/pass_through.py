@@ -127,6 +127,10 @@ class Declared(Workload, msgspec.Struct, frozen=True, kw_only=True):
     def keys(self, options: Options) -> list[str]:
         return self.named(options)
 
+    @property
+    def has_transactions(self) -> bool:
+        return self.final_f == "txn"
+
     def reads_only(self, op: Ask | Op) -> bool:
         return op.f in self.reads or (op.f == "txn" and all(step[0] == "r" for step in op.value))
 
@@ -145,11 +149,14 @@ class PassThrough(Declared, frozen=True, kw_only=True):
 
     invoker_type: Callable[[Any, Any, Options], Invoker] = PassThroughInvoker
 
+    def make_read(self, key: Any, options: Options) -> Ask:
+        return Ask(self.final_f, key, self.final_value(key, options))
+
     def make_signal(self, options: Options, guarantees: Mapping[str, Any]) -> Signal | None:
         """Offers the final read of the first key, if that changes nothing."""
         if self.has_model or self.final_f not in self.reads or not (keys := self.keys(options)):
             return None
-        return Signal(self.name, Ask(self.final_f, keys[0], self.final_value(keys[0], options)))
+        return Signal(self.name, self.make_read(keys[0], options))
 
 
 class Fields(TypedDict, total=False):

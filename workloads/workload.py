@@ -106,6 +106,15 @@ class Workload:
         """Returns all keys that the clients use."""
         raise NotImplementedError
 
+    @property
+    def has_transactions(self) -> bool:
+        """Whether `final_f` can read and write several keys. The generator then makes up more keys as it goes."""
+        return False
+
+    def make_read(self, key: Any, options: Options) -> Ask:
+        """Returns the operation that reads a key before the end of the run."""
+        return Ask(self.final_f, key)
+
     def reads_only(self, op: Ask | Op) -> bool:
         """Whether an operation changes nothing, so that it may be sent again."""
         return op.f == self.final_f

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from time import perf_counter
 from typing import TYPE_CHECKING
@@ -17,17 +18,18 @@ from sunder.harness.common.errors import UsageError, describe_error
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
-from sunder.harness.core.spec.live_judging import is_followed
+from sunder.harness.core.spec.live_judging import is_judged_live
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
 from sunder.harness.judging import run_files
+from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.result import Recorded, Result, build_result
 from sunder.harness.judging.verdicts import Failure, Judged, judge
 from sunder.history.journal import read_journal, read_text
 from sunder.history.stream import has_operations
 
 if TYPE_CHECKING:
-    from sunder.harness.judging.follower import Follower
+    from sunder.harness.judging.judge_process import JudgeProcess
 
 
 class Stopped(KeyboardInterrupt):
@@ -56,33 +58,15 @@ def run(
     If an error ends the run, the history so far is judged. A UsageError is raised only if that is not invalid.
     The world's large files stay in the folder only if the run is invalid, or if it `keeps_evidence`.
     """
-    if folder is None and is_followed(test):  # the judge reads the history from a file
-        with scratch.folder("run") as temporary:
-            return run(test, folder=temporary, progress=progress)
     began = perf_counter()
-    followed: list[Judged] = []
-
-    def record_here() -> Recorded:
-        with following(test, folder) as follower:
-            recorded = record(test, folder, progress, follower)
-            if follower is not None:
-                followed.append(follower.conclude(_find_failure(recorded)))
-            return recorded
-
-    try:
-        recorded = test.world.record(test, folder, progress, record_here)
-    except Exception as problem:
-        if folder is None or not has_operations(folder / run_files.HISTORY):
-            raise
-        recorded = Recorded(
-            journal=b"" if is_followed(test) else read_text(folder / run_files.HISTORY),
-            errors=(describe_error(problem),),
-            is_partial=True,
-            mistake=str(problem) if isinstance(problem, UsageError) else "",
-        )
-    decision, history = followed[0] if followed else _judge(test, recorded, folder)
-    if folder is not None and decision.verdict is not Valid.INVALID and not keeps_evidence:
-        test.world.discard_evidence(folder)
+    with ExitStack() as stack:
+        if folder is None and is_judged_live(test):  # the judge reads the history from a file
+            folder = stack.enter_context(scratch.folder("run"))
+        live = stack.enter_context(start_judge(test, folder))
+        recorded = _record_in_world(test, folder, progress, live)
+        decision, history = _judge(test, recorded, live)
+        if folder is not None and decision.verdict is not Valid.INVALID and not keeps_evidence:
+            test.world.discard_evidence(folder)
     if decision.verdict is not Valid.INVALID:
         recorded = structs.replace(recorded, capture=b"")
     seconds = perf_counter() - began
@@ -95,40 +79,54 @@ def run(
 
 
 @contextmanager
-def following(test: Test, folder: Path | None) -> Generator[Follower | None]:
+def start_judge(test: Test, folder: Path | None) -> Generator[JudgeProcess | None]:
     """If the run is judged while it lasts, starts the process that does this. Raises Stopped after Ctrl-C."""
-    if folder is None or not is_followed(test):
+    if folder is None or not is_judged_live(test):
         yield None
         return
-    from sunder.harness.judging.follower import Follower
+    from sunder.harness.judging.judge_process import JudgeProcess
 
-    with closing(Follower(folder / run_files.HISTORY)) as follower:
-        follower.start()
+    with closing(JudgeProcess(folder / run_files.HISTORY, reads_ahead=not test.fail_fast)) as live:
+        live.start()
         try:
-            yield follower
+            yield live
         except KeyboardInterrupt:
-            if not follower.events:
+            if not live.events:
                 raise
-            raise Stopped(follower.conclude()) from None
+            raise Stopped(live.conclude()) from None
 
 
 def record(
-    test: Test, folder: Path | None, progress: Callable[[Progress], None] | None, follower: Follower | None
+    test: Test, folder: Path | None, progress: Callable[[Progress], None] | None, live: LiveJudge | None
 ) -> Recorded:
-    """Runs a test in this process."""
-    cluster = RunningCluster.open(
-        replace(test), folder
-    )  # with a new copy of the database, whose hooks may keep state
-    return open_session(cluster, folder, progress, follower=follower).record(run_rounds)
+    """Runs a test in this process. It gets a new copy of the database, whose hooks may keep state."""
+    cluster = RunningCluster.open(replace(test), folder)
+    return open_session(cluster, folder, progress, judge=live).record(run_rounds)
 
 
-def _judge(test: Test, recorded: Recorded, folder: Path | None) -> Judged:
-    if folder is not None and is_followed(test):  # another machine has recorded the run
-        from sunder.harness.judging.windows import judge_windows
+def _record_in_world(
+    test: Test, folder: Path | None, progress: Callable[[Progress], None] | None, live: LiveJudge | None
+) -> Recorded:
+    """Lets the world record the run. After an error, returns the history so far, if that has operations."""
+    try:
+        return test.world.record(test, folder, progress, live, partial(record, test, folder, progress, live))
+    except Exception as problem:
+        if folder is None or not has_operations(folder / run_files.HISTORY):
+            raise
+        return Recorded(
+            journal=b"" if live else read_text(folder / run_files.HISTORY),
+            errors=(describe_error(problem),),
+            is_partial=True,
+            mistake=str(problem) if isinstance(problem, UsageError) else "",
+        )
 
-        return judge_windows(folder / run_files.HISTORY, failure=_find_failure(recorded))
+
+def _judge(test: Test, recorded: Recorded, live: JudgeProcess | None) -> Judged:
+    failure = _find_failure(recorded)
+    if live is not None:
+        return live.conclude(failure)
     history = read_journal(recorded.journal)
-    return Judged(judge(history, failure=_find_failure(recorded), witnesses=test.observes), history)
+    return Judged(judge(history, failure=failure, witnesses=test.observes), history)
 
 
 def _find_failure(recorded: Recorded) -> Failure | None:

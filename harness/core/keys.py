@@ -37,7 +37,7 @@ SAMPLE_KEYS = 3_000
 TRANSACTION_KEYS_MAX = 100
 
 LATEST_KEYS = 100
-"""In a followed run, this many of the latest retired keys count as those of the round."""
+"""In a run that is judged live, this many of the latest retired keys count as those of the round."""
 
 OLDER_KEYS = 20
 """After each round, this many keys are read that it has not written."""
@@ -51,14 +51,14 @@ def can_retire(workload: Workload) -> bool:
     return bool(workload.generation_operations_max)
 
 
-def choose_lifetime(test: Test, *, is_followed: bool) -> Lifetime | None:
+def choose_lifetime(test: Test, *, is_judged_live: bool) -> Lifetime | None:
     """Returns how long the generations of keys last. Returns None if all keys can last."""
     parts = [part for part in parts_of(test.workload) if can_retire(part)]
     if not parts:
         return None
     least = OPERATIONS_PER_KEY_MIN * test.keys
     most = min(part.generation_operations_max for part in parts) * max(1, test.keys // 10)
-    if is_followed:
+    if is_judged_live:
         return Lifetime(ns=GENERATION_NS, operations_min=least, operations_max=most)
     if any(_hides_lost_writes(test, part) for part in parts):
         return Lifetime(ns=test.time_ns * test.keys // KEYS_MAX, operations_min=least, operations_max=most)
@@ -80,15 +80,15 @@ def _hides_lost_writes(test: Test, workload: Workload) -> bool:
 class Keys:
     """Follows the keys of a run. `note` must get all events of its history.
 
-    If the run `is_followed`, only a sample of the retired keys stays in memory.
+    If the run `is_judged_live`, only a sample of the retired keys stays in memory.
     """
 
-    def __init__(self, test: Test, *, is_followed: bool) -> None:
-        self._test, self._draw, self._is_followed = test, Draws(test.seed), is_followed
-        self._reads = {part.final_f for part in parts_of(test.workload)} - {"txn"}
+    def __init__(self, test: Test, *, is_judged_live: bool) -> None:
+        self._test, self._draw, self._is_judged_live = test, Draws(test.seed), is_judged_live
+        self._reads = {part.final_f for part in parts_of(test.workload) if not part.has_transactions}
         # A replay has the keys of its schedule. It needs the lifetime only to prove new keys, as its original did.
-        was_followed = test.schedule is not None and (test.fail_fast or is_long(test))
-        self.lifetime = choose_lifetime(test, is_followed=is_followed or was_followed)
+        was_judged_live = test.schedule is not None and (test.fail_fast or is_long(test))
+        self.lifetime = choose_lifetime(test, is_judged_live=is_judged_live or was_judged_live)
         self.are_fixed = False
         self.events = self._rounds = 0
         self.disturbed_ns = -math.inf
@@ -118,7 +118,7 @@ class Keys:
         parts = [part for part in parts_of(self._test.workload) if can_retire(part)]
         names = [key for part in parts for key in part.keys(self._test.workload_options)]
         moving = [f for part in parts for f in part.operations]
-        return retire_keys(operations, self.lifetime, names, moving, also_others=self._is_followed)
+        return retire_keys(operations, self.lifetime, names, moving, also_others=self._is_judged_live)
 
     def note(self, events: Sequence[Op]) -> None:
         running, used = self._running, self.used
@@ -223,15 +223,17 @@ class Keys:
         if test.schedule is not None and test.schedule.keys:
             return list(test.schedule.keys)
         usual = workload.keys(test.workload_options)
-        if not (can_retire(workload) or chooses_keys or workload.final_f == "txn"):
+        if not (can_retire(workload) or chooses_keys or workload.has_transactions):
             return usual
         used = [key for key, f in self.used.items() if f in workload.operations]
-        if workload.final_f == "txn" or any(generation_of(key) is not None for key in used):
+        if workload.has_transactions or any(generation_of(key) is not None for key in used):
             usual = [] if used else usual
-        return [*dict.fromkeys([*usual, *self._thin_out(used), *(self.wanted if self._is_followed else ())])]
+        return [
+            *dict.fromkeys([*usual, *self._thin_out(used), *(self.wanted if self._is_judged_live else ())])
+        ]
 
     def _thin_out(self, keys: list[Any]) -> list[Any]:
-        """Leaves out most keys of transactions in a followed run, where each generation has thousands of them."""
-        if not self._is_followed or self._test.workload.final_f != "txn":
+        """Leaves out most keys of transactions in a run that is judged live, where each generation has thousands of them."""
+        if not self._is_judged_live or not self._test.workload.has_transactions:
             return keys
         return keys[:: max(1, -(-len(keys) // TRANSACTION_KEYS_MAX))]

@@ -4,7 +4,6 @@ from collections.abc import AsyncGenerator, Iterable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 
 from sunder.harness.core.session import Session
-from sunder.history.generator import Generator
 
 
 class Participant:
@@ -26,16 +25,15 @@ class Participant:
         """Returns a context that lasts for all rounds."""
         return nullcontext()
 
-    def delay_faults(self, faults: Generator) -> Generator:
-        """Returns the faults of a round, which it may hold back."""
-        return faults
-
     async def after_round(self, number: int, *, is_loaded: bool) -> str:
         """The nodes are back after a round that is not the last. Returns why the run cannot go on, or "".
 
         Clients rest meanwhile, unless the cluster `is_loaded`.
         """
         return ""
+
+    async def end_round(self) -> None:
+        """A round has been examined, and the next one may begin."""
 
     async def wind_down(self) -> None:
         """The last fault has ended, and the nodes begin to recover."""
@@ -64,16 +62,15 @@ class Participants(Participant):
                 await stack.enter_async_context(each.running())
             yield
 
-    def delay_faults(self, faults: Generator) -> Generator:
-        for each in self._all:
-            faults = each.delay_faults(faults)
-        return faults
-
     async def after_round(self, number: int, *, is_loaded: bool) -> str:
         for each in self._all:
             if problem := await each.after_round(number, is_loaded=is_loaded):
                 return problem
         return ""
+
+    async def end_round(self) -> None:
+        for each in self._all:
+            await each.end_round()
 
     async def wind_down(self) -> None:
         for each in self._all:

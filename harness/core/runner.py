@@ -26,11 +26,11 @@ async def run_rounds(session: Session) -> None:
         participants = Participants(session, list_participants(session.workload))
         await participants.set_up()
 
-        # In each round, clients work while faults strike. Then the cluster must recover, and sunder examines it.
+        # In each round, clients work while faults are injected. Then the cluster must recover, and sunder examines it.
         session.recorder.begin("safety")
         observation.start()
         async with participants.running():
-            await load.start(participants.delay_faults)
+            await load.start()
             while await load.run_round():
                 await examiner.settle(participants)
             await load.finish()

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -24,12 +24,14 @@ from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.inspector import Inspector
+from sunder.harness.core.spec.live_judging import is_long
 from sunder.harness.core.spec.parts import Diagnostics, Replication
 from sunder.harness.core.spec.planning import Seeds, list_seeds, plan_faults
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.running_world import RunningWorld, Support
 from sunder.harness.core.spec.test import Test
 from sunder.harness.judging import run_files
+from sunder.harness.judging.live import Findings, LiveJudge, Question
 from sunder.harness.judging.result import Recorded
 from sunder.harness.judging.verdicts import with_checkers, with_obligations, with_waivers
 from sunder.history.alarms import Processes
@@ -40,9 +42,6 @@ from sunder.models.draws import Draws
 from sunder.workloads.invoker import Invoker
 from sunder.workloads.several import Several, SeveralInvoker, parts_of
 from sunder.workloads.workload import Options, Workload
-
-if TYPE_CHECKING:
-    from sunder.harness.judging.follower import Follower
 
 
 @dataclass(frozen=True)
@@ -65,7 +64,7 @@ class Session:
     progress: Callable[[Progress], None] | None
     keys: Keys
     alarms: AlarmWatch
-    follower: Follower | None = None
+    judge: LiveJudge | None = None
     """The judge of a run that is judged while it lasts."""
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
     """Set this to end the run at once, without a heal. No further operation, fault or round begins."""
@@ -85,6 +84,11 @@ class Session:
     @property
     def world(self) -> RunningWorld:
         return self.cluster.world
+
+    @property
+    def is_soak(self) -> bool:
+        """Whether the clients go on between the rounds."""
+        return self.judge is not None and is_long(self.test)
 
     def parts(self) -> list[Session]:
         """Returns a session for each workload of this run."""
@@ -121,22 +125,55 @@ class Session:
         """Returns the keys of this session's workload to read at the end."""
         return self.keys.list_final(self.workload, chooses_keys=callable(self.cluster.client.load))
 
+    async def ask_judge(self, question: Question) -> Findings:
+        """Lets the live judge read the history so far, and returns its answer. Raises JudgeFailed."""
+        assert self.judge is not None
+        self.journal.flush()
+        return await self.world.call_blocking(self.judge.ask, question)
+
     def count_unjudged(self) -> int:
         """Returns by how many events the live judge is behind."""
-        return self.keys.events - self.follower.events if self.follower else 0
+        return self.keys.events - self.judge.events if self.judge else 0
 
     def report_progress(self) -> None:
         if self.progress is not None:
             progress = Progress(
                 phase=self.recorder.phase,
-                seconds=self.nemesis.planned_ns / 1e9,
+                seconds=self.nemesis.plan.now_ns / 1e9,
                 total_seconds=self.test.time_seconds,
-                faults=tuple(self.nemesis.standing),
-                anomaly=self.follower.anomaly if self.follower else "",
+                faults=tuple(self.nemesis.effects.standing),
+                anomaly=self.judge.poll() if self.judge else "",
                 alarm=self.alarms.first,
                 **self.recorder.counts,
             )
             self.progress(progress)
+
+    @asynccontextmanager
+    async def repeating(self, *steps: Callable[[], Awaitable[bool]], pause_ns: int) -> AsyncGenerator[None]:
+        """Repeats each step in a task of its own, with a pause whenever it returns False.
+
+        At the end, waits for the steps in progress. An error of a step stops the run, and is raised then.
+        """
+
+        async def repeat(step: Callable[[], Awaitable[bool]]) -> None:
+            try:
+                while goes_on:
+                    if not await step():
+                        await self.world.sleep(pause_ns)
+            except Exception:
+                self.stopping.set()
+                raise
+
+        goes_on = True
+        tasks = [self.world.spawn(repeat(step), name=step.__name__) for step in steps]
+        try:
+            yield
+            goes_on = False
+            for task in tasks:
+                await task
+        finally:
+            for task in tasks:
+                task.cancel()
 
     @asynccontextmanager
     async def running_nodes(self) -> AsyncGenerator[None]:
@@ -146,7 +183,7 @@ class Session:
             await self.world.start()
             self.cluster.controls.record(self.recorder)
             self.alarms.has_begun = True
-            if not self.test.world.simulated:
+            if self.test.world.pacing.polls_nodes:
                 sampling.append(self.world.spawn(self.alarms.follow(), name="alarms"))
             if self.metrics is not None:
                 sampling += [
@@ -157,7 +194,7 @@ class Session:
                     for node in self.world.nodes
                 ]
             yield
-            await self.nemesis.looks.idle()
+            await self.nemesis.probes.idle()
             self.processes.append(await self.world.processes(recovered=self.recorder.phase == "final"))
         except Exception as problem:
             self._fail(problem)  # before the nodes stop
@@ -192,7 +229,7 @@ class Session:
             "run_id": summary.run_id,
         }
         return Recorded(
-            journal=b"" if self.follower else self.journal.bytes(),
+            journal=b"" if self.judge else self.journal.bytes(),
             is_cut=self.journal.is_cut,
             trace=summary.trace,
             capture=summary.capture,
@@ -238,11 +275,11 @@ def open_session(
     folder: Path | None = None,
     progress: Callable[[Progress], None] | None = None,
     seeds: Seeds | None = None,
-    follower: Follower | None = None,
+    judge: LiveJudge | None = None,
 ) -> Session:
     """Prepares a run without starting the nodes. Raises UsageError if the world cannot inject one of the faults.
 
-    With a follower, the run is judged while it lasts.
+    With a judge, the run is judged while it lasts.
     """
     test, world = cluster.test, cluster.world
     draw, planned = Draws(test.seed), plan_faults(test)
@@ -251,14 +288,12 @@ def open_session(
         implied = [family for family in test.needed_families if family not in test.families]
         _require_support(cluster, supports | {family: world.support(family) for family in implied})
     header = _make_header(test, world.nodes, supports)
-    if follower is not None:
+    if judge is not None:
         header = msgspec.structs.replace(header, windows=True)
     journal = MemoryJournal(header) if folder is None else Journal(folder / run_files.HISTORY, header)
     recorder = Recorder(journal, world.now_ns)
-    keys = Keys(test, is_followed=follower is not None)
+    keys = Keys(test, is_judged_live=judge is not None)
     journal.listener = keys.note
-    if follower is not None:
-        follower.begin()
     world.report_to(recorder)
     inspector = Diagnostics.of(cluster.database).inspector(cluster, recorder)
     return Session(
@@ -271,12 +306,12 @@ def open_session(
         journal=journal,
         recorder=recorder,
         inspector=inspector,
-        nemesis=Nemesis(cluster, inspector, recorder, draw, planned, test.families, keys.name_now),
+        nemesis=Nemesis(cluster, inspector, recorder, draw, planned, keys.name_now),
         metrics=samples.Writer(folder / samples.FILE) if folder is not None else None,
         progress=progress,
         keys=keys,
         alarms=AlarmWatch(cluster, test.families, recorder),
-        follower=follower,
+        judge=judge,
     )
 
 

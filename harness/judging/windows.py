@@ -35,7 +35,7 @@ from sunder.checkers.running import check_all, run_checker
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import ANOMALIES_MAX, Valid, Verdict, mark_met, reason_of
 from sunder.harness.judging import verdicts
-from sunder.harness.judging.outline import Outline
+from sunder.harness.judging.health_sample import HealthSample
 from sunder.harness.judging.verdicts import Judged
 from sunder.history.excerpt import Excerpt
 from sunder.history.history import History, Operation, match_events, pair_events
@@ -115,7 +115,7 @@ class WindowJudge:
         counting = [CHECKERS[name] for name in needed if name in counted]
         self._checkers = [each.name for each in counting if each.judges_windows]
         self._watched = {each.watches: each.name for each in counting if each.watches}
-        self._outline = Outline(header)
+        self._sample = HealthSample(header)
         self._windows: dict[int, _Window] = {}
         self._open: dict[int, _Window] = {}
         """The windows with events that were not judged yet."""
@@ -159,14 +159,13 @@ class WindowJudge:
                 keys |= dict.fromkeys(str(key) for key in _keys_in(self._fetch(window)) if key is not None)
         return [*keys]
 
-    def recall_latest(self) -> History:
-        """Returns the last windows, if `lost_writes` is judged. The recovery then waits for their writes."""
-        events = self._fetch_latest() if "lost_writes" in self._checkers else []
-        return Excerpt(self._header, [*self._phases, *events])
+    def list_latest(self) -> list[Op]:
+        """Returns the phases, and the last windows if `lost_writes` is judged. The recovery then waits for their writes."""
+        return [*self._phases, *(self._fetch_latest() if "lost_writes" in self._checkers else ())]
 
     def judge_nodes(self) -> None:
         """Judges the exits and the alarms that have been recorded so far."""
-        for verdict in check_all(self._outline.excerpt(), ["logs", "crashes"]):
+        for verdict in check_all(self._sample.excerpt(), ["logs", "crashes"]):
             self._announce(verdict)
 
     @without_gc()
@@ -176,8 +175,8 @@ class WindowJudge:
             pass
         self._add(self._stream.read_unfinished_line())
         unfinished = [Operation(stack[0]) for _, stack in self._running.values()]
-        self._outline.add_operations([op for op in unfinished if not is_auditor(op.process)])
-        needed = verdicts.select_needed_checkers(outline := self._outline.excerpt())
+        self._sample.add_operations([op for op in unfinished if not is_auditor(op.process)])
+        needed = verdicts.select_needed_checkers(sample := self._sample.excerpt())
         names = [name for name in needed if CHECKERS[name].subject == "replicas"]
         latest = self._fetch_latest() if names else []
         for window in [*self._open.values()]:
@@ -186,24 +185,24 @@ class WindowJudge:
             if not window.had_companions and window.verdicts.keys() & self._companions.keys():
                 self._check(window, self._fetch(window))  # there was no valid window to compare it with
         known = {name: self._sum_up(name) for name in self._checkers}
-        observations = _restrict(self._outline.list_observations(), _keys_in(latest))
+        observations = _restrict(self._sample.list_observations(), _keys_in(latest))
         for verdict in check_all(Excerpt(self._header, [*observations, *latest]), names):
             is_partial = verdict.judged and len(self._windows.keys() - {NO_WINDOW}) > LAST_WINDOWS
             earlier = [f"{verdict.checker} before the last windows"] * is_partial
             not_judged = "; ".join(filter(None, [verdict.not_judged, *earlier]))
             known[verdict.checker] = replace(verdict, not_judged=not_judged)
         others = [name for name in needed if CHECKERS[name].subject == "run"]
-        known |= {verdict.checker: verdict for verdict in check_all(outline, others)}
+        known |= {verdict.checker: verdict for verdict in check_all(sample, others)}
         found = [known[name] for name in needed if name in known]
-        if failure or any(verdicts.list_failures(outline)):  # it matters when the witnesses were complete
-            outline = self._illustrate(found)
-        decision = verdicts.conclude(outline, found, failure)
+        if failure or any(verdicts.list_failures(sample)):  # it matters when the witnesses were complete
+            sample = self._illustrate(found)
+        decision = verdicts.conclude(sample, found, failure)
         return Judged(decision, self._illustrate(decision.checks))
 
     # Reading
 
     def _add(self, events: Sequence[Op]) -> None:
-        running, by_key, outline = self._running, self._by_key, self._outline
+        running, by_key, sample = self._running, self._by_key, self._sample
         finished: list[Operation] = []
         for event in events:
             process = event.process
@@ -223,11 +222,11 @@ class WindowJudge:
                     window.running -= 1
                 if process.__class__ is int or not is_auditor(process):
                     if stack:
-                        outline.add_nested_event(event, outer)
+                        sample.add_nested_event(event, outer)
                     else:
                         finished.append(Operation(outer, event))
             elif process in HARNESS:
-                outline.add_operations(finished)
+                sample.add_operations(finished)
                 finished = []
                 self._add_harness_event(event)
             elif event.type == "invoke":
@@ -237,7 +236,7 @@ class WindowJudge:
                 running[process] = window, [event]
             else:
                 _ = [*match_events([event])]
-        outline.add_operations(finished)
+        sample.add_operations(finished)
 
     def _enter_window(self, invocation: Op) -> _Window:
         number = _find_window(invocation)
@@ -254,7 +253,7 @@ class WindowJudge:
             if isinstance(event.value, int):
                 self._due |= {each for each in self._open if NO_WINDOW < each <= event.value}
             return
-        self._outline.add_harness_event(event)
+        self._sample.add_harness_event(event)
         if event.f == "phase":
             self._phases.append(event)
             if event.value == "heal" and self._after_heal is None:
@@ -361,7 +360,7 @@ class WindowJudge:
 
     def _watch(self) -> None:
         """Judges the new observations. This takes longer as the run goes on, so it is done less and less often."""
-        events = self._outline.harness_events
+        events = self._sample.harness_events
         for name in sorted(self._changed - self._announced):
             own = [e for e in events if e.process == NEMESIS or self._watched.get(e.f) == name]
             self._announce(run_checker(name, Excerpt(self._header, own)))
@@ -403,7 +402,7 @@ class WindowJudge:
     def _explain(self, window: _Window, verdict: Verdict) -> Verdict:
         """Judges an invalid window again, with the faults around it, and makes the witnesses small."""
         events = self._fetch(window)
-        faults = pair_events(e for e in self._outline.harness_events if e.process == NEMESIS)
+        faults = pair_events(e for e in self._sample.harness_events if e.process == NEMESIS)
         at = sum(op.index < events[0].index for op in faults)
         near = faults[max(0, at - FAULTS_BEFORE) : at + FAULTS_AFTER]
         context = [event for op in near for event in (op.invoke, op.complete) if event is not None]
@@ -416,7 +415,7 @@ class WindowJudge:
         return verdict
 
     def _illustrate(self, checks: Sequence[Verdict]) -> Excerpt:
-        """Returns the outline with the witnesses of all anomalies, and with every operation around the first ones."""
+        """Returns the sample with the witnesses of all anomalies, and with every operation around the first ones."""
         anomalies = [each for verdict in checks for each in verdict.anomalies]
         ranges = sorted(
             (max(0, index - AROUND_EVENTS), min(index + AROUND_EVENTS, len(self._stream) - 1))
@@ -429,7 +428,7 @@ class WindowJudge:
             for number, window in self._windows.items()
         }
         parts = chain(self._read_places(places), (each.events for each in self._windows.values() if wanted))
-        found = self._outline.excerpt(event for part in parts for event in _select_overlapping(part, wanted))
+        found = self._sample.excerpt(event for part in parts for event in _select_overlapping(part, wanted))
         found.complete_ranges = _merge_ranges([*found.complete_ranges, *ranges])
         found.torn = self._stream.torn
         return found

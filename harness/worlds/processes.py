@@ -15,7 +15,7 @@ import msgspec
 from sunder.checkers.health.faults import KILLED_LATE
 from sunder.harness.common.errors import MachineProblem
 from sunder.harness.common.tasks import concurrently, from_each
-from sunder.harness.core.spec.running_world import ON_STRIKE, State
+from sunder.harness.core.spec.running_world import ON_INJECTED, State
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 from sunder.nemeses.fault import Evidence
@@ -245,7 +245,7 @@ async def restart(nodes: Sequence[Controlled], now_ns: Callable[[], int], until_
     before = await states(nodes)
     await concurrently(node.launch() for node in nodes if before[node.name] == "dead")
     injected_ns = now_ns()
-    ON_STRIKE.get()()
+    ON_INJECTED.get()()
     awaited = [node for node in nodes if before[node.name] != "paused"]
     problems = await from_each(awaited, lambda node: _recovers(node, until_ns, now_ns))
     after: dict[str, object] = dict(before)

@@ -7,7 +7,7 @@ import pytest
 from sunder.checkers.health.errors import Ledger, find_read_broken_by_maintenance
 from sunder.checkers.health.recovery import find_lasting_failures
 from sunder.checkers.scope import Scope
-from sunder.harness.judging.outline import Outline
+from sunder.harness.judging.health_sample import HealthSample
 from sunder.history.history import History
 from sunder.history.op import CLIENT_EXITED, CLIENT_KILLED, UNCHANGED, UNREADABLE, Header, Op
 
@@ -229,19 +229,17 @@ def test_a_failover_may_restart_a_node_if_the_nodes_have_roles() -> None:
     assert Ledger(history).sum_accounts() == {"kill": 1}
 
 
-def test_the_outline_of_a_long_run_gives_the_same_sums() -> None:
+def test_the_sample_of_a_long_run_gives_the_same_sums() -> None:
     calm = [ask(0.5) for _ in range(2_500)]
     later = [ask(4 + n / 1000, "timeout" * (n in (0, 1, 700, 800))) for n in range(1_000)]
-    history, outline = tell(*calm, KILL, RESTART, SETTLE, *later), Outline(HEADER)
+    history, sample = tell(*calm, KILL, RESTART, SETTLE, *later), HealthSample(HEADER)
     for op in history.operations:
         if op.process == 0:
-            outline.add_operations([op])
+            sample.add_operations([op])
         else:
-            outline.add_harness_event(op.invoke)
-            outline.add_harness_event(op.complete)
-    assert (
-        Ledger(outline.excerpt()).sum_accounts() == Ledger(history).sum_accounts() == {"kill": 2, "open": 2}
-    )
+            sample.add_harness_event(op.invoke)
+            sample.add_harness_event(op.complete)
+    assert Ledger(sample.excerpt()).sum_accounts() == Ledger(history).sum_accounts() == {"kill": 2, "open": 2}
 
 
 def refuse(until: int, error: str = "read only", clients: int = 3) -> list[list[Op]]:

@@ -10,6 +10,7 @@ from functools import cached_property
 from typing import Any
 
 from sunder.checkers.health.resources import Usage
+from sunder.harness.common import limits
 from sunder.harness.core.spec.running_world import Output, Summary, Support
 from sunder.harness.core.spec.transport import Transport
 from sunder.harness.worlds.nodes.transport import NodeTransport
@@ -84,6 +85,9 @@ class VirtualWorld:
 
     def now_ns(self) -> int:
         return self._now
+
+    async def call_blocking(self, function: Any, *arguments: Any) -> Any:
+        return await limits.in_thread(None, function, *arguments)
 
     async def sleep(self, delay_ns: int) -> None:
         future = self._loop.create_future()

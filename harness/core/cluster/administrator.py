@@ -33,7 +33,7 @@ AFTERMATH_NS = 3_000_000_000
 
 REPEATS_NS_MAX = 10_000_000_000
 REPEAT_GAP_NS = 50_000_000
-"""How long an operation repeats if no fault strikes, and the pause between two attempts."""
+"""How long an operation repeats if no fault comes, and the pause between two attempts."""
 
 CLOSING_NS_MAX = 10_000_000_000
 """How long the recovery waits for the last operations."""
@@ -47,7 +47,9 @@ class Maintenance(Fault):
         description="name of the operation", field="", form=form_of(str), default="", by_file=True
     )
     awaited: bool = option("later faults wait until the operation has ended", False)
-    repeated: bool = option("the operation runs again and again, until the next fault has struck", False)
+    repeated: bool = option(
+        "the operation runs again and again, until the next fault has been injected", False
+    )
 
     def inject(self, cluster: Cluster, node: Node) -> None:
         raise AssertionError("the nemesis hands maintenance to its administrator")

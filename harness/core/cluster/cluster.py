@@ -13,7 +13,6 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, from_each
 from sunder.harness.core.cluster.connection import DriverConnection
@@ -26,7 +25,7 @@ from sunder.harness.core.spec.client import Client, Node, has_leader, has_method
 from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.parts import Deployment, Releases, Replication
-from sunder.harness.core.spec.running_world import CountCallers, NodeControl, Use
+from sunder.harness.core.spec.running_world import CountCallers, NodeControl, Unsupported, Use
 from sunder.harness.core.spec.test import Test
 from sunder.history.controls import Controls
 from sunder.history.op import READER
@@ -37,10 +36,10 @@ from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.several import parts_of
 
 CLOSE_S = 1.0
-LOOK_S = 0.25
+POLL_S = 0.25
 """The time between two requests that ask a node for the current leader."""
 REST_S = 1.0
-"""Replaces `LOOK_S` if a leader is known and the clients do not follow it."""
+"""Replaces `POLL_S` if a leader is known and the clients do not follow it."""
 CALM_S = 30.0
 """Replaces `REST_S` in runs without faults, because the leader rarely changes there."""
 LATE_S = 1.0
@@ -127,13 +126,15 @@ class RunningCluster(Cluster):
 
     async def _find_software(self) -> Mapping[str, str]:
         database = self.database
-        if Releases.of(database).software or self.test.world.simulated:
+        if Releases.of(database).software:
             return Releases.of(database).software
         if Releases.of(database).release:
             return {database.name: Path(Releases.of(database).release).name}
-        found = await concurrently(
-            self.running(node).software(database.packages) for node in self.world.nodes
-        )
+        try:
+            nodes = [*map(self.running, self.world.nodes)]
+        except Unsupported:
+            return {}
+        found = await concurrently(node.software(database.packages) for node in nodes)
         return {name: version for each in found for name, version in each.items()}
 
     async def explain_obstacle(self, node: Node) -> str:
@@ -166,7 +167,7 @@ class RunningCluster(Cluster):
             node = self.world.nodes[number % len(self.world.nodes)]
         return node, (lambda _: find(node)) if share == "none" else self.choose_leader_node
 
-    def open_connection(self, workload: str, node: str, process: str, lane: int = 0) -> DriverConnection:
+    def open_connection(self, workload: str, node: str, process: str, slot: int = 0) -> DriverConnection:
         """Returns the connection of a process that belongs to this node. Workers have numbers, and others have names."""
         test = self.test
         # After an operation without an answer, the client continues under a new process number, but with the same node.
@@ -174,7 +175,7 @@ class RunningCluster(Cluster):
         node, choose = self.route(workload, node, process)
         # A worker has a connection for each of its workloads, and each connection needs a number of its own.
         workloads = [part.name for part in parts_of(test.workload)]
-        first = test.concurrency * (lane + (workloads.index(workload) if workload in workloads else 0))
+        first = test.concurrency * (slot + (workloads.index(workload) if workload in workloads else 0))
         connect = partial(
             DriverConnection,
             self.world.host(self.client, "checks" if number is None else "load"),
@@ -277,7 +278,7 @@ class RunningCluster(Cluster):
                         waiting.cancel()
                     rests = self.client.follow_leader == "none" and self.leader is not None
                     rest_s = min(REST_S, 2 * self.test.election_ns / 1e9) if self.test.dense else REST_S
-                    await asyncio.sleep((rest_s if self.test.families else CALM_S) if rests else LOOK_S)
+                    await asyncio.sleep((rest_s if self.test.families else CALM_S) if rests else POLL_S)
         except UsageError as mistake:
             self._mistake = mistake
 
@@ -353,9 +354,7 @@ class RunningCluster(Cluster):
     async def _run(self, function: Callable[..., Any], *arguments: Any) -> Any:
         if inspect.iscoroutinefunction(function):
             return await function(*arguments)
-        if self.test.world.simulated:  # a thread would not be deterministic
-            return function(*arguments)
-        return await limits.in_thread(None, function, *arguments)
+        return await self.world.call_blocking(function, *arguments)
 
     async def change_members(self, change: RingFault) -> Evidence:
         return await self.membership.inject(change)

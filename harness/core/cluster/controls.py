@@ -106,12 +106,12 @@ async def _await_value(
 ) -> bool:
     async def shows(canary: Canary, seconds: float) -> bool | None:
         """Returns None if the last read has failed."""
-        end, looks = clock.time() + seconds, 0
+        end, reads = clock.time() + seconds, 0
         while (read := await canary.read(node)).type != "ok" or read.value == empty:
             if clock.time() >= end:
                 return False if read.type == "ok" else None
             # An old connection may keep its snapshot, and a new one may need time to subscribe.
-            if (looks := looks + 1).bit_count() == 1:
+            if (reads := reads + 1).bit_count() == 1:
                 reader.close()
             await asyncio.sleep(POLL_S)
         return True

@@ -10,7 +10,6 @@ from contextlib import suppress
 from typing import Any
 
 from sunder.checkers.health.crashes import KILLED
-from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.logs.alarms import EXCEPTIONS_MAX, MATCHES_MAX, TRACE_LINES_MAX, scan
@@ -28,7 +27,7 @@ REPORT_NS = 200 * MS
 """The time that a node gets to print the rest of a report."""
 
 REST_FACTOR = 10
-"""The watch rests this many times as long as its last look took, and at least a second."""
+"""The watch rests this many times as long as its last poll took, and at least a second."""
 
 
 class AlarmWatch:
@@ -61,18 +60,18 @@ class AlarmWatch:
         return next((f"{node} logged: {each.text}" for node, each in found), "")
 
     async def follow(self) -> None:
-        """Looks regularly, until this task is cancelled."""
+        """Polls regularly, until this task is cancelled."""
         took_ns = 0
         while True:
             await self._world.sleep(max(SECOND, REST_FACTOR * took_ns))
             began_ns = self._world.now_ns()
-            with suppress(NodeProblem, OSError):  # the next look tries again
-                await self.look()
+            with suppress(NodeProblem, OSError):  # the next poll tries again
+                await self.poll()
             took_ns = self._world.now_ns() - began_ns
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Records the new exits and alarms."""
-        world, kind = self._world, self._cluster.test.world
+        world = self._world
         async with self._turn:
             for node in self._list_nodes():
                 self._is_due |= self._has_alarm(node, await world.take_output(node))
@@ -81,15 +80,10 @@ class AlarmWatch:
                 self._is_due |= self._has_alarm(name, Output("", assertions=new))
             exits = world.list_exits()
             if self._is_due or not all(each in self._exits or _is_orderly(each) for each in exits):
-                if not kind.simulated:
-                    await world.sleep(REPORT_NS)
+                await world.sleep(REPORT_NS)
                 await world.copy_logs()
-                outputs = self._read_outputs()
-                if kind.deterministic:
-                    found = self._scan(outputs, exits)
-                else:  # a long log must not delay the clients
-                    found = await limits.in_thread(None, self._scan, outputs, exits)
-                self._record_new_matches(found[0])
+                matches, _ = await world.call_blocking(self._scan, self._read_outputs(), exits)
+                self._record_new_matches(matches)
                 self._is_due, self.has_news = False, True
             self._record_new_exits(exits)
 

@@ -1,4 +1,4 @@
-"""Records the state of all nodes and links. These looks prove that a fault has lasted until its heal."""
+"""Records the state of all nodes and links. These probes prove that a fault has lasted until its heal."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -10,38 +10,38 @@ from sunder.history.op import MAINTENANCE, PROBE, Op
 from sunder.history.recorder import Recorder
 
 RECENT_NS = 250_000_000
-"""If looks are inline, the state is recorded before a fault if the last record is older than this."""
+"""If probes are inline, the state is recorded before a fault if the last record is older than this."""
 
-LOOK_NS = 300_000_000
-"""The time that a look may need on real nodes. It fits only into longer gaps of the plan."""
+PROBE_NS = 300_000_000
+"""The time that a probe may need on real nodes. It fits only into longer gaps of the plan."""
 
 
-class Looks:
-    """The looks of one run.
+class Probes:
+    """The probes of one run.
 
-    If they `are_inline`, each step of the nemesis has a look before and after it. Otherwise, they run in the gaps of the
-    plan, and a look counts only if no step has begun or ended meanwhile.
+    If they `are_inline`, each step of the nemesis has a probe before and after it. Otherwise, they run in the gaps of the
+    plan, and a probe counts only if no step has begun or ended meanwhile.
     """
 
     def __init__(self, world: RunningWorld, recorder: Recorder, *, are_inline: bool) -> None:
         self._world, self._recorder, self._are_inline = world, recorder, are_inline
         self._turn = asyncio.Lock()
-        self._looked_ns = -1 - RECENT_NS
+        self._probed_ns = -1 - RECENT_NS
         self._steps = self._changes = 0
         """How many steps are open, and how often one has begun or ended."""
         self._planned: dict[asyncio.Task[None], asyncio.Future[None]] = {}
-        """The looks in the present gap, each with a future that is cancelled when the gap is over."""
+        """The probes in the present gap, each with a future that is cancelled when the gap is over."""
 
     @asynccontextmanager
     async def around(self, step: Op, gap_ns: int) -> AsyncGenerator[None]:
         """Surrounds a step of the nemesis. `gap_ns` is the planned time until the next one."""
         if self._are_inline:
             async with self._turn:
-                if self._world.now_ns() - self._looked_ns > RECENT_NS:
-                    await self._look("before", fault=step.index)
+                if self._world.now_ns() - self._probed_ns > RECENT_NS:
+                    await self._probe("before", fault=step.index)
                 yield
                 if step.meta.get("family") != MAINTENANCE:  # a fault may be due at once
-                    await self._look("after", fault=step.index)
+                    await self._probe("after", fault=step.index)
             return
         await self.end_gap()
         self._steps, self._changes = self._steps + 1, self._changes + 1
@@ -49,18 +49,18 @@ class Looks:
             yield
         finally:
             self._steps, self._changes = self._steps - 1, self._changes + 1
-        if gap_ns >= LOOK_NS:
+        if gap_ns >= PROBE_NS:
             end = asyncio.get_running_loop().create_future()
-            self._planned[self._world.spawn(self._fill_gap(step, gap_ns, end), name="look")] = end
+            self._planned[self._world.spawn(self._fill_gap(step, gap_ns, end), name="probe")] = end
 
-    async def look(self) -> None:
-        """Takes a further look, unless a step is open. On real nodes, no step waits for it."""
+    async def probe(self) -> None:
+        """Probes once more, unless a step is open. On real nodes, no step waits for it."""
         if not (self._turn.locked() or self._steps):
             async with self._turn:
-                await self._look("now")
+                await self._probe("now")
 
     async def end_gap(self) -> None:
-        """Waits for the planned looks. A slow machine must not leave them out, because they are evidence."""
+        """Waits for the planned probes. A slow machine must not leave them out, because they are evidence."""
         for task, end in [*self._planned.items()]:
             end.cancel()
             try:
@@ -69,26 +69,26 @@ class Looks:
                 self._planned.pop(task, None)
 
     async def idle(self) -> None:
-        """Waits until all looks have ended."""
+        """Waits until all probes have ended."""
         await self.end_gap()
         async with self._turn:
             pass
 
     async def _fill_gap(self, step: Op, gap_ns: int, end: asyncio.Future[None]) -> None:
-        """Looks right after a step, and again shortly before the next one is due."""
-        while not await self._look("after", fault=step.index):
+        """Probes right after a step, and again shortly before the next one is due."""
+        while not await self._probe("after", fault=step.index):
             pass
-        if gap_ns < 2 * LOOK_NS:
+        if gap_ns < 2 * PROBE_NS:
             return
         alarm = asyncio.ensure_future(
-            self._world.sleep(max(0, step.time + gap_ns - LOOK_NS - self._world.now_ns()))
+            self._world.sleep(max(0, step.time + gap_ns - PROBE_NS - self._world.now_ns()))
         )
         await asyncio.wait([alarm, end], return_when=asyncio.FIRST_COMPLETED)
         alarm.cancel()
-        while not await self._look("now"):
+        while not await self._probe("now"):
             pass
 
-    async def _look(self, when: Literal["before", "after", "now"], **about: Any) -> bool:
+    async def _probe(self, when: Literal["before", "after", "now"], **about: Any) -> bool:
         """Returns False, and records nothing, if a step may have changed the state meanwhile."""
         changes, meta = self._changes, {"when": when, **about}
         state = await self._world.cluster_state()
@@ -96,5 +96,5 @@ class Looks:
             return False
         invocation = self._recorder.invoke(Op(PROBE, "invoke", "cluster-state", meta=meta))
         self._recorder.complete(invocation.complete_as("ok", state, **meta))
-        self._looked_ns = self._world.now_ns()
+        self._probed_ns = self._world.now_ns()
         return True

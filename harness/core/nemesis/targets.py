@@ -20,7 +20,7 @@ from sunder.nemeses.target import (
     resolve_targets,
 )
 
-LOOK_EVERY_NS = 250_000_000
+UPDATE_EVERY_NS = 250_000_000
 
 
 @dataclass(eq=False)
@@ -112,14 +112,14 @@ class Targets:
         # fault would hit fewer nodes than planned.
         return {target: (node,), **({node: (unnamed[0],)} if node in named and unnamed else {})}
 
-    async def look(self) -> None:
+    async def update(self) -> None:
         """Asks the database where the keys are that the planned faults aim at."""
         planned = {self.name_key(key): key for key in self._keys}
         if planned and (found := await self.inspector.find_replicas([*planned])) is not None:
             self.replicas = {primaries_of(planned[key]): tuple(nodes) for key, nodes in found.items()}
 
     async def watch(self) -> None:
-        """Calls `look` at regular intervals, until this task is cancelled."""
+        """Calls `update` at regular intervals, until this task is cancelled."""
         while self._keys:
-            await self.world.sleep(LOOK_EVERY_NS)
-            await self.look()
+            await self.world.sleep(UPDATE_EVERY_NS)
+            await self.update()

@@ -1,16 +1,15 @@
 """Reads retired keys in a run that is judged while it lasts, because a lost write shows only when somebody reads it.
 
 Each key is read when its generation retires, and again half a minute later, because the first answer may have been stale.
-If a fault strikes in between, the second read follows its heal. A sample of all old keys is read once more at the end of
+If a fault comes in between, the second read follows its heal. A sample of all old keys is read once more at the end of
 the run, because old data gets lost too.
 """
 
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple
 
-from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.keys import RECENT_NS
 from sunder.harness.core.participant import Participant
@@ -18,9 +17,7 @@ from sunder.harness.core.rounds.reads import audit
 from sunder.harness.core.session import Session
 from sunder.history.op import AUDITED
 
-T = TypeVar("T")
-
-LOOK_NS = 100_000_000
+POLL_NS = 100_000_000
 
 CALM_NS, PATIENCE_NS = 2_000_000_000, 60_000_000_000
 """Keys are read again when no fault has been active for CALM_NS, or when they have waited for PATIENCE_NS."""
@@ -46,36 +43,33 @@ class _Retired(NamedTuple):
 class Audits(Participant):
     @classmethod
     def is_needed(cls, session: Session) -> bool:
-        return session.follower is not None
+        return session.judge is not None
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
-        assert session.follower is not None
-        self._world, self._keys, self._follower = session.world, session.keys, session.follower
+        self._world, self._keys = session.world, session.keys
         self._goes_on = True
         self._recent = deque[_Retired]()
         self._waiting = deque[_Retired](maxlen=WAITING_MAX)
         """The generations to read again."""
         self._last_retired = -1
 
+    async def set_up(self) -> None:
+        await self.session.ask_judge("anomaly")  # the judge begins to read
+
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
-        """Reads keys in the background. At the end, waits for the reads in progress, and raises their errors."""
-        steps = (self._retire, self._read_again, self._hear_judge)
-        tasks = [self._world.spawn(self._repeat(step), name="audit") for step in steps]
-        try:
+        async with self.session.repeating(
+            self._retire, self._read_again, self._check_judge, pause_ns=POLL_NS
+        ):
             yield
             self._goes_on = False
-            for task in tasks:
-                await task
-        finally:
-            for task in tasks:
-                task.cancel()
+
+    async def end_round(self) -> None:
+        await self.session.alarms.poll()  # an interrupted run keeps them
 
     async def wind_down(self) -> None:
-        """Asks the judge on which keys the nodes must agree, and which writes they must have."""
-        self._keys.wanted += await self._ask_judge(self._follower.list_unsettled)
-        await self._ask_judge(self._follower.recall_latest)
+        self._keys.wanted += (await self.session.ask_judge("unsettled")).unsettled
 
     async def before_final_reads(self) -> None:
         """Reads the sample. Keys that cannot be read now get final reads."""
@@ -83,19 +77,10 @@ class Audits(Participant):
         unread = [*dict.fromkeys([*waiting, *sorted(self._keys.list_retired())])]
         unread = await audit(self.session, unread, patience_seconds=SAMPLE_PATIENCE_SECONDS)
         self.session.recorder.observe(AUDITED, self._last_retired)
-        self._keys.wanted += [*await self._ask_judge(self._follower.list_unsettled), *unread[:UNREAD_MAX]]
-
-    async def _repeat(self, step: Callable[[], Any]) -> None:
-        try:
-            while self._goes_on:
-                if not await step():
-                    await self._world.sleep(LOOK_NS)
-        except Exception:
-            self.session.stopping.set()  # the rest of the run could not be judged
-            raise
+        self._keys.wanted += [*(await self.session.ask_judge("unsettled")).unsettled, *unread[:UNREAD_MAX]]
 
     async def _retire(self) -> bool:
-        now_ns, test = self._world.now_ns(), self.session.test
+        now_ns = self._world.now_ns()
         if (ended := self._keys.retire(now_ns)) is None:
             return False
         retired = _Retired(*ended, now_ns)
@@ -103,13 +88,11 @@ class Audits(Participant):
         (self._recent if is_read else self._waiting).append(retired)
         self._last_retired = max(self._last_retired, retired.generation)
         self.session.recorder.observe(AUDITED, retired.generation)
-        if test.fail_fast and test.world.deterministic:  # so each run of a seed stops at the same moment
-            await self._ask_judge(lambda: self._hear(waits=True))
         return True
 
     async def _read_again(self) -> bool:
         now_ns, session = self._world.now_ns(), self.session
-        is_calm = not session.nemesis.standing and now_ns - self._keys.disturbed_ns >= CALM_NS
+        is_calm = not session.nemesis.effects.standing and now_ns - self._keys.disturbed_ns >= CALM_NS
         while self._recent and (not is_calm or now_ns - self._recent[0].time_ns > RECENT_NS):
             self._waiting.append(self._recent.popleft())
         if not self._waiting or not (is_calm or now_ns - self._waiting[0].time_ns > PATIENCE_NS):
@@ -124,22 +107,12 @@ class Audits(Participant):
     async def _read(self, keys: Sequence[str]) -> list[str]:
         return await audit(self.session, keys, goes_on=lambda: self._goes_on)
 
-    async def _hear_judge(self) -> bool:
+    async def _check_judge(self) -> bool:
+        """Raises an error if the rest of the run could not be judged."""
         if self.session.journal.is_cut:
             raise NodeProblem(
                 "The disk is full, so the rest of the run could not be judged. Free some space."
             )
-        if not (self.session.test.fail_fast and self.session.test.world.deterministic):
-            self._hear(waits=False)
+        assert self.session.judge is not None
+        self.session.judge.poll()
         return False
-
-    def _hear(self, *, waits: bool) -> None:
-        known = self._follower.anomaly
-        if self._follower.find_anomaly(waits=waits) != known:  # raises an error if the judge has died
-            self.session.report_progress()
-        if self._follower.anomaly and self.session.test.fail_fast:
-            self.session.stopping.set()
-
-    async def _ask_judge(self, ask: Callable[[], T]) -> T:
-        self.session.journal.flush()
-        return ask() if self.session.test.world.simulated else await limits.in_thread(None, ask)

@@ -36,7 +36,7 @@ class _Stall:
     since_ns: int
     looked_ns: int
     before: Counter[str] | None = None
-    """The finished work at the first look."""
+    """The finished work when it was first counted."""
     repeated: tuple[str, int] = ("", 0)
     """The line that has been repeated most since then, and how often."""
 

@@ -5,7 +5,6 @@ For example, `set_up` may have created a row for each key, and writes of other k
 
 from contextlib import closing
 from itertools import islice
-from typing import Any
 
 from sunder.harness.core.interpreter import RETRY_NS
 from sunder.harness.core.keys import can_retire
@@ -14,9 +13,9 @@ from sunder.harness.core.rounds.reads import ask_for
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.parts import Replication
 from sunder.history.controls import Controls
-from sunder.history.generator import SECOND, Ask, sequence, skip_operations
-from sunder.history.op import READER, SAME_KEYS, Op
-from sunder.workloads.keys import in_generation
+from sunder.history.generator import SECOND, sequence, skip_operations
+from sunder.history.op import READER, SAME_KEYS
+from sunder.workloads.keys import answer_of, find_written_key, in_generation
 
 GENERATION = 999_999_999
 """No run reaches this generation."""
@@ -56,7 +55,7 @@ async def _find_unusable_key(session: Session) -> str:
     generator = workload.generator(session.test.workload_options)
     asks = islice(sequence(skip_operations(generator, FIRST) or generator, session.draw), OPERATIONS_MAX)
     moved = (in_generation(ask, GENERATION) for ask in asks)
-    writes = [(ask, key) for ask in moved if (key := _find_written_key(ask, workload.final_f))][:WRITES]
+    writes = [(ask, key) for ask in moved if (key := find_written_key(ask, workload.final_f))][:WRITES]
     if not writes:
         return ""
     end_ns = world.now_ns() + PATIENCE_NS
@@ -69,18 +68,7 @@ async def _find_unusable_key(session: Session) -> str:
                     blank = await client.perform(ask_for(session, f"{key}9"))
                     if found.type != "ok":  # each further read would probably fail as well
                         break
-                    if _show(found) not in (None, [], _show(blank)):
+                    if answer_of(found) not in (None, [], answer_of(blank)):
                         return ""
         await world.sleep(RETRY_NS)
     return writes[0][1]
-
-
-def _find_written_key(ask: Ask, final_f: str) -> str:
-    if ask.f == "txn":
-        return next((key for f, key, _ in ask.value if f != "r"), "")
-    is_write = ask.f != final_f and ask.f not in ("delete", "remove", "cas")
-    return ask.key if is_write else ""
-
-
-def _show(read: Op) -> Any:
-    return read.value[0][2] if read.f == "txn" and read.type == "ok" else read.value

@@ -24,12 +24,13 @@ from sunder.harness.core.session import Session
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.parts import Replication, Timing
 from sunder.history.op import PROBE, READER, Op
+from sunder.workloads.keys import answer_of
 
 PATIENCE_NS = 8_000_000_000
 """How long to wait for agreement after all nodes are back, even if the database does not guarantee it."""
 
 CONFIRMATIONS = 2
-"""If agreement is guaranteed, the number of looks in a row at which the nodes must agree on a key."""
+"""If agreement is guaranteed, the number of passes in a row in which the nodes must agree on a key."""
 
 CONFIRMATIONS_AFTER_DIFFERENCE = 8
 """The same for a key that has differed. A node that asks a random replica may agree by chance, so this number doubles
@@ -91,7 +92,7 @@ class InspectedComparison(Comparison):
                 self.difference = (
                     f"the replicas of {min(differing)}{more} still differed" if differing else ""
                 )
-                watch.note_look(len(differing), self.difference)
+                watch.note_pass(len(differing), self.difference)
                 if not differing:
                     upper_ns = watch.measure_agreement(world.now_ns())
                     break
@@ -109,13 +110,6 @@ class InspectedComparison(Comparison):
         return not self.must_agree and (self._is_loaded or await self._session.inspector.is_settled())
 
 
-def _answer_of(read: Op) -> Any:
-    """Returns what a final read has found, in a form that can be compared. Siblings come in any order."""
-    if read.f == "txn":
-        return read.value[0][2]
-    return sorted(read.value, key=str) if read.f == "get" else read.value
-
-
 @dataclass
 class _Key:
     """What the nodes have answered for one key."""
@@ -124,13 +118,13 @@ class _Key:
     """The session of the key's workload."""
     name: str
     needed: int
-    """The number of looks at which the nodes must agree."""
+    """The number of passes in which the nodes must agree."""
     agreed: int = 0
-    """The number of looks in a row at which they did."""
+    """The number of passes in a row in which they did."""
     since_ns: int = 0
-    """The time at which the first of these looks had read the key."""
+    """The time at which the first of these passes had read the key."""
     looked_ns: int = 0
-    """When the latest look began."""
+    """When the latest pass began."""
     differs: bool = False
     lacks_write: bool = False
     """Whether the nodes agree, but an acknowledged write is missing. It may still arrive."""
@@ -188,13 +182,15 @@ class KeyComparison(Comparison):
             while True:
                 attempts += self._recovered_ns is not None
                 await self._find_serving_nodes()
-                await self._look([key for key in self._keys if key.agreed < key.needed or key.lacks_write])
+                await self._read_pass(
+                    [key for key in self._keys if key.agreed < key.needed or key.lacks_write]
+                )
                 self._has_agreed = all(key.agreed >= key.needed for key in self._keys)
                 complete = len(self._serving) == len(world.nodes) or (attempts > 1 and not self.silent)
                 settled = self._has_agreed and not any(key.lacks_write for key in self._keys)
                 self.difference = describe_keys(self._summarize()) if self.differing_keys else ""
                 if watch:
-                    watch.note_look(len(self.differing_keys), self.difference)
+                    watch.note_pass(len(self.differing_keys), self.difference)
                 if complete and (settled or not self._serving):
                     break
                 if self._is_late(is_judged=self._is_judged or bool(self.silent)):
@@ -219,14 +215,14 @@ class KeyComparison(Comparison):
             for key in self._keys:
                 key.agreed = 0
 
-    async def _look(self, keys: Sequence[_Key]) -> None:
+    async def _read_pass(self, keys: Sequence[_Key]) -> None:
         began_ns = self._world.now_ns()
         read = await asyncio.gather(*(self._read(node, keys) for node in self._serving))
         for at, key in enumerate(keys):
             got = {node: each[at] for node, each in zip(self._serving, read, strict=True) if at in each}
             if not got:
                 continue
-            answers = {node: _answer_of(done) for node, done in got.items()}
+            answers = {node: answer_of(done) for node, done in got.items()}
             first = next(iter(answers.values()))
             equal = all(answer == first for answer in answers.values())
             changed = key.agreed > 0 and first not in key.answers.values()
@@ -237,7 +233,7 @@ class KeyComparison(Comparison):
             if self._stopwatch and key.differs:
                 seen_ns = (
                     key.looked_ns if equal else began_ns
-                )  # a value that has changed was old at the last look
+                )  # a value that has changed was old in the last pass
                 self._stopwatch.note_difference(seen_ns, self._session.keys.written_ns.get(key.name, 0))
             key.looked_ns = began_ns
             if key.differs:

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Sequence
 
 from sunder.harness.core.cluster.formation import REFUSAL_S
-from sunder.harness.core.rounds.reads import READERS, read_keys
+from sunder.harness.core.rounds.reads import read_keys
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.parts import Replication, Timing
 from sunder.history.op import READER
@@ -19,8 +19,8 @@ async def read_final_state(session: Session, new_key: str) -> None:
     await session.inspector.before_final_reads(keys)
     await _read(session, await _read_through_every_node(session, keys), READER, session.world.nodes)
     await session.inspector.after_final_reads()
-    if not session.test.world.simulated:
-        await session.nemesis.looks.look()  # a node may have exited since the recovery
+    if session.test.world.pacing.polls_nodes:
+        await session.nemesis.probes.probe()  # a node may have exited since the recovery
 
 
 async def _read_through_every_node(session: Session, keys: Sequence[str]) -> list[str]:
@@ -50,11 +50,10 @@ async def _read(
     session: Session, keys: Sequence[str], name: str, nodes: Sequence[str], *, is_brief: bool = False
 ) -> list[str]:
     """Makes the final read of each key through one of these nodes. Returns the keys for which this failed."""
-    count = 1 if session.test.world.deterministic else READERS
     # A final read may take a lock or move a position, so it has a connection of its own.
     clients = [
         session.open_client(f"{name}/{number}" if number else name, nodes, keeps_connection=False)
-        for number in range(count)
+        for number in range(session.test.world.pacing.readers_max)
     ]
     patience_seconds = Timing.of(session.database).last_read_seconds
     if is_brief:

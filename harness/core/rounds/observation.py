@@ -7,7 +7,7 @@ from typing import Any, cast
 import msgspec
 
 from sunder.checkers.health.properties import Calls, explain_stop
-from sunder.harness.core.cluster.cluster import LOOK_S
+from sunder.harness.core.cluster.cluster import POLL_S
 from sunder.harness.core.cluster.connection import Unreadable
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.usage import is_sampled, record_usage
@@ -143,7 +143,7 @@ class Observation:
                         self._record_call(node, name, await connection.hold(name, about))
                     except (Violated, Definite, Indefinite) as problem:
                         self._record_call(node, name, problem)
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
 
     async def _observe_cluster(self) -> None:
         """Records the state of all nodes and links, and reports the progress."""
@@ -153,6 +153,6 @@ class Observation:
             await session.world.sleep(OBSERVE_EVERY_NS)
             turn += 1
             if self._goes_on and turn % STATE_EVERY_OBSERVATIONS == 0:
-                await session.nemesis.looks.look()
+                await session.nemesis.probes.probe()
             session.report_progress()
             self._load.continue_with_next_seed()

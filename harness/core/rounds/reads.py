@@ -4,31 +4,26 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from typing import Any
 
+from msgspec.structs import replace
+
 from sunder.harness.core.interpreter import OwnClient, is_ok, perform_all
 from sunder.harness.core.session import Session
 from sunder.history.generator import Ask
 from sunder.history.op import AUDITOR
-from sunder.workloads.pass_through import PassThrough
-
-READERS = 8
-"""The number of reads that run at the same time through one node."""
 
 KEYS_PER_READER = 10
 
 
 def count_readers(session: Session, keys: int) -> int:
     """Returns how many reads of this many keys run at the same time."""
-    return 1 if session.test.world.deterministic else min(READERS, keys // KEYS_PER_READER + 1)
+    return min(session.test.world.pacing.readers_max, keys // KEYS_PER_READER + 1)
 
 
 def ask_for(session: Session, key: Any, **meta: Any) -> Ask:
     """Returns the operation of the session's workload that reads a key."""
-    workload, value = session.workload, None
-    if isinstance(workload, PassThrough) and not meta.get(
-        "final"
-    ):  # the invoker completes a final read itself
-        value = workload.final_value(key, session.test.workload_options)
-    return Ask(workload.final_f, key, value, meta)
+    if meta.get("final"):  # the invoker completes a final read itself
+        return Ask(session.workload.final_f, key, None, meta)
+    return replace(session.workload.make_read(key, session.test.workload_options), meta=meta)
 
 
 def begin_at(nodes: Sequence[str], first: int) -> tuple[str, ...]:

@@ -16,7 +16,9 @@ from sunder.harness.core.session import Session
 from sunder.harness.core.spec.guarantees import compares_replicas
 from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS
 from sunder.history.cluster_state import EXITED
+from sunder.history.excerpt import Excerpt
 from sunder.history.generator import sequence, skip_operations
+from sunder.history.history import History
 from sunder.history.journal import read_journal
 from sunder.history.op import UNCHANGED
 from sunder.workloads.pass_through import PassThrough
@@ -50,7 +52,7 @@ async def recover(session: Session, stopwatch: Stopwatch | None) -> str:
     if parts:
         retired = session.keys.list_retired()[:RETIRED_KEYS_MAX]
         keys = [(part, key) for part in parts for key in dict.fromkeys([*part.list_final_keys(), *retired])]
-        comparison = _compare_keys(session, stopwatch, keys)
+        comparison = await _compare_keys(session, stopwatch, keys)
     elif stopwatch and session.test.observes and session.inspector.sees_differences:
         comparison = InspectedComparison(session, stopwatch, is_loaded=False, is_last=True)
     comparing = session.world.spawn(comparison.run(), name="comparison")
@@ -58,7 +60,7 @@ async def recover(session: Session, stopwatch: Stopwatch | None) -> str:
         new_key = await _wait_for_nodes(session)
         comparison.nodes_are_back()
         if new_key and parts:  # its writes came after the heal, so they do not count for the convergence time
-            late = _compare_keys(session, None, [(session, new_key)])
+            late = await _compare_keys(session, None, [(session, new_key)])
             late.nodes_are_back()
             await late.run()
             late.record_differences()
@@ -71,17 +73,21 @@ async def recover(session: Session, stopwatch: Stopwatch | None) -> str:
     return new_key
 
 
-def _compare_keys(
+async def _compare_keys(
     session: Session, stopwatch: Stopwatch | None, keys: Sequence[tuple[Session, str]]
 ) -> KeyComparison:
     """Prepares a comparison that also waits for acknowledged writes, if their loss would be an anomaly."""
     comparison = KeyComparison(session, stopwatch, keys)
     if comparison.judges_losses:
-        follower = session.follower
         with suppress(Undecidable):  # the checker reports this
-            history = follower.latest if follower else read_journal(session.journal.bytes())
-            comparison.await_writes(lacks_writes(history))
+            comparison.await_writes(lacks_writes(await _read_recent_history(session)))
     return comparison
+
+
+async def _read_recent_history(session: Session) -> History:
+    if session.judge is None:
+        return read_journal(session.journal.bytes())
+    return Excerpt(session.header, (await session.ask_judge("latest")).latest)
 
 
 async def _wait_for_nodes(session: Session) -> str:

@@ -1,4 +1,4 @@
-"""Tells whether clients are served: before the faults of a round strike, and before the clients rest after them."""
+"""Tells whether clients are served: before the faults of a round, and before the clients rest after them."""
 
 from sunder.checkers.health.availability import OK_SHARE_MIN
 from sunder.harness.core.session import Session

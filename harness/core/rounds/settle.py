@@ -4,7 +4,6 @@ The victims are asked first, because a node that has just come back is the most 
 waits for service, compares all members, and reads the keys of this round and some older ones.
 """
 
-from sunder.harness.common import limits
 from sunder.harness.core.keys import can_retire
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.rounds.comparison import PATIENCE_NS, Comparison, InspectedComparison, KeyComparison
@@ -44,26 +43,8 @@ class Examiner:
         problem = await load.beside(self._examine(participant))
         session.keys.end_round()
         if problem:
-            load.end_early(f"after round {load.rounds}, {problem}")
-        elif session.test.fail_fast and session.follower and await self._find_anomaly():
-            session.stopping.set()
-        elif session.test.world.simulated and session.follower:  # real nodes are watched all the time
-            await session.alarms.look()
-
-    async def _find_anomaly(self) -> str:
-        """Returns the first anomaly of the run so far, or "". It may be a crash or an alarm."""
-        session, follower = self._session, self._session.follower
-        assert follower is not None
-        await session.world.processes(recovered=False)
-        await session.alarms.look()
-        if session.alarms.has_news:
-            session.alarms.has_news = False
-            session.journal.flush()
-            if session.test.world.simulated:  # a thread would not be deterministic
-                follower.judge_nodes()
-            else:
-                await limits.in_thread(None, follower.judge_nodes)
-        return follower.anomaly
+            load.end_early(f"after round {load.round.number}, {problem}")
+        await participant.end_round()
 
     async def _examine(self, participant: Participant) -> str:
         """Returns why the run cannot go on, or ""."""
@@ -74,20 +55,22 @@ class Examiner:
         await start_exited_nodes(session)
         stopwatch = self.start_stopwatch()
         # After the last round, reads could repair what the examination at the end must see.
-        parts = [part for part in session.parts() if can_retire(part.workload) and self._load.has_more_rounds]
+        parts = [part for part in session.parts() if can_retire(part.workload) and self._load.round.has_more]
         keys = [(part, self._choose_keys(part, READ_KEYS_MAX)) for part in parts]
         comparison = self._choose_comparison(stopwatch)
         tasks = [
             world.spawn(audit(part, own[:VICTIM_KEYS], [node]), name="victim")
-            for node in dict.fromkeys(reversed(session.nemesis.victims))
+            for node in dict.fromkeys(reversed(session.nemesis.effects.victims))
             for part, own in keys
         ]
         tasks.append(world.spawn(comparison.run(), name="comparison"))
         try:
             problem = await self._await_nodes(stopwatch)
             comparison.nodes_are_back()
-            if self._load.has_more_rounds and not problem:
-                problem = await participant.after_round(self._load.rounds, is_loaded=self._load.is_continuous)
+            if self._load.round.has_more and not problem:
+                problem = await participant.after_round(
+                    self._load.round.number, is_loaded=self._session.is_soak
+                )
             for task in tasks:
                 await task
         finally:
@@ -106,13 +89,13 @@ class Examiner:
     def start_stopwatch(self) -> Stopwatch:
         """Returns a stopwatch for the present round. If the round has had one, the new one continues its time."""
         load, earlier = self._load, self._stopwatch
-        if earlier is not None and earlier.round == load.rounds:
+        if earlier is not None and earlier.round == load.round.number:
             return earlier.resume()
-        self._stopwatch = Stopwatch(self._session, load.rounds, load.stopped_ns)
+        self._stopwatch = Stopwatch(self._session, load.round.number, load.stopped_ns)
         return self._stopwatch
 
     def _choose_keys(self, part: Session, count: int) -> list[str]:
-        return part.keys.choose_for_round(part.workload, count, is_loaded=self._load.is_continuous)
+        return part.keys.choose_for_round(part.workload, count, is_loaded=self._session.is_soak)
 
     def _choose_comparison(self, stopwatch: Stopwatch) -> Comparison:
         session, cluster = self._session, self._session.cluster
@@ -124,7 +107,7 @@ class Examiner:
             is_symmetric = formed is not None and {formed.writer, *formed.saw} >= {*session.world.nodes}
             comparison = KeyComparison(session, stopwatch, keys, members if is_symmetric else ())
         elif session.inspector.sees_differences:
-            is_loaded = self._load.is_continuous
+            is_loaded = self._session.is_soak
             comparison = InspectedComparison(session, stopwatch, is_loaded=is_loaded, is_last=False)
         comparison.patience_ns = self._patience_ns
         return comparison

@@ -13,17 +13,17 @@ MOMENT_NS = 250 * MS
 
 PAUSE_NS_MIN = 50 * MS
 PAUSE_SHARE = 0.04
-"""The pause between two looks at the replicas, as a share of the time so far. It decides how close the bounds are."""
+"""The pause between two passes over the replicas, as a share of the time so far. It decides how close the bounds are."""
 
 
 class Stopwatch:
-    """Collects the looks at the replicas after a round. `stopped_ns` is when the clients began to rest."""
+    """Collects the passes over the replicas after a round. `stopped_ns` is when the clients began to rest."""
 
     def __init__(self, session: Session, number: int, stopped_ns: int) -> None:
         nemesis = session.nemesis
         self._session, self.round, self._stopped_ns = session, number, stopped_ns
-        self._has_tail = stopped_ns - nemesis.completed_ns > MOMENT_NS or not nemesis.ended_ns
-        self.began_ns = max(nemesis.ended_ns, stopped_ns * self._has_tail)
+        self._has_tail = stopped_ns - nemesis.effects.completed_ns > MOMENT_NS or not nemesis.effects.ended_ns
+        self.began_ns = max(nemesis.effects.ended_ns, stopped_ns * self._has_tail)
         self._lower_ns = 0
         self._what = ""
         self._curve: list[tuple[int, int]] = []
@@ -36,10 +36,10 @@ class Stopwatch:
 
     @property
     def pause_ns(self) -> int:
-        """The time until the next look."""
+        """The time until the next pass."""
         return max(PAUSE_NS_MIN, int((self._session.world.now_ns() - self.began_ns) * PAUSE_SHARE))
 
-    def note_look(self, differing: int, what: str) -> None:
+    def note_pass(self, differing: int, what: str) -> None:
         """Notes how many parts of the data differ now. `what` describes them."""
         self._curve.append((self._session.world.now_ns() - self.began_ns, differing))
         self._what = what if differing else self._what

@@ -14,15 +14,15 @@ LIMITED_EVERY_NS = 500_000_000
 
 
 def is_sampled(test: Test) -> bool:
-    """Whether a run samples its nodes. A deterministic world does so only for a limit, so that its histories stay the same."""
+    """Whether a run samples its nodes."""
     is_limited = any(name in SAMPLED for name in test.limits.by_resource())
-    return bool(test.world.measures) and (is_limited or not test.world.deterministic)
+    return bool(test.world.measures) and (is_limited or test.world.pacing.polls_nodes)
 
 
 async def record_usage(session: Session, node: str) -> None:
     """Records what a node uses, until the task is cancelled.
 
-    If there are limits, even a long run looks every few seconds. It records an extra sample when a limit is first broken.
+    If there are limits, even a long run measures every few seconds. It records an extra sample when a limit is first broken.
     """
     test, world = session.test, session.world
     unbroken = {name: limit for name, limit in test.limits.by_resource().items() if name in SAMPLED}

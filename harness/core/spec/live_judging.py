@@ -1,4 +1,4 @@
-"""Decides whether a run is judged while it lasts. A second process then follows its history (judging/follower.py)."""
+"""Decides whether a run is judged while it lasts. A second process then reads its growing history (judging/judge_process.py)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def is_long(test: Test) -> bool:
     return test.rate * test.time_seconds > OPERATIONS_MIN
 
 
-def is_followed(test: Test) -> bool:
+def is_judged_live(test: Test) -> bool:
     """Whether the run of this test is judged while it lasts."""
     return (test.fail_fast or is_long(test)) and test.schedule is None and not explain_obstacle(test)
 
@@ -45,8 +45,6 @@ def explain_obstacle(test: Test) -> str:
         return f"the checker {whole[0]} needs the whole history"
     if BACKUP in test.families:
         return "a restore changes keys that have retired"
-    if test.world.deterministic and not test.world.simulated:
-        return f"a run {test.world.where} hands over its history only at the end"
     return ""
 
 
@@ -65,7 +63,7 @@ def _list_checkers(test: Test) -> list[str]:
 
 def find_problems(test: Test) -> Iterator[str]:
     """Yields the reasons why a test cannot be judged as the user wants, or does not fit into the memory."""
-    if test.schedule is not None or is_followed(test):
+    if test.schedule is not None or is_judged_live(test):
         return
     if test.fail_fast:
         yield f"--fail-fast judges the run while it lasts, but {explain_obstacle(test)}: leave it out"
@@ -78,7 +76,7 @@ def find_problems(test: Test) -> Iterator[str]:
 
 def describe_judging(test: Test) -> str:
     """Says how a long run is judged, and what this leaves out. Returns "" for an ordinary run."""
-    if is_followed(test):
+    if is_judged_live(test):
         checkers = [*map(find_checker, _list_checkers(test))]
         during = [each.name for each in checkers if each.judges_windows]
         said = [

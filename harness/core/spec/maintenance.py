@@ -37,7 +37,7 @@ def maintenance(
     gets `cluster` and `node`. Or give a shell command that runs on the node, as in `flush = sunder.maintenance("db flush")`.
     `on` chooses the node.
 
-    With `--nemesis maintenance`, the operations run in the background, and faults strike during and right after them.
+    With `--nemesis maintenance`, the operations run in the background, and faults come during and right after them.
     An operation may fail. If it returns False, it had nothing to do.
     """
     if on not in TARGETS:

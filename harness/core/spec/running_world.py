@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextvars import ContextVar
-from typing import Any, Literal, NamedTuple, Protocol
+from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -20,6 +20,8 @@ from sunder.nemeses.fault import Action, Evidence, Quiesce, Settle, tag_of
 from sunder.nemeses.membership import RingFault
 
 FIXED_ADDRESSES = "only nodes that sunder starts in containers or in lockstep can get new addresses"
+
+T = TypeVar("T")
 
 Use = Literal["load", "checks", "hooks"]
 """What a client is for: the workload, sunder's own operations on the workload's keys, or the user's own code."""
@@ -51,6 +53,10 @@ class RunningWorld(Protocol):
     def now_ns(self) -> int: ...
 
     def sleep(self, delay_ns: int) -> Awaitable[None]: ...
+
+    async def call_blocking(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Calls a function that may wait or compute for long, without delaying the clients."""
+        ...
 
     # Nodes
 
@@ -183,7 +189,7 @@ IN_BACKGROUND = ContextVar("in_background", default=False)
 """Whether the current task runs beside the nemesis, as maintenance does."""
 
 
-ON_STRIKE = ContextVar[Callable[[], None]]("on_strike", default=lambda: None)
+ON_INJECTED = ContextVar[Callable[[], None]]("on_injected", default=lambda: None)
 """A world may call this during `inject`, as soon as only the proof is left. Further steps can then begin (core/nemesis/lanes.py)."""
 
 

@@ -58,7 +58,7 @@ class Test:
     workload: Workload
     """The operations that clients send, such as `sunder.workloads.REGISTER`."""
     faults: Sequence[Family | type[Fault]] = ()
-    """The kinds of faults that strike at random times, such as `sunder.nemeses.KILL` or a `sunder.Fault` of your own."""
+    """The kinds of faults that are injected at random times, such as `sunder.nemeses.KILL` or a `sunder.Fault` of your own."""
     script: Script | None = None
     """Faults at fixed times instead of random ones, such as `sunder.FaultScript("- {at: 3s, fault: kill, nodes: n1}")`."""
     checkers: Sequence[type[Checker]] = ()
@@ -74,7 +74,7 @@ class Test:
     """Words of errors that clients may get without a fault, as in `sunder.Client`."""
 
     time_seconds: float = 60.0
-    """How long clients send operations and faults strike. The checks between rounds, and a slow machine, add to this."""
+    """How long clients send operations under faults. The checks between rounds, and a slow machine, add to this."""
     recovery_time_seconds: float = 30.0
     """How long the nodes may repair each other before the final reads."""
     nemesis_interval_seconds: float | None = None

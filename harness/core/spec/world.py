@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, ClassVar, Protocol
+from typing import TYPE_CHECKING, ClassVar, NamedTuple, Protocol
 
 import msgspec
 
@@ -17,6 +17,7 @@ from sunder.harness.common.options import Option, collect_options
 from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.running_world import FIXED_ADDRESSES, CountCallers, RunningWorld, Support
+from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.result import Recorded
 from sunder.history.controls import Controls
 from sunder.nemeses.schedule import Schedule, aimed_at_leader
@@ -29,6 +30,21 @@ SIMULATED_TIME = "all times are simulated, and computing takes none"
 
 Tell = Callable[[bool, str], None]
 """Receives whether a step of `sunder try` has passed, and what it found."""
+
+
+class Pacing(NamedTuple):
+    """How a run deals with the time that the world itself needs. The defaults suit machines with real clocks."""
+
+    overlaps_faults: bool = True
+    """Whether a step of the nemesis may begin before the last one has been proved."""
+    keeps_gaps: bool = True
+    """Whether a late fault delays the later ones. Otherwise, they keep their planned times."""
+    stretch_max: float = 2.0
+    """The factor by which a round may grow, so that its faults outlast a failover."""
+    readers_max: int = 8
+    """How many of sunder's own reads run at the same time through one node."""
+    polls_nodes: bool = True
+    """Whether to follow the nodes' logs and resources all the time, so that an interrupted run keeps them."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -57,6 +73,7 @@ class World:
     """Whether sunder makes new machines for each run. Then several runs may go on at once."""
     is_shared: ClassVar[bool] = False
     """Whether the nodes run on machines that others may use too. Regression tests never touch those."""
+    pacing: ClassVar[Pacing] = Pacing()
     restarts_nodes: ClassVar[bool] = False
     """Whether the world starts killed nodes again by itself."""
     orchestrator: ClassVar[str] = ""
@@ -102,11 +119,6 @@ class World:
         return False
 
     @property
-    def overlaps_faults(self) -> bool:
-        """Whether a step of the nemesis may begin before the last one has ended. If not, a run equals its replay."""
-        return not self.simulated
-
-    @property
     def has_service(self) -> bool:
         """Whether clients connect to a service that chooses a node for them."""
         return False
@@ -138,9 +150,13 @@ class World:
         test: Test,
         folder: Path | None,
         progress: Callable[[Progress], None] | None,
+        judge: LiveJudge | None,
         here: Callable[[], Recorded],
     ) -> Recorded:
-        """Records a run. `here` does that in this process. A world may run the harness somewhere else instead."""
+        """Records a run. `here` does that in this process. A world may run the controller somewhere else instead.
+
+        If there is a `judge`, the history must grow in the folder while the run lasts.
+        """
         return here()
 
     @classmethod

@@ -17,6 +17,7 @@ from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import Check, Diagnosis, Tell
 from sunder.harness.judging import run_files
+from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.nodes.world import RealWorld
 
@@ -184,6 +185,7 @@ class Docker(ContainerWorld):
         test: Test,
         folder: Path | None,
         progress: Callable[[Progress], None] | None,
+        judge: LiveJudge | None,
         here: Callable[[], Recorded],
     ) -> Recorded:
         from sunder.harness.worlds.containers.route import find_obstacle

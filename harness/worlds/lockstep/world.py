@@ -11,7 +11,8 @@ from sunder.harness.common.options import option
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
-from sunder.harness.core.spec.world import Diagnosis, Tell
+from sunder.harness.core.spec.world import Diagnosis, Pacing, Tell
+from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.lockstep import TRACE, Dump
@@ -33,6 +34,7 @@ class Lockstep(ContainerWorld):
     compares_with = "first-difference"
     dumps_cores = True
     measures = ()
+    pacing = Pacing(stretch_max=1, readers_max=1)
 
     preempt: int = option(
         "stop a thread between two instructions after one of N system calls; by default, the seed decides",
@@ -57,6 +59,7 @@ class Lockstep(ContainerWorld):
         test: Test,
         folder: Path | None,
         progress: Callable[[Progress], None] | None,
+        judge: LiveJudge | None,
         here: Callable[[], Recorded],
     ) -> Recorded:
         from sunder.harness.worlds.lockstep import outside

@@ -152,6 +152,9 @@ class NodesWorld:
     def sleep(self, delay_ns: int) -> Awaitable[None]:
         return asyncio.sleep(delay_ns / 1e9)
 
+    async def call_blocking(self, function: Callable[..., T], *arguments: Any) -> T:
+        return await limits.in_thread(None, function, *arguments)
+
     def spawn(self, coroutine: Coroutine[Any, Any, T], *, name: str) -> asyncio.Task[T]:
         task = asyncio.get_running_loop().create_task(coroutine, name=name)
         self._tasks.add(task)  # keep a reference, because the event loop has only a weak one

@@ -220,6 +220,11 @@ class SimWorld:
     def sleep(self, delay_ns: int) -> Awaitable[None]:
         return self.loop.sleep(delay_ns)
 
+    async def call_blocking(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        return function(
+            *arguments
+        )  # a thread would not be deterministic, and simulated time stands still meanwhile
+
     def spawn(self, coroutine: Coroutine[Any, Any, Any], *, name: str) -> asyncio.Task[Any]:
         task = self.loop.create_task(coroutine, name=name)
         self._tasks[task] = None

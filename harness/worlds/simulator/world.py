@@ -9,9 +9,9 @@ from pathlib import Path
 
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.core.spec.database import Database
-from sunder.harness.core.spec.live_judging import is_followed
+from sunder.harness.core.spec.live_judging import is_judged_live
 from sunder.harness.core.spec.test import Test
-from sunder.harness.core.spec.world import ClusterView, Diagnosis, World
+from sunder.harness.core.spec.world import ClusterView, Diagnosis, Pacing, World
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.simulation import SimWorld, Watcher, find_support
 from sunder.nemeses.fault import FAMILIES
@@ -49,6 +49,7 @@ class Simulator(World):
     where = "in the simulator"
     simulated = True
     measures = ("disk",)
+    pacing = Pacing(overlaps_faults=False, keeps_gaps=False, stretch_max=1, readers_max=1, polls_nodes=False)
     deterministic = True
     attempts_max = 1
 
@@ -63,7 +64,7 @@ class Simulator(World):
             around=database.while_simulated,
             watch=database.watch,
             clients=test.concurrency if "client" in test.families else 0,
-            captures=not (test.lean or is_followed(test)),
+            captures=not (test.lean or is_judged_live(test)),
         )
 
     def problems(self, test: Test) -> Iterator[str]:

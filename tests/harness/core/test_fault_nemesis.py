@@ -57,7 +57,7 @@ class Toy(sunder.Database):
 
 def nemesis_of(w: SimWorld, **more: Any) -> Nemesis:
     cluster, recorder = open_cluster(Toy(), w, **more), Recorder(MemoryJournal(Header()), w.now_ns)
-    return Nemesis(cluster, Toy.Repairs(cluster, recorder), recorder, draws(0), (), ())
+    return Nemesis(cluster, Toy.Repairs(cluster, recorder), recorder, draws(0), ())
 
 
 async def done(nemesis: Nemesis, fault: Action) -> tuple[Op, Op]:
@@ -197,6 +197,6 @@ def test_a_fault_aimed_at_a_key_follows_it_to_its_newest_generation() -> None:
         session.recorder.invoke(Op(process, "invoke", "put", key, process))
     finder = Finder(session.cluster, session.recorder)
     targets = Targets(session.world, draws(0), finder, planned, name_key=session.keys.name_now)
-    session.world.run(targets.look())
+    session.world.run(targets.update())
     assert asked == ["k0", "k1-w1"]
     assert targets.replicas["primaries of k1"] == ("n2",)

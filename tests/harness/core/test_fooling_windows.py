@@ -19,8 +19,8 @@ import sunder
 from sunder.checkers import running
 from sunder.checkers.verdict import OverBudget, Verdict
 from sunder.harness.core.participants import audits
-from sunder.harness.judging import histories, outline, run_files
-from sunder.harness.judging.follower import Follower
+from sunder.harness.judging import health_sample, histories, run_files
+from sunder.harness.judging.judge_process import JudgeProcess
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.history.journal import Journal, read_journal
 from sunder.history.op import NEMESIS, Header, Op, Process, is_auditor
@@ -76,13 +76,13 @@ class Script:
 
 
 @pytest.fixture(autouse=True)
-def _small_outline(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(outline, "FIRST_EVENTS", 0)
-    monkeypatch.setattr(outline, "EARLY_FAULTS", 0)
+def _small_sample(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(health_sample, "FIRST_EVENTS", 0)
+    monkeypatch.setattr(health_sample, "EARLY_FAULTS", 0)
 
 
 @pytest.mark.parametrize("waits", [[2.0] * 10, [0.01, 0.01, 0.95] * 20], ids=["timeouts", "bursts"])
-def test_an_outage_has_its_full_length_although_the_outline_drops_operations(waits: list[float]) -> None:
+def test_an_outage_has_its_full_length_although_the_sample_drops_operations(waits: list[float]) -> None:
     script = Script(outages={"seconds_max": 10})
     for _ in range(20):
         script.send("get", "ok", 0.01)
@@ -180,14 +180,14 @@ def test_errors_do_not_end_the_sample_of_old_keys(monkeypatch: pytest.MonkeyPatc
 
 
 def test_the_death_of_the_judge_ends_the_run_also_after_an_anomaly(monkeypatch: pytest.MonkeyPatch) -> None:
-    find = Follower.find_anomaly
+    find = JudgeProcess.poll
 
-    def find_and_kill(self: Follower, *, waits: bool = False) -> str:
-        if anomaly := find(self, waits=waits):
+    def find_and_kill(self: JudgeProcess) -> str:
+        if anomaly := find(self):
             os.kill(self._pid, signal.SIGKILL)  # pyright: ignore[reportPrivateUsage]
         return anomaly
 
-    monkeypatch.setattr(Follower, "find_anomaly", find_and_kill)
+    monkeypatch.setattr(JudgeProcess, "poll", find_and_kill)
     result = run(Losing, time_seconds=600)
     assert result.verdict == "invalid" and "JudgeFailed" in result.error
     assert [*read_journal(run_files.HISTORY).phases] == ["safety"]

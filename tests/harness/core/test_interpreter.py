@@ -18,7 +18,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.core.interpreter import Interpreter
 from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.session import open_session
-from sunder.harness.core.spec.running_world import ON_STRIKE, Unsupported
+from sunder.harness.core.spec.running_world import ON_INJECTED, Unsupported
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import (
     MS,
@@ -100,7 +100,7 @@ class Scene:
         if change is None:
             cluster.database.test = replace(cluster.test, lean=True, world=Unwatched(running=self.world))
         inspector = sunder.Inspector(cluster, self.recorder)
-        self.nemesis = Nemesis(cluster, inspector, self.recorder, draws(0), planned, ())
+        self.nemesis = Nemesis(cluster, inspector, self.recorder, draws(0), planned)
         self.log: list[str] = []
         self.prepare: Callable[[Op], Any] = lambda op: op
 
@@ -117,12 +117,12 @@ class Scene:
             self.recorder,
             concurrency=self.concurrency,
             draw=draws(7),
-            nemesis_has_room=self.nemesis.has_room,
+            nemesis_has_room=self.nemesis.lanes.has_room,
             **more,
         )
-        self.nemesis.on_free_lane = interpreter.wake
+        self.nemesis.lanes.on_free = interpreter.wake
         errors = await interpreter.run()
-        await self.nemesis.looks.idle()
+        await self.nemesis.probes.idle()
         return errors
 
     def run(self, gen: Generator, **more: Any) -> History:
@@ -550,7 +550,7 @@ def test_the_nemesis_knows_which_faults_are_active() -> None:
     async def main() -> None:
         for fault in (CUT, Kill(("n1",)), HealPartition(), Restart(("n1",))):
             await scene.interpret(faults(fault))
-            stood.append(tuple(scene.nemesis.standing))
+            stood.append(tuple(scene.nemesis.effects.standing))
 
     scene.world.run(main())
     assert stood == [("partition",), ("partition", "kill"), ("kill",), ()]
@@ -628,7 +628,7 @@ class Slow(VirtualWorld):
 
     async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
         if isinstance(fault, Restart):
-            ON_STRIKE.get()()
+            ON_INJECTED.get()()
             await self.sleep(max(0, min(until_ns, 10 * SECOND) - self.now_ns()))
         is_ready = self.now_ns() >= 10 * SECOND
         self.struck.append((fault, self.now_ns() // SECOND))

@@ -19,7 +19,7 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.nemesis import nemesis
-from sunder.harness.core.nemesis.probes import RECENT_NS, Looks
+from sunder.harness.core.nemesis.probes import RECENT_NS, Probes
 from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
 from sunder.harness.core.spec.progress import Progress
@@ -159,7 +159,7 @@ def test_recording_the_cluster_state_does_not_change_a_simulated_run(monkeypatch
 
     async def unseen(*_: object, **__: object) -> None: ...
 
-    monkeypatch.setattr(Looks, "_look", unseen)
+    monkeypatch.setattr(Probes, "_probe", unseen)
     unwatched = run(nemesis="partition,clock")
     assert watched.recorded.trace == unwatched.recorded.trace
     assert [(o.time, o.process, o.f, o.value) for o in watched.history.events if o.f != "cluster-state"] == [

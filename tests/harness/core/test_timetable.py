@@ -16,7 +16,7 @@ from virtual_world import VirtualWorld
 import sunder
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.session import Session, open_session
-from sunder.harness.core.spec.running_world import ON_STRIKE
+from sunder.harness.core.spec.running_world import ON_INJECTED
 from sunder.harness.reproduce import long_runs
 from sunder.history.cluster_state import ClusterState
 from sunder.history.generator import MS, NEVER, SECOND
@@ -45,7 +45,7 @@ class Timed(VirtualWorld):
         self.struck.append((name, round(injected_ns / SECOND, 3)))
         if isinstance(fault, Pause | Resume):
             self.paused_ns = injected_ns if isinstance(fault, Pause) else NEVER
-        ON_STRIKE.get()()
+        ON_INJECTED.get()()
         await self.sleep(int(self._after.get(name, 0) * SECOND))
         return Evidence(True, "", injected_ns, self.now_ns())
 
@@ -77,7 +77,7 @@ def play(world: Timed, faults: str | Schedule) -> History:
 
     async def main() -> None:
         await run_load(session)
-        await session.nemesis.looks.idle()
+        await session.nemesis.probes.idle()
 
     world.run(main())
     assert not session.errors
@@ -183,7 +183,7 @@ def test_rounds_grow_with_the_measured_failover_and_keep_their_faults() -> None:
 
         async def main() -> None:
             load = Load(session)
-            await load.start(lambda faults: faults)
+            await load.start()
             while await load.run_round():
                 step = session.nemesis.begin_settle()
                 await session.nemesis.heal_all()

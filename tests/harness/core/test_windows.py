@@ -26,7 +26,7 @@ from sunder.harness.core.execution import run as run_test
 from sunder.harness.core.rounds import comparison
 from sunder.harness.core.spec import live_judging
 from sunder.harness.core.spec.progress import Progress
-from sunder.harness.judging import outline, run_files
+from sunder.harness.judging import health_sample, run_files
 from sunder.harness.reproduce import inputs, long_runs
 from sunder.history.journal import Journal, read_journal, read_text
 from sunder.history.op import AUDITED, Header, Op, is_auditor
@@ -200,9 +200,9 @@ def test_checking_a_longer_history_needs_no_more_memory(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_outline_has_the_counts_and_outages_of_the_whole_history(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(outline, "FIRST_EVENTS", 10)
-    monkeypatch.setattr(outline, "EARLY_FAULTS", 0)
+def test_the_sample_has_the_counts_and_outages_of_the_whole_history(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(health_sample, "FIRST_EVENTS", 10)
+    monkeypatch.setattr(health_sample, "EARLY_FAULTS", 0)
     monkeypatch.setattr(keys, "GENERATION_NS", 2_000_000_000)
     path = Path(json.loads(printed([*SIMULATED.split(), "--rate", "200", "--json"]).out)["path"])
     result, whole = sunder.check(path), read_journal(path / run_files.HISTORY)

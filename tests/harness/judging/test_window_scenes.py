@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from sunder.harness.judging.outline import Outline
+from sunder.harness.judging.health_sample import HealthSample
 from sunder.harness.judging.verdicts import prepare_header
 from sunder.harness.judging.windows import WindowJudge, judge_windows
 from sunder.history.journal import Journal
@@ -62,10 +62,10 @@ def test_an_error_excuses_only_a_stale_read_that_ends_later(tmp_path: Path, at: 
 
 
 @pytest.mark.parametrize(("between", "weights"), [("nemesis info kill", [2, 1]), ("probe info look", [3, 0])])
-def test_an_operation_of_the_outline_stands_for_none_beyond_a_fault(between: str, weights: list[int]) -> None:
+def test_an_operation_of_the_sample_stands_for_none_beyond_a_fault(between: str, weights: list[int]) -> None:
     history = parse("\n".join([*read("[]", 0) * 2, between, *read("[]", 0)]))
-    outline = Outline(history.header)
-    outline.add_operations(history.client[:2])
-    outline.add_harness_event(history.event(4))
-    outline.add_operations(history.client[2:])
-    assert [outline.excerpt().weigh(op) for op in history.client[::2]] == weights
+    sample = HealthSample(history.header)
+    sample.add_operations(history.client[:2])
+    sample.add_harness_event(history.event(4))
+    sample.add_operations(history.client[2:])
+    assert [sample.excerpt().weigh(op) for op in history.client[::2]] == weights

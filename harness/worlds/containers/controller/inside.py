@@ -84,8 +84,8 @@ def _answer(job: messages.Job, tell: Callable[[Event], None]) -> Answer:
         case Record(nodes=nodes):
             folder = None if job.folder is None else Path(job.folder)
             test = _build_test(nodes, load_schedule(job.schedule) if job.schedule else None, lean=job.lean)
-            with execution.following(test, folder) as follower:
-                return Answer(recorded=execution.record(test, folder, tell, follower))
+            with execution.start_judge(test, folder) as judge:
+                return Answer(recorded=execution.record(test, folder, tell, judge))
 
 
 def _build_test(nodes: messages.Nodes, schedule: Schedule | None = None, *, lean: bool = False) -> Test:

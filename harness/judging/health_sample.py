@@ -2,7 +2,7 @@
 
 These are the events of the nemesis and the probe, and a sample of the clients' operations. After each event of the nemesis,
 one operation of each kind, node and outcome stands for all later ones like it. Operations at the edges of an outage, and a
-few inside it, are kept too. So the outline grows with the number of faults, and not with the number of operations.
+few inside it, are kept too. So the sample grows with the number of faults, and not with the number of operations.
 """
 
 from collections import defaultdict, deque
@@ -86,7 +86,7 @@ class _Service:
         kept |= {op.index: op for op in self.waiting.values()}
 
 
-class Outline:
+class HealthSample:
     """Gets all events of the harness and all operations of clients, in the order in which they end."""
 
     def __init__(self, header: Header) -> None:
@@ -182,7 +182,7 @@ class Outline:
         return [*self.harness_events, *self._frequent]
 
     def excerpt(self, more: Iterable[Op] = ()) -> Excerpt:
-        """Returns the outline so far, with these further events."""
+        """Returns the kept events, with these further events."""
         kept = dict(self._kept)
         for service in self._services.values():
             service.keep_gap(kept)

@@ -1,0 +1,98 @@
+"""What the faults of a run have done so far: which are active, which nodes they have hit, and when they have ended."""
+
+from sunder.history.op import MAINTENANCE
+from sunder.nemeses import fault as faults
+from sunder.nemeses.custom import Custom, EndCustom
+from sunder.nemeses.disk import MendDisk
+from sunder.nemeses.fault import Action, Disruption, Evidence, Heal
+from sunder.nemeses.membership import SettleRing
+from sunder.nemeses.process import Restart
+from sunder.nemeses.target import find_victim, nodes_in
+
+NEED_TIME = (Restart, MendDisk, SettleRing, EndCustom)
+"""The heals whose faults end only when they have completed. All others take effect at once."""
+
+
+class Effects:
+    """The nemesis calls `note_attempt` before each fault or heal, and `note_evidence` after it. Others only read."""
+
+    def __init__(self, nodes: tuple[str, ...]) -> None:
+        """`nodes` are those that serve clients."""
+        self.standing: dict[str, type[Action]] = {}
+        """Maps the name of each active fault to the class of its heal. The oldest fault comes first. The user's own
+        faults appear under the name of their family."""
+        self.proved = set[str]()
+        """The families that have had an effect."""
+        self.victims: list[str] = []
+        """The nodes that the faults of this round have hit. The latest one comes last."""
+        self.last_victims: dict[str | None, str] = {}
+        """The node that the latest fault of each family has hit most. The key None stands for any family."""
+        self.ended_ns = self.completed_ns = 0
+        """When a fault last ended, and when the latest fault or heal completed."""
+        self.failover_ns = 0
+        """The longest time so far in which no client was served, and which has ended before any heal."""
+        self._nodes = nodes
+        self._broken: dict[Heal, set[str]] = {}
+        """The heals that are still needed, each without its nodes, and the nodes that need it."""
+        self._is_failing_over = False
+        """Whether the latest step was a fault, and not a heal."""
+
+    def list_active_families(self) -> set[str]:
+        """Returns the families of the faults that have not been healed."""
+        return {faults.FAMILY_OF.get(name, name) for name in self.standing}
+
+    def find_broken(self, heal: Heal) -> set[str] | None:
+        """Returns the nodes that need a heal of this kind. None if it is not needed, and no nodes if it concerns all."""
+        return self._broken.get(for_nodes(heal, ()))
+
+    def note_attempt(self, fault: Action, silence_ns: int) -> None:
+        """`silence_ns` is the longest time since the last attempt in which no client was served."""
+        if self._is_failing_over:
+            self.failover_ns = max(self.failover_ns, silence_ns)
+        self._is_failing_over = isinstance(fault, Disruption)
+        if not isinstance(fault, Disruption):
+            return
+        self.victims += [node for node in nodes_in(fault) if node in self._nodes]
+        if (victim := find_victim(fault)) in self._nodes:
+            self.last_victims[None] = self.last_victims[fault.family] = victim
+        if not faults.is_instant(fault):  # even an injection that fails may break something
+            heal = faults.undo(fault)
+            self._broken.setdefault(for_nodes(heal, ()), set()).update(nodes_in(heal))
+
+    def note_evidence(self, fault: Action, evidence: Evidence) -> None:
+        if isinstance(fault, Heal):
+            self._note_heal(fault, evidence)
+        elif faults.is_instant(fault) and fault.family != MAINTENANCE:
+            self.ended_ns = max(self.ended_ns, evidence.verified_ns)
+        if isinstance(fault, Disruption):
+            if evidence.verified:
+                self.proved.add(fault.family)
+            if evidence.verified and not faults.is_instant(fault):
+                name = fault.family if isinstance(fault, Custom) else faults.tag_of(fault)
+                self.standing[name] = fault.heal
+        elif not isinstance(fault, EndCustom):
+            self.standing = {f: heal for f, heal in self.standing.items() if heal is not type(fault)}
+        elif evidence.verified:
+            self.standing.pop(fault.family, None)
+
+    def end_round(self) -> None:
+        self.victims.clear()
+        self._is_failing_over = False
+
+    def _note_heal(self, heal: Heal, evidence: Evidence) -> None:
+        broken = self.find_broken(heal)
+        if broken is None or (nodes_in(heal) and broken.isdisjoint(nodes_in(heal))):
+            return
+        ended_ns = evidence.verified_ns if isinstance(heal, NEED_TIME) else evidence.injected_ns
+        self.ended_ns = max(self.ended_ns, ended_ns)
+        if evidence.verified:
+            broken -= {*nodes_in(heal)}
+            if not broken:
+                del self._broken[for_nodes(heal, ())]
+
+
+def for_nodes(heal: Heal, nodes: tuple[str, ...]) -> Heal:
+    """Returns the same heal for other nodes. Some heals always affect all nodes."""
+    return (
+        EndCustom(nodes, heal.family) if isinstance(heal, EndCustom) else faults.make_heal(type(heal), nodes)
+    )

@@ -1,0 +1,104 @@
+"""The plan of a run, and its time.
+
+The plan's time is the time of the run minus a lag. It stands still while sunder examines the cluster between two rounds, and
+falls behind if a step is late. Only `Plan` changes it.
+"""
+
+from collections.abc import Callable, Sequence
+
+from msgspec.structs import replace
+
+from sunder.nemeses.plan import continue_plan
+from sunder.nemeses.schedule import Schedule, TimedFault, split_round
+
+
+class Plan:
+    """The faults and heals of a whole run in order of time, and how far the run has come. Times are in nanoseconds."""
+
+    def __init__(
+        self, steps: Sequence[TimedFault], now_ns: Callable[[], int], replayed: Schedule | None = None
+    ) -> None:
+        """`now_ns` returns the time of the run. A `replayed` schedule replaces the steps."""
+        self.steps = sorted(replayed.faults, key=lambda e: (e.time, e.order)) if replayed else [*steps]
+        self.position = 0
+        """The number of steps that have begun."""
+        self._run_ns = now_ns
+        self._is_replay = replayed is not None
+        self._is_ordered = replayed is not None and any(each.after for each in replayed.events)
+        self._lag_ns = 0
+        self._settled_ns = 0
+        """The planned end of the latest round that has begun to settle."""
+        self._is_settling = False
+
+    # Steps
+
+    @property
+    def remaining(self) -> Sequence[TimedFault]:
+        """The steps that have not begun."""
+        return self.steps[self.position :]
+
+    @property
+    def next_round(self) -> tuple[Sequence[TimedFault], TimedFault | None]:
+        """The remaining steps of the present round, and the `Settle` that ends it. A last round may have none."""
+        return split_round(self.remaining)
+
+    def take(self) -> int:
+        """Notes that the next step begins, and returns its position."""
+        self.position += 1
+        return self.position - 1
+
+    def may_overlap(self, step: TimedFault) -> bool:
+        """Whether a step may begin beside open ones. In a replay, it must have done so in the original run."""
+        return not self._is_replay or (step.overlaps and not self._is_ordered)
+
+    def may_outlast(self, step: TimedFault) -> bool:
+        """Whether the nodes of a step may still be starting when it ends. In a replay, they must have been in the original."""
+        return not self._is_replay or step.left_starting
+
+    def replace_rest(self, other: list[TimedFault]) -> None:
+        """Continues with the steps of another plan, from the present time on."""
+        self.steps = continue_plan(self.steps, self.position, other, self.now_ns)
+
+    def drop_later_rounds(self) -> None:
+        """Lets the present round be the last one."""
+        del self.steps[self.position + len(self.next_round[0]) + 1 :]
+
+    # Time
+
+    @property
+    def now_ns(self) -> int:
+        """The present time of the plan. It never goes back before the end of the last round."""
+        if self._is_settling:
+            return self._settled_ns
+        return max(self._settled_ns, self._run_ns() - self._lag_ns)
+
+    @property
+    def lag_ns(self) -> int:
+        """How far the run is behind its plan. Add it to a time of the plan to get the time of the run."""
+        return self._lag_ns
+
+    def align(self, planned_ns: int, run_ns: int) -> None:
+        """Shifts the plan, so that its time `planned_ns` comes at the run's time `run_ns`."""
+        self._lag_ns = run_ns - planned_ns
+
+    def postpone(self, planned_ns: int, run_ns: int) -> None:
+        """Does the same as `align`, but only if this makes the plan later."""
+        self._lag_ns = max(self._lag_ns, run_ns - planned_ns)
+
+    def stretch_round(self, factor: float) -> None:
+        """Makes the next round last this many times as long. Its end stays, so `postpone` its first step afterwards."""
+        steps, end = self.next_round
+        if end is not None:
+            self.steps[self.position : self.position + len(steps)] = [
+                replace(step, time=end.time - int((end.time - step.time) * factor)) for step in steps
+            ]
+
+    def begin_settle(self) -> TimedFault:
+        """Takes the step that ends a round. The time of the plan stands still until `end_settle`."""
+        step = self.steps[self.take()]
+        self._settled_ns, self._is_settling = step.time, True
+        return step
+
+    def end_settle(self) -> None:
+        self._is_settling = False
+        self.align(self._settled_ns, self._run_ns())

@@ -1,0 +1,86 @@
+"""The clients of the load, as a round drives them."""
+
+import math
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from sunder.harness.core.interpreter import Interpreter
+from sunder.harness.core.rounds.service import ServiceWatch, find_patience_ns
+from sunder.harness.core.session import Session
+from sunder.history.generator import SECOND, TICK_NS, Generator, any_of, as_long_as, wait_until
+
+T = TypeVar("T")
+
+GRACE_NS = 5 * SECOND
+"""How long to wait for the last operations."""
+
+
+class Clients:
+    """Runs the interpreter for a while at a time. In between, open operations go on, and the clients stay connected.
+
+    A `lead` is a generator that decides how long that is. It may also ask for faults.
+    """
+
+    def __init__(self, session: Session) -> None:
+        test, lanes = session.test, session.nemesis.lanes
+        self._session, self._now_ns = session, session.world.now_ns
+        self.operations: Generator = any_of()
+        """What the clients send while they work. It must keep its own place."""
+        self.patience_ns = find_patience_ns(session)
+        """How long clients may wait for service."""
+        self.interpreter = Interpreter(
+            session.world,
+            any_of(),
+            session.invoker,
+            session.nemesis,
+            session.recorder,
+            concurrency=test.concurrency,
+            draw=session.draw,
+            grace_ns=GRACE_NS,
+            # Allow more time for faults, because some of them wait until all replicas agree.
+            nemesis_grace_ns=GRACE_NS + test.recovery_ns,
+            is_unpaced=test.rate == math.inf and test.schedule is None,
+            stopping=session.stopping,
+            nemesis_has_room=lanes.has_room,
+        )
+        lanes.on_free = self.interpreter.wake
+
+    async def work(self, lead: Generator) -> None:
+        """Sends `operations` until the lead has ended."""
+        await self.interpreter.advance(as_long_as(lead, self.operations))
+
+    async def follow(self, lead: Generator) -> None:
+        """Sends only what the lead asks for."""
+        await self.interpreter.advance(lead)
+
+    async def work_until(self, end_ns: int) -> None:
+        await self.work(wait_until(lambda _: False, end_ns))
+
+    async def work_while(self, goes_on: Callable[[], bool]) -> None:
+        """Works at most for `patience_ns`."""
+        await self.work(wait_until(lambda _: not goes_on(), self._now_ns() + self.patience_ns))
+
+    async def work_during(self, other: Awaitable[T]) -> T:
+        task = self._session.world.spawn(_wait(other), name="settle")
+        try:
+            await self.work(wait_until(lambda _: task.done()))
+            return await task
+        finally:
+            task.cancel()
+
+    async def await_service(self) -> bool:
+        """Works until the clients are served, and moves the remaining faults behind that. False if they are not served."""
+        watch, plan = ServiceWatch(self._session), self._session.nemesis.plan
+        await self.work_while(lambda: not watch.is_served())
+        if plan.remaining:
+            plan.postpone(plan.remaining[0].time, self._now_ns() + TICK_NS)
+        return watch.is_served()
+
+    def until_nemesis_is_idle(self) -> Generator:
+        """Returns a lead that ends when the last heal has completed, or when its time is over."""
+        limit_ns = self._now_ns() + self.interpreter.nemesis_grace_ns + self._session.world.restart_ns
+        return wait_until(lambda _: not self.interpreter.is_nemesis_busy, limit_ns)
+
+
+async def _wait(checks: Awaitable[T]) -> T:
+    return await checks

@@ -1,0 +1,51 @@
+"""A round that repeats the operations and faults of a schedule, each at its recorded time."""
+
+from bisect import bisect_left
+
+from msgspec.structs import replace
+
+from sunder.harness.core.rounds.clients import Clients
+from sunder.harness.core.rounds.round import Round
+from sunder.harness.core.session import Session
+from sunder.nemeses.schedule import TimedFault, TimedOp, follow_schedule
+
+
+class ReplayRound(Round):
+    """Clients send nothing of their own, and sunder waits for nothing that the original run has waited for."""
+
+    def __init__(self, session: Session, clients: Clients) -> None:
+        super().__init__(session, clients)
+        assert self.test.schedule is not None
+        self._schedule = self.test.schedule
+        self._ops = sorted(self._schedule.ops, key=_find_place)
+        """The operations that have not begun."""
+
+    @property
+    def has_more(self) -> bool:
+        return bool(self.plan.remaining or self._ops)
+
+    async def await_service(self) -> bool:
+        return True
+
+    async def inject(self) -> bool:
+        """If the checks before this round took longer than in the original run, the whole round begins later."""
+        faults, end = self.plan.next_round
+        count = bisect_left(self._ops, _find_place(end), key=_find_place) if end else len(self._ops)
+        ops, self._ops = self._ops[:count], self._ops[count:]
+        end_ns = end.time if end else self._schedule.end
+        if self.number > 1:
+            first_ns = min((each.time for each in (*ops[:1], *faults[:1])), default=end_ns)
+            self.plan.align(first_ns, max(first_ns, self.now_ns()))
+        part = replace(self._schedule, ops=tuple(ops), faults=tuple(faults), end=end_ns)
+        await self.clients.follow(follow_schedule(part, lag_ns=self.plan.lag_ns))
+        return True
+
+    async def await_heals(self) -> None:
+        await self.clients.follow(self.clients.until_nemesis_is_idle())
+
+    def end_plan(self) -> None:
+        """Faults behind the end of a schedule were cut off on purpose, so they are not recorded as left out."""
+
+
+def _find_place(event: TimedOp | TimedFault) -> tuple[int, int]:
+    return event.time, event.order

@@ -1,0 +1,45 @@
+"""The interface of the judge of a run that is judged while it lasts. judge_process.py implements it.
+
+A run knows only this interface, so a world that runs the controller elsewhere can pass the questions on.
+"""
+
+from typing import Literal, Protocol
+
+import msgspec
+
+from sunder.history.op import Op
+
+Question = Literal["anomaly", "nodes", "unsettled", "latest"]
+"""`anomaly` judges the complete windows, and `nodes` also the exits and alarms. The others ask for their field of `Findings`."""
+
+
+class Findings(msgspec.Struct, frozen=True):
+    """The answer to a question."""
+
+    anomaly: str = ""
+    """The first anomaly so far, in one sentence."""
+    unsettled: list[str] = []
+    """The keys that need final reads, the most important first."""
+    latest: list[Op] = []
+    """The phases and the events of the last windows, if lost writes are judged."""
+
+
+class JudgeFailed(RuntimeError):
+    """The process that judges the run has crashed, or was killed."""
+
+
+class LiveJudge(Protocol):
+    """The judge of a run that is judged while it lasts. It begins at the first question. Its methods raise JudgeFailed."""
+
+    @property
+    def events(self) -> int:
+        """The number of events that the judge has read."""
+        ...
+
+    def poll(self) -> str:
+        """Returns the first anomaly so far, or "". Does not wait, so the answer may depend on the real clock."""
+        ...
+
+    def ask(self, question: Question) -> Findings:
+        """Waits until the judge has read what is in the file, and answers. Any thread may call this."""
+        ...
