@@ -12,7 +12,13 @@ from msgspec.structs import replace
 
 from sunder.history.op import NEMESIS, PROBE, Header, Op
 
-_KEYS = {"mutant": "planted_bug", "point": "failpoint", "points": "failpoints", "unmarked": "canary_error"}
+_KEYS = {
+    "mutant": "planted_bug",
+    "point": "failpoint",
+    "points": "failpoints",
+    "strike": "injection",
+    "unmarked": "canary_error",
+}
 
 _NAME = re.compile(r"(?:^|(?<=\b(?:hold|kill|loss)-at-)|(?<=\bfault:)|(?<=\bheal:))point(?=$|[+\"',}\s])")
 _FIELD = re.compile(r"""([{,\n][ -]*["']?)point(?=["']?\s*:)""")

@@ -13,7 +13,7 @@ from sunder.nemeses import partition, series
 from sunder.nemeses.draw import Draw, choose, log_uniform, shuffle_items
 from sunder.nemeses.failpoint import HOLD_NS_MAX, WAIT_NS_MAX, AtFailpoint, FailpointFault, HoldAtFailpoint
 from sunder.nemeses.fault import Disruption, Partition, Pause, Settle, Wipe, undo
-from sunder.nemeses.plan import CRASHES, Scope, Strikes
+from sunder.nemeses.plan import CRASHES, Injections, Scope
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.target import FOLLOWER, LAST, LEADER, VICTIM, find_victim, resolve_targets
 
@@ -21,11 +21,11 @@ SHARES = {"partition": 6, "failpoint": 6, "kill": 5, "pause": 4, "power": 3, "wi
 """How likely each family is, if the others have the share 1. Partitions, crashes and new members set off the most code. A
 crash at a failpoint meets far more narrow windows than one at a random time."""
 
-STRIKES = (1, 2, 2, 3, 4, 6)
-"""The number of strikes in a round."""
+INJECTIONS = (1, 2, 2, 3, 4, 6)
+"""The number of injections in a round."""
 
 GAP, LASTING_HOLD = (0.001, 2), (2, 8)
-"""The limits for the time between two strikes, and for a hold that spans another fault."""
+"""The limits for the time between two injections, and for a hold that spans another fault."""
 
 FLUSH_HOLD = (0.25, 1)
 """The limits for a hold before a crash that lets the other threads save the half-done work."""
@@ -66,8 +66,8 @@ def pair_families(order: Sequence[str]) -> list[str]:
     return [*dict.fromkeys([*pair, *order])]
 
 
-class DenseStrikes(Strikes):
-    """Chooses the strikes of dense rounds.
+class DenseInjections(Injections):
+    """Chooses the injections of dense rounds.
 
     `election_ns` is the unit of all times. `failover_ns` is how long the others may need to serve while one node is away,
     or 0 if they need not.
@@ -99,7 +99,7 @@ class DenseStrikes(Strikes):
         return self._events
 
     def _plan_round(self, at_ns: int) -> int:
-        """Plans the strikes of one round, and returns its end."""
+        """Plans the injections of one round, and returns its end."""
         draw, known = self._draw, len(self._events)
         is_tested = not self._is_family_owed()
         self._is_quiet = False
@@ -108,21 +108,21 @@ class DenseStrikes(Strikes):
             self._test_failover(at_ns)
         else:
             self._is_quiet = is_tested and not draw("quiet", self._burst) % QUIET_EVERY
-            for _ in range(choose(STRIKES, draw, "strikes", self._burst)):
-                at_ns = self._strike_after(at_ns, is_first=len(self._events) == known)
+            for _ in range(choose(INJECTIONS, draw, "strikes", self._burst)):
+                at_ns = self._plan_after(at_ns, is_first=len(self._events) == known)
         return 1 + max(at_ns, self._held_until_ns, *(each.time for each in self._events[known:]))
 
-    def _strike_after(self, at_ns: int, *, is_first: bool) -> int:
-        """Plans one strike, which overlaps the earlier ones if their locks allow that. Returns when it begins."""
+    def _plan_after(self, at_ns: int, *, is_first: bool) -> int:
+        """Plans one injection, which overlaps the earlier ones if their locks allow that. Returns when it begins."""
         self.number += 1
         families = self._list_families()
         name = choose(
-            [f for f in families if not self._struck[f]] or list_lots(families),
+            [f for f in families if not self._uses[f]] or list_lots(families),
             self._draw,
             "family",
             self.number,
         )
-        self._struck[name] += 1
+        self._uses[name] += 1
         is_relay = name in CRASHES and name in self._list_away() and self._is("relay", RELAY_EVERY)
         is_cornered = name == "wipe" and "partition" in self._list_away() and self._is("corner", 2)
         locks = self._locks(name) | ({"partition"} if is_relay or is_cornered else set[str]())
@@ -156,7 +156,7 @@ class DenseStrikes(Strikes):
         )
 
     def _await_writes(self, steps: list[TimedFault]) -> list[TimedFault]:
-        """Often lets the others acknowledge a write before the heal. Sometimes strikes right after an acknowledgement."""
+        """Often lets the others acknowledge a write before the heal. Sometimes injects right after an acknowledgement."""
         first, second, *rest = steps
         patience_ns = PATIENCE * self._election_ns * (not self._is_quiet)
         away = len(getattr(first.fault, "nodes", ()))

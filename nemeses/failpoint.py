@@ -51,7 +51,7 @@ class HoldAtFailpoint(AtFailpoint, frozen=True, tag="hold-at-failpoint"):
     effect = "held"
 
     lasting: bool = False
-    """Whether later faults strike while the thread is held."""
+    """Whether later faults are injected while the thread is held."""
 
 
 class CrashAtFailpoint(AtFailpoint, frozen=True):
@@ -101,7 +101,7 @@ def _draw_share(draw: Draw, *identity: object) -> float:
 
 KINDS = {"function": 3, "file": 3, "log": 1}
 """How often each kind of failpoint is chosen, times the logarithm of its number. Programs have far more functions than other
-failpoints, so these would hardly be struck otherwise."""
+failpoints, so these would hardly be hit otherwise."""
 
 LIBRARY_WEIGHT = 0.05
 """The weight of a function in a library, if a function of the database itself has the weight 1."""
@@ -137,10 +137,10 @@ def describe_place(name: str) -> str:
     return places[kind_of(name)]
 
 
-def describe_strike(fault: FailpointFault) -> str:
+def describe_injection(fault: FailpointFault) -> str:
     """Says what happens at the failpoint of a fault.
 
-    >>> describe_strike(KillAtFailpoint(("n1",), "wal.sync", 12_000_000))
+    >>> describe_injection(KillAtFailpoint(("n1",), "wal.sync", 12_000_000))
     'killed in `wal.sync`, after 12 ms'
     """
     place, hold = describe_place(fault.failpoint), f"{fault.hold_ns / 1e6:g} ms"
@@ -164,7 +164,7 @@ class Catalog:
         self.rounds = 0
         self.seen: Counter[str] = Counter()
         """For each failpoint, the number of rounds in which a thread has passed it."""
-        self.struck: Counter[str] = Counter()
+        self.hits: Counter[str] = Counter()
         self._owners: dict[str, str] = {}
 
     def add_round(self, seen: Mapping[str, str]) -> None:
@@ -182,7 +182,7 @@ class Catalog:
         """Returns all failpoints in the order in which to arm them. The failpoints of one random kind come first.
 
         Failpoints that are `preferred` are more likely to come early, and so are those that are not `usual`. In half of the
-        cases, rare failpoints are too. Less likely are failpoints that have been struck, codecs, the functions of large packages,
+        cases, rare failpoints are too. Less likely are failpoints that have been hit, codecs, the functions of large packages,
         and libraries: code of others than the most frequent publisher.
         """
         sizes = Counter(map(_name_package, self.seen))
@@ -193,7 +193,7 @@ class Catalog:
         own = {"", *(each for each, _ in Counter(filter(None, self._owners.values())).most_common(1))}
 
         def rank(name: str) -> tuple[int, float]:
-            weight = (1 if self._owners[name] in own else LIBRARY_WEIGHT) / (1 + self.struck[name])
+            weight = (1 if self._owners[name] in own else LIBRARY_WEIGHT) / (1 + self.hits[name])
             weight *= (1 if name in usual else UNUSUAL_WEIGHT) * (
                 PREFERRED_WEIGHT if name in preferred else 1
             )

@@ -19,14 +19,14 @@ STOPPING = (Kill, PowerLoss, Stop, Pause)
 LEAD_NS_MIN, LEAD_NS_MAX = 1_000_000, 200_000_000
 """The limits for the time from an operation to the fault that is aimed at it."""
 
-FIRST_STRIKE = 1_000_000
-"""Operations in the background are numbered from here, so that they share no number with a strike."""
+FIRST_INJECTION = 1_000_000
+"""Operations in the background are numbered from here, so that they share no number with an injection."""
 
 
 def make_operation(name: str, node: str, *, awaited: bool = False, repeated: bool = False) -> Custom:
     """Returns the request to begin an operation on a node.
 
-    If it is `awaited`, later faults wait until it has ended. If it is `repeated`, it runs until the next fault has struck.
+    If it is `awaited`, later faults wait until it has ended. If it is `repeated`, it runs until the next fault has been injected.
     """
     values = (("operation", name), ("awaited", awaited), *[("repeated", True)] * repeated)
     return Custom((node,), MAINTENANCE, values, instant=True)
@@ -97,12 +97,12 @@ def _in_background(
         name = shuffle_items(tuple(operations), draw, "maintenance-order", turn)[place]
         running = tuple(node for node in nodes if node not in down)
         node = operations[name] or shuffle_items(running, draw, "maintenance-node", number)[0]
-        yield TimedFault(at_ns, make_operation(name, node), SERIES_MAX * (FIRST_STRIKE + number))
+        yield TimedFault(at_ns, make_operation(name, node), SERIES_MAX * (FIRST_INJECTION + number))
         number += 1
 
 
 def _aim(event: TimedFault, operations: Mapping[str, str], earliest_ns: int, draw: Draw) -> list[TimedFault]:
-    """Returns an operation on a node that the fault will hit, and the fault. It strikes during the operation, or right after it.
+    """Returns an operation on a node that the fault will hit, and the fault. It is injected during the operation, or right after it.
 
     A fault at a failpoint must first learn the failpoints of the operation, and then meet one of them. So the operation repeats.
     """
@@ -114,7 +114,7 @@ def _aim(event: TimedFault, operations: Mapping[str, str], earliest_ns: int, dra
     operation = TimedFault(
         min(max(earliest_ns, event.time - lead_ns), event.time - 1),
         make_operation(name, node, awaited=awaited, repeated=repeated),
-        event.order + SERIES_MAX // 2,  # it belongs to the same strike
+        event.order + SERIES_MAX // 2,  # it belongs to the same injection
     )
     fault = replace(event.fault, during=name) if isinstance(event.fault, AtFailpoint) else event.fault
     return [operation, replace(event, fault=fault)]

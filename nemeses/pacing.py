@@ -119,13 +119,13 @@ def _completion(o: Operation) -> tuple[float, int]:
 
     A fault counts as completed as soon as it takes effect, although its evidence is recorded later.
     """
-    struck = struck_ns(o) if not o.invoke.meta.get("heal") else None
-    if struck is not None:
-        return struck, o.index
+    injected_ns = get_injected_ns(o) if not o.invoke.meta.get("heal") else None
+    if injected_ns is not None:
+        return injected_ns, o.index
     return (o.complete.time, o.complete.index) if o.complete is not None else (inf, 0)
 
 
-def struck_ns(fault: Operation) -> int | None:
+def get_injected_ns(fault: Operation) -> int | None:
     """Returns the time at which a fault took effect, or at which a heal was verified.
 
     Returns None if the evidence does not contain this time.

@@ -109,37 +109,39 @@ def scheme(
 
     `windows` contains the begin and end of each part of the run. There is a Quiesce between two parts.
 
-    In a burst, one to three families strike shortly after one another, so that their faults overlap. A family strikes
+    In a burst, one to three families are injected shortly after one another, so that their faults overlap. A family is injected
     again only after its last fault was healed. At any time, at most one family affects processes and disks.
     Membership changes are not undone.
 
     If the plan is `in_rounds`, each burst begins when the one before it is healed, and most of them end with a Settle.
     Crashes are then often short, and often come in stages or loops. Some partitions cut off the home replicas of a key.
-    It lasts longer than its parts if a family would otherwise never strike.
+    It lasts longer than its parts if a family would otherwise never be injected.
     """
-    return plan_parts(Strikes(families, scope, draw, in_rounds=in_rounds), windows, interval_ns)
+    return plan_parts(Injections(families, scope, draw, in_rounds=in_rounds), windows, interval_ns)
 
 
-def plan_parts(strikes: "Strikes", windows: list[tuple[int, int]], interval_ns: int) -> list[TimedFault]:
-    """Does what `scheme` does, with the rules of these strikes."""
-    in_rounds = strikes.in_rounds
+def plan_parts(
+    injections: "Injections", windows: list[tuple[int, int]], interval_ns: int
+) -> list[TimedFault]:
+    """Does what `scheme` does, with the rules of these injections."""
+    in_rounds = injections.in_rounds
     planned: list[TimedFault] = []
     late_ns = 0
     for part, (begin_ns, end_ns) in enumerate(windows):
         is_last = part + 1 == len(windows)
         if in_rounds:
-            planned += strikes.plan_rounds(part, begin_ns + late_ns, end_ns, interval_ns, is_last=is_last)
+            planned += injections.plan_rounds(part, begin_ns + late_ns, end_ns, interval_ns, is_last=is_last)
         else:
-            planned += strikes.plan_bursts(part, begin_ns, end_ns, interval_ns)
+            planned += injections.plan_bursts(part, begin_ns, end_ns, interval_ns)
         late_ns = max([0, *(each.time + 1 - end_ns for each in planned)])
         if not is_last:
-            planned.append(TimedFault(end_ns + late_ns, Quiesce(), SERIES_MAX * (strikes.number + 1) - 1))
+            planned.append(TimedFault(end_ns + late_ns, Quiesce(), SERIES_MAX * (injections.number + 1) - 1))
     planned.sort(key=lambda e: (e.time, e.order))
-    return _cut_last_round(planned, windows[-1][1]) if in_rounds and strikes.ends_on_time else planned
+    return _cut_last_round(planned, windows[-1][1]) if in_rounds and injections.ends_on_time else planned
 
 
 def _cut_last_round(planned: list[TimedFault], end_ns: int) -> list[TimedFault]:
-    """Lets the last round settle at this time, unless a family would then never strike."""
+    """Lets the last round settle at this time, unless a family would then never be injected."""
     kept = [e for e in planned if e.time < end_ns - 1]
     before, after = (
         {e.fault.family for e in own if isinstance(e.fault, Disruption)} for own in (planned, kept)
@@ -176,10 +178,10 @@ SMALL = 5
 """A cluster with fewer nodes than this can lose only one of them."""
 
 
-class Strikes:
-    """Chooses the strikes of a plan in order. A strike is one use of a fault family.
+class Injections:
+    """Chooses the injections of a plan in order. An injection is one use of a fault family.
 
-    Strikes are numbered through the whole run, not separately for each part.
+    Injections are numbered through the whole run, not separately for each part.
     """
 
     ends_on_time = True
@@ -191,7 +193,7 @@ class Strikes:
         self._draw = draw
         self.in_rounds = in_rounds
         self._delays_ns = series.DELAYS_NS
-        self._struck = dict.fromkeys(families, 0)
+        self._uses = dict.fromkeys(families, 0)
         self._burst: int = 0
         self.number: int = 0
 
@@ -206,7 +208,7 @@ class Strikes:
     def plan_rounds(
         self, part: int, begin_ns: int, end_ns: int, interval_ns: int, *, is_last: bool
     ) -> list[TimedFault]:
-        """Plans whole rounds in one part of the run. The last part goes on until each family has struck."""
+        """Plans whole rounds in one part of the run. The last part goes on until each family has been injected."""
         self._begin_part(part, begin_ns, NEVER)
         draw, rest_ns = self._draw, 1 + int(interval_ns * REST_SHARE)
         opening_ns = rest_ns + int(interval_ns * SERVED_SHARE)
@@ -239,7 +241,7 @@ class Strikes:
         return [f for f in self._allowed if f == "membership" or self._scope.of(f, self._part)]
 
     def _is_family_owed(self) -> bool:
-        return not all(self._struck[f] for f in self._list_families())
+        return not all(self._uses[f] for f in self._list_families())
 
     def _burst_at(self, at_ns: int, interval_ns: int) -> int:
         """Plans one burst. Returns the time until the next one."""
@@ -247,22 +249,22 @@ class Strikes:
         families = self._list_families()
         self._burst += 1
         burst = self._burst
-        # The families that have struck least come first. So every requested family strikes, even in a short run.
-        order = sorted(families, key=lambda f: (self._struck[f], draw("burst-order", burst, f), f))
+        # The families that were injected least come first. So every requested family occurs, even in a short run.
+        order = sorted(families, key=lambda f: (self._uses[f], draw("burst-order", burst, f), f))
         count = between(1, min(3, len(families)), draw, "burst-size", burst) if families else 0
         for name in order[:count]:
             start = at_ns + draw("burst-offset", burst, name) % (interval_ns // 4 + 1)
-            # Wait until earlier faults of this kind are healed. If this takes too long, skip the strike.
+            # Wait until earlier faults of this kind are healed. If this takes too long, skip the injection.
             start = max(start, *(self._free_ns.get(lock, 0) for lock in self._locks(name)))
             if start < min(self._end_ns, at_ns + interval_ns):
-                self._strike(name, start, interval_ns)
+                self._plan_injection(name, start, interval_ns)
         return between(interval_ns * 3 // 4, interval_ns * 5 // 4, draw, "burst-gap", burst)
 
-    def _strike(self, name: str, start: int, interval_ns: int) -> None:
+    def _plan_injection(self, name: str, start: int, interval_ns: int) -> None:
         draw = self._draw
         self.number += 1
         number = self.number
-        self._struck[name] += 1
+        self._uses[name] += 1
         hold_ns = between(interval_ns // 5, interval_ns, draw, "hold", number)
         if self.in_rounds and name in (*CRASHES, "failpoint"):
             hold_ns = log_uniform(interval_ns // 32, interval_ns, draw, "hold", number)
@@ -275,14 +277,14 @@ class Strikes:
         self._free_ns |= dict.fromkeys(self._locks(name), end + rest_ns)
 
     def _add(self, faults: list[TimedFault], start: int) -> None:
-        """Adds the steps of the present strike to the plan."""
-        assert len(faults) < SERIES_MAX, f"{len(faults)} faults in one strike"
+        """Adds the steps of the present injection to the plan."""
+        assert len(faults) < SERIES_MAX, f"{len(faults)} faults in one injection"
         for turn, each in enumerate(faults):
             at_ns, order = max(self._begin_ns, start + each.time), SERIES_MAX * self.number + turn
             self._events.append(msgspec.structs.replace(each, time=at_ns, order=order))
 
     def _locks(self, name: str) -> set[str]:
-        """Returns the locks that a strike of this name holds until its faults are healed. Strikes with a common lock never
+        """Returns the locks that an injection of this name holds until its faults are healed. Injections with a common lock never
         overlap.
 
         All families that affect processes and disks share one lock. Every other family has its own lock. While a node of
@@ -297,16 +299,16 @@ class Strikes:
         return self.in_rounds and name in CRASHES
 
     def _stages(self, name: str, hold_ns: int, interval_ns: int) -> list[TimedFault]:
-        """Lets one crash in four come in stages. Returns nothing for all other strikes."""
+        """Lets one crash in four come in stages. Returns nothing for all other injections."""
         draw, number, nodes = self._draw, self.number, self._scope.of(name, self._part)
         if not self._can_stagger(name) or len(nodes) < series.STAGES_NODES_MIN or draw("stages", number) % 4:
             return []
         lag_ns = between(interval_ns // 5, interval_ns, draw, "stages-lag", number)
         first = Pause if "pause" in self._allowed and draw("stages-pause", number) % 2 else CRASHES[name]
-        return series.strike_in_stages(first, CRASHES[name], nodes, (lag_ns, hold_ns), draw, number)
+        return series.crash_in_stages(first, CRASHES[name], nodes, (lag_ns, hold_ns), draw, number)
 
     def _faults(self, name: str, hold_ns: int, interval_ns: int) -> list[TimedFault]:
-        """Returns random faults for one strike, in the order of their times."""
+        """Returns random faults for one injection, in the order of their times."""
         draw, number, scope = self._draw, self.number, self._scope
         if name == "membership" and scope.rejoins:
             node = shuffle_items(scope.nodes, draw, "ring-goes", number)[0]
@@ -317,7 +319,7 @@ class Strikes:
             return [TimedFault(0, Leave(node)), TimedFault(hold_ns, SettleRing())]
         if name == "membership":
             change = membership.change(
-                scope.nodes, scope.spares, draw, self._struck[name], replaces=scope.replaces
+                scope.nodes, scope.spares, draw, self._uses[name], replaces=scope.replaces
             )
             return [TimedFault(0, change)] if change is not None else []
         nodes = scope.of(name, self._part)
@@ -370,23 +372,23 @@ def continue_plan(
 ) -> list[TimedFault]:
     """Returns the plan of a run that began with the plan `planned`, and continues at `at_ns` with the plan `other`.
 
-    The run has already injected the first `injected` faults of `planned`, so their heals stay in the plan. A strike of
+    The run has already injected the first `injected` faults of `planned`, so their heals stay in the plan. An injection of
     `other` is left out if it begins before `at_ns`, or before the faults of the same kind from `planned` are healed.
     """
-    begun = {_strike(event) for event in planned[:injected]}
-    kept = [event for event in planned if _strike(event) in begun]
+    begun = {_number_injection(event) for event in planned[:injected]}
+    kept = [event for event in planned if _number_injection(event) in begun]
     free_ns = {_lock(event.fault.family): event.time for event in kept}
     late = {
-        _strike(event)
+        _number_injection(event)
         for event in other
         if event.time <= max(at_ns, free_ns.get(_lock(event.fault.family), 0))
     }
-    later = [event for event in other if _strike(event) not in late]
+    later = [event for event in other if _number_injection(event) not in late]
     return kept[:injected] + sorted(kept[injected:] + later, key=lambda e: (e.time, e.order))
 
 
-def _strike(event: TimedFault) -> int:
-    """Returns the number of the strike that a fault belongs to. Each Quiesce and Settle has its own number."""
+def _number_injection(event: TimedFault) -> int:
+    """Returns the number of the injection that a fault belongs to. Each Quiesce and Settle has its own number."""
     return -event.time if isinstance(event.fault, Quiesce | Settle) else event.order // SERIES_MAX
 
 

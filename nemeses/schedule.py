@@ -59,7 +59,7 @@ class TimedOp(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
 
 
 SERIES_MAX = 1_000
-"""An upper limit for the number of faults in one strike. The faults of strike i are numbered from `SERIES_MAX * i`."""
+"""An upper limit for the number of faults in one injection. The faults of injection i are numbered from `SERIES_MAX * i`."""
 
 
 class TimedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -79,7 +79,7 @@ class TimedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     overlaps: bool = False
     """Whether this step began before an earlier one was proved. A replay does not wait for that proof either."""
     awaits_write_ns: int = 0
-    """In a dense plan, how long this step waits for an acknowledged write. It strikes right after that write."""
+    """In a dense plan, how long this step waits for an acknowledged write. It is injected right after that write."""
 
 
 class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -167,7 +167,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         )
 
 
-class _Struck(msgspec.Struct):
+class _Reached(msgspec.Struct):
     """The part of the evidence of a fault at a failpoint that a replay needs."""
 
     failpoint: str = ""
@@ -175,11 +175,11 @@ class _Struck(msgspec.Struct):
 
 
 class _FailpointEvidence(msgspec.Struct):
-    after: _Struck
+    after: _Reached
 
 
 def _pin_failpoint(o: Operation, fault: Action) -> Action:
-    """Gives a fault at a failpoint the failpoint that it has struck, and enough time to reach it. Leaves other faults as they are.
+    """Gives a fault at a failpoint the failpoint that it has hit, and enough time to reach it. Leaves other faults as they are.
 
     If the fault has reached no failpoint, it gets the first one that was armed, so that a replay chooses no new one.
     """
@@ -352,7 +352,7 @@ class _Script(msgspec.Struct, frozen=True):
 
     def op(self, ctx: Context) -> Step | None:
         if self.restarting_since >= 0 and not ctx.busy & bit(NEMESIS_THREAD):
-            # Other faults strike on time, because they may also hit a node that is still starting.
+            # Other faults are injected on time, because they may also hit a node that is still starting.
             late = any(event.takes_nodes for event in self.queues[0][self.heads[0] :][:1])
             lag = self.lag + (ctx.time - self.restarting_since if late else 0)
             return msgspec.structs.replace(self, lag=lag, restarting_since=-1).op(ctx)

@@ -50,7 +50,7 @@ def crash_loop(nodes: tuple[str, ...], times: int, down_ns: int, up_ns: int) -> 
     return _in_turn([(Kill(nodes), Restart(nodes))] * times, down_ns, up_ns)
 
 
-def strike_in_stages(
+def crash_in_stages(
     first: Crash | type[Pause],
     crash: Crash,
     nodes: tuple[str, ...],

@@ -14,7 +14,7 @@ from typing import Any, cast
 
 from sunder.checkers.guarantees import LoadGuarantee, guarantee_of
 from sunder.checkers.health import errors, failover, recovery
-from sunder.checkers.health.faults import explain_lateness, family_of, find_strike
+from sunder.checkers.health.faults import explain_lateness, family_of, find_injection
 from sunder.checkers.health.formation import list_standbys
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.scope import Scope
@@ -190,7 +190,7 @@ def _explain_little_load(
 ) -> Proof | None:
     """Says why the run has tested too little, or returns None. `shares` are by phase, during faults and after the heal."""
     is_in_rounds, (by_phase, during, after) = _is_proved_by_rounds(history, windows), shares
-    by_chance = _struck_too_late(history) or _too_little(
+    by_chance = _explain_late_injection(history) or _too_little(
         by_phase, {} if is_in_rounds else during, faults=bool(windows) and not is_in_rounds
     )
     late = "after the heal" if history.header.families or windows else "at the end"
@@ -294,14 +294,14 @@ def _ended_early(history: History) -> str:
     return next((f"the run ended early: {each.error}" for each in ended), "")
 
 
-def _struck_too_late(history: History) -> str:
+def _explain_late_injection(history: History) -> str:
     """Says that every fault came after the clients had stopped. The machine is then to blame, and not the database."""
     faults = [op for op in history.nemesis if op.type == "ok" and not op.invoke.meta.get("heal")]
     reasons = [explain_lateness(history, op) for op in faults]
     if not (reasons and all(reasons)):
         return ""
-    _, struck_ns = find_strike(history, faults[0]) or (0, faults[0].invoke.time)
-    seconds = (struck_ns - faults[0].invoke.time) / 1e9
+    _, injected_ns = find_injection(history, faults[0]) or (0, faults[0].invoke.time)
+    seconds = (injected_ns - faults[0].invoke.time) / 1e9
     return f"nothing was tested, because the first fault took {seconds:.1f} s to inject, and {reasons[0]}"
 
 
@@ -492,7 +492,7 @@ def fault_windows(history: History) -> list[tuple[int, int]]:
     spans: list[tuple[int, int]] = []
     for op in history.nemesis:
         family = str(op.invoke.meta.get("family"))
-        begun = find_strike(history, op)
+        begun = find_injection(history, op)
         if op.index >= end or begun is None or op.type != "ok":
             continue
         if op.f == SETTLE:

@@ -4,7 +4,7 @@ A failed read shows nothing, so it can hide any wrong answer. The obligation `er
 
 * Judged: the database has refused a change, or has answered that a condition is false. Checkers hold it to that.
   A series of refusals needs a cause too, unless the change has a condition.
-* Explained: a fault that can cause this error on this node has struck since the client's last success (causes.py). Or
+* Explained: a fault that can cause this error on this node has been injected since the client's last success (causes.py). Or
   other clients were in its way. Or it has not been served yet, as on a standby, which `load` and `formation` judge.
   Or the user knows the error.
 * Open: everything else. No fault explains a client that exits, or that cannot read the answer of a running node.

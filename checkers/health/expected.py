@@ -9,7 +9,7 @@ from sunder.checkers.health.faults import (
     description,
     evidence,
     family_of,
-    find_strike,
+    find_injection,
     seen_after,
 )
 from sunder.history.cluster_state import STARTING, read_state
@@ -106,7 +106,7 @@ def end_ns(history: History, fault: Operation, nodes: list[str]) -> int:
     for heal in heals(history, fault, nodes):
         if heal.f in STARTS:
             return max(_started_ns(history, heal, node) for node in nodes)
-        if evidence(heal).get("verified") is not False and (moment := find_strike(history, heal)):
+        if evidence(heal).get("verified") is not False and (moment := find_injection(history, heal)):
             # A change of the members starts a node, and ends only when this node serves clients.
             return heal.end_ns if heal.f == "settle-ring" else moment[1]
     return NEVER

@@ -49,9 +49,9 @@ PRINTED = "printed"
 """The entry in the evidence of a user's fault that says that this evidence is only the output of a command."""
 
 CANDIDATES = "candidates"
-"""The field of the evidence with further failpoints that a fault could have struck."""
+"""The field of the evidence with further failpoints that a fault could have used."""
 
-STRIKE = "strike"
+INJECTION = "injection"
 """The entry in the evidence of a fault at a failpoint that says in words where the thread was held, and how long."""
 
 WHOLE_DISK = ("power-loss", "power-loss-at-failpoint", "wipe", "rollback")
@@ -325,11 +325,11 @@ def explain_lateness(history: History, fault: Operation) -> str:
     end, planned = history.phases.get("heal"), str(history.header.config.get("time")).removesuffix("s")
     if history.header.simulated or end is None or not planned.replace(".", "", 1).isdecimal():
         return ""
-    begun = find_strike(history, fault) or (fault.index, fault.invoke.time)
+    begun = find_injection(history, fault) or (fault.index, fault.invoke.time)
     later = history.between(begun[0], end)
     if begun[1] < float(planned) * 1e9 or any(isinstance(event.process, int) for event in later):
         return ""
-    return "it struck only after the clients had stopped: make the run longer, or the machine less busy"
+    return "it was injected only after the clients had stopped: make the run longer, or the machine less busy"
 
 
 def family_of(fault: Operation) -> str:
@@ -343,7 +343,7 @@ def name_of(fault: Operation) -> str:
 
 def describe_failpoint(fault: Operation) -> str:
     """Returns an addition to the name of a fault, such as " (killed in `wal.sync`, after 12 ms)". Most faults have none."""
-    said = seen_after(fault).get(STRIKE) if family_of(fault) == "failpoint" else None
+    said = seen_after(fault).get(INJECTION) if family_of(fault) == "failpoint" else None
     return f" ({said})" if isinstance(said, str) else ""
 
 
@@ -368,7 +368,7 @@ def seen_after(fault: Operation) -> dict[str, Any]:
     return cast("dict[str, Any]", seen) if isinstance(seen, dict) else {}
 
 
-def find_strike(history: History, fault: Operation) -> tuple[int, int] | None:
+def find_injection(history: History, fault: Operation) -> tuple[int, int] | None:
     """Returns the index of the event and the time (in nanoseconds) at which a fault or heal took effect. Returns None
     if the injection or heal never finished.
 

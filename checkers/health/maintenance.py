@@ -1,7 +1,7 @@
 """Proves that the maintenance operations of a run took place, such as compactions.
 
 The nemesis only begins them. Each attempt ends with an observation `maintenance`. An attempt may fail, because faults
-strike during it. But an operation that never works has tested nothing.
+are injected during it. But an operation that never works has tested nothing.
 """
 
 from collections import defaultdict

@@ -23,7 +23,7 @@ from sunder.checkers.health.faults import (
     describe_failpoint,
     description,
     faults_without_effect,
-    find_strike,
+    find_injection,
     name_of,
 )
 from sunder.checkers.scope import Scope
@@ -225,7 +225,7 @@ def _faults(history: History) -> list[Fault]:
         and op.parent is None
         and not op.invoke.meta.get("heal")
         and op.index not in without_effect
-        and (begun := find_strike(history, op)) is not None
+        and (begun := find_injection(history, op)) is not None
     ]
     return sorted(found, key=lambda fault: fault.at_ns)
 
@@ -372,7 +372,7 @@ def _without_silence(
 def _longest(faults: Sequence[Fault], outages: Sequence[Outage], shortest_ns: int) -> list[Outage | None]:
     """Returns the longest outage that each fault caused.
 
-    An outage belongs to the last fault before it, even if other faults strike before it ends. It counts only if it is
+    An outage belongs to the last fault before it, even if other faults are injected before it ends. It counts only if it is
     longer than all outages before the first fault.
     """
     found: list[Outage | None] = [None] * len(faults)
@@ -382,7 +382,7 @@ def _longest(faults: Sequence[Fault], outages: Sequence[Outage], shortest_ns: in
     usual_ns = max([shortest_ns, *(o.ns for o in outages if o.end_ns <= times[0])])
     for outage in outages:
         begin_ns, cause = outage.begin_ns, bisect_right(times, outage.begin_ns) - 1
-        # Even without a fault, clients sometimes wait for up to `usual_ns`. So if the next fault struck this early in
+        # Even without a fault, clients sometimes wait for up to `usual_ns`. So if the next fault came this early in
         # an outage, it is the cause.
         if any(
             begin_ns < time < min(outage.end_ns, begin_ns + usual_ns) for time in times[cause + 1 : cause + 2]
@@ -405,7 +405,7 @@ def _slowest_ms(operations: Sequence[Operation], times: Sequence[int]) -> list[f
     for op in operations:
         if op.possible:  # a client that is refused at once does not wait
             began_ns = op.invoke.time
-            # Operations that were running when the first fault struck belong to this fault.
+            # Operations that were running when the first fault was injected belong to this fault.
             period = bisect_right(times, began_ns) or (bool(times) and op.end_ns > times[0])
             latencies[period].append(op.end_ns - began_ns)
     return [

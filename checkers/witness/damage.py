@@ -175,10 +175,10 @@ def _with_context(history: History, anomaly: Anomaly, node: str | None) -> Anoma
         # A write is most likely lost soon after it was made, on the node that acknowledged it.
         writes = [op for op in proof if not _informs(op)] or proof
         fault = _first_destroying_fault(history, writes[-1], end)
-        relation = f"struck {writes[-1].node} during or after the write"
+        relation = f"hit {writes[-1].node} during or after the write"
     else:
         fault = _destroying_fault(history, {op.node for op in proof}, begin, end)
-        relation = "struck during or between these operations"
+        relation = "injected during or between these operations"
     if fault is None or len(anomaly.witness) >= OPERATIONS_MAX or len(anomaly.why) != len(anomaly.witness):
         return anomaly
     without = anomaly.without or ("",) * len(anomaly.witness)

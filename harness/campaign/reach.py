@@ -38,7 +38,7 @@ REQUIRED = (FAULT, OPERATION)
 """A single run leaves most of these out, so the campaign as a whole must prove each of them."""
 
 PREFERRED_MAX = 12
-"""A job prefers this many of the failpoints that all campaigns have struck least."""
+"""A job prefers this many of the failpoints that all campaigns have hit least."""
 
 FILLING_JOBS = range(8, 48)
 """These jobs of a campaign add a missing fault. Later ones do not, so that a fault without any effect cannot spoil them all."""
@@ -62,17 +62,15 @@ def add_missing_fault(settings: Settings, database: Path) -> Settings:
 
 
 def prefer_new_failpoints(settings: Settings, database: Path) -> Settings:
-    """Returns the settings with failpoints that earlier jobs of the campaign have seen, and have struck least."""
+    """Returns the settings with failpoints that earlier jobs of the campaign have seen, and have hit least."""
     if FAILPOINT not in settings.nemesis or settings.failpoints or not database.is_file():
         return settings
     question = (
         "SELECT name, total(reached) FROM coverage WHERE name LIKE ? AND length(name) < 200 GROUP BY name"
     )
-    strikes = {
-        split_name(str(name))[1]: count for name, count in _query(database, question, f"{FAILPOINT}: _%")
-    }
+    hits = {split_name(str(name))[1]: count for name, count in _query(database, question, f"{FAILPOINT}: _%")}
     draw = Draws(settings.seed or 0, "points")
-    order = sorted(strikes, key=lambda name: draw(name) * (1 + strikes[name]) ** 2)
+    order = sorted(hits, key=lambda name: draw(name) * (1 + hits[name]) ** 2)
     return replace(settings, failpoints=tuple(map(Phrase, order[:PREFERRED_MAX])) or None)
 
 
@@ -86,7 +84,7 @@ def measure_coverage(asked: Settings, drawn: Settings, result: Result) -> dict[s
     """Returns the coverage goals of a job with the settings `asked`, and how often this run reached each.
 
     These are the rare states of the simulator, the `sometimes` of the client and of the database, the maintenance
-    operations, the failpoints at which faults struck, and everything among which the seed has chosen the settings `drawn`.
+    operations, the failpoints at which faults were injected, and everything among which the seed has chosen the settings `drawn`.
     """
     evidence = [verdict.evidence for verdict in result.checks if verdict.checker in ("properties", "logs")]
     found: dict[str, int] = {

@@ -116,7 +116,7 @@ deletes-lww:
   options: {mode: lww, reap_after: 0.3}
 
 membership:
-  description: Nodes join, leave and are replaced, while other faults strike.
+  description: Nodes join, leave and are replaced, while other faults are injected.
   nemesis: membership,partition,kill,network,clock
   keys: 40
   spares: 2

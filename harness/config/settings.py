@@ -60,7 +60,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     spares: Annotated[int, Help("number of extra nodes that may join later", high=1_000)] = 0
     time_seconds: Annotated[
         float,
-        Help("how long clients send operations and faults strike", low=0.001, high=limits.RUN_SECONDS_MAX),
+        Help(
+            "how long clients send operations and faults are injected", low=0.001, high=limits.RUN_SECONDS_MAX
+        ),
     ] = 60.0
     recovery_time_seconds: Annotated[
         float, Help("how long nodes may repair each other before the final reads", low=1, high=86_400)

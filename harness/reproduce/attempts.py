@@ -148,7 +148,7 @@ class Original(msgspec.Struct, frozen=True):
 
 
 def _list_targets(result: Result) -> Iterator[str]:
-    """Yields the failpoints that faults have struck, and the maintenance operations that have worked."""
+    """Yields the failpoints that faults have hit, and the maintenance operations that have worked."""
     for fault in filter(describe_failpoint, result.history.nemesis):
         yield f"the failpoint `{seen_after(fault).get('failpoint')}`"
     for _, each in maintenance.list_attempts(result.history):

@@ -97,7 +97,7 @@ def name_bug(fingerprint: str, needs: Conditions) -> str:
 
 
 def list_faults(schedule: Schedule) -> list[str]:
-    """Returns the kinds of faults in a schedule. The one that strikes last comes last."""
+    """Returns the kinds of faults in a schedule. The one that is injected last comes last."""
     latest_first = (name_fault(each.fault) for each in reversed(schedule.faults))
     return [*dict.fromkeys(filter(None, latest_first))][::-1]
 

@@ -1,4 +1,4 @@
-"""Counts the faults that are proved to have struck three etcd nodes, for each minute and each CPU minute.
+"""Counts the faults that are proved to have hit three etcd nodes, for each minute and each CPU minute.
 
     python tests/benchmarks/bench_faults.py [SECONDS] [SEED] [docker|lockstep]
 

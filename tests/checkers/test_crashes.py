@@ -113,7 +113,7 @@ def test_an_expected_exit_needs_its_fault_its_time_and_its_text(
 
 
 @pytest.mark.parametrize(
-    ("fault", "has_struck", "is_expected"),
+    ("fault", "was_injected", "is_expected"),
     [
         ("kill-at-failpoint", True, True),
         ("kill-at-failpoint", False, False),
@@ -121,10 +121,10 @@ def test_an_expected_exit_needs_its_fault_its_time_and_its_text(
     ],
 )
 def test_an_exit_that_is_expected_after_a_kill_is_expected_at_a_failpoint_only_after_a_kill(
-    fault: str, has_struck: bool, is_expected: bool
+    fault: str, was_injected: bool, is_expected: bool
 ) -> None:
     terms = {"expected": [{"fault": "kill", "log": "cannot register"}]}
-    faults: list[Fault] = [(2, fault, "failpoint", {"verified": has_struck}), *RESTARTS]
+    faults: list[Fault] = [(2, fault, "failpoint", {"verified": was_injected}), *RESTARTS]
     crashes, _ = verdicts(run([ended(10.5)], [logged(10.5, "panic: cannot register")], faults, terms))
     assert crashes.valid is (Valid.VALID if is_expected else Valid.INVALID)
 

@@ -41,7 +41,7 @@ def test_a_write_that_its_node_has_forgotten_after_a_kill_is_a_lost_write() -> N
     verdict = judged(put("x", 1, "n1"), put("x", 2, "n1"), kill("n1"), get("x", 1, "n1"), put("x", 3, "n1"))
     assert verdict.reason.startswith("Lost write: get of x (event 7) returned 1, although the put of 2")
     assert "kill" not in verdict.reason
-    assert "struck n1 during or after the write" in verdict.anomalies[0].why
+    assert "hit n1 during or after the write" in verdict.anomalies[0].why
     assert [(each.kind, count) for each, count in verdict.by_kind()] == [("lost", 1)]
 
 

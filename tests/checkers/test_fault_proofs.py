@@ -240,7 +240,7 @@ def test_an_observation_for_which_the_heal_waited_can_show_an_early_end() -> Non
     assert "n1 ran again" in timed(PAUSE.replace("CLIENT", "").replace("STATE", "{}"))
 
 
-def test_a_fault_that_strikes_after_the_clients_have_stopped_does_not_count() -> None:
+def test_a_fault_that_is_injected_after_the_clients_have_stopped_does_not_count() -> None:
     paused = PAUSE.replace("STATE", '{"processes":{"n1":"paused"}}')
     assert "only after the clients had stopped" in timed(paused.replace("CLIENT", ""), time="0s")
     assert not timed(paused.replace("CLIENT", "0 invoke get key=x"), time="0s")
@@ -261,7 +261,7 @@ def test_a_late_fault_is_not_blamed_on_the_database() -> None:
         Availability().check(parse(text, Header(world="docker", config={"time": time}))).reason
         for time in ("0s", "1s")
     )
-    assert "to inject, and it struck only after the clients had stopped: make the run longer" in late
+    assert "to inject, and it was injected only after the clients had stopped: make the run longer" in late
     assert "no operation both began and succeeded while a fault was active" in punctual
 
 

@@ -105,7 +105,7 @@ def test_a_half_healed_partition_opens_one_direction_of_each_link() -> None:
 
 
 @given(st.integers(0, 2**32), st.sets(st.sampled_from(FAMILIES), min_size=1), st.integers(0, 20 * SECOND))
-def test_faults_are_healed_before_the_family_strikes_again_and_at_the_end(
+def test_faults_are_healed_before_the_family_is_injected_again_and_at_the_end(
     seed: int, chosen: set[str], reseed_ns: int
 ) -> None:
     families = tuple(sorted(chosen))
@@ -317,11 +317,11 @@ def test_only_plans_in_rounds_have_crash_loops_and_partitions_around_home_replic
 
 
 @given(st.integers(0, 2**32), st.sets(st.sampled_from(FAMILIES), min_size=1))
-def test_all_families_strike(seed: int, chosen: set[str]) -> None:
+def test_all_families_are_injected(seed: int, chosen: set[str]) -> None:
     weights = dict.fromkeys(sorted(chosen), 1)
     events = scheme(weights, Scope(nodes=FIVE, spares=("x",)), [(0, 60 * SECOND)], 2 * SECOND, Draws(seed))
-    struck = {e.fault.family for e in events if isinstance(e.fault, Disruption)}
-    assert struck == set(weights)
+    injected = {e.fault.family for e in events if isinstance(e.fault, Disruption)}
+    assert injected == set(weights)
 
 
 @given(st.integers(0, 2**32))

@@ -144,7 +144,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def never(self) -> list[str]:
-        """The coverage goals that no job reached. No campaign can strike all failpoints, so these are left out."""
+        """The coverage goals that no job reached. No campaign can hit all failpoints, so these are left out."""
         missed = (name for name, times in self.coverage.items() if not times)
         return [name for name in missed if reach.split_name(name)[0] != reach.FAILPOINT]
 

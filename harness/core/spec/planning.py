@@ -8,7 +8,7 @@ from sunder.harness.core.spec.test import Test
 from sunder.history.generator import SECOND
 from sunder.history.op import MAINTENANCE
 from sunder.models.draws import Draws
-from sunder.nemeses.dense import DenseStrikes
+from sunder.nemeses.dense import DenseInjections
 from sunder.nemeses.fault import DESTRUCTIVE, Action, Disruption, Replace, Rot
 from sunder.nemeses.maintenance import add_maintenance, choose_operations
 from sunder.nemeses.plan import Scope, budget, creeping, divide_into_rounds, parts, plan_parts, scheme
@@ -60,7 +60,9 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
     windows = [(max(begin, begin_ns), end) for begin, end in windows]
     if test.dense and test.has_own_rounds:
         failover_ns = test.recovery_ns * test.tests_failover
-        strikes = DenseStrikes(families, scope, draw, election_ns=test.election_ns, failover_ns=failover_ns)
+        strikes = DenseInjections(
+            families, scope, draw, election_ns=test.election_ns, failover_ns=failover_ns
+        )
         planned = plan_parts(strikes, windows, interval_ns)
     else:
         planned = scheme(families, scope, windows, interval_ns, draw, in_rounds=test.has_own_rounds)

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.faults import faults_without_effect, find_strike
+from sunder.checkers.health.faults import faults_without_effect, find_injection
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import UNCHANGED
 from sunder.workloads.set import KEY
@@ -256,8 +256,8 @@ def window(history: History, family: str) -> Window:
         raise Unmeasured(f"the {family} had no effect: {why}")
     heals = (op for op in own if op.index > fault.index and op.invoke.meta.get("heal"))
     begun, ended = (
-        find_strike(history, fault),
-        next(filter(None, (find_strike(history, op) for op in heals)), None),
+        find_injection(history, fault),
+        next(filter(None, (find_injection(history, op) for op in heals)), None),
     )
     assert begun is not None, fault
     return Window(fault, begun[1], ended[1] if ended else history.last_ns)

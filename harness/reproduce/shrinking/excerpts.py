@@ -34,14 +34,14 @@ ELECTIONS = 4
 class _Span:
     """A fault of the run, and the steps that ended it. It has none if it is instant, or if it lasted to the end."""
 
-    strike: TimedFault
+    injection: TimedFault
     heals: tuple[TimedFault, ...]
     end_ns: int
 
     @property
     def victims(self) -> set[str]:
         """The nodes that the fault names most often, such as the smaller side of a partition."""
-        named = nodes_in(self.strike.fault)
+        named = nodes_in(self.injection.fault)
         return {node for node in named if named.count(node) == max(map(named.count, named))}
 
 
@@ -65,7 +65,7 @@ def list_excerpts(test: Test, schedule: Schedule, history: History, anomaly: Ano
 
 def group_faults(schedule: Schedule) -> list[tuple[TimedFault, ...]]:
     """Returns each fault of a schedule with the heals that end it."""
-    return [(each.strike, *each.heals) for each in _find_spans(sorted(schedule.faults, key=_when))]
+    return [(each.injection, *each.heals) for each in _find_spans(sorted(schedule.faults, key=_when))]
 
 
 @dataclass
@@ -93,18 +93,20 @@ class _Run:
         harmed = self.witness[-1] if self.needs_final_reads else self.witness[-2:][0]
         settles = (f.time for f in self.schedule.faults if isinstance(f.fault, Settle))
         round_end_ns = min((self.end_ns, *(ns for ns in settles if ns > harmed.time)))
-        named = [each for each in self.spans if each.strike.order in self.anomaly.context]
+        named = [each for each in self.spans if each.injection.order in self.anomaly.context]
         active = [each for o in (harmed, self.witness[-1]) for each in self.spans if self._affects(each, o)]
-        later = [each for each in self.spans if harmed.time < each.strike.time < round_end_ns]
-        near = [*{each.strike.order: each for each in (*named, *active, *later)}.values()]
+        later = [each for each in self.spans if harmed.time < each.injection.time < round_end_ns]
+        near = [*{each.injection.order: each for each in (*named, *active, *later)}.values()]
         singles = [[each] for each in near[:SINGLE_FAULTS_MAX]]
         return [*singles[:1], near, *singles[1:], []]
 
     def cut(self, spans: Sequence[_Span], turn: int, *, waits: bool) -> Schedule:
         """Returns the witness with these faults. If `waits`, pauses fit the elections. Otherwise, they stay as they were."""
-        nodes = self._rotate(min((each.strike.time for each in spans), default=self.witness[-1].time), turn)
+        nodes = self._rotate(
+            min((each.injection.time for each in spans), default=self.witness[-1].time), turn
+        )
         threads = self._assign_threads(spans, nodes)
-        faults = [f for each in spans for f in (each.strike, *each.heals) if f.time <= self.end_ns]
+        faults = [f for each in spans for f in (each.injection, *each.heals) if f.time <= self.end_ns]
         events = sorted(
             (*self.witness, *{(f.order, type(f.fault), nodes_in(f.fault)): f for f in faults}.values()),
             key=_when,
@@ -134,12 +136,14 @@ class _Run:
 
     def _affects(self, span: _Span, op: TimedOp) -> bool:
         """Whether the fault was active during the operation, or so shortly before it that nodes may not have noticed."""
-        return span.strike.time <= self._completed_ns(op) and op.time <= span.end_ns + self.test.election_ns
+        return (
+            span.injection.time <= self._completed_ns(op) and op.time <= span.end_ns + self.test.election_ns
+        )
 
     def _rotate(self, begin_ns: int, turn: int) -> dict[str, str]:
         """Renames the nodes, so that the leader at this time becomes the first leader. The same seed elects that again."""
         nodes = self.schedule.nodes
-        hit = ((each.strike.time, each.victims) for each in self.spans if each.strike.aim == LEADER)
+        hit = ((each.injection.time, each.victims) for each in self.spans if each.injection.aim == LEADER)
         served = (
             (o.time, {self.played[o.order].node or ""})
             for o in self.schedule.ops
@@ -190,12 +194,12 @@ class _Run:
 
 def _find_spans(faults: Sequence[TimedFault]) -> Iterator[_Span]:
     """Pairs each fault with its heals. Leaves out rollbacks, because they need an earlier snapshot."""
-    for place, strike in enumerate(faults):
-        fault = strike.fault
+    for place, injection in enumerate(faults):
+        fault = injection.fault
         if isinstance(fault, Disruption) and not isinstance(fault, Rollback):
             heals = () if is_instant(fault) else tuple(_find_heals(fault, faults[place + 1 :]))
             yield _Span(
-                strike, heals, heals[-1].time if heals else strike.time if is_instant(fault) else NEVER
+                injection, heals, heals[-1].time if heals else injection.time if is_instant(fault) else NEVER
             )
 
 

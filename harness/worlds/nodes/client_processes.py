@@ -230,19 +230,19 @@ class ClientProcesses:
             case _:
                 sent, wanted, numbers = signal.SIGCONT, "running", sorted({*self._workers.copy().values()})
         with self._turn:
-            struck = {process: number for process, number in self._workers.items() if number in numbers}
-            for process in struck:
+            victims = {process: number for process, number in self._workers.items() if number in numbers}
+            for process in victims:
                 process.last_signal = signal.SIGKILL if process.last_signal == signal.SIGKILL else sent
-        before = await self._read_states(numbers, struck)
-        for process in struck:
+        before = await self._read_states(numbers, victims)
+        for process in victims:
             if await self.launcher.read_state(process) != "dead":
                 await self.launcher.send(process, sent)
         injected_ns, end = now_ns(), time.monotonic() + SIGNAL_S
         alive = [name for name, state in before.items() if state != "dead"]
-        after = await self._read_states(numbers, struck)
+        after = await self._read_states(numbers, victims)
         while any(after[name] not in (wanted, "dead") for name in alive) and time.monotonic() < end:
             await asyncio.sleep(0.01)
-            after = await self._read_states(numbers, struck)
+            after = await self._read_states(numbers, victims)
         reached = sum(after[name] == wanted for name in alive)
         disruptions = isinstance(fault, PauseClients | KillClients)
         verified = bool(reached) if disruptions else "paused" not in after.values()

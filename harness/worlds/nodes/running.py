@@ -617,7 +617,7 @@ class NodesWorld:
             raise by_others(fault)
         assert not isinstance(fault, ClientFault) and set(nodes_in(fault)) <= self._nodes.keys(), fault
         if isinstance(fault, FailpointFault):
-            return await self._strike_failpoint(fault)
+            return await self._inject_at_failpoint(fault)
         # MendDisk also ends disk faults of other families, so allow it even if its own family does not work.
         return await self._mechanism(fault.family, heals=isinstance(fault, MendDisk)).inject(fault)
 
@@ -662,7 +662,7 @@ class NodesWorld:
         )
         return Evidence(verified, mechanism, injected_ns, self.now_ns(), {**before}, {**during})
 
-    async def _strike_failpoint(self, fault: FailpointFault) -> Evidence:
+    async def _inject_at_failpoint(self, fault: FailpointFault) -> Evidence:
         """Holds a thread at a failpoint. Ends the process as other faults do, so that the same rules judge its exit."""
         failpoints = self._mechanism(fault.family)
         assert isinstance(failpoints, Failpoints), failpoints
@@ -670,7 +670,7 @@ class NodesWorld:
             crash = partial(self._mechanism("power").inject, PowerLoss(fault.nodes))
         else:
             crash = partial(self._processes.inject, Kill(fault.nodes))
-        return await failpoints.strike(fault, crash, self._failpoints)
+        return await failpoints.inject_at(fault, crash, self._failpoints)
 
     async def _upgrade(self, nodes: list[RunningNode], version: str) -> Evidence:
         """Starts another version of the system on each node whose process has exited.

@@ -114,7 +114,7 @@ def test_all_times_follow_the_election_timeout() -> None:
     assert fast > 5 * slow
 
 
-def test_some_crashes_at_a_failpoint_strike_at_once_and_others_wait_for_a_flush() -> None:
+def test_some_crashes_at_a_failpoint_come_at_once_and_others_wait_for_a_flush() -> None:
     words = "run --system etcd --dense --nemesis failpoint --time 20s --seed 1 --dry-run"
     holds = [*map(float, re.findall(r"kill-at-failpoint.* hold: ([\d.]+)s", printed(words.split()).out))]
     assert min(holds) < 0.02 and max(holds) > 0.5
@@ -394,7 +394,7 @@ def test_a_database_that_lockstep_cannot_run_gets_containers(place: Path) -> Non
 
 
 @pytest.mark.nightly
-def test_the_next_campaign_in_lockstep_prefers_the_failpoints_that_were_struck_least(place: Path) -> None:
+def test_the_next_campaign_in_lockstep_prefers_the_failpoints_that_were_hit_least(place: Path) -> None:
     usual = "{system: tiny, world: lockstep, nemesis: failpoint, vary: keys, nodes: 1, concurrency: 3, dense: true, time: 4s}"
     (place / "campaign.yaml").write_text(f"{{seeds: 1, again: 0, defaults: {usual}}}")
     words = ("-m", "sunder", "campaign", "campaign.yaml", "--plugin", "tiny_store.py")

@@ -168,7 +168,7 @@ def test_kills_are_aimed_at_maintenance_on_the_same_node(run: Any) -> None:
         if (first.f, then.f) == ("custom", "kill") and then.time - first.time <= 200_000_000
         if first.value["nodes"][0] in then.value["nodes"]
     ]
-    assert {*aimed} == {True, False}, "some strike during the operation, and some right after it"
+    assert {*aimed} == {True, False}, "some come during the operation, and some right after it"
 
 
 def test_an_operation_repeats_until_the_next_fault(run: Any) -> None:
@@ -210,7 +210,7 @@ def test_a_database_without_maintenance_says_how_to_add_it() -> None:
 
 
 @pytest.mark.parametrize("warm_up_ms", [0, 4000])
-def test_a_round_strikes_soon_after_clients_are_served(run: Any, warm_up_ms: int) -> None:
+def test_a_round_injects_soon_after_clients_are_served(run: Any, warm_up_ms: int) -> None:
     result = run(nemesis="power", time="30s", options={"warm_up_ms": warm_up_ms})
     actions = list_actions(result)
     gaps = [(b.time - a.time) / 1e9 for a, b in pairwise(actions) if (a.f, b.f) == ("restart", "power-loss")]
@@ -226,7 +226,7 @@ def test_a_round_does_not_wait_for_a_rate_that_the_database_cannot_reach() -> No
     assert result.history.nemesis[0].invoke.time < 6_000_000_000
 
 
-def test_a_run_goes_on_until_each_family_has_struck(run: Any) -> None:
+def test_a_run_goes_on_until_each_family_was_injected(run: Any) -> None:
     actions = list_actions(run(nemesis="power,kill,pause", time="1s", options={"warm_up_ms": 8000}))
     firsts = [min(each.time for each in actions if each.f == f) for f in ("power-loss", "kill", "pause")]
     assert max(firsts) > 4_000_000_000

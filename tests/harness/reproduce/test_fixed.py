@@ -165,7 +165,7 @@ def test_attempts_of_another_folder_or_world_are_made_again(run: str) -> None:
     ("outcome", "failpoint", "is_rarer"),
     [("passed", "sync", True), ("passed", "other", None), ("failed differently", "other", None)],
 )
-def test_a_build_must_reach_the_failpoints_that_all_failures_have_struck(
+def test_a_build_must_reach_the_failpoints_that_all_failures_have_hit(
     outcome: Outcome, failpoint: str, is_rarer: bool | None
 ) -> None:
     old = series.Series("", lambda ns: (Attempt(n, "failed", tested=("sync", f"rare{n % 2}")) for n in ns))

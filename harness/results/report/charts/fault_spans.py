@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.faults import ONLY_KILLED, faults_without_effect, find_strike, links_still_cut
+from sunder.checkers.health.faults import ONLY_KILLED, faults_without_effect, find_injection, links_still_cut
 from sunder.harness.results.report.charts.fault_text import describe_fault, read_fault
 from sunder.harness.results.wording import cut, duration, integer, mapping, names, plain, seconds
 from sunder.history.history import NEVER, History, Operation
@@ -194,9 +194,9 @@ def _span(history: History, faults: list[Operation], position: int, doubts: Mapp
         label = f"{label[:-1]}; aimed at {aim})" if label.endswith(")") else f"{label} (aimed at {aim})"
     instant = wanted is not None and is_instant(wanted)
     heal = None if instant else _heal((faults[i] for i in following), fault, set(effects))
-    begun = find_strike(history, fault) or (fault.index, fault.invoke.time)
+    begun = find_injection(history, fault) or (fault.index, fault.invoke.time)
     ended_by = fault if family == "other" or instant else heal
-    end, healed_ns = (find_strike(history, ended_by) if ended_by is not None else None) or (NEVER, None)
+    end, healed_ns = (find_injection(history, ended_by) if ended_by is not None else None) or (NEVER, None)
     claimed = evidence.get("verified") is True
     verified = claimed and fault.index not in doubts
     # `doubts` has the faults that were injected correctly, but had no effect.

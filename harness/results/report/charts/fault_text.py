@@ -9,7 +9,7 @@ from sunder.harness.results.wording import cut, duration, mapping, plain
 from sunder.history.history import Operation
 from sunder.nemeses import fault as faults
 from sunder.nemeses.base import Link
-from sunder.nemeses.failpoint import FailpointFault, describe_strike
+from sunder.nemeses.failpoint import FailpointFault, describe_injection
 
 TEXT_MAX = 160
 
@@ -26,8 +26,8 @@ def read_fault(o: Operation) -> faults.Action | None:
     except (msgspec.ValidationError, UnicodeEncodeError):
         return None
     if isinstance(fault, FailpointFault) and o.complete is not None:
-        struck = mapping(mapping(o.complete.value).get("after")).get("failpoint")
-        return msgspec.structs.replace(fault, failpoint=struck if isinstance(struck, str) else "")
+        reached = mapping(mapping(o.complete.value).get("after")).get("failpoint")
+        return msgspec.structs.replace(fault, failpoint=reached if isinstance(reached, str) else "")
     return fault
 
 
@@ -67,7 +67,7 @@ def describe_fault(fault: faults.Action, nodes: Sequence[str]) -> tuple[dict[str
         case faults.HoldAtFailpoint() | faults.KillAtFailpoint() | faults.PowerLossAtFailpoint() if (
             fault.failpoint
         ):
-            said = cut(describe_strike(fault), TEXT_MAX)
+            said = cut(describe_injection(fault), TEXT_MAX)
             return dict.fromkeys(fault.nodes, said), f"{' '.join(fault.nodes)} {said}"
         case faults.Custom() | faults.EndCustom():
             values = ", ".join(f"{option} {value}" for option, value in getattr(fault, "values", ()))

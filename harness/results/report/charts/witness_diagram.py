@@ -116,7 +116,7 @@ def draw_witness(
 
 
 def _find_start(o: Operation, faults: Sequence[FaultSpan]) -> tuple[float, int]:
-    """Returns the place among the history's lines, and the time, at which a bar begins. A fault begins when it strikes."""
+    """Returns the place among the history's lines, and the time, at which a bar begins. A fault begins when it is injected."""
     for f in faults if o.process == NEMESIS else ():
         if (f.fault, f.requested_ns) == (o.f, o.invoke.time) and o.index < f.start <= o.end:
             return f.start - 0.5, f.start_ns

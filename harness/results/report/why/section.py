@@ -75,8 +75,8 @@ def render(run: RunData, anomalies: Sequence[Anomaly], logs: Logs, clues: Clues)
     )
     kinds, listed = comparison.kinds, list_unusual(comparison, KINDS_SHOWN)
     known_ns = clues.events[0].at_ns if clues.events else 0
-    strikes = [f.start_ns for f in run.faults if f.injected and f.start_ns <= end_ns]
-    if not comparison.green_runs and strikes and not any(known_ns <= each < start_ns for each in strikes):
+    starts = [f.start_ns for f in run.faults if f.injected and f.start_ns <= end_ns]
+    if not comparison.green_runs and starts and not any(known_ns <= each < start_ns for each in starts):
         listed = el("details", el("summary", NO_BASELINE), listed, class_="more") if kinds else None
         kinds = [each for each in kinds if _ERROR_LEVEL.match(log_lines.flatten(each.example))]
     templates, diagrams = {each.template for each in kinds}, list[Markup]()

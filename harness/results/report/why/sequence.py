@@ -58,7 +58,7 @@ class Row:
 def find_period(run: RunData, anomaly: Anomaly) -> tuple[int, int]:
     """Returns the time from the end of the last round before the witness, until the witness ends.
 
-    If no fault struck in that time, the period begins with the last round that had one.
+    If no fault was injected in that time, the period begins with the last round that had one.
     """
     times = [t for o in run.witness(anomaly) for t in (o.invoke.time, o.end_ns)]
     first_ns, last_ns = min(times, default=0), max(times, default=run.last_ns)

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.faults import CANDIDATES, STRIKE, UNCONFIRMED
+from sunder.checkers.health.faults import CANDIDATES, INJECTION, UNCONFIRMED
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.spec.running_world import Support, Unsupported
@@ -24,8 +24,8 @@ from sunder.nemeses.failpoint import (
     CrashAtFailpoint,
     FailpointFault,
     HoldAtFailpoint,
+    describe_injection,
     describe_place,
-    describe_strike,
 )
 from sunder.nemeses.fault import Evidence
 
@@ -80,7 +80,7 @@ class Failpoints(Mechanism):
         if self.supported["failpoint"].mechanism:
             await concurrently(map(self._start_agent, self.nodes.values()))
 
-    async def strike(
+    async def inject_at(
         self, fault: FailpointFault, crash: Callable[[], Awaitable[Evidence]], preferred: Sequence[str] = ()
     ) -> Evidence:
         """Waits until a thread reaches a failpoint, and holds it. If the fault ends the process, then calls `crash`.
@@ -98,7 +98,7 @@ class Failpoints(Mechanism):
         self._number += 1
         goes_on = False
         try:
-            evidence = await self._strike(fault, node, crash, preferred)
+            evidence = await self._inject_at(fault, node, crash, preferred)
             goes_on = evidence.verified and _is_lasting(fault)  # the agent leaves at the end of the hold
             return msgspec.structs.replace(evidence, before=before)
         except (
@@ -109,7 +109,7 @@ class Failpoints(Mechanism):
             with contextlib.suppress(NodeProblem):  # the program also leaves when its shell ends
                 await self._ask(node, "look" if goes_on else "leave")
 
-    async def _strike(
+    async def _inject_at(
         self,
         fault: FailpointFault,
         node: RunningNode,
@@ -133,13 +133,13 @@ class Failpoints(Mechanism):
         if not seen["held_ns"]:
             after["problem"] = _explain_miss(node.name, fault, seen, len(failpoints))
             return Evidence(False, MECHANISM, injected_ns, self.now_ns(), {}, after)
-        catalog.struck[seen["reached"]] += 1
+        catalog.hits[seen["reached"]] += 1
         after |= {
             "failpoint": seen["reached"],
             "held_ns": seen["held_ns"],
             "known_failpoints": len(catalog.seen),
         }
-        after[STRIKE] = describe_strike(msgspec.structs.replace(fault, failpoint=seen["reached"]))
+        after[INJECTION] = describe_injection(msgspec.structs.replace(fault, failpoint=seen["reached"]))
         if not isinstance(fault, CrashAtFailpoint):
             return Evidence(True, MECHANISM, injected_ns, self.now_ns(), {}, after)
         crashed = await crash()

@@ -156,7 +156,7 @@ def test_pages_that_change_during_a_hold_come_before_the_kill() -> None:
     assert "kill-at-failpoint" in killed and "member-digest" in asked
 
 
-def test_the_bar_of_a_fault_begins_when_it_strikes() -> None:
+def test_the_bar_of_a_fault_begins_when_it_is_injected() -> None:
     assert "kill-at-failpoint by nemesis at 1.000 s" in report_members()
 
 

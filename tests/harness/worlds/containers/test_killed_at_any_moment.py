@@ -53,7 +53,7 @@ class Moment(NamedTuple):
     what: str
     """`run`, `plant` (a run of a planted bug) or `build` (of the image)."""
     since: str
-    """The event from which `after_s` counts: `begun` is the first output, and `struck` is the first fault."""
+    """The event from which `after_s` counts: `begun` is the first output, and `injected` is the first fault."""
     after_s: float
     alone: bool
     """Whether only the process itself is killed, and not its process group."""
@@ -67,7 +67,7 @@ def moments() -> list[Moment]:
         Moment(
             number,
             each,
-            "begun" if each == "build" else drawn.choice(("begun", "struck")),
+            "begun" if each == "build" else drawn.choice(("begun", "injected")),
             round(drawn.uniform(0, 3), 2),
             drawn.random() < 0.5,
         )
@@ -199,7 +199,7 @@ def test_the_next_run_removes_what_a_killed_harness_left(
     before, clock_s = on_the_host(), wall_clock_s()
     victim = Victim(moment, room, ended)
     victim.reaches(moment.since)
-    if moment.since == "struck":
+    if moment.since == "injected":
         with docker_engine() as client:
             makers = [marks.get(OWNER_LABEL, "") for marks in ours(client).values()]
         assert {str(pid) for pid in victim.family()} & {maker.split("/")[2] for maker in makers if maker}

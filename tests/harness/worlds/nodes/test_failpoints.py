@@ -295,7 +295,7 @@ def test_a_file_that_is_no_whole_program_has_no_functions(tmp_path: Path) -> Non
     assert read_functions(str(tmp_path / "script")) == read_functions(str(tmp_path / "packed")) == {}
 
 
-def strikes(folder: str) -> list[dict[str, Any]]:
+def injections(folder: str) -> list[dict[str, Any]]:
     events = map(json.loads, read_text(Path(folder, "history.jsonl.gz")).splitlines()[1:])
     return [each["value"] for each in events if each.get("f") == "kill-at-failpoint"]
 
@@ -317,7 +317,7 @@ def test_a_kill_between_two_file_operations_is_named_and_replayed(tmp_path: Path
 
     again = json.loads(printed(["replay", folder, "--plugin", *own[1:], "--times", "1", "--json"]).out)
     assert again["verdict"] == "invalid"
-    asked, seen = strikes(again["path"])
+    asked, seen = injections(again["path"])
     assert asked["failpoint"] == seen["after"]["failpoint"] == "before write value"
 
 
@@ -341,7 +341,7 @@ def keep_writing(node: sunder.Node) -> Iterator[None]:
 
 @pytest.mark.nightly
 @pytest.mark.docker
-def test_failpoints_of_a_go_program_are_learned_and_struck() -> None:
+def test_failpoints_of_a_go_program_are_learned_and_hit() -> None:
     world = build_world(resolve({"system": "etcd", "nodes": 1, "nemesis": "failpoint,power", "seed": 1}))
     assert isinstance(world, NodesWorld)
 

@@ -205,7 +205,7 @@ def test_a_kill_keeps_the_page_cache_and_a_power_loss_loses_the_only_write_in_it
     assert {size(PowerLoss(("n1",)), seed) for seed in range(20)} == {("8", 1)}
 
 
-def test_a_power_loss_usually_strikes_during_a_write() -> None:
+def test_a_power_loss_usually_comes_during_a_write() -> None:
     def unsynced(seed: int) -> bool:
         w = world(seed=seed)
 
@@ -481,7 +481,7 @@ def test_an_interrupt_at_any_time_closes_the_world(where: str) -> None:
     w = world()
     left: list[str] = []
 
-    def strike() -> None:
+    def inject() -> None:
         raise KeyboardInterrupt
 
     async def forever(name: str) -> None:
@@ -490,19 +490,19 @@ def test_an_interrupt_at_any_time_closes_the_world(where: str) -> None:
         finally:
             left.append(name)
 
-    async def struck() -> None:
+    async def injected() -> None:
         await w.sleep(SECOND)
-        strike()
+        inject()
 
     async def scene() -> None:
         w.spawn(forever("one"), name="one")
         w.spawn(forever("two"), name="two")
         if where == "callback":
-            w.loop.post_ns(w.loop.now_ns + SECOND, strike)
+            w.loop.post_ns(w.loop.now_ns + SECOND, inject)
         elif where == "task":
-            w.spawn(struck(), name="struck")
+            w.spawn(injected(), name="injected")
         else:
-            await struck()
+            await injected()
         await w.sleep(3600 * SECOND)
 
     with pytest.raises(KeyboardInterrupt):
