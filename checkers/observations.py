@@ -24,7 +24,7 @@ class Stage(msgspec.Struct, frozen=True):
     @property
     def keys_with_hints(self) -> set[Any]:
         """The keys for which a node kept a hint. Their newest values may not have reached all home replicas."""
-        return {key for look in self.hints.values() for _, key, _ in look.value}
+        return {key for probe in self.hints.values() for _, key, _ in probe.value}
 
     def holds(self, node: str, key: Any) -> list[Any]:
         """Returns the ids that a node holds for a key as a home replica."""
@@ -67,19 +67,22 @@ def keys_with_hints(history: History) -> set[Any]:
 def list_exits(history: History) -> Sequence[Exit]:
     """Returns the exits of the nodes' programs, without children. If they cannot be read, the checker `crashes` reports that."""
     with suppress(msgspec.ValidationError):
-        looks = select_records(history, "processes")
+        probes = select_records(history, "processes")
         return [
-            each for look in looks for each in msgspec.convert(look.value, Processes).exits if not each.child
+            each
+            for probe in probes
+            for each in msgspec.convert(probe.value, Processes).exits
+            if not each.child
         ]
     return ()
 
 
 def select_records(history: History, name: str) -> Sequence[Operation]:
     """Returns the complete record of `logs` or `processes`. If the run has ended early, returns the partial ones."""
-    looks = history.select_observations(name)
-    return [each for each in looks if not is_partial(each)][-1:] or looks
+    probes = history.select_observations(name)
+    return [each for each in probes if not is_partial(each)][-1:] or probes
 
 
-def is_partial(look: Operation) -> bool:
+def is_partial(probe: Operation) -> bool:
     """Whether a record has only what was new at its time. It can break an obligation, but not meet one."""
-    return bool(look.meta.get("partial"))
+    return bool(probe.meta.get("partial"))

@@ -15,7 +15,7 @@ Scalar = str | int | float | bool | None
 Ids = list[Scalar]
 
 
-class _Looked(msgspec.Struct):
+class _Observing(msgspec.Struct):
     """The fields that the `meta` of an observation may have."""
 
     stage: str | None = None
@@ -103,18 +103,18 @@ _KINDS: dict[str, dict[str, Any]] = {"invoke": _REQUESTS, "ok": _ANSWERS}
 
 CHUNK_EVENTS = 1024
 
-_LOOK = _event(Any, _Looked)
+_OBSERVATION = _event(Any, _Observing)
 _OBSERVED = {
-    "replica": _event(dict[str, Ids], _Looked),
-    "hints": _event(list[tuple[str, Scalar, Ids]], _Looked),
-    "digest": _event(dict[str, str], _Looked),
-    "member-digest": _event(dict[str, Scalar], _Looked),
-    "repeated-work": _event(dict[str, Scalar], _Looked),
-    "exchanged": _event(int, _Looked),
-    "homes": _event(dict[str, list[str]], _Looked),
-    "quorums": _event(dict[str, int], _Looked),
-    "absent": _event(dict[str, str], _Looked),
-    "ranges": _event(dict[str, list[str]], _Looked),
+    "replica": _event(dict[str, Ids], _Observing),
+    "hints": _event(list[tuple[str, Scalar, Ids]], _Observing),
+    "digest": _event(dict[str, str], _Observing),
+    "member-digest": _event(dict[str, Scalar], _Observing),
+    "repeated-work": _event(dict[str, Scalar], _Observing),
+    "exchanged": _event(int, _Observing),
+    "homes": _event(dict[str, list[str]], _Observing),
+    "quorums": _event(dict[str, int], _Observing),
+    "absent": _event(dict[str, str], _Observing),
+    "ranges": _event(dict[str, list[str]], _Observing),
 }
 """Maps each kind of observation to the type of its successful completion."""
 
@@ -164,8 +164,8 @@ def _harness_operation(o: Operation) -> None:
         if done is not None and isinstance(done.value, dict):
             _check(done, _SETTLED if o.f == "settle-ring" else _INJECTED)
     elif done is not None and o.process == PROBE:
-        _check(asked, _LOOK)
-        _check(done, _OBSERVED.get(o.f, _LOOK))
+        _check(asked, _OBSERVATION)
+        _check(done, _OBSERVED.get(o.f, _OBSERVATION))
 
 
 def _check(op: Op, kind: Any) -> None:

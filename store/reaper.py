@@ -70,7 +70,7 @@ class Reaper:
                 if not held.records:
                     self._tombstones.pop(token_range, None)
                     continue
-                old = await self._look(token_range)
+                old = await self._find_old_tombstones(token_range)
                 batches = pages(old, lambda entry: len(entry[0]) + len(entry[1]), ASK_BYTES_MAX, self._batch)
                 for batch in batches:
                     tried = True
@@ -80,7 +80,7 @@ class Reaper:
             elif self._stalled_since_ns is None:
                 self._stalled_since_ns = runtime.clock.mono_ns()
 
-    async def _look(self, token_range: int) -> list[tuple[bytes, bytes]]:
+    async def _find_old_tombstones(self, token_range: int) -> list[tuple[bytes, bytes]]:
         """Scans a token range: replaces expired values, and returns the tombstones that are old enough to
         remove."""
         c = self._c

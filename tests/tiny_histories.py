@@ -181,7 +181,7 @@ def _register(size: int, wrong: int, seed: int) -> History:
     homes = {key: list(NODES[:2]) for key in KEYS}
     if w.chance(90):
         w.both(Op("probe", "invoke", "homes", node="n1"), "ok", homes)
-    _look(w, ids, shown, "quiet")
+    _take_snapshots(w, ids, shown, "quiet")
     for key in KEYS:
         for _ in range(2 if w.chance(10) else 1):
             if w.chance(30 if early else 95):
@@ -191,7 +191,7 @@ def _register(size: int, wrong: int, seed: int) -> History:
     if w.chance(20):
         op = Op("nemesis", "invoke", "settle-ring", None, {}, meta={"heal": True})
         w.both(op, "ok", {"verified": not w.slip()})
-    _look(w, ids, shown, "read")
+    _take_snapshots(w, ids, shown, "read")
     sent = dict.fromkeys(NODES, 3)
     for _ in range(w.any([0, 2, 3, 4])):
         for node in NODES:
@@ -212,7 +212,9 @@ def _hints(w: Writer, ids: dict[str, list[int]], stage: str | None) -> None:
     w.both(Op("probe", "invoke", "hints", node=node, meta=meta), "ok", held)
 
 
-def _look(w: Writer, ids: dict[str, list[int]], shown: Callable[[str], list[Any]], stage: str) -> None:
+def _take_snapshots(
+    w: Writer, ids: dict[str, list[int]], shown: Callable[[str], list[Any]], stage: str
+) -> None:
     """Adds observations of hints and replicas to the history. At random, swaps their order or leaves them out."""
     order = ["hints", "replica"] if w.chance(80) else ["replica", "hints"]
     if w.chance(10):

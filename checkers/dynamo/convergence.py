@@ -130,7 +130,7 @@ def _too_slow(times: Sequence[Measured], undecided: list[str], *, needs_times: b
         )
     found: list[Anomaly] = []
     for each in times:
-        time, look = each.agreement, each.last_difference
+        time, snapshot = each.agreement, each.last_difference
         limit = time.limit_seconds
         if limit is None or (time.seconds is not None and time.seconds <= limit):
             continue
@@ -138,7 +138,7 @@ def _too_slow(times: Sequence[Measured], undecided: list[str], *, needs_times: b
             "were never seen to agree" if time.seconds is None else f"agreed only after {time.seconds:.1f} s"
         )
         agreed += "".join(f" in round {own.round}" for own in time.rounds if own.round > 1 or len(times) > 1)
-        if look is None or time.differed_seconds <= limit:
+        if snapshot is None or time.differed_seconds <= limit:
             undecided.append(
                 f"the replicas {agreed}, but no difference was seen after the limit of {limit:g} s, because "
                 "they answered too slowly or too late; raise the limit, or use fewer keys"
@@ -146,18 +146,18 @@ def _too_slow(times: Sequence[Measured], undecided: list[str], *, needs_times: b
             continue
         message = (
             f"Slow convergence: the replicas must agree within {limit:g} s of the last {time.after}, but {agreed}; "
-            f"after {time.differed_seconds:.1f} s, {look.what}"
+            f"after {time.differed_seconds:.1f} s, {snapshot.what}"
         )
-        found.append(anomaly("slow", None, message, [(op, "the last difference") for op in look.proof]))
+        found.append(anomaly("slow", None, message, [(op, "the last difference") for op in snapshot.proof]))
     return found
 
 
 def _cover_comparisons(history: History, keys: int) -> Scope:
     if len(history.header.serving) == 1:
         return Scope.of_run(history, 1, "replicas", history.header.serving)
-    looks = [*history.select_observations("answer"), *history.select_observations("agreement")]
+    snapshots = [*history.select_observations("answer"), *history.select_observations("agreement")]
     nodes = [node for _, last in rounds(history)[-1:] for node in last.nodes]
-    return Scope.of(looks, nodes=nodes or None).counting(keys, "keys")
+    return Scope.of(snapshots, nodes=nodes or None).counting(keys, "keys")
 
 
 def _compare_answers(
@@ -165,11 +165,11 @@ def _compare_answers(
 ) -> Verdict:
     """Judges the comparison of all nodes' answers after the heal (harness/core/rounds/comparison.py)."""
     keys: dict[Any, list[Operation]] = {}
-    for look in history.select_observations("answer"):
-        keys.setdefault(look.key, []).append(look)
-    found = [each for key, looks in keys.items() if (each := _different_answers(history, key, looks))]
-    counts.keys, counts.keys_diverged = sum(len(looks) > 1 for looks in keys.values()), len(found)
-    no_data = all(look.value in (None, [], {}) for looks in keys.values() for look in looks)
+    for snapshot in history.select_observations("answer"):
+        keys.setdefault(snapshot.key, []).append(snapshot)
+    found = [each for key, snapshots in keys.items() if (each := _different_answers(history, key, snapshots))]
+    counts.keys, counts.keys_diverged = sum(len(snapshots) > 1 for snapshots in keys.values()), len(found)
+    no_data = all(snapshot.value in (None, [], {}) for snapshots in keys.values() for snapshot in snapshots)
     for _, last in rounds(history)[-1:]:  # such a history contains only the answers that differ
         # A key that was written after the heal is not among the keys of a round.
         counts.keys, no_data = max(last.keys, len(found)) if len(last.nodes) > 1 else 0, last.empty
@@ -185,8 +185,10 @@ def _compare_answers(
     elif measured is not None and not found:
         found += [] if times else _too_slow([measured], undecided)
         if measured.agreement.seconds is None and not (found or undecided):
-            look = measured.last_difference
-            undecided.append(f"the replicas were never seen to agree{f': {look.what}' if look else ''}")
+            snapshot = measured.last_difference
+            undecided.append(
+                f"the replicas were never seen to agree{f': {snapshot.what}' if snapshot else ''}"
+            )
     # A node that refuses all reads may be a standby. But if its clients relied on it, its data matters.
     if refused and (relied := sorted(_used_at_the_end(history) & refused.keys())):
         undecided.append(f"{', '.join(relied)} had served reads, but did not answer them after the heal")
@@ -222,13 +224,15 @@ def _used_at_the_end(history: History) -> set[str]:
     return {op.node for op in history.select("get", "read") if op.type == "ok" and op.node}
 
 
-def _different_answers(history: History, key: Any, looks: Sequence[Operation]) -> Anomaly | None:
+def _different_answers(history: History, key: Any, snapshots: Sequence[Operation]) -> Anomaly | None:
     """Describes nodes that return different data for a key. Names first the node with the rarest answer."""
-    odd, *others = sorted(looks, key=lambda look: sum(other.value == look.value for other in looks))
-    usual = next((look for look in reversed(others) if look.value != odd.value), None)
+    odd, *others = sorted(
+        snapshots, key=lambda snapshot: sum(other.value == snapshot.value for other in snapshots)
+    )
+    usual = next((snapshot for snapshot in reversed(others) if snapshot.value != odd.value), None)
     if usual is None:
         return None
-    same = [str(look.node) for look in looks if look.value == usual.value]
+    same = [str(snapshot.node) for snapshot in snapshots if snapshot.value == usual.value]
     said = _only_one_returned(odd, usual) + _only_one_returned(usual, odd)
     if said and not odd.value:
         said.insert(0, f"{odd.node} returned nothing")
@@ -268,7 +272,9 @@ def _diverged_keys(
     when = "after the heal" if name == "quiet" else "after the final reads"
     after, at_home = stage(history, name), find_home_replicas(history)
     graphs, expiry = version_graphs(history), history.once(Expiry)
-    deleted = {node: frozenset(look.meta.get("deleted") or ()) for node, look in after.replicas.items()}
+    deleted = {
+        node: frozenset(snapshot.meta.get("deleted") or ()) for node, snapshot in after.replicas.items()
+    }
     pending = after.keys_with_hints
     if not at_home:
         undecided.append("the home replicas of the keys are unknown")
@@ -320,39 +326,39 @@ def _different_digests(
     measured: Measured, seconds: float, undecided: list[str], *, keys_differ: bool
 ) -> list[Anomaly]:
     """Judges a recovery during which the nodes' digests never agreed. They had `seconds` to do so."""
-    time, look = measured.agreement, measured.last_difference
-    assert look is not None, measured
+    time, snapshot = measured.agreement, measured.last_difference
+    assert snapshot is not None, measured
     if time.differed_seconds < seconds:
         undecided.append(
-            f"the recovery ended after {time.watched_seconds:.1f} s, when {look.what}; "
+            f"the recovery ended after {time.watched_seconds:.1f} s, when {snapshot.what}; "
             f"to find out whether they ever agree, raise --recovery-time above {seconds:g}s"
         )
         return []
-    message = f"Different digests: {time.differed_seconds:.1f} s after the heal, {look.what}"
+    message = f"Different digests: {time.differed_seconds:.1f} s after the heal, {snapshot.what}"
     steps = [
         (
             o,
-            f"range {look.span} has the digest {o.value.get(look.span, 'of no data')} on {o.node}"
-            if look.span
-            else look.what,
+            f"range {snapshot.span} has the digest {o.value.get(snapshot.span, 'of no data')} on {o.node}"
+            if snapshot.span
+            else snapshot.what,
         )
-        for o in look.proof
+        for o in snapshot.proof
     ]
-    healed = look.at_ns / 1e9 - time.differed_seconds
+    healed = snapshot.at_ns / 1e9 - time.differed_seconds
     limit = f"the faults ended at {healed:.2f} s, so the deadline to agree was at {healed + seconds:.2f} s"
     limit += "; the values that sunder compared agree, so only the digests are known to differ" * (
         not keys_differ
     )
-    steps += [(o, limit) for o in look.proof[-1:]]
+    steps += [(o, limit) for o in snapshot.proof[-1:]]
     return [anomaly("digests-differ", None, message, steps)]
 
 
 def _endless_anti_entropy(history: History) -> list[Anomaly]:
     """Returns an anomaly if anti-entropy kept sending keys after all writes had ended."""
-    looks: dict[str | None, list[Operation]] = {}
+    snapshots: dict[str | None, list[Operation]] = {}
     for o in history.select_observations("exchanged", "rest"):
-        looks.setdefault(o.node, []).append(o)
-    turns = list(zip(*looks.values(), strict=False))
+        snapshots.setdefault(o.node, []).append(o)
+    turns = list(zip(*snapshots.values(), strict=False))
     sent = [sum(o.value for o in turn) for turn in turns]
     if len(sent) < 3 or any(b <= a for a, b in pairwise(sent)):
         return []
@@ -420,14 +426,16 @@ def _hints(history: History) -> dict[tuple[str, Any], dict[Any, _Holders]]:
     """Returns the durable hints that were observed before the final reads, by target node, key and id."""
     last: dict[Any, Operation] = {}
     """Maps each hint to the last observation that shows it."""
-    for look in history.select_observations("hints"):
-        if look.meta.get("stage") != "read":
-            last |= {(look.node, target, key, tuple(held)): look for target, key, held in look.value}
+    for snapshot in history.select_observations("hints"):
+        if snapshot.meta.get("stage") != "read":
+            last |= {
+                (snapshot.node, target, key, tuple(held)): snapshot for target, key, held in snapshot.value
+            }
     found: dict[tuple[str, Any], dict[Any, _Holders]] = {}
-    for (node, target, key, held), look in last.items():
+    for (node, target, key, held), snapshot in last.items():
         for id in held:
             holders = found.setdefault((target, key), {}).setdefault(id, {})
-            holders[node] = max(look, holders.get(node, look), key=lambda o: o.index)
+            holders[node] = max(snapshot, holders.get(node, snapshot), key=lambda o: o.index)
     return found
 
 
@@ -439,8 +447,8 @@ def _lost_hints(
     found: list[Anomaly] = []
     for (target, key), hints in _hints(history).items():
         counts.hints_seen += sum(map(len, hints.values()))
-        look = quiet.replicas.get(target)
-        if look is None:
+        snapshot = quiet.replicas.get(target)
+        if snapshot is None:
             undecided.append(f"{target} was not observed after the heal, but a hint for it existed")
             continue
         graph = graphs.get(key) or Graph(key=key)
@@ -461,7 +469,7 @@ def _lost_hints(
                     undecided.append(
                         f"a hint for {target} was still pending {waited_seconds:.1f} s after the heal"
                     )
-            elif any(end is None or end.index > look.index for end in ends):
+            elif any(end is None or end.index > snapshot.index for end in ends):
                 undecided.append(f"a hint for {target} may have been delivered after {target} was observed")
             else:
                 lost[id] = holders
@@ -527,9 +535,9 @@ def _explain_hints(
         (quiet.replicas[target], f"after the heal {target} {instead}"),
         (quiet.hints[holder or ""], f"{holder} {still}"),
     ]
-    looks = [o for o in history.select_observations("hints") if o.node == holder and o.index > last.index]
+    snapshots = [o for o in history.select_observations("hints") if o.node == holder and o.index > last.index]
     context: list[Step] = [
-        (o, f"the first observation of {holder} without the hint") for o in looks[:1] if lost
+        (o, f"the first observation of {holder} without the hint") for o in snapshots[:1] if lost
     ]
     # Also show the other writes that the sentence names.
     named = [*missing][:NAMED_MAX]

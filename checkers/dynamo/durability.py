@@ -100,11 +100,11 @@ def _explain(history: History, put: Operation, has: dict[str, bool], wanted: int
         steps.append((quiet.replicas[node], f"{node} {shows}"))
     hints: list[Step] = [
         (
-            look,
-            f"{look.node} keeps {id} as a hint for {target}; later the hint is gone, but {target} does not have {id}",
+            snapshot,
+            f"{snapshot.node} keeps {id} as a hint for {target}; later the hint is gone, but {target} does not have {id}",
         )
-        for look in history.select_observations("hints")
-        for target, key, held in look.value
+        for snapshot in history.select_observations("hints")
+        for target, key, held in snapshot.value
         if key == put.key and id in held and not has.get(target, True)
     ]
     return anomaly("too-few-copies", put.key, message, steps, context=hints[-1:])

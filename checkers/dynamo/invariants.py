@@ -58,8 +58,8 @@ class Invariants(Checker):
         return bool(history.select_observations("invariant") or history.select_observations(CHECKED))
 
     def check(self, history: History) -> Verdict:
-        looks = history.select_observations("invariant")
-        anomalies = [found for look in looks if (found := _anomaly(history, look))]
+        probes = history.select_observations("invariant")
+        anomalies = [found for probe in probes if (found := _anomaly(history, probe))]
         try:
             counts = [
                 msgspec.convert(op.value, dict[str, int]) for op in history.select_observations(CHECKED)
@@ -74,36 +74,38 @@ class Invariants(Checker):
         )
 
 
-def _anomaly(history: History, look: Operation) -> Anomaly | None:
+def _anomaly(history: History, probe: Operation) -> Anomaly | None:
     """Describes a broken invariant. Returns None if it concerns a value that no client has written."""
     try:
-        broken = msgspec.convert(look.value, Broken)
+        broken = msgspec.convert(probe.value, Broken)
         message = MESSAGES[broken.kind]
     except (msgspec.ValidationError, KeyError) as problem:
-        raise Malformed(f"event {look.index} is not a broken invariant: {problem}") from None
-    writes = _writes(history, look, broken.ids)
+        raise Malformed(f"event {probe.index} is not a broken invariant: {problem}") from None
+    writes = _writes(history, probe, broken.ids)
     if broken.ids and not writes:
         return None
     if broken.ids:
         what = (
-            " and ".join(f"`put {op.invoke.value}` (event {op.index})" for op in writes) + f" to {look.key}"
+            " and ".join(f"`put {op.invoke.value}` (event {op.index})" for op in writes) + f" to {probe.key}"
         )
     else:
         what = (
-            f"the delete of {look.key} (event {writes[0].index})" if writes else f"a tombstone of {look.key}"
+            f"the delete of {probe.key} (event {writes[0].index})"
+            if writes
+            else f"a tombstone of {probe.key}"
         )
-    steps: list[Step] = [(look, "what the nodes had stored at that moment" if broken.stored else broken.why)]
+    steps: list[Step] = [(probe, "what the nodes had stored at that moment" if broken.stored else broken.why)]
     steps += [(op, "the affected write") for op in writes]
-    before = [op for op in history.nemesis if op.index < look.index and not op.invoke.meta.get("heal")]
+    before = [op for op in history.nemesis if op.index < probe.index and not op.invoke.meta.get("heal")]
     context: list[Step] = [(op, "the last fault before this") for op in before[-1:]]
-    text = message.format(node=look.node, what=what, why=broken.why)
-    return anomaly(broken.kind, look.key, text, steps, context=context)
+    text = message.format(node=probe.node, what=what, why=broken.why)
+    return anomaly(broken.kind, probe.key, text, steps, context=context)
 
 
-def _writes(history: History, look: Operation, ids: tuple[int | str, ...]) -> list[Operation]:
+def _writes(history: History, probe: Operation, ids: tuple[int | str, ...]) -> list[Operation]:
     """Returns the latest puts of these ids. Without ids, returns the latest delete, because a tombstone has no id."""
     earlier = [
-        op for op in history.once(History.by_key).get(look.key, ()) if op.index < look.index and op.possible
+        op for op in history.once(History.by_key).get(probe.key, ()) if op.index < probe.index and op.possible
     ]
     if ids:
         return [op for op in earlier if op.f == "put" and op.invoke.value in ids][-WRITES_MAX:]

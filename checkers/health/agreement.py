@@ -99,7 +99,7 @@ class Agreement(msgspec.Struct, frozen=True, kw_only=True):
     rounds: tuple[Bounds, ...] = ()
 
 
-class Look(msgspec.Struct, frozen=True):
+class Snapshot(msgspec.Struct, frozen=True):
     """One comparison of all replicas. `what` says what differs, and the observations in `proof` show it."""
 
     at_ns: int
@@ -112,14 +112,15 @@ class Look(msgspec.Struct, frozen=True):
 
 class Measured(msgspec.Struct, frozen=True):
     agreement: Agreement
-    last_difference: Look | None
+    last_difference: Snapshot | None
 
 
 def rounds(history: History) -> list[tuple[Operation, Round]]:
     """Returns the observations `agreement`. Raises Malformed if one of them is damaged."""
     try:
         return [
-            (look, msgspec.convert(look.value, Round)) for look in history.select_observations("agreement")
+            (snapshot, msgspec.convert(snapshot.value, Round))
+            for snapshot in history.select_observations("agreement")
         ]
     except msgspec.ValidationError as problem:
         raise Malformed(f"an observation `agreement` cannot be read: {problem}") from None
@@ -132,13 +133,13 @@ def measure_rounds(history: History, limit_seconds: float | None) -> list[Measur
     """
     found: dict[int, Measured] = {}
     settles = [op for op in history.nemesis if op.f == SETTLE]
-    for look in history.select_observations(OBSERVATION):
+    for snapshot in history.select_observations(OBSERVATION):
         try:
-            time = msgspec.convert(look.value, RoundTime)
+            time = msgspec.convert(snapshot.value, RoundTime)
         except msgspec.ValidationError as problem:
             raise Malformed(f"an observation `{OBSERVATION}` cannot be read: {problem}") from None
-        at = bisect_left(settles, look.index, key=lambda op: op.index) - 1
-        seen = seen_after(settles[at]) if at >= 0 and look.index < settles[at].end else {}
+        at = bisect_left(settles, snapshot.index, key=lambda op: op.index) - 1
+        seen = seen_after(settles[at]) if at >= 0 and snapshot.index < settles[at].end else {}
         bounds = Bounds(
             round=time.round,
             at_seconds=_seconds(time.began_ns),
@@ -156,7 +157,7 @@ def measure_rounds(history: History, limit_seconds: float | None) -> list[Measur
             after=time.after,
             rounds=(bounds,),
         )
-        difference = Look(time.began_ns + time.lower_ns, 1, time.what, (look,)) if time.what else None
+        difference = Snapshot(time.began_ns + time.lower_ns, 1, time.what, (snapshot,)) if time.what else None
         found[time.round] = Measured(agreement, difference)
     return [*found.values()]
 
@@ -181,27 +182,31 @@ def measure(history: History, limit_seconds: float | None) -> Measured | None:
         return None
     healed_ns = history.event(begin).time
     if read := [(op, each) for op, each in rounds(history) if len(each.nodes) > 1]:
-        looks = [Look(op.invoke.time, each.differing, describe_keys(each), (op,)) for op, each in read]
+        snapshots = [
+            Snapshot(op.invoke.time, each.differing, describe_keys(each), (op,)) for op, each in read
+        ]
         agreed_ns, differed_ns = read[-1][1].agreed_ns, read[-1][1].differed_ns
-    elif looks := _until_agreement([*_compare_digests(history, begin)], healed_ns):
-        agreed_ns = None if looks[-1].differing else looks[-1].at_ns
-        differed_ns = max((look.at_ns for look in looks if look.differing), default=0)
+    elif snapshots := _until_agreement([*_compare_digests(history, begin)], healed_ns):
+        agreed_ns = None if snapshots[-1].differing else snapshots[-1].at_ns
+        differed_ns = max((snapshot.at_ns for snapshot in snapshots if snapshot.differing), default=0)
     else:
         return None
 
     def since(at_ns: int) -> float:
         return round(max(0, at_ns - healed_ns) / 1e9, 3)
 
-    shown = [*looks[: -1 : len(looks) // CURVE_MAX + 1], looks[-1]]
+    shown = [*snapshots[: -1 : len(snapshots) // CURVE_MAX + 1], snapshots[-1]]
     agreement = Agreement(
         seconds=None if agreed_ns is None else since(agreed_ns),
         differed_seconds=since(differed_ns),
-        watched_seconds=since(looks[-1].at_ns),
+        watched_seconds=since(snapshots[-1].at_ns),
         limit_seconds=limit_seconds,
         unit="keys" if read else "token ranges",
-        curve=tuple((since(look.at_ns), look.differing) for look in shown),
+        curve=tuple((since(snapshot.at_ns), snapshot.differing) for snapshot in shown),
     )
-    return Measured(agreement, next((look for look in reversed(looks) if look.differing), None))
+    return Measured(
+        agreement, next((snapshot for snapshot in reversed(snapshots) if snapshot.differing), None)
+    )
 
 
 def describe_keys(each: Round) -> str:
@@ -214,34 +219,38 @@ def describe_keys(each: Round) -> str:
     return f"{', '.join(each.behind)} still {verb}{others} on {keys}"
 
 
-def _until_agreement(looks: list[Look], healed_ns: int) -> list[Look]:
+def _until_agreement(snapshots: list[Snapshot], healed_ns: int) -> list[Snapshot]:
     """Leaves out the comparisons after the first agreement.
 
     New writes and expiring values make replicas differ again for a moment. But if replicas differ for the whole second half
     of the recovery, an early agreement does not count.
     """
-    agreed = [at for at, look in enumerate(looks) if not look.differing]
+    agreed = [at for at, snapshot in enumerate(snapshots) if not snapshot.differing]
     if (
         not agreed
-        or looks[-1].at_ns - looks[agreed[-1]].at_ns > (looks[-1].at_ns - healed_ns) / 2 > MOMENT_NS
+        or snapshots[-1].at_ns - snapshots[agreed[-1]].at_ns
+        > (snapshots[-1].at_ns - healed_ns) / 2
+        > MOMENT_NS
     ):
-        return looks
-    return looks[: agreed[0] + 1]
+        return snapshots
+    return snapshots[: agreed[0] + 1]
 
 
-def _compare_digests(history: History, begin: int) -> Iterator[Look]:
+def _compare_digests(history: History, begin: int) -> Iterator[Snapshot]:
     """Compares the latest digests of all nodes during the recovery.
 
     A difference counts only after all nodes have been observed again. Otherwise, an old digest could make it look longer.
     """
     end = history.phases.get("final", len(history))
-    looks = [o for o in history.select_observations("digest") if begin < o.index < end and o.node is not None]
-    nodes = len({o.node for o in looks})
+    snapshots = [
+        o for o in history.select_observations("digest") if begin < o.index < end and o.node is not None
+    ]
+    nodes = len({o.node for o in snapshots})
     last: dict[str | None, Operation] = {}
     fresh, agreed = set[str | None](), False
-    for look in looks if nodes > 1 else ():
-        last[look.node] = look
-        fresh.add(look.node)
+    for snapshot in snapshots if nodes > 1 else ():
+        last[snapshot.node] = snapshot
+        fresh.add(snapshot.node)
         if len(last) < nodes or (agreed and len(fresh) < nodes):
             continue
         compared = _compare(last, history)
@@ -250,29 +259,30 @@ def _compare_digests(history: History, begin: int) -> Iterator[Look]:
             fresh, agreed = set[str | None](), not compared.differing
 
 
-def _compare(digests: dict[str | None, Operation], history: History) -> Look:
+def _compare(digests: dict[str | None, Operation], history: History) -> Snapshot:
     """Compares the digests of each token range. A home replica without a digest has no data in this range."""
     homes = history.once(_homes_of_ranges)
     by_range: dict[str, dict[str | None, list[Operation]]] = {}
-    for look in digests.values():
-        for span in look.value:
+    for snapshot in digests.values():
+        for span in snapshot.value:
             by_range.setdefault(span, {})
     for span, groups in by_range.items():
-        for node, look in digests.items():
-            if node in homes[span] if span in homes else span in look.value:
-                groups.setdefault(look.value.get(span), []).append(look)
+        for node, snapshot in digests.items():
+            if node in homes[span] if span in homes else span in snapshot.value:
+                groups.setdefault(snapshot.value.get(span), []).append(snapshot)
     differing = {
         span: sorted(groups.values(), key=len) for span, groups in by_range.items() if len(groups) > 1
     }
     if not differing:
-        return Look(max(look.invoke.time for look in digests.values()), 0, "", ())
+        return Snapshot(max(snapshot.invoke.time for snapshot in digests.values()), 0, "", ())
     span, ((odd, *_), *_, (usual, *_)) = next(iter(differing.items()))
     more = f" (and {len(differing) - 1} more)" if len(differing) > 1 else ""
     what = f"{odd.node} and {usual.node} still reported different digests of the token range {span}{more}"
-    return Look(min(odd.invoke.time, usual.invoke.time), len(differing), what, (odd, usual), span)
+    return Snapshot(min(odd.invoke.time, usual.invoke.time), len(differing), what, (odd, usual), span)
 
 
 def _homes_of_ranges(history: History) -> dict[str, list[str]]:
     return next(
-        (look.value for look in reversed(history.select_observations("ranges"))), dict[str, list[str]]()
+        (snapshot.value for snapshot in reversed(history.select_observations("ranges"))),
+        dict[str, list[str]](),
     )

@@ -127,8 +127,8 @@ class Availability(Checker):
         # The nodes that did not serve clients again after the last fault, with the reasons.
         absent = {
             node: reason
-            for look in history.select_observations("absent")
-            for node, reason in look.value.items()
+            for probe in history.select_observations("absent")
+            for node, reason in probe.value.items()
         }
         # Leave out nodes whose process has exited, because the checker `crashes` judges them.
         late = {node: reason for node, reason in absent.items() if reason != EXITED}

@@ -91,7 +91,7 @@ class Seen(NamedTuple):
     """An exit, and the observation that shows it."""
 
     exit: Exit
-    look: Operation
+    probe: Operation
 
 
 class Crashes(Checker):
@@ -109,8 +109,8 @@ class Crashes(Checker):
     def check(self, history: History) -> Verdict:
         exits, last = _read_exits(history)
         down = last.down
-        for look in history.select_observations("absent"):
-            down = _convert_observation(look, dict[str, str]) | down
+        for probe in history.select_observations("absent"):
+            down = _convert_observation(probe, dict[str, str]) | down
         try:
             said = logs.read_scan(history).matches
         except Undecidable:  # an exit is a crash without its stack trace too
@@ -400,28 +400,32 @@ def _crash(history: History, seen: Seen, alarm: Match | None) -> Anomaly:
         message = f"Crash: {what}: {logs.quote_alarm(alarm)}"
     context = logs.last_fault(history, ended.at_ns)
     found = anomaly(
-        "crash", None, message, [(seen.look, what)], context=context, obligation=f"node:{ended.node}"
+        "crash", None, message, [(seen.probe, what)], context=context, obligation=f"node:{ended.node}"
     )
     return logs.with_trace(found, alarm) if alarm else found
 
 
-def _convert_observation(look: Operation, kind: type[T]) -> T:
+def _convert_observation(probe: Operation, kind: type[T]) -> T:
     try:
-        return msgspec.convert(look.value, kind)
+        return msgspec.convert(probe.value, kind)
     except msgspec.ValidationError as problem:
         raise Undecidable(
-            f"the observation `{look.f}` (event {look.index}) is malformed: {problem}"
+            f"the observation `{probe.f}` (event {probe.index}) is malformed: {problem}"
         ) from None
 
 
 def _read_exits(history: History) -> tuple[list[Seen], Processes]:
-    """Returns the exits that the harness has recorded, and its last look at the processes."""
-    records = [(look, _convert_observation(look, Processes)) for look in select_records(history, "processes")]
+    """Returns the exits that the harness has recorded, and its last probe of the processes."""
+    records = [
+        (probe, _convert_observation(probe, Processes)) for probe in select_records(history, "processes")
+    ]
     if not records:
         raise Undecidable("the nodes' processes were not observed")
     # The first record of an exit is its witness, so that a later error of sunder does not excuse it.
-    looks = reversed(history.select_observations("processes"))
-    first = {(e.node, e.at_ns): look for look in looks for e in _convert_observation(look, Processes).exits}
+    probes = reversed(history.select_observations("processes"))
+    first = {
+        (e.node, e.at_ns): probe for probe in probes for e in _convert_observation(probe, Processes).exits
+    }
     return [Seen(each, first[each.node, each.at_ns]) for _, seen in records for each in seen.exits], records[
         -1
     ][1]

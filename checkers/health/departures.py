@@ -37,28 +37,28 @@ class Doubt(NamedTuple):
 
 
 def list_doubts(history: History) -> Iterator[Doubt]:
-    for look in history.select_observations(DEPARTURE):
+    for probe in history.select_observations(DEPARTURE):
         with suppress(msgspec.ValidationError):  # a malformed departure explains nothing
-            departure = msgspec.convert(look.value, Departure)
+            departure = msgspec.convert(probe.value, Departure)
             if departure.has_killed and KILLS.intersection(history.header.families):
                 yield Doubt(departure, NEVER, frozenset())
                 continue
-            end_ns = _find_return_ns(history, look, departure.node)
+            end_ns = _find_return_ns(history, probe, departure.node)
             faults = frozenset(
                 fault.index
                 for each in list_exits(history)
                 if each.node == departure.node and not each.cause
-                if look.end_ns <= each.at_ns and each.running_ns <= end_ns
+                if probe.end_ns <= each.at_ns and each.running_ns <= end_ns
                 for fault, _ in last_fault(history, each.at_ns)
             )
             # An operation that has begun during the stop may get its answer after the kill.
-            stops = [op.index for op in history.nemesis if op.f == "stop" and op.index < look.index]
+            stops = [op.index for op in history.nemesis if op.f == "stop" and op.index < probe.index]
             yield Doubt(departure, stops[-1] if stops and departure.has_killed else NEVER, faults)
 
 
 def _find_return_ns(history: History, departure: Operation, node: str) -> int:
-    for look in history.select_observations("cluster-state"):
-        state = read_state(look.value) if look.index > departure.index else None
+    for probe in history.select_observations("cluster-state"):
+        state = read_state(probe.value) if probe.index > departure.index else None
         if state is not None and node not in (*state.processes, *state.silent):
-            return look.end_ns
+            return probe.end_ns
     return NEVER

@@ -116,7 +116,7 @@ def _started_ns(history: History, start: Operation, node: str) -> int:
     """Returns when a start had succeeded or failed. A node may still be starting when its heal is recorded."""
     if seen_after(start).get(node) != STARTING:
         return start.end_ns
-    for look in history.select_observations("cluster-state"):
-        if look.index > start.end and (state := read_state(look.value)) and node not in state.silent:
-            return look.end_ns
+    for probe in history.select_observations("cluster-state"):
+        if probe.index > start.end and (state := read_state(probe.value)) and node not in state.silent:
+            return probe.end_ns
     return NEVER

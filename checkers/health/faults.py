@@ -292,9 +292,9 @@ def faults_without_effect(history: History) -> dict[int, str]:
     """Returns the faults that had no effect, with the reason for each."""
     is_written = bool(history.header.config.get("faults"))
     after = {
-        look.op.meta["fault"]: look.state
-        for look in history.once(_looks)
-        if look.op.meta.get("when") == "after" and isinstance(look.op.meta.get("fault"), int)
+        snapshot.op.meta["fault"]: snapshot.state
+        for snapshot in history.once(_snapshots)
+        if snapshot.op.meta.get("when") == "after" and isinstance(snapshot.op.meta.get("fault"), int)
     }
     return {
         op.index: why
@@ -456,8 +456,8 @@ def _explain_bypass(history: History, position: int) -> str:
     fault, end = history.nemesis[position], _successor(history, position)
     assert end is not None
     ends = {node for link in _links(fault) for node in link}
-    looks = _looks_between(history, fault.index, end.end)
-    disturbed = any(ends & {*look.state.processes} for look in looks)
+    snapshots = _snapshots_between(history, fault.index, end.end)
+    disturbed = any(ends & {*snapshot.state.processes} for snapshot in snapshots)
     return "" if disturbed or end.invoke.time - fault.end_ns < QUIET_NS else NO_PACKETS
 
 
@@ -476,25 +476,27 @@ def links_still_cut(heal: Operation) -> list[str]:
 # Faults that ended before their heal
 
 
-class _Look(NamedTuple):
+class _Snapshot(NamedTuple):
     """An observation of all nodes and links."""
 
     op: Operation
     state: ClusterState
 
 
-def _looks(history: History) -> list[_Look]:
+def _snapshots(history: History) -> list[_Snapshot]:
     return [
-        _Look(op, state)
+        _Snapshot(op, state)
         for op in history.select_observations("cluster-state")
         if (state := read_state(op.value))
     ]
 
 
-def _looks_between(history: History, first: int, last: int) -> list[_Look]:
-    looks = history.once(_looks)
-    begin, end = (bisect_left(looks, index, key=lambda look: look.op.index) for index in (first, last))
-    return looks[begin:end]
+def _snapshots_between(history: History, first: int, last: int) -> list[_Snapshot]:
+    snapshots = history.once(_snapshots)
+    begin, end = (
+        bisect_left(snapshots, index, key=lambda snapshot: snapshot.op.index) for index in (first, last)
+    )
+    return snapshots[begin:end]
 
 
 class _Sign(NamedTuple):
@@ -578,33 +580,33 @@ def _may_start(op: Operation, node: str) -> bool:
     return family_of(op) not in SPARE_PROCESSES and node in _nodes(op)
 
 
-def _first_without(history: History, fault: Operation, sign: _Sign) -> _Look | None:
+def _first_without(history: History, fault: Operation, sign: _Sign) -> _Snapshot | None:
     """Returns the observation from which on a sign of a fault was gone.
 
     One observation is not enough if the next one shows the sign again, because sunder needs a moment to inject
     the fault into a new process or container.
     """
     last = sign.end.end if sign.end else len(history)
-    looks = [
-        look
-        for look in _looks_between(history, fault.index, last)
-        if look.op.index > fault.end or look.op.meta == {"when": "after", "fault": fault.index}
-        if sign.end is None or look.op.index < sign.end.index or _precedes(look, sign.end)
+    snapshots = [
+        snapshot
+        for snapshot in _snapshots_between(history, fault.index, last)
+        if snapshot.op.index > fault.end or snapshot.op.meta == {"when": "after", "fault": fault.index}
+        if sign.end is None or snapshot.op.index < sign.end.index or _precedes(snapshot, sign.end)
     ]
-    if not looks or sign.is_gone(looks[0].state):
+    if not snapshots or sign.is_gone(snapshots[0].state):
         return None  # observations cannot show this fault
-    for look, following in pairwise([*looks[1:], None]):
-        assert look is not None
-        if sign.is_gone(look.state) and (following is None or sign.is_gone(following.state)):
-            return look
+    for snapshot, following in pairwise([*snapshots[1:], None]):
+        assert snapshot is not None
+        if sign.is_gone(snapshot.state) and (following is None or sign.is_gone(following.state)):
+            return snapshot
     return None
 
 
-def _precedes(look: _Look, heal: Operation) -> bool:
+def _precedes(snapshot: _Snapshot, heal: Operation) -> bool:
     """Whether an observation came before a heal, although it was recorded later. A heal waits for one in progress."""
     injected_ns = evidence(heal).get("injected_ns")
-    return look.op.meta.get("when") == "before" or (
-        isinstance(injected_ns, int) and look.op.end_ns < injected_ns
+    return snapshot.op.meta.get("when") == "before" or (
+        isinstance(injected_ns, int) and snapshot.op.end_ns < injected_ns
     )
 
 
@@ -712,7 +714,7 @@ def _remains(history: History, fault: Operation, heal: Operation, node: str) -> 
         return str(seen.get("problem") or "")
     if verified:
         return ""
-    later = [look.state for look in _looks_between(history, heal.end, len(history))]
+    later = [snapshot.state for snapshot in _snapshots_between(history, heal.end, len(history))]
     match heal.f:
         case "heal-partition" if cut := links_still_cut(heal):
             cut = [str(link) for link in cut if all(link in state.lost for state in later)]

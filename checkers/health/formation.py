@@ -134,8 +134,8 @@ class Formation(Checker):
 
 def list_standbys(history: History, *, at_first: bool = False) -> tuple[str, ...]:
     """Returns the nodes that refused reads when the harness last tested the formation, or before the first fault."""
-    looks = history.select_observations(Formation.name)
-    for op in looks[:1] if at_first else looks[-1:]:
+    probes = history.select_observations(Formation.name)
+    for op in probes[:1] if at_first else probes[-1:]:
         with suppress(msgspec.ValidationError):
             return msgspec.convert(op.value, Formed).standbys
     return ()

@@ -78,13 +78,13 @@ ORIGIN_MAX = 120
 STACKS_MAX, FRAMES_MAX = 3, 4
 """How many unknown stack traces are shown, and how many lines of each. The history has more."""
 
-ENDED_EARLY = "the run ended before its last look at the nodes"
+ENDED_EARLY = "the run ended before its last probe of the nodes"
 
 
 class Scan(NamedTuple):
     """The observation `logs`."""
 
-    looks: dict[tuple[str, Match], Operation]
+    probes: dict[tuple[str, Match], Operation]
     """The event that has recorded each match of a node."""
     matches: dict[str, list[Match]]
     left_out: dict[str, int]
@@ -100,29 +100,29 @@ class Scan(NamedTuple):
 
 def read_scan(history: History) -> Scan:
     """Returns what was found in the logs. Raises Undecidable if the history does not say."""
-    scan, matches, looks = None, dict[str, list[Match]](), dict[tuple[str, Match], Operation]()
-    counted = {look.index for look in select_records(history, "logs")}
+    scan, matches, probes = None, dict[str, list[Match]](), dict[tuple[str, Match], Operation]()
+    counted = {probe.index for probe in select_records(history, "logs")}
     first: dict[tuple[object, ...], Operation] = {}
-    for look in history.select_observations("logs"):
+    for probe in history.select_observations("logs"):
         try:
-            for node, found in msgspec.convert(look.value, dict[str, list[Match]]).items():
+            for node, found in msgspec.convert(probe.value, dict[str, list[Match]]).items():
                 for each in found:  # the first record is the witness, so that no later error puts it in doubt
-                    looks[node, each] = first.setdefault((node, each.file, each.kind, each.text), look)
-                if look.index in counted:
+                    probes[node, each] = first.setdefault((node, each.file, each.kind, each.text), probe)
+                if probe.index in counted:
                     matches.setdefault(node, []).extend(found)
-            if look.index not in counted:
+            if probe.index not in counted:
                 continue
             scan = Scan(
-                looks,
+                probes,
                 matches,
-                msgspec.convert(look.meta.get("left_out") or {}, dict[str, int]),
-                msgspec.convert(look.meta.get("unread") or {}, dict[str, str]),
-                msgspec.convert(look.meta.get("sometimes") or {}, dict[str, bool]),
-                msgspec.convert(look.meta.get("always") or {}, dict[str, bool]),
-                is_partial(look),
+                msgspec.convert(probe.meta.get("left_out") or {}, dict[str, int]),
+                msgspec.convert(probe.meta.get("unread") or {}, dict[str, str]),
+                msgspec.convert(probe.meta.get("sometimes") or {}, dict[str, bool]),
+                msgspec.convert(probe.meta.get("always") or {}, dict[str, bool]),
+                is_partial(probe),
             )
         except msgspec.ValidationError as problem:
-            raise Undecidable(f"the log scan (event {look.index}) is malformed: {problem}") from None
+            raise Undecidable(f"the log scan (event {probe.index}) is malformed: {problem}") from None
     if scan is None:
         raise Undecidable("the nodes' logs were not scanned")
     return scan
@@ -165,7 +165,7 @@ class Logs(Checker):
             alike, excepted = _sorted_out(history, node, alarms, said)
             counts.matches += len(alarms)
             counts.excused += len(alarms) - sum(map(len, alike))
-            found += [_anomaly(history, scan.looks[node, each[0]], node, each) for each in alike]
+            found += [_anomaly(history, scan.probes[node, each[0]], node, each) for each in alike]
             proofs += [] if alike else [_proof(history, scan, node, excepted)]
             remarks += excepted
         evidence: dict[str, Any] = {"expected": [*remarks]} if remarks else {}
@@ -323,14 +323,14 @@ def _describe_stacks(scan: Scan) -> list[str]:
     return [*[*found.values()][:STACKS_MAX], advice] if found else []
 
 
-def _anomaly(history: History, look: Operation, node: str, alike: list[Match]) -> Anomaly:
+def _anomaly(history: History, probe: Operation, node: str, alike: list[Match]) -> Anomaly:
     first = alike[0]
     log = f"{first.file} on {node}" if first.file else f"the log of {node}"
     place = f"line {first.line} of {log}" if first.line else f"the Antithesis SDK on {node}"
     more = f" ({len(alike)} times)" if len(alike) > 1 else ""
     message = f"{LABELS[first.kind]}: {node} logged{when(first.at_ns)}: {quote_alarm(first)}{more}"
     context = [] if first.at_ns is None else last_fault(history, first.at_ns)
-    found = anomaly(first.kind, None, message, [(look, place)], context=context, obligation=f"log:{node}")
+    found = anomaly(first.kind, None, message, [(probe, place)], context=context, obligation=f"log:{node}")
     return with_trace(found, first)
 
 

@@ -87,14 +87,14 @@ def _find_patience(history: History) -> float:
 
 def _find_decline(history: History, faults: list[Operation]) -> Iterator[Anomaly]:
     """Compares the canaries of the end with those before the faults. This also finds a single node that serves nothing."""
-    looks = history.select_observations(Formation.name)
+    probes = history.select_observations(Formation.name)
     with suppress(msgspec.ValidationError, ValueError):  # `formation` reports this
-        before, *_, after = (msgspec.convert(op.value, Formed) for op in looks)
+        before, *_, after = (msgspec.convert(op.value, Formed) for op in probes)
         # Where nodes have roles, a former leader may stay out by design.
         is_certain = not after.saw or not (before.standbys or before.read_only)
         if after.waited_seconds and is_certain and (decline := after.decline(before)):
             text = f"{decline} for {after.waited_seconds:g} s, although this worked at the start"
-            yield _describe(text, [(looks[0], before.summary()), (looks[-1], decline)], faults)
+            yield _describe(text, [(probes[0], before.summary()), (probes[-1], decline)], faults)
 
 
 def _describe(text: str, steps: list[Step], faults: list[Operation]) -> Anomaly:

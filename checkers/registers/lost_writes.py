@@ -188,8 +188,8 @@ def _all_graphs(history: History, state: _FinalState) -> Iterable[Graph]:
     """Returns the graph of every key that a client used or a node holds."""
     graphs = dict(version_graphs(history))
     for seen in state.stages:
-        for look in seen.replicas.values():
-            for key in look.value:
+        for snapshot in seen.replicas.values():
+            for key in snapshot.value:
                 graphs.setdefault(key, Graph(key=key))
     return graphs.values()
 
@@ -202,24 +202,24 @@ class _FinalState:
         # The last stage in which any node was observed.
         self.last = next((s for s in reversed(self.stages) if s.replicas or s.hints), Stage({}, {}))
         self.homes = find_home_replicas(history)
-        hints = {node: look for seen in self.stages for node, look in seen.hints.items()}
-        self.pending = {key for look in hints.values() for _, key, _ in look.value}
+        hints = {node: snapshot for seen in self.stages for node, snapshot in seen.hints.items()}
+        self.pending = {key for snapshot in hints.values() for _, key, _ in snapshot.value}
         self.unseen = silent_hint_holders(history)
         self._stores: set[str] = set() if history.header.has_quorums else _final_nodes(history)
 
-    def looks(self, graph: Graph) -> Iterator[Reply]:
+    def snapshots(self, graph: Graph) -> Iterator[Reply]:
         """Returns the operations that show which values are left: the final reads, latest first, and then the last
         observations of the nodes. Leaves out the reads if all home replicas were observed later."""
         last = max((read.end for read in graph.finals), default=-1)
         seen = [self.last.replicas.get(node) for node in self.homes.get(graph.key, ())]
-        if not seen or any(look is None or look.index < last for look in seen):
+        if not seen or any(snapshot is None or snapshot.index < last for snapshot in seen):
             yield from reversed(graph.finals)
-        for node, look in self.last.replicas.items():
-            yield Reply(look, tuple(self.last.holds(node, graph.key)))
+        for node, snapshot in self.last.replicas.items():
+            yield Reply(snapshot, tuple(self.last.holds(node, graph.key)))
 
     def visible(self, graph: Graph) -> set[Any]:
         """Returns the ids of the values that still exist at the end."""
-        return {id for look in self.looks(graph) for id in look.ids}
+        return {id for snapshot in self.snapshots(graph) for id in snapshot.ids}
 
     def sightings(self, graph: Graph) -> list[Reply]:
         """Returns each operation that showed values of the key, with the ids of these values. Replies to clients come
@@ -245,10 +245,10 @@ class _FinalState:
 
     def final_operations(self, graph: Graph) -> list[Operation]:
         """Returns the operations that show the final state of a key."""
-        looks = [look.op for look in self.looks(graph)]
-        if looks and looks[0].f == "get":
-            return looks[:1]
-        return [look for look in looks if look.node in self.homes.get(graph.key, ())]
+        snapshots = [snapshot.op for snapshot in self.snapshots(graph)]
+        if snapshots and snapshots[0].f == "get":
+            return snapshots[:1]
+        return [snapshot for snapshot in snapshots if snapshot.node in self.homes.get(graph.key, ())]
 
 
 def _final_nodes(history: History) -> set[str]:
@@ -258,7 +258,7 @@ def _final_nodes(history: History) -> set[str]:
     """
     served = {op.node for op in history.select("get") if op.type == "ok" and op.node}
     asked = {op.node for op in history.select("get") if str(op.process).startswith(f"{READER}-")}
-    absent: list[Any] = [look.value for look in history.select_observations("absent")]
+    absent: list[Any] = [snapshot.value for snapshot in history.select_observations("absent")]
     return {
         node
         for node in served
@@ -370,7 +370,7 @@ def _explain_loss(
             case _:
                 role = "is older, but its value is still there"
                 fate = f"the older value {left} replaced it"
-        shows = next(look.op for look in state.looks(graph) if left in look.ids)
+        shows = next(snapshot.op for snapshot in state.snapshots(graph) if left in snapshot.ids)
         steps += [(other, role), (shows, f"shows {left}")]
     context: list[Step] = [] if saw is None else [(saw.op, f"returned {id}, so the write had taken effect")]
     message = f"Lost write: `put {id}` to {put.key} (event {put.index}) was acknowledged, but {fate}"

@@ -95,15 +95,15 @@ def _find_replacing_writes(graph: Graph, mode: str, at_home: Sequence[str]) -> d
 
 def _visible_again(graph: Graph, covered: dict[Any, Operation], after: Stage) -> list[Anomaly]:
     """Finds replaced values that are still visible. Reports each value once, for the first operation that shows it."""
-    looks = [(r.op, list(r.ids)) for r in graph.finals if r.op.value is not None]
+    snapshots = [(r.op, list(r.ids)) for r in graph.finals if r.op.value is not None]
     if graph.final is not None:
-        looks += [
+        snapshots += [
             (o, after.holds(node, graph.key))
             for node, o in sorted(after.replicas.items())
             if o.index > graph.final.index
         ]
     found: dict[Any, Anomaly] = {}
-    for op, ids in looks:
+    for op, ids in snapshots:
         for v in ids:
             write = covered.get(v)
             if write is not None and v not in found and write.end < op.index:

@@ -239,8 +239,8 @@ def cycles(
         # An anomaly that violates the order of one client also violates the real-time order. Report it only for the
         # client's order.
         weaker = ("", "-process") if order == "realtime" else ("",)
-        for name, look in (("G0", search.g0), ("G1c", search.g1c), ("G-single", search.g_single)):
-            if names.isdisjoint(name + more for more in weaker) and (cycle := look()):
+        for name, find in (("G0", search.g0), ("G1c", search.g1c), ("G-single", search.g_single)):
+            if names.isdisjoint(name + more for more in weaker) and (cycle := find()):
                 found.append(cycle)
                 names.add(cycle.name)
         if (
@@ -272,7 +272,7 @@ def _without_order(edges: Edges, nodes: set[int], graph: Graph, indefinite: Coll
     if not found and (cycle := search.g0()):
         found.append(msgspec.structs.replace(cycle, indefinite=True))
     found += [
-        cycle for look in (search.g1c, missed.find_fractured_read, search.g_single) if (cycle := look())
+        cycle for find in (search.g1c, missed.find_fractured_read, search.g_single) if (cycle := find())
     ]
     if not found and (
         cycle := _in_either_order(edges, nodes, graph, parallel=True)

@@ -366,19 +366,21 @@ def perhaps_lost(
     at_end = np.full(table.keys, UNSET)
     at_end[steps.key[read]] = read
     wrote = np.flatnonzero((steps.kind >= APPEND) & (at_end[steps.key] != UNSET))
-    look = at_end[steps.key[wrote]]
+    final_read = at_end[steps.key[wrote]]
     writer = steps.transaction[wrote]
     committed = committed.copy()
     # If the order of a key's versions is unclear, a read may have shown the write of an unanswered transaction. So treat
     # each transaction that used such a key as committed.
     committed[steps.transaction[unclear[steps.key]]] = True
-    before = committed[writer] & ((end[writer] < invoked[steps.transaction[look]]) | (end[writer] == NEVER))
+    before = committed[writer] & (
+        (end[writer] < invoked[steps.transaction[final_read]]) | (end[writer] == NEVER)
+    )
     if table.lists:
         place = versions.place[wrote]
-        gone = before & ((place == UNSET) | (place >= steps.value[look]))
+        gone = before & ((place == UNSET) | (place >= steps.value[final_read]))
         ordered = writer[:0]
     else:
-        found = steps.value[wrote] == steps.value[look]
+        found = steps.value[wrote] == steps.value[final_read]
         last = np.full(table.keys, UNSET)
         last[steps.key[wrote[found]]] = writer[found]
         newest = last[steps.key[wrote]]

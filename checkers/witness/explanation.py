@@ -187,7 +187,7 @@ class WitnessText:
         self._composite = any(op.f in ("add", "remove", "read") for op in self.operations)
         self._shared = _shared_keys(self.operations)
         self._quorums: dict[str, int] = next(
-            (look.value for look in history.select_observations("quorums")), dict[str, int]()
+            (probe.value for probe in history.select_observations("quorums")), dict[str, int]()
         )
         self.homes: list[str] = (
             find_home_replicas(history).get(anomaly.key, []) if isinstance(anomaly.key, str) else []

@@ -226,23 +226,23 @@ class _ValueEdges:
     def link_missed(self) -> Iterator[Edge]:
         """Yields edges from each acknowledged write to the later reads and observations that show neither the written value
         nor a newer one."""
-        for look in self._ops:
-            if look.type != "ok" or look.f not in ("get", "read", "replica"):
+        for read in self._ops:
+            if read.type != "ok" or read.f not in ("get", "read", "replica"):
                 continue
-            said = dict(list_shown_values(look))
-            for key in self._writes if look.f == "replica" else [look.key]:
+            said = dict(list_shown_values(read))
+            for key in self._writes if read.f == "replica" else [read.key]:
                 of = self._source.key(key)
                 # This operation need not show values that may have been removed before it ended.
-                gone = [op for op in self._ops if op.key == key and op.possible and op.index < look.end]
+                gone = [op for op in self._ops if op.key == key and op.possible and op.index < read.end]
                 ids = [v for v in said.get(key, ()) if isinstance(v, Hashable)]
                 ids += [v for op in gone if op.f in ("delete", "remove") for v in of.covers(op)]
                 excused = of.closure(ids)
                 for value, writes in self._writes.get(key, {}).items():
                     if value not in excused:
                         yield from (
-                            Edge(w.index, look.index, "missed")
+                            Edge(w.index, read.index, "missed")
                             for w in writes
-                            if w.type == "ok" and w.end < look.index
+                            if w.type == "ok" and w.end < read.index
                         )
 
 

@@ -188,7 +188,7 @@ class Cut:
         for op in here:
             invoke, complete, of = op.invoke, op.complete, self.keys.get(op.key)
             if op.process == PROBE:
-                complete = complete and self._look(op, complete, kept)
+                complete = complete and self._trim_probe(op, complete, kept)
             elif of is not None:
                 mine = kept[op.key]
                 if invoke.meta.get("context"):
@@ -224,7 +224,7 @@ class Cut:
         replaced = of.descent.find_replaced(extra, extra)
         return stay + [v for v in extra if v not in replaced]
 
-    def _look(self, op: Operation, complete: Op, kept: dict[Any, set[Any]]) -> Op:
+    def _trim_probe(self, op: Operation, complete: Op, kept: dict[Any, set[Any]]) -> Op:
         """Removes from a node's observation all keys and puts that are not in the new history."""
         if complete.type != "ok":
             return complete

@@ -154,17 +154,17 @@ class RunningCampaign:
             if row.job in jobs and row.folder and self.shrinking.covers(jobs[row.job].settings, found):
                 self.backlog.add(jobs[row.job], folder, shown[row.folder], self.shrinking.muted)
 
-    def results(self, look: Callable[[str], None] = lambda progress: None) -> Iterator[FinishedJob]:
+    def results(self, show_progress: Callable[[str], None] = lambda progress: None) -> Iterator[FinishedJob]:
         """Runs the remaining jobs.
 
-        Stores each result before yielding it. Calls `look` with the progress every second. Stops if a result cannot be
+        Stores each result before yielding it. Calls `show_progress` with the progress every second. Stops if a result cannot be
         stored.
         """
         if self.plan.budget_seconds is not None:
             self.end = time.monotonic() + self.plan.budget_seconds - self.plan.build_seconds
 
         def watch(running: Sequence[Job], shrinking: Sequence[Job]) -> None:
-            look(self.tally.describe(running, time.monotonic(), self.end, shrinking=shrinking))
+            show_progress(self.tally.describe(running, time.monotonic(), self.end, shrinking=shrinking))
 
         try:
             with closing(

@@ -20,7 +20,7 @@ from sunder.harness.campaign import batch, pool
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.queue import Queue
-from sunder.harness.campaign.scheduler import LOOK_SECONDS, RunJobs, Scheduler, Slot
+from sunder.harness.campaign.scheduler import POLL_SECONDS, RunJobs, Scheduler, Slot
 from sunder.harness.campaign.worker import Request
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import count_cores
@@ -145,7 +145,7 @@ class Replays:
                 # later.
                 while go_on() and workers.keys() & self.workers().keys():
                     with suppress(TimeoutError):
-                        yield from future.result(timeout=LOOK_SECONDS)
+                        yield from future.result(timeout=POLL_SECONDS)
                         return
                 future.cancel()
         yield from attempts.repeat(run, build, numbers, go_on, processes)
@@ -173,7 +173,7 @@ class Cluster(Scheduler):
         self.code = batch.pack_folders(self.variables) if self.variables else b""
         self.remedy = f"start some with `dask worker {self.address}`"
 
-    def look(self) -> Iterator[FinishedJob]:
+    def poll(self) -> Iterator[FinishedJob]:
         """Updates the list of workers. Jobs of lost workers run again elsewhere.
 
         Raises ClusterLost if there was no usable worker for too long.

@@ -28,7 +28,7 @@ from sunder.harness.core.spec.world import World
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.determinism import EXECUTE, SAME
 
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 """The time between two updates of the progress."""
 
 RunJobs = Callable[..., Generator[FinishedJob]]
@@ -98,7 +98,7 @@ class Scheduler(ABC):
     def submit(self, slot: Slot, requests: Sequence[Request]) -> Future[Any]:
         """Starts a batch and returns its future. When the batch ends, `results` passes this future to `receive`."""
 
-    def look(self) -> Iterator[FinishedJob]:
+    def poll(self) -> Iterator[FinishedJob]:
         """Adds new workers, and removes lost ones. Called every second."""
         yield from ()
 
@@ -108,12 +108,12 @@ class Scheduler(ABC):
 
     def results(self) -> Iterator[FinishedJob]:
         """Yields the result of each job as soon as it is known."""
-        looked = float("-inf")
+        polled = float("-inf")
         while True:
-            due = time.monotonic() - looked >= LOOK_SECONDS
+            due = time.monotonic() - polled >= POLL_SECONDS
             if due:
-                looked = time.monotonic()
-                yield from self.look()
+                polled = time.monotonic()
+                yield from self.poll()
             self.assign()
             if self.is_late() or not (self.busy or self.queue):
                 return
@@ -124,7 +124,7 @@ class Scheduler(ABC):
                 )
                 self.watch(running, shrinking)
             with contextlib.suppress(Empty):
-                future = self.finished.get(timeout=LOOK_SECONDS)
+                future = self.finished.get(timeout=POLL_SECONDS)
                 if slot := self.busy.pop(future, None):  # ignore late replies from lost workers
                     yield from self.receive(slot, future)
 

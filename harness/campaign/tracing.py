@@ -40,7 +40,7 @@ from sunder.harness.common import scratch, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging import failure_names, run_files
-from sunder.harness.reproduce.confidence import LOOKS, Rate
+from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import correct_reports
 from sunder.history.history import Malformed
@@ -341,7 +341,7 @@ class Tracer:
             return [Versions(each, self.search, shape.run, counted) for each in copies]
         versions = [Versions(each, self.search, shape.run, shape.worst) for each in copies]
         if small_runs.is_small(shape.run) and any(
-            v.on(v.latest).shows(LOOKS[0]) is False for v in versions[:1]
+            v.on(v.latest).shows(CHECKPOINTS[0]) is False for v in versions[:1]
         ):
             # The complete run has more chances to fail.
             return [Versions(each, self.search, shape.run.parent, shape.worst) for each in copies]

@@ -28,7 +28,7 @@ from sunder.harness.config import plugins
 from sunder.harness.config.registry import find_world
 from sunder.harness.reproduce import attempts
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Build
-from sunder.harness.reproduce.confidence import LOOKS, attempts_needed
+from sunder.harness.reproduce.confidence import CHECKPOINTS, attempts_needed
 from sunder.harness.reproduce.series import Series, find_baseline, is_rarer, make_key
 from sunder.harness.results import run_folder
 
@@ -210,7 +210,7 @@ class Versions:
             return UNKNOWN  # an uncommitted change caused the failure, or the failure is too rare
         # A few attempts can mislead a search. So one that finds no commit is followed by a more careful one.
         found = self._search(max(PASSES_MIN, attempts_needed(now.likely)))
-        return found if found.commits else self._search(min(2 * now.times, LOOKS[-1]))
+        return found if found.commits else self._search(min(2 * now.times, CHECKPOINTS[-1]))
 
     def _search(self, times: int) -> Cause:
         """Searches with this number of attempts on each commit, and then proves the result."""
@@ -303,7 +303,7 @@ class Releases(msgspec.Struct, frozen=True):
             build = find_build(run, search, **{self.variable: name})
             series = on_build(run, build, f"{self.variable}={name}", search)
             series.key = make_key(series.name, build, plugins.hash_plugins())  # a release does not change
-            if shows := series.shows(LOOKS[0]):
+            if shows := series.shows(CHECKPOINTS[0]):
                 first_bad, bad = name, series
             elif bad is None:
                 return UNKNOWN  # the latest version does not show the failure

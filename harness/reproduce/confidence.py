@@ -6,8 +6,8 @@ from math import ceil, comb, log
 
 import msgspec
 
-LOOKS = (5, 10, 20, 40, 80, 160)
-"""The numbers of attempts after which two rates are compared. Each look is another chance to be misled, so they share
+CHECKPOINTS = (5, 10, 20, 40, 80, 160)
+"""The numbers of attempts after which two rates are compared. Each comparison is another chance to be misled, so they share
 the risk equally (Bonferroni's correction). A comparison may then stop at any of them."""
 
 CERTAINTY_MIN = 0.95
@@ -43,7 +43,7 @@ class Rate(msgspec.Struct, frozen=True):
         return max(0.0, (middle - spread) / scale), min(1.0, (middle + spread) / scale)
 
     def certainty_below(self, other: Rate) -> float:
-        """Returns how certain it is that this rate is below the other one: 1 minus the p-value, corrected for all LOOKS.
+        """Returns how certain it is that this rate is below the other one: 1 minus the p-value, corrected for all CHECKPOINTS.
 
         Failures must be rarer, and also verdicts without the failure more frequent. So it does not help a build to
         turn failures into attempts without a verdict.
@@ -55,7 +55,7 @@ class Rate(msgspec.Struct, frozen=True):
             _chance_of_so_few(self.matched, self.times, other.matched, other.times),
             _chance_of_so_few(self.matched + self.void, self.times, other.matched + other.void, other.times),
         )
-        return max(0.0, 1 - len(LOOKS) * chance)
+        return max(0.0, 1 - len(CHECKPOINTS) * chance)
 
     def is_lower_than(self, other: Rate) -> bool:
         """Whether this failure rate is clearly lower than the other one.

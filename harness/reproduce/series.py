@@ -22,7 +22,7 @@ from sunder.harness.common import screen
 from sunder.harness.judging import run_files
 from sunder.harness.judging.failure_names import name_symptom
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Outcome
-from sunder.harness.reproduce.confidence import LOOKS, Rate
+from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
 from sunder.harness.results import environment
 from sunder.history import limits
 
@@ -94,12 +94,12 @@ class Series:
                 if self.find(*until):
                     break
 
-    def rate(self, times: int = LOOKS[-1]) -> Rate:
+    def rate(self, times: int = CHECKPOINTS[-1]) -> Rate:
         """Sums up the attempts so far, up to the number `times`."""
         counts = Counter(each.outcome for each in self._apply_needs() if ORIGINAL < each.number <= times)
         return Rate(counts["failed"], counts.total(), counts["unknown"] + counts["error"])
 
-    def look(self, times: int) -> Rate | None:
+    def measure_at(self, times: int) -> Rate | None:
         """Returns the rate in the first `times` attempts, or None if they cannot be made."""
         self.extend(range(1, times + 1))
         rate = self.rate(times)
@@ -113,10 +113,10 @@ class Series:
         rate = self.rate(times)
         return False if rate.times == times and 2 * rate.void < times else None
 
-    def measure(self, times_max: int = LOOKS[-1]) -> Rate | None:
+    def measure(self, times_max: int = CHECKPOINTS[-1]) -> Rate | None:
         """Makes attempts until as many passes would prove a fix. Returns the rate, or None if the failure is too rare."""
-        for times in (each for each in LOOKS if each <= times_max):
-            if (rate := self.look(times)) is None or (times >= UNSEEN_MAX and not rate.matched):
+        for times in (each for each in CHECKPOINTS if each <= times_max):
+            if (rate := self.measure_at(times)) is None or (times >= UNSEEN_MAX and not rate.matched):
                 break
             if Rate(0, times).is_lower_than(rate):
                 return rate
@@ -129,7 +129,9 @@ class Series:
         """
         self.extend(range(count_test_attempts(before) + 1), "failed", "failed differently")
         shows = None
-        for times in (each for each in LOOKS if count_test_attempts(before) <= each <= TEST_ATTEMPTS_MAX):
+        for times in (
+            each for each in CHECKPOINTS if count_test_attempts(before) <= each <= TEST_ATTEMPTS_MAX
+        ):
             if shows := self.shows(times, "failed differently"):
                 return False
             if (rate := self.rate(times)) == Rate(0, times) or rate.is_lower_than(before):
@@ -159,7 +161,7 @@ class Series:
     def _is_broken(self) -> bool:
         counts = Counter(each.outcome for each in self.attempts.values())
         says_nothing = counts.keys() <= {"error", "unknown"}
-        return says_nothing and (counts["error"] >= LOOKS[0] or counts.total() >= LOOKS[1])
+        return says_nothing and (counts["error"] >= CHECKPOINTS[0] or counts.total() >= CHECKPOINTS[1])
 
     def _add(self, attempt: Attempt) -> Attempt:
         shown = {*map(name_symptom, attempt.fingerprints if attempt.outcome == "failed" else ())}
@@ -187,8 +189,8 @@ def is_rarer(one: Series, other: Series, times_min: int = 0) -> bool | None:
 
     Returns False if it fails at least half as often, and None if the attempts show neither.
     """
-    for times in (each for each in LOOKS if each >= times_min):
-        if one.look(times) is None or other.look(times) is None:
+    for times in (each for each in CHECKPOINTS if each >= times_min):
+        if one.measure_at(times) is None or other.measure_at(times) is None:
             break
         # In a long run, some faults always miss. Only those that took part in every failure may be needed.
         failures = [frozenset(each.tested) for each in other.attempts.values() if each.outcome == "failed"]
@@ -209,7 +211,7 @@ def count_test_attempts(before: Rate) -> int:
     >>> [count_test_attempts(each) for each in (Rate(5, 5), Rate(7, 10), Rate(1, 20), Rate())]
     [5, 10, 20, 10]
     """
-    enough = [times for times in LOOKS if Rate(0, times).is_lower_than(before)]
+    enough = [times for times in CHECKPOINTS if Rate(0, times).is_lower_than(before)]
     return min([*enough, TEST_ATTEMPTS_MAX]) if before.times else TEST_ATTEMPTS
 
 

@@ -13,7 +13,7 @@ from sunder.nemeses.fault import Evidence
 
 WATCH_NS = 200_000_000
 """How long to watch a clock to measure its drift."""
-LOOKS = 9
+READINGS = 9
 """How many readings to compare if a clock jumps back and forth. They are spread over one period of the jumps."""
 RETRIES = 2
 SLACK_NS = 10_000
@@ -35,7 +35,7 @@ class ClockReport(msgspec.Struct, frozen=True):
     program injects at the moment.
     """
 
-    looks: tuple[ClockReading, ...]
+    readings: tuple[ClockReading, ...]
     processes: tuple[int, ...] = ()
     """The processes whose clock was changed."""
     unreachable: dict[int, str] = {}
@@ -51,22 +51,22 @@ class ClockFaults:
 
     mechanism: str
     now_ns: Callable[[], int]
-    look: Callable[[Iterable[str]], Awaitable[dict[str, ClockReport]]]
+    read: Callable[[Iterable[str]], Awaitable[dict[str, ClockReport]]]
     """Reads the clocks of these nodes."""
     change: Callable[[dict[str, Deviation]], Awaitable[object]]
     """Sets the error of each node's clock."""
 
     async def inject(self, fault: ClockFault, names: Collection[str]) -> Evidence:
         """Changes the clocks of these nodes, and reads them before and after."""
-        before = {name: latest(seen) for name, seen in (await self.look(names)).items()}
+        before = {name: latest(seen) for name, seen in (await self.read(names)).items()}
         injected_ns = self.now_ns()
         await self.change(
             {
-                name: with_fault(seen.settings, fault, name, seen.looks[-1].at_ns)
+                name: with_fault(seen.settings, fault, name, seen.readings[-1].at_ns)
                 for name, seen in before.items()
             }
         )
-        after = await look_after(fault, before, self.look)
+        after = await read_after(fault, before, self.read)
         return Evidence(
             verified=shows_clock_fault(fault, before, after)
             and not any(each.unreachable for each in after.values()),
@@ -79,10 +79,10 @@ class ClockFaults:
         )
 
 
-async def look_after(
+async def read_after(
     fault: ClockFault,
     before: Mapping[str, ClockReport],
-    look: Callable[[Iterable[str]], Awaitable[dict[str, ClockReport]]],
+    read: Callable[[Iterable[str]], Awaitable[dict[str, ClockReport]]],
 ) -> dict[str, ClockReport]:
     """Reads the clocks after an injection.
 
@@ -92,13 +92,13 @@ async def look_after(
         case Drift():
             times, watch_ns = 2, WATCH_NS
         case Strobe(period_ns=period_ns):
-            times, watch_ns = LOOKS, max(period_ns, WATCH_NS)
+            times, watch_ns = READINGS, max(period_ns, WATCH_NS)
         case Skew() | ResetClocks():
             times, watch_ns = 1, 0
     after: dict[str, ClockReport] = {}
     for _ in range(1 + RETRIES):
         await asyncio.sleep(watch_ns / 1e9)
-        after = {name: latest(seen, times, watch_ns) for name, seen in (await look(before)).items()}
+        after = {name: latest(seen, times, watch_ns) for name, seen in (await read(before)).items()}
         if shows_clock_fault(fault, before, after):
             break
     return after
@@ -119,10 +119,10 @@ def with_fault(settings: Deviation, fault: ClockFault, name: str, now_ns: int) -
 
 def latest(seen: ClockReport, times: int = 1, watch_ns: int = 0) -> ClockReport:
     """Returns a copy of the report with fewer readings: `times` of them, spread over the last `watch_ns` nanoseconds."""
-    last = seen.looks[-1]
-    recent = [look for look in seen.looks if last.at_ns - look.at_ns <= watch_ns]
+    last = seen.readings[-1]
+    recent = [reading for reading in seen.readings if last.at_ns - reading.at_ns <= watch_ns]
     chosen = recent[:: max(1, (len(recent) - 1) // max(1, times - 1))] if times > 1 else ()
-    return msgspec.structs.replace(seen, looks=tuple(dict.fromkeys([*chosen, last])))
+    return msgspec.structs.replace(seen, readings=tuple(dict.fromkeys([*chosen, last])))
 
 
 def shows_clock_fault(
@@ -147,21 +147,21 @@ def shows_clock_fault(
             )
 
 
-def _uncertainty_ns(*looks: ClockReading) -> int:
+def _uncertainty_ns(*readings: ClockReading) -> int:
     """Returns the total uncertainty of these readings, with a margin for strong drifts."""
-    return 3 * sum(look.within_ns for look in looks) + SLACK_NS
+    return 3 * sum(reading.within_ns for reading in readings) + SLACK_NS
 
 
 def _is_off(seen: ClockReport, by_ns: int) -> bool:
     """Whether the clock was wrong by `by_ns` at the last reading. Ignores errors that come from a drift or a strobe."""
-    look, settings = seen.looks[-1], seen.settings
-    without_drift_ns = look.off_ns - (look.at_ns - settings.anchor_ns) * settings.rate_ppm // MILLION
+    reading, settings = seen.readings[-1], seen.settings
+    without_drift_ns = reading.off_ns - (reading.at_ns - settings.anchor_ns) * settings.rate_ppm // MILLION
     expected = {by_ns, by_ns + settings.step_ns}
-    return any(abs(without_drift_ns - each_ns) <= _uncertainty_ns(look) for each_ns in expected)
+    return any(abs(without_drift_ns - each_ns) <= _uncertainty_ns(reading) for each_ns in expected)
 
 
 def _drifts(seen: ClockReport, rate_ppm: int) -> bool:
-    first, last = seen.looks[0], seen.looks[-1]
+    first, last = seen.readings[0], seen.readings[-1]
     expected_ns = (last.at_ns - first.at_ns) * rate_ppm // MILLION
     uncertainty_ns, step_ns = _uncertainty_ns(first, last), seen.settings.step_ns
     rest_ns = last.off_ns - first.off_ns - expected_ns
@@ -172,17 +172,19 @@ def _drifts(seen: ClockReport, rate_ppm: int) -> bool:
 
 def _strobes(seen: ClockReport, step_ns: int) -> bool:
     found: set[int] = set()
-    for look in seen.looks:
-        rest_ns = look.off_ns - seen.settings.steady_ns(look.at_ns)
-        found |= {each for each in (0, step_ns) if abs(rest_ns - each) <= _uncertainty_ns(look)} or {rest_ns}
+    for reading in seen.readings:
+        rest_ns = reading.off_ns - seen.settings.steady_ns(reading.at_ns)
+        found |= {each for each in (0, step_ns) if abs(rest_ns - each) <= _uncertainty_ns(reading)} or {
+            rest_ns
+        }
     return step_ns != 0 and found == {0, step_ns}
 
 
 def clock_summary(seen: ClockReport) -> object:
-    offsets = [look.off_ns for look in seen.looks]
+    offsets = [reading.off_ns for reading in seen.readings]
     return {
         "offset_ns": offsets[-1],
-        "within_ns": seen.looks[-1].within_ns,
+        "within_ns": seen.readings[-1].within_ns,
         **({"looks_ns": offsets} if len(offsets) > 1 else {}),
         "processes": list(seen.processes),
         **({"not changed": seen.unreachable} if seen.unreachable else {}),

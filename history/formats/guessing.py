@@ -18,13 +18,13 @@ _UNJUDGED = {"echo": "an echo service, which sunder cannot judge"}
 ASK_FOR_FIELD = "add `--value-field NAME` if one field of the maps is the value"
 
 _READS = frozenset({"read", "r", "get"})
-_LOOKS = _READS | {"dequeue", "drain", "acquire", "release"}
+_OBSERVING = _READS | {"dequeue", "drain", "acquire", "release"}
 """Operations whose invocations need no value, except perhaps a key."""
 
 _CAS = DATA_TYPES["cas-register"].operations.keys() - DATA_TYPES["register"].operations.keys()
 _ADDS = (DATA_TYPES["set"].operations.keys() | DATA_TYPES["counter"].operations.keys()) - _READS
 _KEYED = (
-    _LOOKS
+    _OBSERVING
     | _CAS
     | {"transfer", "append"}
     | (DATA_TYPES["counter"].operations.keys() - DATA_TYPES["set"].operations.keys())
@@ -160,7 +160,7 @@ def _only_maps(events: Events) -> str:
     for row in events.clients():
         value = events.value[row]
         several = cast("list[Any]", value if isinstance(value, list) else [value])
-        if events.f[row] in _LOOKS and events.type[row] == "ok":
+        if events.f[row] in _OBSERVING and events.type[row] == "ok":
             received += several
         elif _has(several, dict):
             return ""
@@ -234,9 +234,9 @@ def pairs_everywhere(events: Events) -> bool:
             for row in several
         )
 
-    looks = [events.value[row] for row in asked if events.f[row] in _LOOKS]
+    observed = [events.value[row] for row in asked if events.f[row] in _OBSERVING]
     answered = all(is_pair(value) or not isinstance(value, list) for _, value in _read(events))
-    if answered and looks and are_pairs(asked) and all(look[1] is None for look in looks):
+    if answered and observed and are_pairs(asked) and all(each[1] is None for each in observed):
         return True
     return are_pairs(rows) and any(events.f[row] in _KEYED for row in rows)
 

@@ -100,7 +100,7 @@ class Process:
     is_stopped: bool = False
     next_mapping: Address = FIRST_MAPPING
     shared_mappings: list[SharedMapping] | None = None
-    """None if they have changed since the last look."""
+    """None if they have changed since the last poll."""
     vfork_parent: Thread | None = None
     parent_id: int = 0
     name: str = ""
@@ -157,7 +157,7 @@ class Thread(Tracee):
         self.signal = 0
         """The signal to deliver when it continues."""
         self.is_signalled = False
-        """Whether a signal may be pending. Each wait then begins with a look at the kernel's lists."""
+        """Whether a signal may be pending. Each wait then begins by reading the kernel's lists."""
         self.is_parent = self.is_dead = False
         self.groups: tuple[int, int, int] = (0, 0, 0)
         self.users: tuple[int, int, int] = (0, 0, 0)

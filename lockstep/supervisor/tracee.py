@@ -75,7 +75,7 @@ class Tracer:
         self._awaited = 0
         self._watched = 0
         """The thread whose times these are."""
-        self._first_ns = self._next_look_ns = self._asleep = 0
+        self._first_ns = self._next_poll_ns = self._asleep = 0
 
     def wait(self, tid: int, pid: int = 0) -> int:
         """Returns the next status of a thread.
@@ -121,7 +121,7 @@ class Tracer:
         except OSError:  # it has just ended
             return
         if self._watched != tid:
-            self._watched, self._first_ns, self._next_look_ns, self._asleep = tid, used_ns, SUSPECT_NS, 0
+            self._watched, self._first_ns, self._next_poll_ns, self._asleep = tid, used_ns, SUSPECT_NS, 0
         used_ns -= self._first_ns
         self._asleep = self._asleep + 1 if state in "SZ" else 0
         if self._asleep > ASLEEP_TICKS_MAX:
@@ -134,8 +134,8 @@ class Tracer:
             raise Unmodelled(
                 f"computes for {COMPUTE_NS_MAX / 1e9:g} s without a system call, perhaps to wait for another thread"
             )
-        if state == "R" and used_ns > self._next_look_ns:
-            self.suspect, self.computed_ns, self._next_look_ns = tid, used_ns, 4 * used_ns
+        if state == "R" and used_ns > self._next_poll_ns:
+            self.suspect, self.computed_ns, self._next_poll_ns = tid, used_ns, 4 * used_ns
             ptrace(INTERRUPT, tid, 0, 0)
 
 

@@ -61,7 +61,7 @@ class Key:
         self.puts = {o.invoke.value: o for o in self.operations if o.f == "put"}
         self.gets = [o for o in self.operations if o.f == "get" and o.type == "ok"]
         self.final = [o for o in self.gets if o.invoke.meta.get("final")]
-        self.looks = [o for o in history.select_observations("replica") if o.value.get(key)]
+        self.snapshots = [o for o in history.select_observations("replica") if o.value.get(key)]
         self.homes: list[str] = history.select_observations("homes")[-1].value.get(key, [])
         deleted = [v for o in self.operations if o.f == "delete" and o.possible for v in context(o)]
         fleeting = [v for v, o in self.puts.items() if o.invoke.meta.get("ttl_seconds")]
@@ -90,10 +90,10 @@ class Key:
             if v in self.puts and self.puts[v].index < o.index and self.puts[v].type == "ok"
         }
 
-    def without(self, gone: set[Any], looks: list[Operation]) -> dict[int, Op]:
+    def without(self, gone: set[Any], snapshots: list[Operation]) -> dict[int, Op]:
         """Removes ids from observations of single nodes."""
         events: dict[int, Op] = {}
-        for o in looks:
+        for o in snapshots:
             held = [v for v in o.value[self.key] if v not in gone]
             events |= answered(o, {**o.value, self.key: held})
         return events
@@ -115,7 +115,7 @@ def nobody_shows_it_at_last(history: History) -> Iterator[Case]:
     for key in keys(history):
         for v in {v for o in key.final for v in o.value} - key.removable:
             if key.puts[v].type == "ok":
-                events = key.without({v}, key.looks)
+                events = key.without({v}, key.snapshots)
                 for o in key.final:
                     events |= answered(o, [u for u in o.value if u != v])
                 yield Case(changed(history, events), key.key, v)
@@ -128,7 +128,7 @@ def what_it_replaced_is_there_instead(history: History) -> Iterator[Case]:
             if key.puts[v].type != "ok" or not older:
                 continue
             events: dict[int, Op] = {}
-            for o in key.looks:
+            for o in key.snapshots:
                 held = back(o.value[key.key], v, older)
                 events |= answered(o, {**o.value, key.key: held})
             for o in key.final:
@@ -189,8 +189,8 @@ def one_home_lacks_a_value(history: History) -> Iterator[Case]:
     after = history.header.guarantees["convergence"]["after"]
     stage = "read" if after == "full-read" else "quiet"
     for key in keys(history):
-        looks = [o for o in key.looks if o.meta.get("stage") == stage and o.node in key.homes]
-        for o in looks if len(key.homes) > 1 else ():
+        snapshots = [o for o in key.snapshots if o.meta.get("stage") == stage and o.node in key.homes]
+        for o in snapshots if len(key.homes) > 1 else ():
             v = o.value[key.key][0]
             if v not in key.removable:
                 yield Case(changed(history, key.without({v}, [o])), key.key)
@@ -202,26 +202,26 @@ def a_hint_never_reached_its_target(history: History) -> Iterator[Case]:
             continue
         for target, name, ids in held.value:
             key = Key(history, name)
-            looks = [o for o in key.looks if o.node == target and o.meta.get("stage") == "quiet"]
-            if looks and ids and not key.removable & set(ids):
-                yield Case(changed(history, key.without(set(looks[-1].value[name]), looks)), name)
+            snapshots = [o for o in key.snapshots if o.node == target and o.meta.get("stage") == "quiet"]
+            if snapshots and ids and not key.removable & set(ids):
+                yield Case(changed(history, key.without(set(snapshots[-1].value[name]), snapshots)), name)
 
 
 def anti_entropy_goes_on_for_ever(history: History) -> Iterator[Case]:
-    looks = history.select_observations("exchanged", "rest")
+    snapshots = history.select_observations("exchanged", "rest")
     events: dict[int, Op] = {}
-    for i, o in enumerate(looks):
+    for i, o in enumerate(snapshots):
         events |= answered(o, o.value + i)
-    if len(looks) >= 3 * len({o.node for o in looks}):
+    if len(snapshots) >= 3 * len({o.node for o in snapshots}):
         yield Case(changed(history, events), None)
 
 
 def too_few_homes_hold_it(history: History) -> Iterator[Case]:
     w = history.header.guarantees["durability"]["w"]
     for key in keys(history):
-        looks = [o for o in key.looks if o.meta.get("stage") == "quiet" and o.node in key.homes]
-        for v in {v for o in looks for v in o.value[key.key]} - key.removable:
-            holding = [o for o in looks if v in o.value[key.key]]
+        snapshots = [o for o in key.snapshots if o.meta.get("stage") == "quiet" and o.node in key.homes]
+        for v in {v for o in snapshots for v in o.value[key.key]} - key.removable:
+            holding = [o for o in snapshots if v in o.value[key.key]]
             if key.puts[v].type == "ok" and len(holding) >= w:
                 keep = holding[: w - 1]
                 gone = [o for o in holding if o not in keep]

@@ -107,7 +107,7 @@ def test_a_job_that_fails_before_the_run_accuses_no_database(service: str, verdi
 
 
 SLOW_START = heal(2, "restart", nodes=["n1", "n2"], after={"n1": STARTING})
-LOOKS = [*observe(3, "cluster-state", {"silent": ["n1"]}), *observe(4, "cluster-state", {})]
+PROBES = [*observe(3, "cluster-state", {"silent": ["n1"]}), *observe(4, "cluster-state", {})]
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,7 @@ LOOKS = [*observe(3, "cluster-state", {"silent": ["n1"]}), *observe(4, "cluster-
         ("kill", heal(2, "restart", nodes=["n3"]), NEVER),
         ("kill", heal(2, "resume", "pause"), NEVER),
         ("kill", SLOW_START, NEVER),
-        ("kill", SLOW_START + LOOKS, 4 * S),
+        ("kill", SLOW_START + PROBES, 4 * S),
         ("pause", heal(2, "resume", "pause", verified=False) + heal(3, "resume", "pause"), 3 * S),
     ],
 )

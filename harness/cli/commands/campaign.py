@@ -348,7 +348,7 @@ def follow(running: campaigns.RunningCampaign) -> bool:
     """Runs the jobs and prints failures as they occur. Returns True if the user interrupted the command."""
     next_page, reported = 0.0, set[tuple[str, tuple[str, ...]]]()
 
-    def look(progress: str) -> None:
+    def show_progress(progress: str) -> None:
         nonlocal next_page
         show(lambda: progress)
         if (began := time.monotonic()) >= next_page:
@@ -358,7 +358,7 @@ def follow(running: campaigns.RunningCampaign) -> bool:
 
     try:
         with screen.line() as show:
-            for done in running.results(look=look):
+            for done in running.results(show_progress=show_progress):
                 if (
                     done.job.settings.planted_bug in (None, running.plan.planted)
                     and done.verdict is not Valid.VALID

@@ -28,7 +28,7 @@ from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.reproduce import attempts, inputs, series
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Build
-from sunder.harness.reproduce.confidence import LOOKS
+from sunder.harness.reproduce.confidence import CHECKPOINTS
 from sunder.harness.reproduce.series import Series
 from sunder.history.limits import printable
 
@@ -55,7 +55,7 @@ ANSWERS = {
     "--times",
     "minimum number of attempts on each build",
     "COUNT",
-    type=click.IntRange(1, LOOKS[-1]),
+    type=click.IntRange(1, CHECKPOINTS[-1]),
     default=10,
 )
 @option("--budget", "time limit", "DURATION", default="30m")
@@ -117,10 +117,11 @@ def fixed(
         if find_world(own.get("world", source.settings.world)).deterministic:
             new.extend([ORIGINAL])
         answer, message = _decide(old, new, times, screen.note if as_json else screen.prose, search.go_on)
-    look = max(
-        (n for n in LOOKS if new.rate(n).times == n and (old.rate(n).times == n or not old.make)), default=0
+    checkpoint = max(
+        (n for n in CHECKPOINTS if new.rate(n).times == n and (old.rate(n).times == n or not old.make)),
+        default=0,
     )
-    certainty = new.rate(look).certainty_below(old.rate(look))
+    certainty = new.rate(checkpoint).certainty_below(old.rate(checkpoint))
     if as_json:
         sides = {"before": _describe(old), "after": _describe(new)}
         screen.json({"answer": answer, "message": message, "certainty": certainty, **sides})

@@ -19,12 +19,12 @@ from sunder.history.recorder import Recorder
 AIM = "aim"
 """The caller that looks up which nodes to hit with a fault, and that times the convergence. Its requests are not in the history."""
 
-LOOK_EVERY_NS = 250_000_000
+POLL_EVERY_NS = 250_000_000
 
 REPAIR_NS = 500_000_000
 """How long to wait for the background repairs that the final reads trigger."""
 
-REST_LOOKS = 4
+REST_POLLS = 4
 """How many times to check, at the end of a run, whether anti-entropy has stopped sending keys."""
 
 
@@ -83,7 +83,7 @@ class DynamoInspector(Inspector):
             if (not with_hints and differing == set()) or self._world.now_ns() >= deadline_ns:
                 ranges = "unknown" if differing is None else sorted(differing)
                 return {"hints": sorted(with_hints), "ranges": ranges}
-            await self._world.sleep(LOOK_EVERY_NS)
+            await self._world.sleep(POLL_EVERY_NS)
 
     async def find_differences(self) -> set[str] | None:
         try:
@@ -123,7 +123,7 @@ class DynamoInspector(Inspector):
                 break
             await world.sleep(OBSERVE_EVERY_NS)
         await self._ask_all("hints", "replica", stage="read")
-        for turn in range(REST_LOOKS) if self._options.anti_entropy and test.observes else ():
+        for turn in range(REST_POLLS) if self._options.anti_entropy and test.observes else ():
             if turn:
                 await world.sleep(int(self._options.anti_entropy_interval_seconds * 1.25e9))
             await self._ask_all("exchanged", stage="rest")

@@ -13,9 +13,9 @@ from sunder.nemeses.fault import Evidence, Join, Kill, Leave, Replace, Restart, 
 from sunder.nemeses.membership import RingFault
 
 ASK_NS = 1_000_000_000
-LOOK_EVERY_NS = 250_000_000
+POLL_EVERY_NS = 250_000_000
 SETTLE_NS_MAX = 60_000_000_000
-PATIENCE_LOOKS = 4
+PATIENCE_POLLS = 4
 UNAVAILABLE = 503
 """The HTTP status with which a member refuses a change that it cannot make now. Another member may accept it."""
 
@@ -57,10 +57,10 @@ class RingOperator:
         """Asks one member after another, until a member accepts or refuses the change."""
         injected_ns = self._world.now_ns()
         before = await self._rings()
-        for _ in range(PATIENCE_LOOKS):
+        for _ in range(PATIENCE_POLLS):
             if before:
                 break
-            await self._world.sleep(LOOK_EVERY_NS)  # no node answers at the moment
+            await self._world.sleep(POLL_EVERY_NS)  # no node answers at the moment
             before = await self._rings()
         members: list[str] = max(before.values(), key=lambda r: r["epoch"])["nodes"] if before else []
         # Ask a different member first each time, so that both sides of a partition may start changes.
@@ -78,7 +78,7 @@ class RingOperator:
                 if status != UNAVAILABLE:
                     break
         if accepted:
-            await self._world.sleep(LOOK_EVERY_NS)
+            await self._world.sleep(POLL_EVERY_NS)
         after = await self._rings()
         newest = max((r["epoch"] for r in after.values()), default=0)
         rose = newest > max((r["epoch"] for r in before.values()), default=0)
@@ -99,7 +99,7 @@ class RingOperator:
                 and all(r["phase"] == "settled" for r in after.values())
             )
             if not settled:
-                await self._world.sleep(LOOK_EVERY_NS)
+                await self._world.sleep(POLL_EVERY_NS)
         return self._evidence(settled, injected_ns, _describe_rings(before), _describe_rings(after))
 
     def _evidence(

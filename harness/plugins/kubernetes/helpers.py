@@ -59,7 +59,7 @@ echo $BASHPID >{GUARD}
 command -v iptables >/dev/null && command -v ip >/dev/null ||
   ( apt-get -qq update && apt-get -qq install --yes --no-install-recommends iptables iproute2 ) >&2
 touch {READY}
-for look in $(seq 600); do [ -e {LEASE} ] && cd {HOME} && exec {" ".join(AGENTS)} guard {LEASE_S:g}; sleep 0.1; done
+for poll in $(seq 600); do [ -e {LEASE} ] && cd {HOME} && exec {" ".join(AGENTS)} guard {LEASE_S:g}; sleep 0.1; done
 """
 """Installs the missing Debian packages, waits until the harness has copied the agents, and starts the agent that ends
 all faults.

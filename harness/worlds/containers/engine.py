@@ -73,7 +73,7 @@ BUILD_S = 3600
 RESTORE_S = 60.0
 """The maximum time to remove all faults from running containers."""
 
-LOOK_S = 1.0
+POLL_S = 1.0
 """The time between two checks whether a helper container still exists."""
 
 
@@ -260,7 +260,7 @@ def end_guard(client: Engine, helper: str, connection: socket.socket) -> bool:
     deadline = time.monotonic() + RESTORE_S
     said = b""
     with connection, suppress(OSError, docker.errors.NotFound):
-        connection.settimeout(LOOK_S)
+        connection.settimeout(POLL_S)
         connection.sendall(b"\n")
         # The engine does not always close the connection when the container disappears.
         while RESTORED not in said and time.monotonic() < deadline:

@@ -116,7 +116,7 @@ class ContainerNode(RunningNode):
     def _enter(self) -> list[str]:
         # Mount /sys again, so that it shows the interfaces of this network namespace.
         bash = "mount -t sysfs sysfs /sys; exec bash --noprofile --norc"
-        # The process may have exited since the last look. The shell then stays in the helper's empty network.
+        # The process may have exited since the last poll. The shell then stays in the helper's empty network.
         network = f'{{ exec 9</proc/{self.pid}/ns/net; }} 2>/dev/null && exec nsenter --net=/proc/self/fd/9 "$@"; exec "$@"'
         return [
             # Descriptor 8 leads to a mount that outlasts this shell.
@@ -175,7 +175,7 @@ class ContainerNode(RunningNode):
         An image that was never pushed or pulled has no digest, so its id is returned instead.
         """
 
-        def look(api: Any) -> dict[str, str]:
+        def poll(api: Any) -> dict[str, str]:
             seen = api.inspect_container(self.container)
             image: dict[str, list[str] | None]
             try:
@@ -187,7 +187,7 @@ class ContainerNode(RunningNode):
             digests = [each.partition("@")[2] for each in image.get("RepoDigests") or ()]
             return {tags[0]: next(iter(digests), seen["Image"])}
 
-        return await self._ask(look)
+        return await self._ask(poll)
 
     async def _launch(self) -> bool:
         try:

@@ -20,8 +20,8 @@ from sunder.harness.core.spec.world import Check, Diagnosis
 from sunder.harness.worlds.containers import image
 from sunder.harness.worlds.containers.engine import (
     BUILD_S,
-    LOOK_S,
     OWNER_LABEL,
+    POLL_S,
     UNCONFINED,
     ContainerShell,
     DockerProblem,
@@ -159,7 +159,7 @@ class Containers(Provider):
         """Removes the containers and the network, but not the logs."""
         if not self._is_clean and not self._leave_running:
             try:
-                call(REMOVAL_S + LOOK_S, self._remove_all)
+                call(REMOVAL_S + POLL_S, self._remove_all)
             except Exception as trouble:
                 LOGGER.warning(
                     "Containers of run %s could not be removed (%s): run `sunder reap`.", self.run_id, trouble
@@ -233,7 +233,7 @@ class Containers(Provider):
                 if any(pool["Subnet"] == str(subnet) for pool in each["IPAM"]["Config"])
             ]
             retries = 1 if any(map(processes.is_alive, owners)) else retries - 1
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
         raise DockerProblem(
             f"The compose file has fixed addresses in {subnet}, but another network uses this range: stop that project "
             "(docker compose down), or remove `ipv4_address` from the file."

@@ -93,7 +93,7 @@ class Hosts(Provider):
     async def collect(self, node: str) -> None:
         if node in self._shells:
             with closing(self._shells[node]):
-                self._copied.pop(node, None)  # the whole log shows whether it was emptied between two looks
+                self._copied.pop(node, None)  # the whole log shows whether it was emptied between two polls
                 await self.copy_log(node)
 
     def release(self) -> None:
@@ -123,7 +123,7 @@ class Hosts(Provider):
         await shell.check_output(
             f"( cd / && exec setsid python3 -I -S {agent.HOME}/host.py hold {LEASE_S:g} "
             f">{agent.HOME}/host.log 2>&1 </dev/null & )\n"
-            f"( for look in $(seq 100); do [ -e {agent.LEASE} ] && exit; sleep 0.05; done; cat {agent.HOME}/host.log; false )"
+            f"( for poll in $(seq 100); do [ -e {agent.LEASE} ] && exit; sleep 0.05; done; cat {agent.HOME}/host.log; false )"
         )
         shell.lease()
 

@@ -80,7 +80,7 @@ class Children:
         """False until the control of the present launch has arrived."""
         self._looked_ns = time.monotonic_ns()
 
-    async def look(self, first: int, server: int, cause: str, *, is_dead: bool) -> None:
+    async def poll(self, first: int, server: int, cause: str, *, is_dead: bool) -> None:
         """Notes the new ends. `cause` is what sunder has done to end the program. Raises NodeProblem."""
         asked_ns = time.monotonic_ns()
         for end in await self._take(first, server, is_dead=is_dead):
@@ -141,7 +141,7 @@ class AccountedChildren(Children):
         await self._remote.run(f"{{ : >>{self._file}; {command}; }} 2>/dev/null")
 
     def _select_own(self, records: bytes) -> list[End]:
-        """Reads backwards, because a parent that no look has seen ends after its children."""
+        """Reads backwards, because a parent that no poll has seen ends after its children."""
         found: list[tuple[int, End]] = []
         for flags, version, code, pid, parent, age, name in reversed([*RECORD.iter_unpack(records)]):
             if version != VERSION:

@@ -9,7 +9,7 @@ from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import from_each
 from sunder.harness.worlds.nodes.node import RunningNode
 
-LOOK_S = 1.0
+POLL_S = 1.0
 
 
 async def list_unhealthy(nodes: Sequence[RunningNode]) -> set[str]:
@@ -32,5 +32,5 @@ async def await_health(nodes: Sequence[RunningNode], unhealthy_before: Collectio
         if time.monotonic() > began + (limit_s := max(each.program.restart_seconds for each in nodes)):
             text = f"its health check passed before the faults, and has now failed for {limit_s:g} s"
             return {each.name: text for each in nodes if each.name not in unhealthy_before}
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     return {}

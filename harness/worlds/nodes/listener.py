@@ -86,7 +86,7 @@ class Listener:
         self._programs = 0
         """How many elders of a wrapped server were more than shells when it was found."""
 
-    async def look(self, first: int, *, is_last: bool = False) -> Ended | None:
+    async def poll(self, first: int, *, is_last: bool = False) -> Ended | None:
         """Returns the earlier server once, if it has exited. `first` is the first process of the node's program."""
         asked_ns, old = time.monotonic_ns(), self.server
         if old is not None and self._ended is None:

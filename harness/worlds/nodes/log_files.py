@@ -71,7 +71,7 @@ class LogFiles:
         self._files: dict[str, _File] = {}
         self._stderr: set[str] = set()
         self._deleted: set[str] = set()
-        """The deleted files that were open at the last look. During a rotation, this lasts only a moment."""
+        """The deleted files that were open at the last poll. During a rotation, this lasts only a moment."""
         self._data: set[str] = set()
         """The files that have turned out to be no logs."""
         self._began_ns = self._looked_ns = time.monotonic_ns()
@@ -79,7 +79,7 @@ class LogFiles:
         self._bytes = 0
         self._running = 0
         self._is_restarted = False
-        """Whether the server was down or has changed since the last look. It may then have replaced its logs."""
+        """Whether the server was down or has changed since the last poll. It may then have replaced its logs."""
         self.problem = ""
         """Why some lines were not copied."""
         self.diverted = ""
@@ -117,7 +117,7 @@ class LogFiles:
             file.taken = len(file.lines)
         return "".join(f"{line}\n" for line in lines)
 
-    async def look(
+    async def poll(
         self,
         processes: str,
         root: str,

@@ -365,7 +365,7 @@ class RunningNode:
                 await self._watch_server(is_last=is_last)
         with contextlib.suppress(NodeProblem):
             cause = self._cause or LEFT_CLUSTER * self.is_dismissed
-            await self.children.look(self.pid, self._server_pid, cause, is_dead=is_dead)
+            await self.children.poll(self.pid, self._server_pid, cause, is_dead=is_dead)
 
     async def _read_log_files(self, is_dead: bool) -> None:
         if is_dead and self.root:  # the files of a container can be read only while it runs
@@ -375,7 +375,7 @@ class RunningNode:
         folders = () if self._has_searched else (self.program.directory, FOLDER, *self.shared_folders)
         named = [each if each.startswith("/") else f"{FOLDER}/{each}" for each in self.program.logs]
         processes = TREE + "".join(f"tree {pid}; " for pid in pids)
-        await self.log_files.look(
+        await self.log_files.poll(
             processes,
             self.root,
             named,
@@ -417,7 +417,7 @@ class RunningNode:
         if self._learns_ports and not self.usual_ports:
             self.usual_ports = await listener.list_ports()
         listener.port = self.program.port or min(self.usual_ports, default=0)
-        if not listener.port or (ended := await listener.look(self.pid, is_last=is_last)) is None:
+        if not listener.port or (ended := await listener.poll(self.pid, is_last=is_last)) is None:
             return
         server, running_ns, at_ns, *_ = ended
         if server.pid == self.pid or any(each.at_ns > running_ns for each in self.exits):
@@ -639,11 +639,11 @@ class RunningNode:
 
     async def pause_for(self, seconds: float) -> State:
         """Pauses the program, and lets its own machine resume it. Returns its state during this time."""
-        look = f"seen=; for each in {self.pid} $tree; do read -r line </proc/$each/stat && set -- ${{line##*) }} && seen+=$1; done"
+        probe = f"seen=; for each in {self.pid} $tree; do read -r line </proc/$each/stat && set -- ${{line##*) }} && seen+=$1; done"
         reply = await self.remote.run(
             f"{{ {self._define_send()} send STOP; "
-            f"for ((turn = 0; turn < 1000; turn++)); do {look}; [[ $seen == *[^TtZ]* ]] || break; sleep 0.001; done; "
-            f"sleep {seconds:.4f}; {look}; send CONT; echo $seen; }} 2>/dev/null"
+            f"for ((turn = 0; turn < 1000; turn++)); do {probe}; [[ $seen == *[^TtZ]* ]] || break; sleep 0.001; done; "
+            f"sleep {seconds:.4f}; {probe}; send CONT; echo $seen; }} 2>/dev/null"
         )
         letters = {*reply.output.strip().upper()} - {"Z"}
         return "dead" if not letters else "paused" if letters == {"T"} else "running"
@@ -678,7 +678,7 @@ class RunningNode:
     async def exit(self) -> str:
         """Returns how the process exited, or "" if that is unknown."""
         # The second shell writes the file a moment after the end of the process.
-        wait = f"for look in $(seq 20); do [ -s {EXIT} ] && break; sleep 0.05; done"
+        wait = f"for poll in $(seq 20); do [ -s {EXIT} ] && break; sleep 0.05; done"
         status = (await self.remote.run(f"{wait}; cat {EXIT} 2>/dev/null")).output.strip()
         return f"exit status {status}" if status else ""
 

@@ -33,15 +33,15 @@ ANSWER_S = 0.5
 async def observe(nodes: Mapping[str, RunningNode], mechanisms: Collection[Mechanism] = ()) -> ClusterState:
     """Observes all nodes and links. Does not wait for datagrams on links that a fault has cut."""
     blocked = {link for each in mechanisms for link in each.blocked}
-    look, states, clock_faults = await asyncio.gather(
-        probe_links(nodes, blocked), from_each(nodes.values(), look_at_process), _clock_faults(mechanisms)
+    probe, states, clock_faults = await asyncio.gather(
+        probe_links(nodes, blocked), from_each(nodes.values(), probe_process), _clock_faults(mechanisms)
     )
-    tested = {link: seen for link, seen in look.links.items() if look.clocks.keys() >= set(link)}
+    tested = {link: seen for link, seen in probe.links.items() if probe.clocks.keys() >= set(link)}
     return ClusterState(
         processes={node: state for node, state in states.items() if state not in ("running", "silent")},
         silent=tuple(node for node, state in states.items() if state == "silent"),
-        clocks=_clocks(look, clock_faults),
-        **link_states(tested, partial(delay_ns, look)),
+        clocks=_clocks(probe, clock_faults),
+        **link_states(tested, partial(delay_ns, probe)),
         # The machine at one end did not answer, so the state of the link is unknown.
         unseen=tuple(f"{a}>{b}" for a, b in permutations(sorted(nodes), 2) if (a, b) not in tested),
     )
@@ -55,7 +55,7 @@ async def _clock_faults(mechanisms: Iterable[Mechanism]) -> dict[str, Clock]:
     return found
 
 
-async def look_at_process(node: RunningNode) -> Process | Literal["running", "silent"]:
+async def probe_process(node: RunningNode) -> Process | Literal["running", "silent"]:
     """Returns the state of the node's process. It is `silent` if the process runs, but does not answer."""
     try:
         state = await node.state()
@@ -64,11 +64,11 @@ async def look_at_process(node: RunningNode) -> Process | Literal["running", "si
         return "unknown"
 
 
-def _clocks(look: Observation, clock_faults: Mapping[str, Clock]) -> dict[str, Clock]:
+def _clocks(probe: Observation, clock_faults: Mapping[str, Clock]) -> dict[str, Clock]:
     """Returns the clocks that are wrong. The error of a node's clock is the error of its machine's clock plus the
     injected error."""
     clocks: dict[str, Clock] = {}
-    for node, machine in look.clocks.items():
+    for node, machine in probe.clocks.items():
         fault = clock_faults.get(node, Clock(0))
         offset_ns, within_ns = machine.wall_ns + fault.offset_ns, machine.within_ns + fault.within_ns
         if abs(offset_ns) > within_ns:
@@ -107,25 +107,27 @@ class Observation(NamedTuple):
 async def probe_links(nodes: Mapping[str, RunningNode], expected_lost: Collection[Link] = ()) -> Observation:
     """Tests each link with a few packets. Tries again if a link is slow or dead, unless it is in `expected_lost`."""
     late_ms = max((node.late_ms for node in nodes.values()), default=0)
-    look = await send_trains(nodes, PROBE, expected_lost, late_ms)
+    probe = await send_trains(nodes, PROBE, expected_lost, late_ms)
     for _ in range(ATTEMPTS - 1):
         if not any(
-            (each.dead or delay_ns(look, link) > SLOW_NS + late_ms * 1e6) and link not in expected_lost
-            for link, each in look.links.items()
+            (each.dead or delay_ns(probe, link) > SLOW_NS + late_ms * 1e6) and link not in expected_lost
+            for link, each in probe.links.items()
         ):
             break
         again = await send_trains(nodes, PROBE, expected_lost, late_ms)
-        look = Observation(faster(look.links, again.links), look.clocks | again.clocks)
-    return look
+        probe = Observation(faster(probe.links, again.links), probe.clocks | again.clocks)
+    return probe
 
 
-def delay_ns(look: Observation, link: Link) -> int:
+def delay_ns(probe: Observation, link: Link) -> int:
     """Returns the travel time of the fastest packet. Returns 0 if it is unknown."""
-    if look.links[link].dead or not look.clocks.keys() >= set(link):
+    if probe.links[link].dead or not probe.clocks.keys() >= set(link):
         return 0
-    source, destination = (look.clocks[node] for node in link)
+    source, destination = (probe.clocks[node] for node in link)
     ahead_ns = destination.steady_ns - source.steady_ns
-    return max(0, round(look.links[link].late_ms * 1e6) - ahead_ns - source.within_ns - destination.within_ns)
+    return max(
+        0, round(probe.links[link].late_ms * 1e6) - ahead_ns - source.within_ns - destination.within_ns
+    )
 
 
 async def send_trains(

@@ -70,14 +70,14 @@ SCRAPE_NS = 1_000_000_000
 LAST_ANSWER_S = 10.0
 """How long to wait for each node at the end of a run."""
 
-LAST_LOOK_S = 3.0
+LAST_PROBE_S = 3.0
 """How long a run that ends early looks for the last exits and alarms."""
 
 FRESH_S = 0.1
-"""A fault needs no look at all processes if the last one has ended less than this time ago."""
+"""A fault needs no probe of all processes if the last one has ended less than this time ago."""
 
 SETTLE_S = 0.5
-"""The minimum time from the last request until the last look at the processes, because a request may cause an exit."""
+"""The minimum time from the last request until the last probe of the processes, because a request may cause an exit."""
 
 
 class NodesWorld:
@@ -332,7 +332,7 @@ class NodesWorld:
         await self.provider.settle()
         if self._started_ns is not None and not self._has_looked_last:
             with contextlib.suppress(Exception):  # the clean-up must follow in any case
-                async with asyncio.timeout(LAST_LOOK_S):
+                async with asyncio.timeout(LAST_PROBE_S):
                     await from_each(self._watched.values(), partial(_notice_exits, is_last=True))
         if self._collection is not None and not is_interrupted:
             if self._collection.stops_nodes:

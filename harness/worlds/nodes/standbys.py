@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from sunder.harness.worlds.nodes.node import POLL_S_MAX, RunningNode
 
-LOOK = "ss -Htanp 2>/dev/null | grep -v '\"sshd'; grep -E '^(Tcp|Udp):' /proc/net/snmp"
+SHOW_TRAFFIC = "ss -Htanp 2>/dev/null | grep -v '\"sshd'; grep -E '^(Tcp|Udp):' /proc/net/snmp"
 
 _LOOPBACK = re.compile(r"127\.|\[::1]|\[::ffff:127\.")
 
@@ -36,7 +36,7 @@ class Traffic(NamedTuple):
 
 
 def read_traffic(printed: str) -> Traffic:
-    """Reads the output of LOOK.
+    """Reads the output of SHOW_TRAFFIC.
 
     >>> read_traffic("ESTAB 0 0 10.0.0.2:41 10.0.0.1:80").is_reading, read_traffic("ESTAB 7 0 10.0.0.2:41 10.0.0.1:80").is_reading
     (True, False)
@@ -62,10 +62,10 @@ def read_traffic(printed: str) -> Traffic:
 async def await_life(node: RunningNode, limit_s: float) -> str:
     """Waits until a node that counts as ready has an open port or shows life. Returns "", or what is missing."""
     end = time.monotonic() + limit_s
-    while await node.refuses():  # this may open a connection on the node, so it comes before both looks
-        earlier = read_traffic((await node.remote.run(LOOK)).output)
+    while await node.refuses():  # this may open a connection on the node, so it comes before both probes
+        earlier = read_traffic((await node.remote.run(SHOW_TRAFFIC)).output)
         await asyncio.sleep(0 if earlier.is_reading else 5 * POLL_S_MAX)
-        if read_traffic((await node.remote.run(LOOK)).output).shows_life(earlier):
+        if read_traffic((await node.remote.run(SHOW_TRAFFIC)).output).shows_life(earlier):
             break
         if time.monotonic() > end:
             return f"this standby has no open port, and talked to no other machine for {limit_s:g} s, so it may hang"

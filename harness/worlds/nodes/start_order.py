@@ -16,7 +16,7 @@ from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.processes import Controlled
 from sunder.history.alarms import Departure
 
-LOOK_S = 0.2
+POLL_S = 0.2
 
 
 class Ordered(Controlled, Protocol):
@@ -63,7 +63,7 @@ class StartOrder:
                     text = f"sunder let {node.name} wait for {min(down)}, in spite of `required: false`"
                     self._report(Departure(node.name, text))
                 return False
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         return True
 
     async def cancel(self, name: str) -> None:
@@ -95,10 +95,10 @@ class StartOrder:
                 text = f"sunder started {node.name} in spite of `depends_on`, because {other.name} was not healthy for {limit_s:g} s"
                 self._report(Departure(node.name, text))
                 break
-            await asyncio.sleep(max(LOOK_S, (time.monotonic() - began) / 10))
+            await asyncio.sleep(max(POLL_S, (time.monotonic() - began) / 10))
         async with self._launching:
             while self._changes:
-                await asyncio.sleep(LOOK_S / 10)
+                await asyncio.sleep(POLL_S / 10)
             await node.launch_now()
 
     async def _list_down(self, node: Ordered) -> set[str]:

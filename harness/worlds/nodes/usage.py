@@ -16,7 +16,7 @@ from sunder.harness.worlds.nodes.listener import TREE
 from sunder.harness.worlds.nodes.node import RunningNode
 
 MEASURE_S = 20
-FIRST_LOOK_S = 0.05
+FIRST_POLL_S = 0.05
 
 # Forked processes share pages. Their proportional sizes count each page once, but the kernel walks all pages to compute
 # them. So these are read only if the largest process has less than 95 % of the memory.
@@ -63,7 +63,7 @@ async def measure(node: RunningNode) -> Usage:
         "seconds": MEASURE_S,
         "directory": shlex.quote(f"{node.root}{node.program.directory}/"),
     }
-    deadline, pause_s = time.monotonic() + MEASURE_S, FIRST_LOOK_S
+    deadline, pause_s = time.monotonic() + MEASURE_S, FIRST_POLL_S
     with suppress(NodeProblem):  # a missing sample must not stop the run
         await node.remote.run(script)
         while "disk" not in printed and time.monotonic() < deadline and node.is_launched:

@@ -48,7 +48,7 @@ MECHANISMS = {
 
 NO_FAILPOINTS = "the simulator runs no program that could be held at a failpoint: use --world docker"
 
-CLOCK_LOOK_NS = 5_000_000
+CLOCK_POLL_NS = 5_000_000
 """The time between two readings of a clock."""
 
 Probe = dict[str, object]
@@ -139,11 +139,11 @@ class FaultInjector:
     async def _read_clocks(self, names: Iterable[str]) -> dict[str, ClockReport]:
         """Calculates what these clocks would have shown during the last seconds with their current errors."""
         now_ns = self._loop.now_ns
-        moments = range(now_ns - STROBE_NS_MAX, now_ns + 1, CLOCK_LOOK_NS)
+        moments = range(now_ns - STROBE_NS_MAX, now_ns + 1, CLOCK_POLL_NS)
 
         def report(machine: Machine) -> ClockReport:
-            looks = tuple(ClockReading(at_ns, machine.deviation.at(at_ns), 0) for at_ns in moments)
-            return ClockReport(looks, settings=machine.deviation, hits=machine.skewed_readings)
+            readings = tuple(ClockReading(at_ns, machine.deviation.at(at_ns), 0) for at_ns in moments)
+            return ClockReport(readings, settings=machine.deviation, hits=machine.skewed_readings)
 
         return {name: report(self._machines[name]) for name in names}
 

@@ -25,7 +25,7 @@ STORM_EVENTS, STORM_NS, STORM_REQUESTS = 1_000_000, 5_000_000_000, 1_000
 WAITING_MAX = 2_000_000
 """It also makes none if this many events wait. They would soon fill the memory."""
 
-LOOK_EVENTS = 1_000
+POLL_EVENTS = 1_000
 
 
 class Deadlock(RuntimeError):
@@ -130,7 +130,7 @@ class SimLoop(asyncio.BaseEventLoop):
         popleft = ready.popleft
         gate: Gate | None = None
         args: Any = ()
-        left = LOOK_EVENTS
+        left = POLL_EVENTS
         while True:
             try:
                 while True:
@@ -183,7 +183,7 @@ class SimLoop(asyncio.BaseEventLoop):
 
     def _require_progress(self) -> int:
         """Returns the number of events until the next call. It reads no real clock, so a seed always stops at the same event."""
-        self._events += LOOK_EVENTS
+        self._events += POLL_EVENTS
         storm = ""
         if len(self.heap) + len(self.ready) > WAITING_MAX:
             storm = f"more than {WAITING_MAX:,} events were waiting"
@@ -196,7 +196,7 @@ class SimLoop(asyncio.BaseEventLoop):
                 f"the run made no progress, and was stopped: {storm}. "
                 "Look for a storm of messages between the nodes, or for a loop that waits for no time"
             )
-        return LOOK_EVENTS
+        return POLL_EVENTS
 
     # For asyncio
 

@@ -319,7 +319,7 @@ def test_a_few_passes_prove_the_fix_only_of_a_frequent_failure(
 ) -> None:
     small_run(run := tmp_path / "run")
     fail_at_rate(monkeypatch, lambda *_: Rate(failures, 20))
-    versions.on_build(run, Build(), "old", Search()).look(20)
+    versions.on_build(run, Build(), "old", Search()).measure_at(20)
     fail_at_rate(monkeypatch, lambda *_: Rate(0, 20))
     assert versions.is_gone(run, Search(), needs_proof=True) is is_gone
 

@@ -20,7 +20,7 @@ from sunder.harness.config.configuration import resolve, screen_settings
 from sunder.harness.judging.failure_names import find_worst
 from sunder.harness.reproduce import attempts, inputs, series
 from sunder.harness.reproduce.attempts import Attempt, Build, Original, Outcome
-from sunder.harness.reproduce.confidence import CERTAINTY_MIN, LOOKS, Rate
+from sunder.harness.reproduce.confidence import CERTAINTY_MIN, CHECKPOINTS, Rate
 from sunder.nemeses.schedule import Schedule
 
 LETTERS: dict[str, Outcome] = {
@@ -155,7 +155,9 @@ def test_a_build_that_is_gone_is_known_by_its_saved_attempts(run: str, script: S
 
 def test_attempts_of_another_folder_or_world_are_made_again(run: str) -> None:
     def count(letters: str, folder: str, world: str = "") -> Rate | None:
-        return series.Series("", lambda numbers: play(letters, numbers), Path(folder), world=world).look(5)
+        return series.Series(
+            "", lambda numbers: play(letters, numbers), Path(folder), world=world
+        ).measure_at(5)
 
     assert count("..", run) == count("FF", run) == Rate(0, 5)
     assert count("FF", shutil.copytree(run, f"{run}-copy")) == count("FF", run, "docker") == Rate(5, 5)
@@ -184,7 +186,7 @@ def test_a_build_is_not_compared_with_itself(run: str) -> None:
 
 def test_attempts_are_not_written_through_the_link_of_a_stranger(tmp_path: Path) -> None:
     (tmp_path / series.FILE).symlink_to(tmp_path / "private")
-    assert series.Series("", lambda numbers: play("FF", numbers), tmp_path).look(5) == Rate(5, 5)
+    assert series.Series("", lambda numbers: play("FF", numbers), tmp_path).measure_at(5) == Rate(5, 5)
     assert not (tmp_path / "private").exists()
 
 
@@ -222,8 +224,8 @@ def test_an_attempt_must_prove_what_the_failing_run_has_proved(failure: Path) ->
 @pytest.mark.parametrize("share", [0.2, 0.5])
 def test_equal_builds_rarely_seem_to_differ_at_any_of_the_looks(share: float) -> None:
     """Follows the probability of each pair of counts through the first looks, which may use their part of the risk."""
-    undecided, looks = {(0, 0): 1.0}, LOOKS[:4]
-    for done, times in pairwise((0, *looks)):
+    undecided, checkpoints = {(0, 0): 1.0}, CHECKPOINTS[:4]
+    for done, times in pairwise((0, *checkpoints)):
         for _ in range(2):  # each side in turn
             grown: Any = Counter()
             for (one, other), chance in undecided.items():
@@ -233,7 +235,7 @@ def test_equal_builds_rarely_seem_to_differ_at_any_of_the_looks(share: float) ->
         undecided = {
             (a, b): p for (a, b), p in undecided.items() if not Rate(a, times).is_lower_than(Rate(b, times))
         }
-    assert 0.001 < 1 - sum(undecided.values()) < (1 - CERTAINTY_MIN) * len(looks) / len(LOOKS)
+    assert 0.001 < 1 - sum(undecided.values()) < (1 - CERTAINTY_MIN) * len(checkpoints) / len(CHECKPOINTS)
 
 
 def test_an_option_replaces_the_drawn_one_but_not_the_release(tmp_path: Path) -> None:

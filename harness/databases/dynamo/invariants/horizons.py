@@ -2,7 +2,7 @@
 
 A node's horizon claims that it agrees with all other home replicas on every write that is older than the horizon
 (store/horizon.py). So if one home replica has had a value for longer than that, the other one must have it too. The age
-of a difference counts from the first look that saw it, so it is never too high.
+of a difference counts from the first poll that saw it, so it is never too high.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,7 +14,7 @@ from sunder.harness.worlds.simulator.runtime import Machine
 from sunder.store.node import Node
 from sunder.store.versions import Version
 
-LOOK_EVERY_NS = 1_000_000_000
+POLL_EVERY_NS = 1_000_000_000
 
 KEYS_MAX = 16
 """The maximum number of keys to watch, so that runs with many keys stay fast."""
@@ -36,7 +36,7 @@ class Horizons:
         self._machines = machines
         self._nodes = nodes
         self._since_ns: dict[Difference, int] = {}
-        self._looked_ns = 0
+        self._polled_ns = 0
         self._rings: object = None
         self._skewed = set[str]()
         """The nodes whose clock has been wrong."""
@@ -45,7 +45,7 @@ class Horizons:
         too low (store/horizon.py)."""
 
     def is_due(self, now_ns: int) -> bool:
-        return now_ns - self._looked_ns >= LOOK_EVERY_NS
+        return now_ns - self._polled_ns >= POLL_EVERY_NS
 
     def note_start(self, name: str, now_ns: int) -> None:
         """Says that a node has started."""
@@ -59,10 +59,10 @@ class Horizons:
     def too_low(self, keys: Sequence[bytes], now_ns: int) -> Iterator[tuple[str, Difference, str]]:
         """Looks at the keys. Yields each node whose horizon hides a difference, with the difference and a description."""
         # A destroyed disk or a new ring makes differences that no earlier exchange could have repaired.
-        destroyed = any(machine.damaged_ns >= self._looked_ns for machine in self._machines.values())
+        destroyed = any(machine.damaged_ns >= self._polled_ns for machine in self._machines.values())
         rings = {node.ring.version for node in self._nodes.values()}
         before = {} if destroyed or rings != self._rings or len(rings) > 1 else self._since_ns
-        self._looked_ns, self._rings = now_ns, rings
+        self._polled_ns, self._rings = now_ns, rings
         self._skewed |= {name for name, machine in self._machines.items() if machine.deviation.at(now_ns)}
         self._since_ns = {each: before.get(each, now_ns) for key in keys for each in self._differences(key)}
         horizons: dict[str, int] = {}

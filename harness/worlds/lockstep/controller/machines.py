@@ -25,14 +25,14 @@ from sunder.harness.worlds.lockstep.controller.node import SimulatedNode, split_
 from sunder.harness.worlds.lockstep.supports import SUPPORTS
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode, connection_problem
-from sunder.harness.worlds.nodes.observer import PROBE, look_at_process
+from sunder.harness.worlds.nodes.observer import PROBE, probe_process
 from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, Program
 from sunder.harness.worlds.nodes.provider import Provider, choose_address
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.history.cluster_state import ClusterState
 from sunder.lockstep import CONTROLLER, CONTROLLER_ADDRESS, Machine, Mount
 
-LOOK_S = 0.2
+POLL_S = 0.2
 DEPENDENCY_SHARE = 0.8
 """The share of its time to start that a service may wait for another one."""
 NO_DATA = "sunder does not know the directory of the database's files: add `data` to the database's class"
@@ -124,7 +124,7 @@ class Machines(Provider):
                 raise NotReady(
                     f"{waiting} depends on {name}, which has not met `{condition}` after {limit_s:g} s; {log}."
                 )
-            await asyncio.sleep(max(LOOK_S, waited_s / 10))
+            await asyncio.sleep(max(POLL_S, waited_s / 10))
 
     async def _meets(self, name: str, condition: str) -> bool:
         """Whether a service meets a condition of `depends_on`. Raises NotReady if it has failed."""
@@ -174,7 +174,7 @@ class SimulatedNodes(NodesWorld):
 
     async def _observe(self) -> ClusterState:
         states, links = (
-            await from_each(self._nodes.values(), look_at_process),
+            await from_each(self._nodes.values(), probe_process),
             supervisor.measure_links([*self._nodes], PROBE),
         )
         return ClusterState(

@@ -29,7 +29,7 @@ from sunder.nemeses.fault import Evidence, HealPartition, Partition
 from sunder.nemeses.network import Impair, ResetConnections, RestoreLinks
 from sunder.nemeses.target import nodes_in
 
-CLOCK_LOOK_NS = 5_000_000
+CLOCK_POLL_NS = 5_000_000
 
 
 class _Simulated(Mechanism):
@@ -84,7 +84,9 @@ class SimulatedClocks(_Simulated):
 
     async def inject(self, fault: ClockFault) -> Evidence:
         names = tuple(self.nodes) if isinstance(fault, ResetClocks) else nodes_in(fault)
-        return await ClockFaults(HOW["clock"], self.now_ns, self._look, self._change).inject(fault, names)
+        return await ClockFaults(HOW["clock"], self.now_ns, self._read_clocks, self._change).inject(
+            fault, names
+        )
 
     async def clocks(self) -> dict[str, Clock]:
         errors = {name: supervisor.read_clock(name).at(time.monotonic_ns()) for name in self.nodes}
@@ -94,14 +96,16 @@ class SimulatedClocks(_Simulated):
         for name, deviation in settings.items():
             supervisor.set_clock(name, deviation)
 
-    async def _look(self, names: Iterable[str]) -> dict[str, ClockReport]:
+    async def _read_clocks(self, names: Iterable[str]) -> dict[str, ClockReport]:
         """Calculates what these clocks would have shown during the last seconds with their current errors."""
         now_ns, reports = time.monotonic_ns(), dict[str, ClockReport]()
         for name in names:
             error = supervisor.read_clock(name)
-            moments = range(now_ns - STROBE_NS_MAX, now_ns + 1, CLOCK_LOOK_NS)
-            looks = tuple(ClockReading(at_ns, error.at(at_ns), 0) for at_ns in moments)
-            reports[name] = ClockReport(looks, settings=error, hits=await self.nodes[name].state() != "dead")
+            moments = range(now_ns - STROBE_NS_MAX, now_ns + 1, CLOCK_POLL_NS)
+            readings = tuple(ClockReading(at_ns, error.at(at_ns), 0) for at_ns in moments)
+            reports[name] = ClockReport(
+                readings, settings=error, hits=await self.nodes[name].state() != "dead"
+            )
         return reports
 
 

@@ -11,9 +11,9 @@ This program answers requests in FOLDER (see requests.py). A request contains `r
 sunder.models.wallclock.Deviation. `root` is the PID of a process. The request changes the clocks of this
 process and its descendants. An empty request changes nothing. Every answer has this form:
 
-    {"looks": [[AT, OFF, WITHIN], ...], "processes": [PID, ...], "unreachable": {PID: REASON}}
+    {"readings": [[AT, OFF, WITHIN], ...], "processes": [PID, ...], "unreachable": {PID: REASON}}
 
-This program also changes its own wall clock, and reads it regularly. `looks` are the latest readings: AT is the
+This program also changes its own wall clock, and reads it regularly. `readings` has the latest: AT is the
 monotonic time, OFF the error of the wall clock, and WITHIN the uncertainty of OFF, all in nanoseconds.
 
 Before the program exits, it corrects all clocks.
@@ -31,9 +31,9 @@ import time
 from collections import deque
 from typing import Any
 
-LOOK_S = 0.05
-STROBE_LOOK_S = 0.02
-"""The time between two readings of this program's own clock: usually LOOK_S, and STROBE_LOOK_S while the clock jumps
+POLL_S = 0.05
+STROBE_POLL_S = 0.02
+"""The time between two readings of this program's own clock: usually POLL_S, and STROBE_POLL_S while the clock jumps
 back and forth."""
 REST_S = 1.0
 """The time between two readings of this program's own clock while all clocks are correct. Each request causes an
@@ -42,7 +42,7 @@ SCAN_S = 0.1
 """How often to look for new processes. A new process sees the true time until it is found."""
 STOP_S = 5.0
 """The maximum time to wait until no thread uses the functions that must be overwritten."""
-LOOKS_MAX = 400
+READINGS_MAX = 400
 SECOND = 1_000_000_000
 SLOT = struct.Struct("<qqq")
 """One slot of data in `CODE`: the offset in ns, the drift in units of 1/2**32, and the time at which the drift began."""
@@ -241,7 +241,7 @@ class Clocks:
         self._unreachable: dict[int, str] = {}
         self._failed: dict[int, str] = {}
         """The processes whose memory could not be written. Each scan tries again, since they may have been in `exec`."""
-        self._looks: deque[tuple[int, int, int]] = deque(maxlen=LOOKS_MAX)
+        self._readings: deque[tuple[int, int, int]] = deque(maxlen=READINGS_MAX)
         self._deviation: dict[str, int] = dict.fromkeys(
             ("root", "offset_ns", "rate_ppm", "anchor_ns", "step_ns", "period_ns", "phase_ns"), 0
         )
@@ -254,7 +254,7 @@ class Clocks:
             self._scanned_s = 0.0
         self.step()
         return {
-            "looks": list(self._looks),
+            "readings": list(self._readings),
             "processes": [pid for pid in self._processes if pid != os.getpid()],
             "unreachable": self._unreachable | self._failed,
         }
@@ -268,14 +268,14 @@ class Clocks:
                 self._change(pid)
         if time.monotonic() - self._scanned_s > SCAN_S:
             self._scan()
-        self._look()
+        self._read_clock()
         if not self._deviation["root"]:
             return REST_S
         half = self._deviation["period_ns"] // 2
         if not half:
-            return LOOK_S
+            return POLL_S
         left_ns = half - (time.monotonic_ns() - self._deviation["phase_ns"]) % half
-        return min(STROBE_LOOK_S, left_ns / SECOND)
+        return min(STROBE_POLL_S, left_ns / SECOND)
 
     def restore(self) -> None:
         for process in self._processes.values():
@@ -319,11 +319,13 @@ class Clocks:
         except OSError:
             del self._processes[pid]  # the process has exited
 
-    def _look(self) -> None:
+    def _read_clock(self) -> None:
         before = true_ns()
         wall_ns = time.time_ns()
         after = true_ns()
-        self._looks.append((time.monotonic_ns(), wall_ns - (before + after) // 2, (after - before) // 2 + 1))
+        self._readings.append(
+            (time.monotonic_ns(), wall_ns - (before + after) // 2, (after - before) // 2 + 1)
+        )
 
 
 def attempt() -> str:

@@ -114,7 +114,7 @@ class Follower:
         self._events: dict[str, str] = {}
         self._printed: set[tuple[str, bytes]] = set()
 
-    def look(self, *, searches: bool) -> None:
+    def poll(self, *, searches: bool) -> None:
         for path in self._paths if searches else ():
             folder = os.path.dirname(path)
             self._folders[self._libc.inotify_add_watch(self.inotify, folder.encode(), sum(LETTERS))] = folder
@@ -173,12 +173,12 @@ def follow(pid: str, gap: str, paths: "list[str]") -> None:
     except OSError:  # without this program, the harness counts every emptied file as a gap
         return
     is_told = follower.inotify >= 0
-    follower.look(searches=True)
+    follower.poll(searches=True)
     os.write(1, f"{pid}\n".encode())
     ready: list[int] = []
     while process not in ready:
         ready = select.select([process, *[follower.inotify] * is_told], [], [], 1 if is_told else POLL_S)[0]
-        follower.look(searches=not is_told)
+        follower.poll(searches=not is_told)
         select.select(
             [process], [], [], POLL_S / 10
         )  # the folder may have other files that change all the time

@@ -34,7 +34,7 @@ class Clocks(Mechanism):
     def __post_init__(self) -> None:
         self._settings = dict.fromkeys(self.nodes, TRUE)
         self._agents = {name: Agent(node, "clock") for name, node in self.nodes.items()}
-        self._faults = ClockFaults(MECHANISM, self.now_ns, self._look, self._change_all)
+        self._faults = ClockFaults(MECHANISM, self.now_ns, self._read_clocks, self._change_all)
 
     @staticmethod
     def supports(printed: str) -> dict[str, Support]:
@@ -69,9 +69,9 @@ class Clocks(Mechanism):
     async def clocks(self) -> dict[str, cluster_state.Clock]:
         if not self.supported["clock"].mechanism:
             return {}
-        seen = await self._look(name for name, node in self.nodes.items() if node.has_network)
+        seen = await self._read_clocks(name for name, node in self.nodes.items() if node.has_network)
         return {
-            name: cluster_state.Clock(each.looks[-1].off_ns, each.looks[-1].within_ns)
+            name: cluster_state.Clock(each.readings[-1].off_ns, each.readings[-1].within_ns)
             for name, each in seen.items()
         }
 
@@ -93,5 +93,5 @@ class Clocks(Mechanism):
         seen = msgspec.convert(await self._agents[name].ask(**request), ClockReport, strict=False)
         return msgspec.structs.replace(seen, settings=self._settings[name], hits=len(seen.processes))
 
-    async def _look(self, names: Iterable[str]) -> dict[str, ClockReport]:
+    async def _read_clocks(self, names: Iterable[str]) -> dict[str, ClockReport]:
         return {name: await self._read(name) for name in names}

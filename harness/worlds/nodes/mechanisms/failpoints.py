@@ -107,7 +107,7 @@ class Failpoints(Mechanism):
             return Evidence(False, MECHANISM, began_ns, self.now_ns(), before, {"problem": str(problem)})
         finally:
             with contextlib.suppress(NodeProblem):  # the program also leaves when its shell ends
-                await self._ask(node, "look" if goes_on else "leave")
+                await self._ask(node, "poll" if goes_on else "leave")
 
     async def _inject_at(
         self,
@@ -173,7 +173,7 @@ class Failpoints(Mechanism):
         for _ in range(ROUNDS_MAX):
             await self._ask(node, "learn")
             await asyncio.sleep(ROUND_S)
-            catalog.add_round((await self._ask(node, "look"))["seen"])
+            catalog.add_round((await self._ask(node, "poll"))["seen"])
             if catalog.seen:
                 return
 
@@ -205,7 +205,7 @@ class Failpoints(Mechanism):
             await ask("arm", failpoints=failpoints[:count], **hold)
             while seen["traced"] and not seen["held_ns"] and (seen["reached"] or time.monotonic() < deadline):
                 await asyncio.sleep(POLL_S)
-                await ask("look")
+                await ask("poll")
             if seen["reached"] or not seen["traced"]:
                 break
         if not seen.get("held_ns"):

@@ -52,8 +52,8 @@ FEED_NS_MIN, FEED_NS_MAX, BATCH = 2 * MS, 20 * MS, 128
 AHEAD_NS = 4 * FEED_NS_MAX
 """As many tickets may wait as the workers take in this time, if the socket has room for them."""
 
-LOOK_S = 0.1
-"""The time between two looks at a process, and at the time limits and routes of its workers."""
+POLL_S = 0.1
+"""The time between two polls of a process, and of the time limits and routes of its workers."""
 
 STALE_NS = SECOND
 """If no operation begins for this long, the pool takes back its tickets, and forgets those that dead workers took."""
@@ -282,7 +282,7 @@ class Pool:
                 try:
                     while not process.has_ended():
                         self._supervise(process, workers)
-                        await asyncio.sleep(LOOK_S)
+                        await asyncio.sleep(POLL_S)
                 finally:
                     process.end()
                 self._read_events()
@@ -318,7 +318,7 @@ class Pool:
         """Returns why the pool waits no longer for a worker, or ""."""
         timeout_seconds = self._test.database.client.timeout_seconds
         # Allow a moment more, because many drivers have the same time limit, and then end the call themselves.
-        is_late = 0 < timeout_seconds < (now_ns - worker.heard_ns) / 1e9 - LOOK_S
+        is_late = 0 < timeout_seconds < (now_ns - worker.heard_ns) / 1e9 - POLL_S
         if is_late and self._recorder.depth(worker.process):
             return f"TimeoutError: no answer in {timeout_seconds:g} s"
         return "abandoned, because it did not complete at the end of the load" * (now_ns > self._end_ns)

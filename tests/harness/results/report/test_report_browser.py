@@ -30,7 +30,7 @@ pytestmark = pytest.mark.browser
 NODES_MAX = 6_000
 """The maximum number of elements in a page, even for a large run. More elements would make browsers slow."""
 
-LOOKS = "document.querySelector('[data-stack=run] .range').textContent"
+SHOWN_RANGE = "document.querySelector('[data-stack=run] .range').textContent"
 GOLDEN = Path(__file__).parents[3] / "checkers/golden"
 COMMAND = "sunder run --seed 7"
 
@@ -154,14 +154,14 @@ def test_every_control_can_be_reached_with_the_keyboard(red: Path, page: Page) -
 def test_arrows_move_and_zoom_the_timeline_and_escape_closes_what_was_opened(red: Path, page: Page) -> None:
     drawn(page, red)
     page.locator("[data-stack=run]").focus()
-    whole = page.evaluate(LOOKS)
+    whole = page.evaluate(SHOWN_RANGE)
     page.keyboard.press("+")
-    zoomed = page.evaluate(LOOKS)
+    zoomed = page.evaluate(SHOWN_RANGE)
     page.keyboard.press("ArrowRight")
-    moved = page.evaluate(LOOKS)
+    moved = page.evaluate(SHOWN_RANGE)
     assert len({whole, zoomed, moved}) == 3
     page.keyboard.press("ArrowLeft")
-    assert page.evaluate(LOOKS) == zoomed
+    assert page.evaluate(SHOWN_RANGE) == zoomed
     page.keyboard.press("n")
     details = page.get_by_role("complementary", name="One operation or fault")
     assert details.is_visible()
@@ -171,7 +171,7 @@ def test_arrows_move_and_zoom_the_timeline_and_escape_closes_what_was_opened(red
     page.keyboard.press("Escape")
     assert not details.is_visible()
     page.keyboard.press("Home")
-    assert page.evaluate(LOOKS) == whole
+    assert page.evaluate(SHOWN_RANGE) == whole
 
 
 def test_a_drag_over_a_chart_zooms_all_of_them(red: Path, page: Page) -> None:
@@ -184,16 +184,16 @@ def test_a_drag_over_a_chart_zooms_all_of_them(red: Path, page: Page) -> None:
     page.mouse.down()
     page.mouse.move(box["x"] + 500, box["y"] + 60, steps=4)
     page.mouse.up()
-    begin, _, end = page.evaluate(LOOKS).partition(" to ")
+    begin, _, end = page.evaluate(SHOWN_RANGE).partition(" to ")
     assert 3 < float(begin) < float(end.split()[0]) < 20
 
 
 def test_a_link_to_the_timeline_shows_the_same_view_and_filters(red: Path, page: Page) -> None:
     drawn(page, red)
-    whole = page.evaluate(LOOKS)
+    whole = page.evaluate(SHOWN_RANGE)
     page.get_by_text("Show it on the timeline").first.click()
     page.wait_for_url("**&from=*")
-    near = page.evaluate(LOOKS)
+    near = page.evaluate(SHOWN_RANGE)
     assert near != whole
     assert page.locator("input[name=key]").input_value() == "k1"
     page.locator("input[name=node]").fill("n2")
@@ -203,7 +203,7 @@ def test_a_link_to_the_timeline_shows_the_same_view_and_filters(red: Path, page:
     page.goto("about:blank")
     page.goto(link)
     page.wait_for_selector("html[data-drawn]", state="attached")
-    assert page.evaluate(LOOKS) == near
+    assert page.evaluate(SHOWN_RANGE) == near
     assert page.eval_on_selector_all(".tools input", "all => all.map((i) => i.value)") == ["k1", "", "n2"]
 
 

@@ -37,11 +37,11 @@ def test_the_agent_has_a_line_or_reports_a_gap(
     path = tmp_path / "sdk"
     follower = Follower("gap in ", [str(path)])
     with path.open("a", buffering=1) as server:
-        follower.look(searches=True)
+        follower.poll(searches=True)
         server.write("failed\n")
         if is_in_time:
-            follower.look(searches=False)
+            follower.poll(searches=False)
         path.write_text("")
-        follower.look(searches=False)
+        follower.poll(searches=False)
     os.close(follower.inotify)
     assert capfd.readouterr().out == f"{path}\t{'failed' if is_in_time else f'gap in {path}'}\n"

@@ -27,7 +27,7 @@ def injected(*faults: Action) -> list[Evidence]:
     return play(w, scene)
 
 
-def looks(evidence: Evidence) -> dict[str, set[int]]:
+def readings(evidence: Evidence) -> dict[str, set[int]]:
     """Returns all clock errors that each node showed after a fault."""
     after: dict[str, Any] = evidence.after
     return {node: {*seen.get("looks_ns", ()), seen["offset_ns"]} for node, seen in after.items()}
@@ -74,7 +74,7 @@ async def test_a_drift_affects_the_wall_clock_but_not_the_monotonic_clock(w: Sim
     wall, mono = await read("/wall"), await read("/mono")
     evidence = await w.inject(Drift({"n1": -250_000}))
     assert evidence.verified
-    assert looks(evidence)["n1"] == {0, -50 * MS}
+    assert readings(evidence)["n1"] == {0, -50 * MS}
     await w.sleep(4 * SECOND)
     true_ns = await read("/mono") - mono
     told_ns = await read("/wall") - wall
@@ -85,7 +85,7 @@ async def test_a_drift_affects_the_wall_clock_but_not_the_monotonic_clock(w: Sim
 def test_the_evidence_of_a_strobe_contains_both_values() -> None:
     _skewed, strobed = injected(Skew({"n2": -SECOND}), Strobe(("n1", "n2"), 3 * SECOND, 200 * MS))
     assert strobed.verified
-    assert looks(strobed) == {"n1": {0, 3 * SECOND}, "n2": {-SECOND, 2 * SECOND}}
+    assert readings(strobed) == {"n1": {0, 3 * SECOND}, "n2": {-SECOND, 2 * SECOND}}
 
 
 def test_a_clock_fault_that_changes_nothing_is_not_verified() -> None:
@@ -101,4 +101,4 @@ def test_a_reset_ends_jumps_drifts_and_strobes() -> None:
         Skew({"n1": SECOND}), Drift({"n2": 1000}), Strobe(("n3",), SECOND, SECOND), ResetClocks()
     )
     assert reset.verified
-    assert looks(reset) == {"n1": {0}, "n2": {0}, "n3": {0}}
+    assert readings(reset) == {"n1": {0}, "n2": {0}, "n3": {0}}

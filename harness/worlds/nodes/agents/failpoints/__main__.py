@@ -8,7 +8,7 @@ The program answers requests in FOLDER (see requests.py), until the process SHEL
     learn    notes all failpoints that they pass
     arm      holds the first thread that reaches one of `failpoints` for `hold_ns`. With `freeze`, it then pauses all
              processes, so that the harness can kill them in this state
-    look     changes nothing
+    poll     changes nothing
     leave    removes all breakpoints, and lets all threads go on
 
 Each answer has the failpoints that were `seen` since the last one, the failpoint that was `reached`, and whether any thread is

@@ -13,10 +13,10 @@ MS = 1_000_000
 MICRO = 1_000
 
 
-def seen(settings: Deviation, *looks: tuple[int, int], within_ns: int = 500) -> ClockReport:
-    """Creates readings of a clock. Each of the `looks` is (time, error of the clock)."""
+def seen(settings: Deviation, *readings: tuple[int, int], within_ns: int = 500) -> ClockReport:
+    """Creates readings of a clock. Each of the `readings` is (time, error of the clock)."""
     return ClockReport(
-        tuple(ClockReading(at_ns, off_ns, within_ns) for at_ns, off_ns in looks), settings=settings
+        tuple(ClockReading(at_ns, off_ns, within_ns) for at_ns, off_ns in readings), settings=settings
     )
 
 
