@@ -161,15 +161,15 @@ class Catalog:
     """The failpoints that a program has passed, and how often."""
 
     def __init__(self) -> None:
-        self.rounds = 0
+        self.samples = 0
         self.seen: Counter[str] = Counter()
-        """For each failpoint, the number of rounds in which a thread has passed it."""
+        """For each failpoint, the number of samples in which a thread has passed it."""
         self.hits: Counter[str] = Counter()
         self._owners: dict[str, str] = {}
 
-    def add_round(self, seen: Mapping[str, str]) -> None:
+    def add_sample(self, seen: Mapping[str, str]) -> None:
         """Adds the failpoints of a short time. `seen` maps each failpoint to the publisher of its code, or to ""."""
-        self.rounds += 1
+        self.samples += 1
         self.add(seen)
 
     def add(self, seen: Mapping[str, str]) -> None:

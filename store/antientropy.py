@@ -118,7 +118,7 @@ class AntiEntropy:
         complete = len(asked) == len(ranges) and not answer.busy
         rest = [r for r in asked if r in differing]
 
-        async def lane() -> bool:
+        async def work() -> bool:
             repaired = True
             while rest:
                 r = rest.pop(0)
@@ -131,8 +131,8 @@ class AntiEntropy:
                         rest.clear()
             return repaired
 
-        lanes = [start_task(self._runtime, lane, name=f"reconcile-{peer}") for _ in rest[:LANES]]
-        for done in lanes:
+        workers = [start_task(self._runtime, work, name=f"reconcile-{peer}") for _ in rest[:LANES]]
+        for done in workers:
             complete = await done and complete
         return complete
 

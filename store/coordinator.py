@@ -97,7 +97,7 @@ class Coordinator:
         self.config, self.runtime, self.ring = config, node.runtime, node.ring
         self.replica, self.hints, self.epochs = node.replica, node.hints, node.epochs
         self.gossip, self.calls = node.gossip, node.calls
-        self.rounds, self.metrics, self._log = node.rounds, node.metrics, node.log
+        self.eras, self.metrics, self._log = node.eras, node.metrics, node.log
         self.replica_timeout_ns = config.replica_timeout_ms * 1_000_000
         self.sloppy = config.sloppy and config.hinted_handoff
         self._lww_writes = 0

@@ -107,7 +107,7 @@ class Exchange:
 
     def __init__(self, node: Node) -> None:
         self.config, self.runtime, self.replica = node.config, node.runtime, node.replica
-        self.rounds, self.metrics = node.rounds, node.metrics
+        self.eras, self.metrics = node.eras, node.metrics
         self._node, self._log = node, node.log
         self.version = self.config.hash_version
         self.counters = Counters()
@@ -167,7 +167,7 @@ class Exchange:
         try:
             if held is None:
                 raise ValueError("this token range does not exist")
-            await self.enter(message.token_range, message.round)
+            await self.enter(message.token_range, message.era)
             theirs = _their_entries(message)
         except ValueError:
             self._answer(src, messages.EntriesDone(message.id, (), (), -1))
@@ -192,14 +192,14 @@ class Exchange:
             self._answer(src, messages.EntriesDone(id, (), (), -1))
             return
         items = self.next_page(rest)
-        stamp = self.rounds.stamp(items)
+        stamp = self.eras.stamp(items)
         if not rest:
             self._sending.pop((src, session), None)
         await self.settle()
         await self._send(src, messages.EntriesDone(id, wanted, items, len(rest), stamp))
 
     async def _handle_repair(self, src: str, message: messages.Repair) -> None:
-        refused = await self.join(message.items, message.round)
+        refused = await self.join(message.items, message.era)
         await self._send(src, messages.RepairDone(message.id, refused))
 
     # Methods for both sides of an exchange
@@ -214,16 +214,16 @@ class Exchange:
             raise Failed
         return answers[peer]
 
-    async def enter(self, token_range: int, round: int) -> None:
-        """Lets this node enter a round of a token range (store/rounds.py). Waits until the new round is durable."""
-        risen = self.rounds.reach(token_range, round)
+    async def enter(self, token_range: int, era: int) -> None:
+        """Lets this node enter an era of a token range (store/eras.py). Waits until the new era is durable."""
+        risen = self.eras.reach(token_range, era)
         if risen is not None:
             await risen
 
-    async def join(self, items: Sequence[tuple[bytes, bytes]], round: int) -> int:
-        """Merges records, waits until they are durable and returns 0. If this node is already in a later round,
-        refuses the records and returns that round."""
-        refused = self.rounds.overtook(round, items)
+    async def join(self, items: Sequence[tuple[bytes, bytes]], era: int) -> int:
+        """Merges records, waits until they are durable and returns 0. If this node is already in a later era,
+        refuses the records and returns that era."""
+        refused = self.eras.overtook(era, items)
         if refused:
             return refused
         durable: dict[Future, None] = {}

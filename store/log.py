@@ -20,7 +20,7 @@ The first letter of a payload is its kind. A later payload replaces an earlier o
     P  record of a key              X  key removed
     H  hint                         D  hint delivered
     E  generation of this node      A  age of the oldest exchange
-    R  round of a token range       G  ring
+    R  era of a token range         G  ring
     M  mark (written by the log itself)
 """
 
@@ -39,7 +39,7 @@ from sunder.store.runtime import DiskError, Future
 if TYPE_CHECKING:
     from sunder.store.node import Node
 
-PUT, DROP, HINT, HINT_DONE, LIFE, AGE, ROUND, MARK = b"P", b"X", b"H", b"D", b"E", b"A", b"R", b"M"
+PUT, DROP, HINT, HINT_DONE, LIFE, AGE, ERA, MARK = b"P", b"X", b"H", b"D", b"E", b"A", b"R", b"M"
 RING = b"G"
 
 RECOVERY_SLICE_BYTES: Annotated[int, Knob(128, 1 << 20)] = 1 << 20

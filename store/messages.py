@@ -10,8 +10,8 @@ from typing import Annotated
 
 import msgspec
 
-Round = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
-"""A counter, for example a token range's round (store/rounds.py) or a version of the ring."""
+Era = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
+"""A counter, for example a token range's era (store/eras.py) or a version of the ring."""
 Beat = Annotated[int, msgspec.Meta(ge=0, lt=1 << 53)]
 """A generation number or heartbeat number of a node (store/gossip.py)."""
 Index = Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
@@ -44,15 +44,15 @@ class ExchangeAnswer(Answer, frozen=True):
 class Write(Question, frozen=True, tag=1):
     """Asks a replica to merge and store a record, and to answer once it is durable.
 
-    If `hint_for` names a home replica, the receiver stores the record as a hint for that node. `round` is the
-    sender's round of the key's token range (store/rounds.py).
+    If `hint_for` names a home replica, the receiver stores the record as a hint for that node. `era` is the
+    sender's era of the key's token range (store/eras.py).
     """
 
     key: bytes
     record: bytes
     hint_for: str
-    round: Round
-    ring: Round = 0
+    era: Era
+    ring: Era = 0
     """The sender's version of the ring (store/ring.py)."""
 
 
@@ -65,8 +65,8 @@ class WriteDone(Answer, frozen=True, tag=2):
 
 class Read(Question, frozen=True, tag=3):
     key: bytes
-    round: Round
-    ring: Round = 0
+    era: Era
+    ring: Era = 0
 
 
 class ReadDone(Answer, frozen=True, tag=4):
@@ -102,7 +102,7 @@ class Gossip(Base, frozen=True, tag=7):
 
     heartbeats: dict[str, tuple[Beat, Beat]]
     answer: bool
-    ring: Round = 0
+    ring: Era = 0
     """The sender's version of the ring."""
 
 
@@ -116,7 +116,7 @@ class RingProgress(Base, frozen=True, tag=31):
     """Reports that the sender has stored this version of the ring. `done` says whether it has also finished its
     work in this phase. If not, `waits` says what it is waiting for."""
 
-    version: Round
+    version: Era
     done: bool
     waits: str
 
@@ -181,7 +181,7 @@ class Entries(ExchangeQuestion, frozen=True, tag=24):
     nodes: Gaps
     counts: tuple[Index, ...]
     digests: bytes
-    round: Round
+    era: Era
 
 
 class More(ExchangeQuestion, frozen=True, tag=25):
@@ -201,24 +201,24 @@ class EntriesDone(ExchangeAnswer, frozen=True, tag=26):
     wanted: Gaps
     items: tuple[tuple[bytes, bytes], ...]
     left: int
-    round: Round = 0
+    era: Era = 0
 
 
 class Repair(ExchangeQuestion, frozen=True, tag=27):
     """Asks a replica to merge and store (key, record) pairs of one token range. It answers once they are durable."""
 
     items: tuple[tuple[bytes, bytes], ...]
-    round: Round
+    era: Era
 
 
 class RepairDone(ExchangeAnswer, frozen=True, tag=28):
     """Answers `Repair`.
 
-    `round` is 0 if the repair succeeded. If the node is already in a later round, it refuses the repair, and `round`
-    is that later round.
+    `era` is 0 if the repair succeeded. If the node is already in a later era, it refuses the repair, and `era`
+    is that later era.
     """
 
-    round: Round = 0
+    era: Era = 0
 
 
 ExchangeRequest = Roots | Compare | Entries | More | Repair
@@ -226,35 +226,35 @@ ExchangeReply = RootsDone | CompareDone | EntriesDone | RepairDone
 
 
 class Refused(Question, frozen=True, tag=40):
-    """Sends back a `Write` that was refused because it comes from an earlier round. `round` is the current round
+    """Sends back a `Write` that was refused because it comes from an earlier era. `era` is the current era
     of the node that refused it."""
 
     key: bytes
     record: bytes
     hint_for: str
-    round: Round
-    ring: Round = 0
+    era: Era
+    ring: Era = 0
 
 
 class ReapAsk(Question, frozen=True, tag=41):
-    """Asks a node to enter a new round of a token range, and to agree to the removal of some tombstones.
+    """Asks a node to enter a new era of a token range, and to agree to the removal of some tombstones.
 
     `entries` are (key, record) pairs. A node agrees if it has no other version of the key and no unfinished write
     of it. `ring` is the sender's version of the ring.
     """
 
     token_range: Index
-    round: Round
+    era: Era
     entries: tuple[tuple[bytes, bytes], ...]
     ring: int
 
 
 class ReapAnswer(Answer, frozen=True, tag=42):
-    """Answers `ReapAsk`. `agreed` contains the indexes of the entries that may be removed. `round` is the answering
-    node's current round.
+    """Answers `ReapAsk`. `agreed` contains the indexes of the entries that may be removed. `era` is the answering
+    node's current era.
     """
 
-    round: Round
+    era: Era
     agreed: tuple[Index, ...]
 
 
@@ -263,7 +263,7 @@ class Reap(Base, frozen=True, tag=43):
     exactly this record."""
 
     token_range: Index
-    round: Round
+    era: Era
     entries: tuple[tuple[bytes, bytes], ...]
 
 

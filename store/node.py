@@ -13,13 +13,14 @@ from sunder.store.compaction import Compaction
 from sunder.store.config import Config
 from sunder.store.coordinator import Coordinator
 from sunder.store.epochs import Epochs
+from sunder.store.eras import Eras
 from sunder.store.exchange import Exchange
 from sunder.store.forwarding import Forwarding
 from sunder.store.gossip import Gossip
 from sunder.store.hints import Hints
 from sunder.store.horizon import Horizon
 from sunder.store.invariants import Recovered
-from sunder.store.log import AGE, DROP, HINT, HINT_DONE, LIFE, PUT, RING, ROUND, Log
+from sunder.store.log import AGE, DROP, ERA, HINT, HINT_DONE, LIFE, PUT, RING, Log
 from sunder.store.membership import Membership, first_members
 from sunder.store.messages import Pong, Read, ReadDone, Write, WriteDone
 from sunder.store.metrics import Gauges, Metrics, expose, labels
@@ -28,7 +29,6 @@ from sunder.store.quorum import Calls
 from sunder.store.reaper import Reaper
 from sunder.store.replica import Replica
 from sunder.store.ring import Ring
-from sunder.store.rounds import Rounds
 from sunder.store.runtime import BadMessage, Future, Runtime
 from sunder.store.terms import Terms, terms_of
 from sunder.store.timing import when
@@ -50,7 +50,7 @@ class Node:
         self.epochs = Epochs(self)
         self.replica = Replica(self)
         self.horizon = Horizon(self)
-        self.rounds = Rounds(self)
+        self.eras = Eras(self)
         self.hints = Hints(self)
         self.coordinator = Coordinator(self)
         self.exchange = Exchange(self)
@@ -75,7 +75,7 @@ class Node:
         yield self.horizon.payload()
         if self.ring.version:
             yield self.membership.payload()
-        yield from self.rounds.payloads()
+        yield from self.eras.payloads()
         yield from self.hints.payloads()
         yield from self.replica.payloads()
 
@@ -88,7 +88,7 @@ class Node:
             HINT: self.hints.restore,
             HINT_DONE: self.hints.restore,
             RING: self.membership.restore,
-            ROUND: self.rounds.restore,
+            ERA: self.eras.restore,
             LIFE: self.epochs.restore,
             AGE: self.horizon.restore,
         }
@@ -162,7 +162,7 @@ class Node:
         version = self.ring.version
         if message.ring != version and not self.membership.serves(src, message):
             return  # don't answer: the sender must first update its ring
-        if self.rounds.refuses(src, message):
+        if self.eras.refuses(src, message):
             return
         if message.hint_for:
             durable = self.hints.store(message.hint_for, message.key, message.record)
@@ -177,7 +177,7 @@ class Node:
     def _read(self, src: str, message: Read) -> None:
         if message.ring != self.ring.version and not self.membership.serves(src, message):
             return
-        when(self.rounds.ahead(message.key, message.round), self._answer_read, src, message)
+        when(self.eras.ahead(message.key, message.era), self._answer_read, src, message)
 
     def _answer_read(self, src: str, message: Read) -> None:
         self.metrics.replica_reads += 1

@@ -59,7 +59,7 @@ class Read:
         self._asked = asked + rest[:missing]
         self._id = c.calls.open(self._on_answer, ReadDone, self._asked)
         self._closed = False
-        c.rounds.begin(key)
+        c.eras.begin(key)
         self._timer = c.runtime.call_later(min(c.replica_timeout_ns, quorum.timeout_ns), self._timed_out)
         self._ask(self._asked)
 
@@ -70,7 +70,7 @@ class Read:
             if node == c.config.node:
                 self._read_self()
             else:
-                frame = frame or c.rounds.read(self._id, self._key, self._ring)
+                frame = frame or c.eras.read(self._id, self._key, self._ring)
                 c.runtime.net.send(node, frame)
 
     def _read_self(self) -> None:
@@ -141,7 +141,7 @@ class Read:
         if node != c.config.node:
             self._repair_id = self._repair_id or c.calls.open(self._on_repaired, WriteDone, self._answers)
             self._repairs += 1
-            c.runtime.net.send(node, c.rounds.write(self._repair_id, self._key, record, target, self._ring))
+            c.runtime.net.send(node, c.eras.write(self._repair_id, self._key, record, target, self._ring))
             return
         durable = c.hints.store(target, self._key, record) if target else c.replica.join(self._key, record)
         when(durable, self._add_holder, node)
@@ -193,7 +193,7 @@ class Read:
             self._timer.cancel()
             self._c.calls.close(self._id)
             self._c.calls.close(self._repair_id)
-            self._c.rounds.end(self._key)
+            self._c.eras.end(self._key)
 
     def _take_late(self, src: str, record: bytes) -> None:
         """Handles an answer that arrived too late to be part of the result."""

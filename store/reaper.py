@@ -1,9 +1,9 @@
 """Removes old tombstones ("reaping") without bringing deleted keys back.
 
-A home replica asks *all* nodes to enter a new round of the token range (store/rounds.py) and sends them its old
+A home replica asks *all* nodes to enter a new era of the token range (store/eras.py) and sends them its old
 tombstones. Every node checks three conditions for each tombstone: the node has no other version of the key, no hint for
 the key, and no open request for the key. If all nodes confirm this, the tombstone is removed everywhere. From then on,
-messages from earlier rounds are refused. If any node does not answer, nothing is removed. docs/decisions/009 has the
+messages from earlier eras are refused. If any node does not answer, nothing is removed. docs/decisions/009 has the
 proof.
 """
 
@@ -37,7 +37,7 @@ class Reaper:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._c, self._rounds = node.coordinator, node.rounds
+        self._c, self._eras = node.coordinator, node.eras
         config = node.config
         self._after_ns = config.reap_after_ms * MILLISECOND
         self._interval_ns = config.reap_interval_ms * MILLISECOND
@@ -122,25 +122,25 @@ class Reaper:
         everybody, ring = self._node.membership.steady(), self._node.ring.version
         if everybody is None or not all(map(c.gossip.up, everybody)):
             return False
-        round = self._rounds.floors[token_range] + 1
+        era = self._eras.floors[token_range] + 1
         clear = [entry for entry in entries if self._clear(*entry)]
         if not clear:
             return False
-        await self._rounds.raise_to(token_range, round)
+        await self._eras.raise_to(token_range, era)
         others = tuple(node for node in everybody if node != c.config.node)
         timeout_ns = c.config.request_timeout_ms * MILLISECOND
         gather = Gather(self._node, len(others), timeout_ns, ReapAnswer, others)
-        frame = messages.encode(ReapAsk(gather.id, token_range, round, tuple(clear), ring))
+        frame = messages.encode(ReapAsk(gather.id, token_range, era, tuple(clear), ring))
         for node in others:
             c.runtime.net.send(node, frame)
         answers: dict[str, ReapAnswer] = await gather.future
-        latest = max((answer.round for answer in answers.values()), default=0)
-        if latest > self._rounds.floors[token_range]:
-            self._rounds.raise_to(token_range, latest)
+        latest = max((answer.era for answer in answers.values()), default=0)
+        if latest > self._eras.floors[token_range]:
+            self._eras.raise_to(token_range, latest)
         agreed = set(range(len(clear))).intersection(*(answer.agreed for answer in answers.values()))
         if len(answers) < len(others) or not agreed or self._node.ring.version != ring:
             return False
-        reap = Reap(token_range, round, tuple(clear[i] for i in sorted(agreed)))
+        reap = Reap(token_range, era, tuple(clear[i] for i in sorted(agreed)))
         frame = messages.encode(reap)
         for node in others:
             c.runtime.net.send(node, frame)
@@ -154,35 +154,35 @@ class Reaper:
 
     def outstanding(self, key: bytes) -> bool:
         """Returns whether this node could still send an older version of the key to other nodes."""
-        return self._rounds.outstanding(key) or self._c.hints.holds(key)
+        return self._eras.outstanding(key) or self._c.hints.holds(key)
 
     def handle_message(self, src: str, message: Refused | ReapAsk | Reap) -> None:
         match message:
             case Refused():
-                self._rounds.handle_refusal(src, message, self.outstanding)
+                self._eras.handle_refusal(src, message, self.outstanding)
             case ReapAsk():
                 self._answer_ask(src, message)
             case Reap():
                 self._forget(message)
 
     def _answer_ask(self, src: str, message: ReapAsk) -> None:
-        floors = self._rounds.floors
+        floors = self._eras.floors
         if not message.token_range < len(floors):
             return
         floor = floors[message.token_range]
         agreed = tuple(i for i, entry in enumerate(message.entries) if self._clear(*entry))
         steady = self._node.membership.steady() is not None and message.ring == self._node.ring.version
-        if message.round <= floor or not agreed or not steady:
+        if message.era <= floor or not agreed or not steady:
             self._c.runtime.net.send(src, messages.encode(ReapAnswer(message.id, floor, ())))
             return
-        durable = self._rounds.raise_to(message.token_range, message.round)
-        answer = ReapAnswer(message.id, message.round, agreed)
+        durable = self._eras.raise_to(message.token_range, message.era)
+        answer = ReapAnswer(message.id, message.era, agreed)
         when(durable, self._c.runtime.net.send, src, messages.encode(answer))
 
     def _forget(self, reap: Reap) -> None:
         c = self._c
-        floors = self._rounds.floors
-        if not reap.token_range < len(floors) or reap.round > floors[reap.token_range]:
+        floors = self._eras.floors
+        if not reap.token_range < len(floors) or reap.era > floors[reap.token_range]:
             # Keep the tombstones. This node agreed to their removal earlier, but its disk has lost that information
             # and may contain older values.
             c.runtime.log(

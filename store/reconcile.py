@@ -147,7 +147,7 @@ class Reconciliation:
                 nodes=gaps(page),
                 counts=tuple([len(found.get(n, ())) for n in page]),
                 digests=b"".join([part(hash, self._shift, DIGEST_BYTES) for hash, _ in entries]),
-                round=self._x.rounds.floors[self._token_range],
+                era=self._x.eras.floors[self._token_range],
             )
             answer = await self._x.ask(self._peer, question, messages.EntriesDone)
             session = answer.id
@@ -164,7 +164,7 @@ class Reconciliation:
 
     async def _take(self, answer: messages.EntriesDone) -> dict[bytes, bytes]:
         """Stores the records that the peer sent, and returns them."""
-        if answer.left < 0 or await self._x.join(answer.items, answer.round):
+        if answer.left < 0 or await self._x.join(answer.items, answer.era):
             raise Failed
         return dict(answer.items)
 
@@ -174,11 +174,11 @@ class Reconciliation:
         while rest:
             items = self._x.next_page(rest)
             if items:
-                repair = messages.Repair(0, items, self._x.rounds.stamp(items))
+                repair = messages.Repair(0, items, self._x.eras.stamp(items))
                 await self._x.settle()
                 done = await self._x.ask(self._peer, repair, messages.RepairDone)
-                if done.round:
-                    # The peer is in a later round. Enter that round too, so that the next exchange can succeed.
-                    await self._x.enter(self._token_range, done.round)
+                if done.era:
+                    # The peer is in a later era. Enter that era too, so that the next exchange can succeed.
+                    await self._x.enter(self._token_range, done.era)
                     return False
         return True

@@ -71,7 +71,7 @@ class Write:
         self._asked: set[str] = set()
         self._id = c.calls.open(self._on_answer, WriteDone, self._asked)
         self._closed = False
-        c.rounds.begin(key)
+        c.eras.begin(key)
         self._timer = c.runtime.call_later(min(c.replica_timeout_ns, quorum.timeout_ns), self._timed_out)
         self._send_to_homes()
         if place.holds:
@@ -87,7 +87,7 @@ class Write:
         ]
         if direct:
             self._asked.update(direct)
-            frame = c.rounds.write(self._id, self._key, self._record, ring=self.ring)
+            frame = c.eras.write(self._id, self._key, self._record, ring=self.ring)
             for home in direct:
                 c.runtime.net.send(home, frame)
         for home in down:
@@ -137,7 +137,7 @@ class Write:
             self._closed = True
             self._timer.cancel()
             self._c.calls.close(self._id)
-            self._c.rounds.end(self._key)
+            self._c.eras.end(self._key)
 
     def _use_fallback(self, home: str) -> None:
         """Stores a hint for `home` on the next fallback node, or on this node if it is a fallback node itself."""
@@ -159,14 +159,14 @@ class Write:
         # the skipped fallback nodes.
         if home not in self._asked:
             self._asked.add(home)
-            c.runtime.net.send(home, c.rounds.write(self._id, self._key, self._record, ring=self.ring))
+            c.runtime.net.send(home, c.eras.write(self._id, self._key, self._record, ring=self.ring))
         if self._skipped:
             self._send_hint(self._skipped.pop(0), home)
 
     def _send_hint(self, fallback: str, home: str) -> None:
         self._fallback_for[fallback] = home
         self._asked.add(fallback)
-        frame = self._c.rounds.write(self._id, self._key, self._record, home, self.ring)
+        frame = self._c.eras.write(self._id, self._key, self._record, home, self.ring)
         self._c.runtime.net.send(fallback, frame)
 
     def _keep_hint(self, home: str) -> None:

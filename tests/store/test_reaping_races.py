@@ -32,14 +32,14 @@ def writes(*dsts: str, hint: bool = False) -> Which:
 
 
 async def ask(c: Races, src: str, dst: str, question: ReapAsk) -> tuple[int, Sequence[int]]:
-    """Sends `question` from `src` to `dst`. Returns the answer: the round of `dst`, and the entries that may be
+    """Sends `question` from `src` to `dst`. Returns the answer: the era of `dst`, and the entries that may be
     removed."""
     heard: list[ReapAnswer] = []
     id = c.nodes[src].calls.open(lambda _, answer: heard.append(answer), ReapAnswer, (dst,))
-    asked = ReapAsk(id, question.token_range, question.round, question.entries, question.ring)
+    asked = ReapAsk(id, question.token_range, question.era, question.entries, question.ring)
     c.nodes[src].runtime.net.send(dst, messages.encode(asked))
     await c.world.sleep(SECOND // 5)
-    return heard[0].round, heard[0].agreed
+    return heard[0].era, heard[0].agreed
 
 
 @scene(play)
@@ -173,13 +173,13 @@ async def test_a_late_removal_does_not_affect_newer_writes(c: Races) -> None:
 
 
 @scene(play, reap_after_ms=3_600_000)
-async def test_a_node_in_a_later_round_or_ring_does_not_agree(c: Races) -> None:
+async def test_a_node_in_a_later_era_or_ring_does_not_agree(c: Races) -> None:
     a, b, last = await c.homes("k")
     await c.ask(a, "PUT", "/kv/b/k", b"v")
     await c.delete(b, "k")
     here = c.nodes[a].ring.range_of(b"b/k")
     entry = (b"b/k", c.nodes[a].replica.load(b"b/k"))
-    c.nodes[b].rounds.raise_to(here, 5)
+    c.nodes[b].eras.raise_to(here, 5)
     await c.world.sleep(SECOND // 10)
     ring = c.nodes[b].ring.version
     assert await ask(c, a, b, ReapAsk(0, here, 5, (entry,), ring)) == (5, ())
@@ -205,17 +205,17 @@ async def test_a_node_does_not_agree_during_a_change_of_the_ring(c: Races) -> No
 
 
 @scene(play, reap_after_ms=3_600_000)
-async def test_a_node_that_answered_a_read_of_a_later_round_does_not_agree(c: Races) -> None:
+async def test_a_node_that_answered_a_read_of_a_later_era_does_not_agree(c: Races) -> None:
     a, b, _ = await c.homes("k")
     here = c.nodes[a].ring.range_of(b"b/k")
     # The node that sends this `Read` may already have agreed to remove the tombstone. So the receiver must enter
-    # its round.
+    # its era.
     c.nodes[a].runtime.net.send(b, messages.encode(Read(1, b"b/k", 3)))
     await c.world.sleep(SECOND // 10)
-    assert c.nodes[b].rounds.stamps[here] == 3
+    assert c.nodes[b].eras.stamps[here] == 3
 
 
-def test_a_node_that_never_entered_the_round_removes_nothing() -> None:
+def test_a_node_that_never_entered_the_era_removes_nothing() -> None:
     async def scene(c: Races) -> None:
         a, b, _ = await c.homes("k")
         await c.ask(a, "PUT", "/kv/b/k", b"v")

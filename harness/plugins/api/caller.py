@@ -96,18 +96,18 @@ class Shared(NamedTuple):
 
 
 class Caller:
-    """The connection of a client of the workload `api`. It has a lane to another node for each call of a burst."""
+    """The connection of a client of the workload `api`. For each call of a burst, it has a slot with a connection to another node."""
 
     def __init__(
         self, cluster: RunningCluster, node: str, connect: Callable[[str, int], DriverConnection]
     ) -> None:
-        """`connect` gets a node and the number of a lane."""
+        """`connect` gets a node and the number of a slot."""
         self.node = node
         self.hold_ns = 0
         self.shared: Shared = cluster.stash[Shared]
         self._cluster = cluster
         self._connect = connect
-        self._lanes: dict[int, DriverConnection] = {}
+        self._slots: dict[int, DriverConnection] = {}
 
     async def perform(self, f: str, key: Any, value: Any) -> Any:
         """Runs a case, or repeats its reads. Returns the answers. Raises Definite if there are none to judge."""
@@ -119,18 +119,20 @@ class Caller:
 
     async def _run_case(self, key: str, value: Any) -> Answers:
         run = self.begin(msgspec.convert(value, Case, str_keys=True), key)
-        case, lanes = run.case, max(1, len(run.case.burst))
+        case, slots = run.case, max(1, len(run.case.burst))
         for i in range(len(case.prefix)):
-            if is_lost(answer := await run.call(i, self.lane(i % lanes))):
+            if is_lost(answer := await run.call(i, self.connection(i % slots))):
                 raise Definite(f"{case.calls[i].method}: {answer.value}")
         # The time to connect would pull the burst apart.
-        await asyncio.gather(*(self.lane(lane).ready() for lane in range(len(case.burst))))
-        burst = await asyncio.gather(*(run.call(i, self.lane(lane)) for lane, i in enumerate(case.in_burst)))
+        await asyncio.gather(*(self.connection(slot).ready() for slot in range(len(case.burst))))
+        burst = await asyncio.gather(
+            *(run.call(i, self.connection(slot)) for slot, i in enumerate(case.in_burst))
+        )
         if burst and all(map(is_lost, burst)):
             raise Definite(f"{case.burst[0].method}: {burst[0].value}")
         # A call without an answer may take effect at any time before the heal. Only the reads after it are judged then.
         for i in case.in_reads if all(each.type != "info" for each in burst) else ():
-            if is_lost(await run.call(i, self.lane(i % lanes))):
+            if is_lost(await run.call(i, self.connection(i % slots))):
                 break
         self.shared.cases[key] = run, self.node
         return dict(run.answers)
@@ -142,7 +144,7 @@ class Caller:
         first, run.answers = run.answers, {}
         try:
             for i in run.case.in_reads:
-                call, answer = run.case.calls[i], await run.call(i, self.lane(0))
+                call, answer = run.case.calls[i], await run.call(i, self.connection(0))
                 # A revision or a token from an earlier answer may expire. Any other refusal could hide lost data.
                 is_refused = answer.type == "fail" and i in first and first[i].type == "ok"
                 if is_lost(answer) or (is_refused and not call.needs_earlier_answer):
@@ -170,7 +172,7 @@ class Caller:
                 await self._cluster.world.sleep(PAUSE_NS)
             node = like[i].node if like and i in like and like[i].node in nodes else self.node
             if is_lost(
-                await run.call(i, self.lane((nodes.index(node) - nodes.index(self.node)) % len(nodes)))
+                await run.call(i, self.connection((nodes.index(node) - nodes.index(self.node)) % len(nodes)))
             ):
                 return None
             if noise is not None and await self.run_serially(noise, range(len(noise.prefix))) is None:
@@ -189,7 +191,7 @@ class Caller:
 
         async def call(i: int) -> Answer:
             for _ in range(REFUSALS_MIN):
-                if is_lost(answer := await run.call(i, self.lane(0))):
+                if is_lost(answer := await run.call(i, self.connection(0))):
                     raise Indefinite(answer.value)
                 if answer.type == "ok":
                     break
@@ -218,14 +220,14 @@ class Caller:
         name = "".join(filter(str.isalnum, f"{key}{self._cluster.suffix}".replace("-", "r"))).lower()
         return CaseRun(self._cluster.database.client, case, f"{name:x<{10 + len(self._cluster.suffix)}}z")
 
-    def lane(self, number: int) -> DriverConnection:
+    def connection(self, number: int) -> DriverConnection:
         """Returns the connection for one call of a burst."""
-        if number not in self._lanes:
+        if number not in self._slots:
             nodes = self._cluster.world.nodes
             step = 0 if self.shared.one_node else number
-            self._lanes[number] = self._connect(nodes[(nodes.index(self.node) + step) % len(nodes)], number)
-        return self._lanes[number]
+            self._slots[number] = self._connect(nodes[(nodes.index(self.node) + step) % len(nodes)], number)
+        return self._slots[number]
 
     def close(self) -> None:
-        while self._lanes:
-            self._lanes.popitem()[1].close()
+        while self._slots:
+            self._slots.popitem()[1].close()

@@ -105,7 +105,7 @@ class Api(PassThrough, frozen=True, kw_only=True):
                 case = draw_serial_case(signatures, draws(1), number)
                 run = caller.begin(case, f"t{number}")
                 for i, call in enumerate(case.calls):
-                    answer = await run.call(i, caller.lane(0))
+                    answer = await run.call(i, caller.connection(0))
                     answered |= {call.method} if answer.type == "ok" else set()
                     errors |= {} if call.seeks else {call.method: str(answer.value)}
         for method in sorted(errors.keys() - answered):
@@ -121,7 +121,7 @@ class Api(PassThrough, frozen=True, kw_only=True):
             guarantee = msgspec.convert(declared if isinstance(declared, dict) else {}, ApiGuarantee)
             cluster.stash[Shared] = Shared(guarantee.one_node, {})
         return Caller(
-            cluster, node, lambda node, lane: cluster.open_connection(self.name, node, process, lane)
+            cluster, node, lambda node, slot: cluster.open_connection(self.name, node, process, slot)
         )
 
     def list_participants(self) -> Sequence[type[Any]]:

@@ -98,7 +98,7 @@ def may_have_lost(events: str, *, is_emptied: bool) -> bool:
     return not re.fullmatch("o+m*o*", events) if is_emptied else bool(re.search("mo+m", events))
 
 
-class Follower:
+class Tail:
     """Reads each file as soon as it changes, and keeps it open in case it is renamed or deleted."""
 
     def __init__(self, gap: str, paths: "list[str]") -> None:
@@ -166,19 +166,19 @@ class Follower:
 
 
 def follow(pid: str, gap: str, paths: "list[str]") -> None:
-    follower = Follower(gap, paths)
+    tail = Tail(gap, paths)
     try:
         process = os.pidfd_open(int(pid))
         os.chroot(f"/proc/{pid}/root")
     except OSError:  # without this program, the harness counts every emptied file as a gap
         return
-    is_told = follower.inotify >= 0
-    follower.poll(searches=True)
+    is_told = tail.inotify >= 0
+    tail.poll(searches=True)
     os.write(1, f"{pid}\n".encode())
     ready: list[int] = []
     while process not in ready:
-        ready = select.select([process, *[follower.inotify] * is_told], [], [], 1 if is_told else POLL_S)[0]
-        follower.poll(searches=not is_told)
+        ready = select.select([process, *[tail.inotify] * is_told], [], [], 1 if is_told else POLL_S)[0]
+        tail.poll(searches=not is_told)
         select.select(
             [process], [], [], POLL_S / 10
         )  # the folder may have other files that change all the time

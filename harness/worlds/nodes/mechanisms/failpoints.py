@@ -41,12 +41,12 @@ is_recent = [int(each) for each in platform.release().replace("-", ".").split(".
 print("works" if is_traced and is_recent and platform.machine() == "x86_64" else "fails")
 """
 
-ROUND_S = 0.3
-"""How long one round of learning lasts."""
-ROUNDS_MIN, LEARNS_EVERY = 2, 6
-"""Faults learn until their activity has had this many rounds. Later, one in so many does, because it is expensive."""
-ROUNDS_MAX = 15
-"""On a busy machine, a program may pass no failpoint for several rounds."""
+SAMPLE_S = 0.3
+"""How long one sample of the failpoints takes."""
+SAMPLES_MIN, LEARNS_EVERY = 2, 6
+"""Faults learn until their activity has had this many samples. Later, one in so many does, because it is expensive."""
+SAMPLES_MAX = 15
+"""On a busy machine, a program may pass no failpoint for several samples."""
 START_S = 3.0
 """The maximum time to learn the failpoints of a recovery."""
 ARMED_COUNTS = (2, 4, 8, 16, 64, 1024)
@@ -168,12 +168,12 @@ class Failpoints(Mechanism):
         return catalog.choose(Draws(self.seed()), self._number, usual, wanted)
 
     async def _learn(self, node: RunningNode, catalog: Catalog) -> None:
-        if catalog.seen and catalog.rounds >= ROUNDS_MIN and self._number % LEARNS_EVERY:
+        if catalog.seen and catalog.samples >= SAMPLES_MIN and self._number % LEARNS_EVERY:
             return
-        for _ in range(ROUNDS_MAX):
+        for _ in range(SAMPLES_MAX):
             await self._ask(node, "learn")
-            await asyncio.sleep(ROUND_S)
-            catalog.add_round((await self._ask(node, "poll"))["seen"])
+            await asyncio.sleep(SAMPLE_S)
+            catalog.add_sample((await self._ask(node, "poll"))["seen"])
             if catalog.seen:
                 return
 
@@ -182,7 +182,7 @@ class Failpoints(Mechanism):
         await self._attach(node, restarts=True)
         await self._ask(node, "learn")
         await node.answers(START_S)
-        self._catalogs[STARTING].add_round((await self._ask(node, "leave"))["seen"])
+        self._catalogs[STARTING].add_sample((await self._ask(node, "leave"))["seen"])
 
     async def _await_failpoint(
         self, node: RunningNode, fault: FailpointFault, failpoints: Sequence[str], catalog: Catalog

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from sunder.harness.core.logs.assertions import read_assertions
-from sunder.harness.worlds.nodes.agents.logs import Follower
+from sunder.harness.worlds.nodes.agents.logs import Tail
 from sunder.harness.worlds.nodes.assertion_files import AssertionFiles
 from sunder.history.alarms import CONTROL_ASSERTION
 
@@ -35,13 +35,13 @@ def test_the_agent_has_a_line_or_reports_a_gap(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], is_in_time: bool
 ) -> None:
     path = tmp_path / "sdk"
-    follower = Follower("gap in ", [str(path)])
+    tail = Tail("gap in ", [str(path)])
     with path.open("a", buffering=1) as server:
-        follower.poll(searches=True)
+        tail.poll(searches=True)
         server.write("failed\n")
         if is_in_time:
-            follower.poll(searches=False)
+            tail.poll(searches=False)
         path.write_text("")
-        follower.poll(searches=False)
-    os.close(follower.inotify)
+        tail.poll(searches=False)
+    os.close(tail.inotify)
     assert capfd.readouterr().out == f"{path}\t{'failed' if is_in_time else f'gap in {path}'}\n"

@@ -133,7 +133,7 @@ try:
         control.answer({"do": "learn"})
         if turn % 2:
             control.answer({"do": "arm", "failpoints": ["second"], "hold_ns": 100_000, "freeze": turn % 4 == 1})
-            while not (answer := control.answer({"do": "look"}))["held_ns"]:
+            while not (answer := control.answer({"do": "poll"}))["held_ns"]:
                 assert answer["traced"], turn
                 seen |= answer["seen"].keys()
                 control.step()
@@ -157,7 +157,7 @@ try:
     control, children = Control(), 0
     control.answer({"do": "attach", "roots": [program.pid], "directory": "/data"})
     control.answer({"do": "learn"})
-    while children < 30 and (answer := control.answer({"do": "look"}))["traced"]:
+    while children < 30 and (answer := control.answer({"do": "poll"}))["traced"]:
         children += "forked" in answer["seen"]
         control.step()
     print(children)
@@ -211,8 +211,8 @@ def test_half_of_the_choices_prefer_rare_failpoints_and_few_choose_a_library() -
     catalog = Catalog()
     usual = {**{f"hot{i}": "db" for i in range(9)}, "library": "other"}
     for _ in range(30):
-        catalog.add_round(usual)
-    catalog.add_round({**usual, "rare": "db"})
+        catalog.add_sample(usual)
+    catalog.add_sample({**usual, "rare": "db"})
     first = Counter(catalog.choose(Draws(1), number)[0] for number in range(1000))
     assert 500 < first["rare"] < 600  # all of one half, and a tenth of the other
     assert all(first[f"hot{i}"] > 25 > first["library"] for i in range(9))
@@ -230,7 +230,7 @@ def test_unusual_and_preferred_failpoints_come_early_and_codecs_late(
     other: str, hints: dict[str, set[str]]
 ) -> None:
     catalog = Catalog()
-    catalog.add_round({"wal.cut": "", other: ""})
+    catalog.add_sample({"wal.cut": "", other: ""})
     first = Counter(catalog.choose(Draws(1), number, **hints)[0] for number in range(1000))
     assert 900 < first["wal.cut"] < 1000
 
