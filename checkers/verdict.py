@@ -11,8 +11,9 @@ from typing import Any, ClassVar, Literal, TypeVar, cast
 import msgspec
 
 from sunder.checkers.scope import Scope
+from sunder.history.errors import GARBLED
 from sunder.history.history import History, Operation
-from sunder.history.op import GARBLED, Header
+from sunder.history.op import Header
 
 T = TypeVar("T")
 
@@ -574,8 +575,8 @@ def unwritten(
 def garbled_answers(history: History, f: str) -> Iterator[Anomaly]:
     """Finds reads with this name that returned text in place of a number."""
     for op in history.select(f):
-        if op.complete and (error := op.complete.error or "").startswith(GARBLED):
-            shown = error.removeprefix(GARBLED)
+        if op.type != "ok" and op.error_class == "garbled":
+            shown = op.error.removeprefix(GARBLED)
             read = f if op.key is None else f"{f} of {op.key}"
             message = (
                 f"Phantom value: {read} (event {op.index}) shows {shown}, although clients wrote only numbers"

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 import msgspec
 
 from sunder.history import compiled
+from sunder.history.errors import ErrorClass, classify_text
 from sunder.history.op import MAINTENANCE, NEMESIS, PROBE, Header, Op, Process
 from sunder.history.timeline import Timeline
 
@@ -77,6 +78,16 @@ class Operation(msgspec.Struct, gc=False):
         """The `meta` of both events, merged. If both have a field, the completion's value counts."""
         done = self.complete
         return self.invoke.meta if done is None else {**self.invoke.meta, **done.meta}
+
+    @property
+    def error(self) -> str:
+        """Why the operation did not succeed. This text is for people."""
+        return (self.complete and self.complete.error) or "no answer"
+
+    @property
+    def error_class(self) -> ErrorClass:
+        """The class of that error. If the history has none, the default classifier decides."""
+        return (self.complete and self.complete.error_class) or classify_text(self.error)
 
 
 class Malformed(Exception):

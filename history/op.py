@@ -7,6 +7,8 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
+from sunder.history.errors import ClassifiedError, ErrorClass, classify_text
+
 Int64 = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]
 """A 64-bit integer. Larger numbers do not fit into the columns of a history."""
 
@@ -50,24 +52,6 @@ with this name say how they ended."""
 
 LEFT_OUT = "left-out"
 """The name of an event for a planned fault that was not injected, because the run ended too early."""
-
-GARBLED = "garbled answer: "
-"""The first words of the error of a read that returned text in place of a number. The answer follows."""
-
-NO_CONNECTION = "no connection"
-"""The first words of the error of a failed operation, if its client has to connect again."""
-
-UNCHANGED = "changed nothing"
-"""The last words of the error of a failed operation, if the method of a user's client has returned False."""
-
-QUIET_STREAM = "the stream has delivered nothing new"
-"""The error of a watch that found no change. The checker of watches judges whether one is missing."""
-
-UNREADABLE = "the client could not read the answer"
-"""The last words of an error, if the client's own code has stumbled over what the database returned."""
-
-CLIENT_KILLED, CLIENT_EXITED = "the client was killed", "the client has exited"
-"""Words in the error of an operation whose client has lost its process: by a fault, or by itself."""
 
 FAILURE = "harness-error"
 """The name of an event for an error of sunder. Its value says whether the error ended the run early."""
@@ -113,12 +97,28 @@ class Op(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """Nanoseconds since the run began. Checkers must not order events by this time, because clocks may run backwards."""
     index: int = -1
     """Position in the history, from 0. This is the order of events."""
+    error_class: ErrorClass | None = None
+    """What kind of error a client has met. Checkers read `Operation.error_class`, which has a default."""
 
     def complete_as(
-        self, type: Literal["ok", "fail", "info"], value: Any = None, *, error: str | None = None, **meta: Any
+        self,
+        type: Literal["ok", "fail", "info"],
+        value: Any = None,
+        *,
+        error: str | ClassifiedError | None = None,
+        error_class: ErrorClass | None = None,
+        **meta: Any,
     ) -> Op:
-        """Returns the completion of this invocation. The recorder sets its time and index."""
-        return Op(self.process, type, self.f, self.key, value, error, self.node, meta)
+        """Returns the completion of this invocation. The recorder sets its time and index.
+
+        `error` is a text, or a `Definite` or `Indefinite`, which brings its class. A client's error without a class gets
+        the default one.
+        """
+        if isinstance(error, ClassifiedError):
+            error, error_class = str(error), error_class or error.error_class
+        if error and not error_class and self.process not in (NEMESIS, PROBE):
+            error_class = classify_text(error)
+        return Op(self.process, type, self.f, self.key, value, error, self.node, meta, 0, -1, error_class)
 
     def through(self, node: str) -> Op:
         """Fills in the node. A client that waits for a leader does not know it when the operation begins."""

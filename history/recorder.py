@@ -5,7 +5,7 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from msgspec.structs import force_setattr
+from msgspec.structs import force_setattr, replace
 
 from sunder.history.journal import MemoryJournal
 from sunder.history.op import NEMESIS, PROBE, Op, Process
@@ -201,7 +201,7 @@ class Recorder:
             self._catch_up()
             now = self._latest_ns = max(now, self._latest_ns)
         index = self._next
-        recorded = Op(op.process, op.type, op.f, op.key, op.value, op.error, op.node, op.meta, now, index)
+        recorded = replace(op, time=now, index=index)
         if self._journal is not None:
             self._journal.append(recorded)
         self._next = index + 1

@@ -2,8 +2,8 @@
 
     process type f [value] [key=...] [node=...] [any=...]
 
-Values are JSON without spaces. `key`, `node` and `error` set the event's fields with these names. All other names
-become entries of `meta`.
+Values are JSON without spaces. `key`, `node`, `error` and `error_class` set the event's fields with these names. All
+other names become entries of `meta`.
 """
 
 from typing import Any
@@ -13,7 +13,7 @@ import msgspec
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 
-_FIELDS = ("key", "node", "error")
+_FIELDS = ("key", "node", "error", "error_class")
 
 
 def _value(text: str) -> Any:

@@ -5,21 +5,25 @@ from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
+from sunder.history.errors import ClassifiedError
+
 METHODS = {"get": "read", "put": "write"}
 """Maps operations of the workloads to methods of the client, if the names differ."""
 
 
-class Definite(Exception):
+class Definite(ClassifiedError):
     """The request certainly had no effect.
 
-    For example, the connection was refused, or the status was 4xx. The operation ends as `fail`.
+    For example, the connection was refused, or the status was 4xx. The operation ends as `fail`. The keyword
+    `error_class` says what kind of error it is, as `Client.classify` does.
     """
 
 
-class Indefinite(Exception):
+class Indefinite(ClassifiedError):
     """The request may have taken effect, or may still do so.
 
     For example, it timed out, the connection was reset, or a write got a 5xx status. When in doubt, raise this error.
+    It takes `error_class` too.
     """
 
 

@@ -76,10 +76,10 @@ class PassThroughInvoker:
             answer = await self._connection.perform(op.f, op.key, value)
             return op.complete_as("ok", answer).through(self._connection.node)
         except Definite as problem:
-            return op.complete_as("fail", op.value, error=str(problem))
+            return op.complete_as("fail", op.value, error=problem)
         except Indefinite as problem:
             outcome = "fail" if self._workload.reads_only(op) else "info"
-            return op.complete_as(outcome, op.value, error=str(problem))
+            return op.complete_as(outcome, op.value, error=problem)
 
     def close(self) -> None:
         self._connection.close()

@@ -47,7 +47,7 @@ async def get(connection: Connection, op: Op, n: int) -> tuple[Op, Read]:
     try:
         siblings = await connection.get(op.key, r=r, pr=pr)
     except (Definite, Indefinite) as problem:
-        return op.complete_as("fail", error=str(problem)), Read()
+        return op.complete_as("fail", error=problem), Read()
     read = Read(siblings, tuple(body.ids(siblings.values)))
     return op.complete_as("ok", list(read.ids), **marks(siblings)).through(connection.node), read
 
@@ -67,9 +67,9 @@ async def write(
                 op.key, content, context=context, w=w, pw=pw, ttl_seconds=ttl_seconds
             )
     except Definite as problem:
-        return op.complete_as("fail", op.value, error=str(problem)), Read()
+        return op.complete_as("fail", op.value, error=problem), Read()
     except Indefinite as problem:
-        return op.complete_as("info", op.value, error=str(problem)), Read()
+        return op.complete_as("info", op.value, error=problem), Read()
     read = Read(siblings, tuple(body.ids(siblings.values)))
     returned = {"returned": list(read.ids)} if siblings.shown else {}
     return op.complete_as("ok", op.value, **returned, **marks(siblings)).through(connection.node), read
@@ -90,7 +90,7 @@ class StoreInvoker:
         """Reads the key first, because the operation depends on its current values."""
         got, read = await self._get(op, recorder)
         if got.type != "ok":
-            return op.complete_as("fail", op.value, error=got.error)
+            return op.complete_as("fail", op.value, error=got.error, error_class=got.error_class)
         return await self._perform(op, recorder, read)
 
     async def _perform(self, op: Op, recorder: Recorder, read: Read) -> Op:
@@ -119,7 +119,9 @@ class StoreInvoker:
         done, left = await write(self._connection, recorder.invoke(op), content, read.siblings.context)
         kind = recorder.complete(done).type
         assert kind != "invoke", done
-        return outer.complete_as(kind, outer.value, error=done.error, **meta), left
+        return outer.complete_as(
+            kind, outer.value, error=done.error, error_class=done.error_class, **meta
+        ), left
 
 
 REMEMBERED = 3

@@ -42,7 +42,7 @@ class _Invoker(PassThroughInvoker):
         try:
             found = await self._watches.watch(op.key, op.value, is_final=bool(op.meta.get("final")))
         except (Definite, Indefinite) as problem:
-            return op.complete_as("fail", op.value, error=str(problem))
+            return op.complete_as("fail", op.value, error=problem)
         meta = {
             name: each for name, each in msgspec.structs.asdict(found).items() if each and name != "changes"
         }

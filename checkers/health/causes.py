@@ -1,21 +1,20 @@
-"""Says which fault can explain an error of a client: by its time, its nodes, and the kind of the error.
+"""Says which fault can explain an error of a client: by its time, its nodes, and the class of the error.
 
 In dense rounds, some fault is nearly always active. So a fault must not excuse everything that happens meanwhile.
 """
 
-import re
 from bisect import bisect_right
 from collections.abc import Iterator
 from dataclasses import dataclass
-from functools import lru_cache
 from itertools import accumulate
 
 from sunder.checkers.health import formation, maintenance
 from sunder.checkers.health.expected import nodes_hit
 from sunder.checkers.health.faults import HEAL_OF, description, family_of
 from sunder.checkers.observations import list_exits
+from sunder.history.errors import UNSENT, ErrorClass
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import CLIENT_KILLED, MAINTENANCE, NO_CONNECTION, SETTLE
+from sunder.history.op import MAINTENANCE, SETTLE
 
 AFTERMATH_NS = 10_000_000_000
 """After a heal, nodes may need this long for elections and new connections. A round that has settled has no aftermath."""
@@ -23,25 +22,8 @@ AFTERMATH_NS = 10_000_000_000
 EXIT = "exit"
 """Stands for the family if a node has exited by itself. The checker `crashes` judges that."""
 
-_REFUSED = re.compile(rf"({NO_CONNECTION}.*)?(connection ?refused|ECONNREFUSED)", re.IGNORECASE)
-"""Matches the start of an error if the client itself was refused. A node may also pass on that another one refuses."""
-
-_OF_DISK = re.compile(
-    r"no space left|ENOSPC|space exceeded|disk (is )?full|disk quota|input/output error|\bEIO\b|corrupt"
-    r"|(bad|wrong|invalid) (checksum|crc)|(checksum|crc)\w* (mismatch|error|fail)",
-    re.IGNORECASE,
-)
-_OF_BUG = re.compile(
-    r"null ?pointer|nil pointer|IndexOutOfBounds|ClassCast|ConcurrentModification|function_clause|assertion failed",
-    re.IGNORECASE,
-)
-_OF_AFTERMATH = re.compile(
-    r"time[d ]*out|deadline|no answer|expired|cancel|connect|closed|reset|pipe|eof|end of|column 1 |socket|reach|route"
-    r"|availab|leader|primary|master|replica|elect|quorum|majority|respon|session|read.?only|moved|region|partition"
-    r"|start|stop|shut|load|recover|sync|ready|not yet|busy|again|retry|lost|gone|down|\b50[234]\b",
-    re.IGNORECASE,
-)
-"""Matches the errors of elections, of new connections, and of nodes that catch up."""
+TRANSIENT = ("unavailable", "timeout", "disconnected", "wrong-role", *UNSENT)
+"""The classes of the errors of elections, of new connections, and of nodes that catch up."""
 
 SPARE_DISKS = (
     "partition",
@@ -94,27 +76,29 @@ class Causes:
                 yield self._all[at]
             at -= 1
 
-    def explain(self, op: Operation, client: int, error: str, since_ns: int) -> str:
-        """Returns the family of a fault since this time that can have caused the error, or ""."""
-        if _OF_BUG.search(error):
+    def explain(self, op: Operation, client: int, error_class: ErrorClass, since_ns: int) -> str:
+        """Returns the family of a fault since this time that can have caused such an error, or ""."""
+        if error_class == "bug":
             return ""
         found = self.list_between(since_ns, op.end_ns if op.complete else NEVER)
-        if not is_transient(error):  # the client was served after these heals
+        if error_class not in TRANSIENT:  # the client was served after these heals
             found = (
                 each for each in found if each.family not in SPARE_DISKS or since_ns <= each.heal_began_ns
             )
-        if _OF_DISK.search(error):  # damage outlasts its heal, and other nodes pass the error on
+        if error_class == "damage":  # damage outlasts its heal, and other nodes pass the error on
             found = (each for each in self.list_between(0, op.end_ns) if each.family not in SPARE_DISKS)
         hit = set[str | None]()
         for cause in found:
             if cause.family == "client":
-                if self._hinders(cause, op, client, error):
+                if self._hinders(cause, op, client, error_class):
                     return cause.family
-            elif CLIENT_KILLED not in error:
+            elif error_class != "client-killed":
                 # A node closes its port only if it is hit itself, or if it has lost its majority.
                 hit.update(cause.nodes)
                 is_spared = op.node not in hit and 2 * len(hit) < len(self._header.serving)
-                if not (self._refuses_alone and is_spared and op.node and _REFUSED.match(error)):
+                if not (
+                    self._refuses_alone and is_spared and op.node and error_class == "connection-refused"
+                ):
                     return cause.family
         return ""
 
@@ -132,24 +116,13 @@ class Causes:
             each.heal_began_ns < op.invoke.time for each in self.list_between(op.invoke.time, op.end_ns)
         )
 
-    def _hinders(self, cause: Cause, op: Operation, client: int, error: str) -> bool:
+    def _hinders(self, cause: Cause, op: Operation, client: int, error_class: ErrorClass) -> bool:
         """Whether a fault on clients can hit this operation. Their locks and open transactions also hold up others."""
-        if op.f not in ("get", "put", "delete") and CLIENT_KILLED not in error:
+        if op.f not in ("get", "put", "delete") and error_class != "client-killed":
             return True
         if cause.clients is not None:
             return client in cause.clients
         return op.node in cause.nodes or not self._refuses_alone
-
-
-def is_transient(error: str) -> bool:
-    """Whether an error is one of an election, of a new connection, or of a node that catches up."""
-    return bool(_OF_AFTERMATH.search(error))
-
-
-@lru_cache(maxsize=1024)
-def names_defect(error: str) -> bool:
-    """Whether an error speaks of a damaged disk or of a bug. It needs a cause even if the operation had no effect."""
-    return bool(_OF_DISK.search(error) or _OF_BUG.search(error))
 
 
 def _list_faults(history: History) -> list[Cause]:

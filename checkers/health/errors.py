@@ -1,6 +1,7 @@
 """Accounts for every operation that did not succeed: it is judged, or explained by a fault, or open.
 
-A failed read shows nothing, so it can hide any wrong answer. The obligation `errors` is met only if nothing is open.
+An error counts by its class (history/errors.py). A failed read shows nothing, so it can hide any wrong answer.
+The obligation `errors` is met only if nothing is open.
 
 * Judged: the database has refused a change, or has answered that a condition is false. Checkers hold it to that.
   A series of refusals needs a cause too, unless the change has a condition.
@@ -10,30 +11,26 @@ A failed read shows nothing, so it can hide any wrong answer. The obligation `er
 * Open: everything else. No fault explains a client that exits, or that cannot read the answer of a running node.
 """
 
-import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from functools import lru_cache
 from typing import NamedTuple
 
-from sunder.checkers.health.causes import Causes, is_transient, names_defect
+from sunder.checkers.health.causes import TRANSIENT, Causes
 from sunder.checkers.health.formation import list_standbys
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Proof, and_more, how_often, mark_met, mark_unmet
-from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import (
+from sunder.history.errors import (
     CLIENT_EXITED,
-    GARBLED,
-    MAINTENANCE,
-    NO_CONNECTION,
-    QUIET_STREAM,
-    UNCHANGED,
+    DEFECTS,
     UNREADABLE,
-    Header,
-    Process,
-    is_auditor,
+    UNSENT,
+    ErrorClass,
+    classify_text,
+    generalize,
 )
+from sunder.history.history import NEVER, History, Operation
+from sunder.history.op import MAINTENANCE, Header, Process, is_auditor
 
 OBLIGATION = "errors"
 
@@ -48,34 +45,14 @@ PLAIN_WRITES = ("put", "add", "enqueue", "send")
 REFUSALS_MAX = 4
 """A race may refuse a plain write. If one client meets more refusals in a row, the database does not serve it."""
 
-_CONFLICT = re.compile(
-    r"serializ(able|ation.?fail|e access)|conflict|contention|deadlock|another transaction"
-    r"|\blocked\b|\block.?(wait|time|not|is held|held)|(obtain|acquire|for) (a |the )?lock"
-    r"|(transaction|txn).*(abort|roll(ed )?back|retry)|(abort|restart|retry)\w* (the )?transaction|^aborted\b",
-    re.IGNORECASE,
-)
-"""Matches the errors with which databases end a transaction because of another one."""
+ANSWERS = ("unchanged", "garbled")
+"""The classes of failures in which the database has answered."""
 
-_UNANSWERED = re.compile(r"time.?out|timed out|no answer|deadline", re.IGNORECASE)
-
-_OUTDATED = re.compile(r"wrong last sequence|^BadVersionError")
-"""Matches the errors of conditional writes. They lose a race only if another write of the key succeeds meanwhile."""
-
-_PREEMPTED = re.compile(r"proposal accepted by \d+ but not a quorum")
-"""Matches the error of a Paxos round that another one has interrupted. Reads have such rounds too."""
-
-_ENDED = re.compile(
-    r"(?i:closed|cancel)|(?<![A-Za-z])(?:reset|ended|eof|ENDED)|Reset|Ended|Eof|EOF|RESET|connreset"
-)
-"""Matches the errors of a stream that has ended, also inside the names of exceptions, but not "suspended" or "preset"."""
-
-_ROLE = re.compile(r"read.?only|standby|replica|follower|leader|primary|master|moved|redirect", re.IGNORECASE)
-"""Matches the errors with which a node refuses writes by design."""
-
-ADVICE = {
-    CLIENT_EXITED: "Let the client answer with an error, and pass on whatever the database returns",
-    UNREADABLE: "This may hide wrong answers. Return what the database has answered, or raise `sunder.Indefinite` for its errors",
+OF_CLIENT: dict[ErrorClass, str] = {
+    "client-exited": "Let the client answer with an error, and pass on whatever the database returns",
+    "unreadable": "This may hide wrong answers. Return what the database has answered, or raise `sunder.Indefinite` for its errors",
 }
+"""The classes of the client's own failures, each with what to do about it."""
 
 SHOWN_MAX = 10
 
@@ -85,6 +62,7 @@ class Entry(NamedTuple):
 
     account: str
     f: str
+    error_class: ErrorClass
     error: str
     """The error without its numbers."""
 
@@ -96,7 +74,7 @@ class Ledger:
         self.counts = Counter[Entry]()
         self.first: dict[Entry, Operation] = {}
         for op, account in _book(history):
-            entry = Entry(account, op.f, generalize(error_of(op)))
+            entry = Entry(account, op.f, op.error_class, generalize(op.error))
             self.counts[entry] += history.weigh(op)
             self.first.setdefault(entry, op)
 
@@ -110,7 +88,7 @@ class Ledger:
         """Returns the most frequent errors for the evidence, the open ones first."""
         entries = sorted(self.counts, key=lambda each: (each.account != OPEN, -self.counts[each]))
         return [
-            {**each._asdict(), "error": error_of(self.first[each]), "count": self.counts[each]}
+            {**each._asdict(), "error": self.first[each].error, "count": self.counts[each]}
             for each in entries[:SHOWN_MAX]
         ]
 
@@ -131,15 +109,16 @@ class Ledger:
             )
         entry = max((each for each in self.counts if each.account == OPEN), key=self.counts.__getitem__)
         op, count = self.first[entry], self.counts[entry]
-        advice = next(
-            (text for sign, text in ADVICE.items() if sign in entry.error),
-            "Read the logs of that time. If a correct database may give this error, name it with --known-error WORDS. "
-            "If it means that nothing has changed, let the client report a failure (`sunder.Definite`)",
+        advice = OF_CLIENT.get(
+            entry.error_class,
+            f"Its class is `{entry.error_class}`. If that is wrong, let the client classify it: with the method `classify`, "
+            "or a program with the field `error_class` (`sunder docs error-classes`). Otherwise, read the logs of that "
+            "time. If a correct database may give this error without a fault, name it with --known-error WORDS",
         )
         return mark_unmet(
             OBLIGATION,
             f"no fault explains why {op.f} failed {how_often(count)}{and_more(sums[OPEN] - count)}, first through "
-            f"{op.node or 'any node'} at {op.end_ns / 1e9:.1f} s (event {op.index}): {error_of(op)}. {advice}",
+            f"{op.node or 'any node'} at {op.end_ns / 1e9:.1f} s (event {op.index}): {op.error}. {advice}",
         )
 
 
@@ -147,25 +126,11 @@ def find_read_broken_by_maintenance(history: History) -> Operation | None:
     """Returns a failed read that only maintenance explains, although its error speaks of no busy or absent node."""
     causes = Causes(history)
     for op, account in _book(history):
-        if account == MAINTENANCE and op.f in ("get", "read") and not is_transient(error_of(op)):
+        if account == MAINTENANCE and op.f in ("get", "read") and op.error_class not in TRANSIENT:
             families = {each.family for each in causes.list_between(op.invoke.time, op.end_ns)}
             if families == {MAINTENANCE}:
                 return op
     return None
-
-
-def error_of(op: Operation) -> str:
-    return (op.complete and op.complete.error) or "no answer"
-
-
-@lru_cache(maxsize=1024)
-def generalize(error: str) -> str:
-    """Removes what differs between errors of one kind.
-
-    >>> generalize("no key k17 at 0x7f3a")
-    'no key # at #'
-    """
-    return re.sub(r"\b(?=\w*\d)\w+", "#", error)
 
 
 def is_too_general(words: str) -> bool:
@@ -174,14 +139,16 @@ def is_too_general(words: str) -> bool:
     >>> [is_too_general(each) for each in ("Error: ", "e", "could not read", "429")]
     [True, True, True, False]
     """
-    return len(words.strip()) < 3 or words.lower() in " ".join(("error: exception: failed", *ADVICE))
+    return len(words.strip()) < 3 or words.lower() in " ".join(
+        ("error: exception: failed", CLIENT_EXITED, UNREADABLE)
+    )
 
 
 def is_known(header: Header, op: Operation) -> bool:
-    """An error that speaks of damage or of a bug is known only if the user's words speak of it too."""
-    error = error_of(op)
+    """A defect is known only if the user's words speak of a defect too."""
     return any(
-        each in error and names_defect(each) == names_defect(error) for each in header.known_errors or ()
+        words in op.error and (op.error_class not in DEFECTS or classify_text(words) in DEFECTS)
+        for words in header.known_errors or ()
     )
 
 
@@ -196,25 +163,25 @@ def identify_client(header: Header, process: Process) -> Process:
 
 
 def is_fault_of_client(op: Operation) -> bool:
-    return op.type != "ok" and any(sign in error_of(op) for sign in ADVICE)
+    return op.type != "ok" and op.error_class in OF_CLIENT
 
 
 def is_answer(op: Operation) -> bool:
     """Whether a failed operation shows that the database works, as a `cas` does that finds another value."""
-    return op.type == "fail" and (error_of(op).endswith(UNCHANGED) or error_of(op).startswith(GARBLED))
+    return op.type == "fail" and op.error_class in ANSWERS
 
 
 def _is_judged(op: Operation, kind: str) -> bool:
-    if op.type != "fail" or error_of(op).startswith(NO_CONNECTION):
+    if op.type != "fail" or op.error_class in (*UNSENT, "client-killed"):
         return False
-    return kind not in READS or is_answer(op) or error_of(op) == QUIET_STREAM
+    return kind not in READS or op.error_class in (*ANSWERS, "quiet")
 
 
 def is_conflict(op: Operation) -> bool:
     """Whether other clients are the cause: they hold the lock, or their transactions have won."""
-    error = error_of(op)
-    is_named = op.f not in PLAIN_READS and bool(_CONFLICT.search(error[:500]))
-    return "connection" not in error.lower() and (is_named or op.f == "acquire")
+    if op.f == "acquire":
+        return op.error_class not in (*UNSENT, "disconnected", "unavailable")
+    return op.error_class == "conflict" and op.f not in PLAIN_READS
 
 
 def _book(history: History) -> Iterator[tuple[Operation, str]]:
@@ -239,30 +206,32 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
             if op.meta.get("opened"):
                 streams_ns[client, op.key] = op.invoke.time
             continue
-        error, since_ns = error_of(op), served_ns.get(asker, 0)
-        if op.f == "watch" and error == QUIET_STREAM:
+        error_class, since_ns = op.error_class, served_ns.get(asker, 0)
+        if op.f == "watch" and error_class == "quiet":
             streams_ns.setdefault((client, op.key), op.invoke.time)
-        elif op.f == "watch" and _ENDED.search(error):
+        elif op.f == "watch" and error_class in ("disconnected", "no-connection"):
             since_ns = min(since_ns, streams_ns.pop((client, op.key), since_ns))
         has_lost = op.index in losers
-        refusals[asker] += op.f in PLAIN_WRITES and not (has_lost or is_answer(op) or _ROLE.search(error))
+        refusals[asker] += op.f in PLAIN_WRITES and not (
+            has_lost or is_answer(op) or error_class == "wrong-role"
+        )
         if not history.weigh(op):
             continue
         if is_known(header, op):
             yield op, KNOWN
         elif is_fault_of_client(op):  # a parser may stumble over the end of its connection
-            yield op, (UNREADABLE in error and causes.explain_by_death(op)) or OPEN
+            yield op, (error_class == "unreadable" and causes.explain_by_death(op)) or OPEN
         elif not isinstance(client, int):  # sunder repeats its own reads, and judges the outcome
             yield op, OPEN if (op.node, op.key) in unread else JUDGED
-        elif names_defect(error):
-            yield op, causes.explain(op, client, error, 0) or OPEN
+        elif error_class in DEFECTS:
+            yield op, causes.explain(op, client, error_class, 0) or OPEN
         elif _is_judged(op, kind) and (
             refusals[asker] <= REFUSALS_MAX or is_answer(op) or any(causes.list_between(since_ns, op.end_ns))
         ):
             yield op, JUDGED
         elif has_lost or (is_conflict(op) and header.config.get("concurrency") != 1):
             yield op, CONFLICT
-        elif (cause := causes.explain(op, client, error, since_ns)) or asker in served_ns:
+        elif (cause := causes.explain(op, client, error_class, since_ns)) or asker in served_ns:
             yield op, cause or OPEN
         else:
             early.append((op, asker))
@@ -273,26 +242,28 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
 def _has_role(history: History, op: Operation, serving: Mapping[tuple[str | None, str], int]) -> bool:
     """Whether its node's role explains a failure of a client that this node never serves.
 
-    A read replica refuses for certain, or names its role. A standby may refuse in any words, until it serves anything.
+    A read replica refuses for certain, or names its role. A standby may refuse with any error, until it serves anything.
     """
     if op.type == "fail" and (op.node, op.f) not in serving:
         return True
-    if _UNANSWERED.search(error := error_of(op)):
+    if op.error_class == "timeout":
         return False
     has_served = any(node == op.node and end < op.index for (node, _), end in serving.items())
     is_standby = not has_served and op.node in list_standbys(history, at_first=True)
-    return bool(_ROLE.search(error)) or (is_standby and not _ENDED.search(error))
+    return op.error_class == "wrong-role" or (is_standby and op.error_class != "disconnected")
 
 
 def find_losers(history: History) -> set[int]:
     """Returns the events of the operations that have lost a race for their key."""
-    writes = (op for op in history.client if op.f in PLAIN_WRITES)
-    rounds = (op for op in history.client if op.f in (*PLAIN_WRITES, *PLAIN_READS, "cas"))
-    return _find_lost_races(writes, _OUTDATED) | _find_lost_races(rounds, _PREEMPTED)
+    writes = (*PLAIN_WRITES, "cas")
+    # A write that was refused for certain has lost to another write. But even a read can interrupt a round of Paxos.
+    rounds = [op for op in history.client if op.f in (*writes, *PLAIN_READS)]
+    interrupted = (op for op in rounds if op.type != "fail" or op.f in PLAIN_READS)
+    return _find_lost_races(op for op in rounds if op.f in writes) | _find_lost_races(interrupted)
 
 
-def _find_lost_races(rivals: Iterable[Operation], error: re.Pattern[str]) -> set[int]:
-    """Returns the events of the operations that failed with this error while a rival on their key succeeded."""
+def _find_lost_races(rivals: Iterable[Operation]) -> set[int]:
+    """Returns the events of the operations that failed with `lost-race` while a rival on their key succeeded."""
     lost, won = set[int](), Counter[object]()
     waiting: dict[object, list[Operation]] = {}
     for op in rivals:
@@ -303,7 +274,7 @@ def _find_lost_races(rivals: Iterable[Operation], error: re.Pattern[str]) -> set
                 for each in waiting.pop(op.key, ())
                 if each.complete and each.complete.index > op.index
             )
-        elif error.search(error_of(op)):
+        elif op.error_class == "lost-race":
             if won[op.key] > op.index:
                 lost.add(op.index)
             else:
@@ -326,7 +297,7 @@ def _find_unread_keys(history: History, causes: Causes) -> set[tuple[str | None,
         if (op.node, op.key) not in read
         and op.node in nodes
         and op.index > since.get(op.key, NEVER)
-        and not (error_of(op).startswith(NO_CONNECTION) or _ROLE.search(error_of(op)))
+        and op.error_class not in (*UNSENT, "wrong-role")
         and causes.is_calm(op)
     )
     return {each for each, count in failed.items() if count > 1 and not history.header.has_quorums}

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from itertools import pairwise
 
-from sunder.checkers.health.errors import READS, error_of, is_answer
+from sunder.checkers.health.errors import READS, is_answer
 from sunder.checkers.health.faults import description, evidence, family_of
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.health.recovery import ATTEMPTS_MIN
@@ -56,7 +56,7 @@ def find_missed_failovers(history: History) -> Iterator[Anomaly]:
         ):
             message = (
                 f"No failover: while only {node} was {AWAY[fault.f]}, the other nodes accepted none of {len(refused)} writes "
-                f"in {(refused[-1].end_ns - fault.end_ns) / 1e9:.0f} s ({error_of(refused[-1])})"
+                f"in {(refused[-1].end_ns - fault.end_ns) / 1e9:.0f} s ({refused[-1].error})"
             )
             witness = [
                 (fault, "the only fault"),

@@ -53,7 +53,7 @@ _NOT_UP = re.compile(
     r"|\b(?:no|not|cannot|unable|failed|waiting)\b.*(?:peer|seed|leader|primary|master|quorum|join|cluster|broker)",
     re.IGNORECASE,
 )
-_SLIP = re.compile(
+_OF_BUG = re.compile(
     r"runtime error|out of (?:range|bounds)|NullPointer|unreachable code|panic: unreachable|assert(?!ionError: )",
     re.IGNORECASE,
 )
@@ -238,7 +238,7 @@ def _gave_up_early(history: History, node: str, alarm: Match) -> bool:
 def lacks_peer(alarm: Match) -> bool:
     """Whether a report says that something else was not up yet. The names in its frames say nothing."""
     lines = [each for each in alarm.trace if not alarm.where or each.startswith("Caused by")]
-    return not _SLIP.search(alarm.text) and any(map(_NOT_UP.search, (alarm.text, *lines)))
+    return not _OF_BUG.search(alarm.text) and any(map(_NOT_UP.search, (alarm.text, *lines)))
 
 
 def _is_of_disk_fault(history: History, node: str, alarm: Match) -> bool:

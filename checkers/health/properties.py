@@ -40,8 +40,8 @@ class Calls(msgspec.Struct, omit_defaults=True):
     """How the last call ended. `refused` stands for the exceptions in `definite`, and for nodes without a connection."""
     error: str = ""
     """Why the last call brought no answer."""
-    slips: list[tuple[int, str]] = []
-    """The time and the text of exceptions with which the method's own code stumbled over a node's answer."""
+    unreadable: list[tuple[int, str]] = msgspec.field(default_factory=list[tuple[int, str]], name="slips")
+    """The time and the text of exceptions with which the method's own code could not read a node's answer."""
 
 
 class Properties(Checker):
@@ -133,7 +133,7 @@ def _proof(
     if problem := explain_stop(name, {str(op.node): each for op, each in calls if op.meta.get("healthy")}):
         return mark_unmet(obligation, problem)
     for node, each in own:
-        for time_ns, error in each.slips:
+        for time_ns, error in each.unreadable:
             if not _is_disturbed(history, time_ns):
                 return mark_unmet(
                     obligation,

@@ -9,12 +9,13 @@ from contextlib import suppress
 
 import msgspec
 
-from sunder.checkers.health.errors import error_of, generalize, is_answer, is_fault_of_client, is_known
+from sunder.checkers.health.errors import is_answer, is_fault_of_client, is_known
 from sunder.checkers.health.faults import family_of
 from sunder.checkers.health.formation import Formation, Formed
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.verdict import Anomaly, Step, anomaly
 from sunder.history.durations import duration_seconds
+from sunder.history.errors import generalize
 from sunder.history.history import History, Operation
 from sunder.history.op import SETTLE
 
@@ -62,8 +63,8 @@ def _find_failing_kinds(history: History, faults: list[Operation], healed_ns: in
     asked = {*history.header.serving}
     for kind, since in failed.items():
         # sunder's own clients use a new key, which may fail for a reason of its own.
-        known = {generalize(error_of(op)) for op in since if isinstance(op.process, int)}
-        late = [op for op in since if op.end_ns > healed_ns and generalize(error_of(op)) in known]
+        known = {generalize(op.error) for op in since if isinstance(op.process, int)}
+        late = [op for op in since if op.end_ns > healed_ns and generalize(op.error) in known]
         if sum(map(history.weigh, late)) < ATTEMPTS_MIN or not {op.node for op in since} >= asked:
             continue
         last = served[kind]
@@ -71,7 +72,7 @@ def _find_failing_kinds(history: History, faults: list[Operation], healed_ns: in
             earlier = [op for op in faults if op.invoke.time <= since[0].end_ns]
             text = (
                 f"no {kind} succeeded after {last.end_ns / 1e9:.1f} s, although clients tried for {seconds:.0f} s "
-                f"without any fault ({error_of(late[-1])})"
+                f"without any fault ({late[-1].error})"
             )
             yield _describe(
                 text, [(last, "the last one that was served"), (late[-1], "the last attempt")], earlier

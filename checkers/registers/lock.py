@@ -16,7 +16,7 @@ from sunder.checkers.guarantees import LockGuarantee, guarantee_of
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import UNCHANGED, Process
+from sunder.history.op import Process
 
 REFUSALS_MIN = 10
 """A free lock that is refused this often, and never granted again, was not released. A few refusals prove nothing."""
@@ -63,14 +63,7 @@ def _leak(key: Any, ops: list[Operation]) -> str:
     if [op.f for op in done if op.process == holder][-1:] == ["acquire"]:
         return ""
     free = max((op.end for op in done), default=-1)
-    refused = [
-        op
-        for op in ops
-        if op.f == "acquire"
-        and op.index > free
-        and op.complete
-        and (op.complete.error or "").endswith(UNCHANGED)
-    ]
+    refused = [op for op in ops if op.f == "acquire" and op.index > free and op.error_class == "unchanged"]
     if len(refused) < REFUSALS_MIN:
         return ""
     return (

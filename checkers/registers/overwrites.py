@@ -24,10 +24,13 @@ from sunder.checkers.verdict import (
     several_values,
     value_text,
 )
+from sunder.history.errors import DEFECTS, UNSENT
 from sunder.history.history import History, Operation
-from sunder.history.op import NO_CONNECTION
 
 WRITES = ("put", "delete", "cas")
+
+MAY_RECONNECT = (*UNSENT, *DEFECTS, "client-killed", "client-exited")
+"""After a refusal of these classes, the client may have a new connection."""
 
 IN_REAL_TIME, IN_SESSIONS, UNORDERED = "register", "register-causal", "register-unordered"
 """The guarantees of `lost_writes` for plain registers."""
@@ -69,8 +72,7 @@ def sessions_of(history: History) -> Callable[[Operation], Any]:
             name = f"{op.process} (since event {op.index})" if op.process in known else op.process
         known.add(op.process)
         names[op.index] = name
-        error = (op.complete and op.complete.error) or ""
-        refused = op.type == "fail" and op.f in WRITES and not error.startswith(NO_CONNECTION)
+        refused = op.type == "fail" and op.f in WRITES and op.error_class not in MAY_RECONNECT
         if (op.type == "ok" or refused) and not op.invoke.meta.get("final"):
             connected[op.process] = op.node, name
     return lambda op: names[op.index]

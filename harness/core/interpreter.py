@@ -35,7 +35,7 @@ from sunder.history.generator import (
     any_of,
     bit,
 )
-from sunder.history.op import HOLD, NEMESIS, UNCHANGED, Op, Process
+from sunder.history.op import HOLD, NEMESIS, Op, Process
 from sunder.history.recorder import Recorder
 from sunder.workloads.invoker import Invoker, Invokers
 
@@ -503,7 +503,7 @@ class Interpreter:
 
 def _has_failed(done: Op) -> bool:
     """Whether the database has not served an operation. A compare-and-set that finds another value was served."""
-    return done.type != "ok" and not (done.error or "").endswith(UNCHANGED)
+    return done.type != "ok" and done.error_class != "unchanged"
 
 
 def _mismatch(op: Op, made: object, types: tuple[str, ...]) -> str:

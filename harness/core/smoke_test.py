@@ -23,7 +23,7 @@ from sunder.harness.core.spec.world import Tell
 from sunder.history import journal
 from sunder.history.alarms import CONTROL
 from sunder.history.generator import draws, sequence
-from sunder.history.op import UNCHANGED, Header
+from sunder.history.op import Header
 from sunder.history.recorder import Recorder
 from sunder.nemeses.fault import Kill, Restart
 from sunder.workloads import WORKLOADS
@@ -187,7 +187,7 @@ async def perform(
             tried.add(done.f)
             if done.type == "ok":
                 succeeded.add(done.f)
-            elif UNCHANGED not in (done.error or ""):
+            elif done.error_class != "unchanged":
                 raise ValueError(f"{ask.f} of {ask.key} failed: {done.error}")
     if never := tried - succeeded:
         raise ValueError(f"{', '.join(never)} never succeeded: {workload.usual_mistake}".removesuffix(": "))

@@ -2,8 +2,8 @@
 
 from functools import partial
 
-from cassandra import ConsistencyLevel
-from cassandra.cluster import EXEC_PROFILE_DEFAULT, ExecutionProfile
+from cassandra import ConsistencyLevel, Unavailable
+from cassandra.cluster import EXEC_PROFILE_DEFAULT, ExecutionProfile, NoHostAvailable
 from cassandra.cluster import Cluster as Database
 from cassandra.policies import WhiteListRoundRobinPolicy
 
@@ -115,6 +115,12 @@ class Client(sunder.Client):
 
     reads = sunder.option("consistency level of reads", "QUORUM", "SERIAL")
     updates = sunder.option("replace values with compare-and-set, or overwrite them", "compare", "overwrite")
+
+    def classify(self, error):
+        # The driver has no exception of its own for a round of Paxos that another one has interrupted.
+        if "proposal accepted by" in str(error):
+            return "lost-race"
+        return "unavailable" if isinstance(error, Unavailable | NoHostAvailable) else None
 
     def open(self, node):
         self.address = node.address

@@ -33,15 +33,15 @@ host, port = "ADDRESS".split(":")
 run_simple(host, int(port), serve, threaded=True)
 """.replace("ADDRESS", ADDRESS)
 
-REFUSED = (
-    "ConditionalCheckFailedException",
-    "TransactionCanceledException",
-    "TransactionConflictException",
-    "ProvisionedThroughputExceededException",
-    "ThrottlingException",
-    "ResourceNotFoundException",
-    "AccessDeniedException",
-)
+REFUSED = {
+    "ConditionalCheckFailedException": "lost-race",
+    "TransactionCanceledException": "conflict",
+    "TransactionConflictException": "conflict",
+    "ProvisionedThroughputExceededException": "unavailable",
+    "ThrottlingException": "unavailable",
+    "ResourceNotFoundException": "other",
+    "AccessDeniedException": "other",
+}
 """The errors after which a request certainly had no effect."""
 
 SESSION, CREATING = boto3.session.Session(), threading.Lock()
@@ -82,6 +82,9 @@ class Client(sunder.Client):
     reads = sunder.option("consistency of reads", "strong", "eventual")
     updates = sunder.option("replace values with compare-and-set, or overwrite them", "compare", "overwrite")
     definite = (Refused,)
+
+    def classify(self, error):
+        return REFUSED[error.args[0].response["Error"]["Code"]] if isinstance(error, Refused) else None
 
     def open(self, node):
         proxy = f"http://{node.address}:{node.port}"

@@ -20,6 +20,9 @@ CERTAIN = (3, 7, 12, 16)
 """The gRPC codes after which a write certainly had no effect. After any other error, the write may still take
 effect."""
 
+ERROR_CLASSES = {1: "disconnected", 4: "timeout", 8: "unavailable", 14: "unavailable", 15: "damage"}
+"""The classes of the gRPC codes CANCELLED, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, UNAVAILABLE and DATA_LOSS."""
+
 TUNING = {
     "snapshot_count": "snapshot-count",
     "backend_batch_limit": "backend-batch-limit",
@@ -231,7 +234,15 @@ def list_members(client):
     return client.ask("cluster/member/list", {})["members"]
 
 
-class Refused(Exception):
+class EtcdError(RuntimeError):
+    """etcd has answered with an error."""
+
+    def __init__(self, answer):
+        self.code = answer.get("code")
+        super().__init__(f"{answer.get('message')} (code {self.code})")
+
+
+class Refused(EtcdError):
     """etcd has refused the request."""
 
 
@@ -251,6 +262,9 @@ class Client(EtcdApi):
     authentication = sunder.option(
         "clients log in, and their rights are checked", False, varies=(False, False, True)
     )
+
+    def classify(self, error):
+        return ERROR_CLASSES.get(error.code) if isinstance(error, EtcdError) else None
 
     def open(self, node):
         self.node, self.credentials = node, {}
@@ -333,7 +347,7 @@ class Client(EtcdApi):
         user = APPLICATION if is_ordinary else ADMINISTRATOR
         try:
             return self.post(path, request, self.credentials.get(user, {}))
-        except (Refused, RuntimeError) as problem:
+        except EtcdError as problem:
             if not any(text in str(problem) for text in NOT_LOGGED_IN):
                 raise
         return self.post(path, request, self.log_in(user))
@@ -351,8 +365,7 @@ class Client(EtcdApi):
         response = self.http.getresponse()
         answer = json.loads(response.read())
         if response.status != 200:
-            kind = Refused if answer.get("code") in CERTAIN else RuntimeError
-            raise kind(f"{answer.get('message')} (code {answer.get('code')})")
+            raise Refused(answer) if answer.get("code") in CERTAIN else EtcdError(answer)
         return answer
 
 

@@ -1,6 +1,7 @@
 """MariaDB with Galera, which replicates transactions to all nodes; loses updates at its default isolation level."""
 
 import pymysql
+from pymysql.constants import CR, ER
 
 import sunder
 
@@ -94,10 +95,23 @@ class Galera(sunder.Database):
         cluster.connect().ask("CREATE TABLE IF NOT EXISTS sunder.sums (k VARCHAR(99) PRIMARY KEY, v BIGINT)")
 
 
+ERROR_CLASSES = {
+    ER.LOCK_DEADLOCK: "conflict",  # also if a transaction of another node has won
+    ER.LOCK_WAIT_TIMEOUT: "conflict",
+    ER.UNKNOWN_COM_ERROR: "unavailable",  # the node is no part of the primary component
+    ER.SERVER_SHUTDOWN: "unavailable",
+    CR.CR_SERVER_GONE_ERROR: "disconnected",
+    CR.CR_SERVER_LOST: "disconnected",
+}
+
+
 class Client(sunder.Client):
     """Adds to a number in the way that many applications do: reads it, then writes the sum."""
 
     lock = sunder.option("whether transactions lock the rows that they read", "none", "for-update")
+
+    def classify(self, error):
+        return ERROR_CLASSES.get(error.args[0]) if isinstance(error, pymysql.Error) and error.args else None
 
     def open(self, node):
         server = {"host": node.address, "port": node.port, "user": "root", "ssl_disabled": True}

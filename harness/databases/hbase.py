@@ -61,6 +61,9 @@ log4j.appender.A.layout.ConversionPattern=%d{ISO8601} %p %c{1}: %m%n"""
 REFUSED = "NotServingRegion|RegionMoved|RegionOpening|RegionServerAborted|RegionServerStopped"
 """Errors that prove that the region server did not execute the request."""
 
+UNAVAILABLE = "RegionTooBusy|RegionOffline|ServerNotRunningYet|CallQueueTooBig|PleaseHold"
+"""Errors of a region server that cannot serve now."""
+
 ABORTS = (
     "received expired from ZooKeeper",
     "Unexpected exception handling getData",  # of ZooKeeper
@@ -189,6 +192,13 @@ class Client(sunder.Client):
     path = sunder.option(
         "connect to region servers directly, or through the client's own node", "direct", "node"
     )
+
+    def classify(self, error):
+        return (
+            "unavailable"
+            if isinstance(error, RemoteException) and re.search(UNAVAILABLE, error.msg)
+            else None
+        )
 
     def open(self, node):
         self.node = node

@@ -175,8 +175,25 @@ def fetch_log_end(address, topic, timeout_seconds):
     return offset
 
 
+ERROR_CLASSES = {
+    KafkaError.NOT_LEADER_FOR_PARTITION: "wrong-role",
+    KafkaError.LEADER_NOT_AVAILABLE: "unavailable",
+    KafkaError.NOT_ENOUGH_REPLICAS: "unavailable",
+    KafkaError.NOT_ENOUGH_REPLICAS_AFTER_APPEND: "unavailable",
+    KafkaError.UNKNOWN_TOPIC_OR_PART: "unavailable",  # a broker that has just started knows no topics yet
+    KafkaError._UNKNOWN_PARTITION: "unavailable",
+    KafkaError._ALL_BROKERS_DOWN: "unavailable",
+    KafkaError._TRANSPORT: "disconnected",
+}
+
+
 class Client(sunder.Client):
     acks = sunder.option("replicas that must store a record before it is acknowledged", "all", "1")
+
+    def classify(self, error):
+        match error.args:
+            case [KafkaError() as cause]:
+                return ERROR_CLASSES.get(cause.code())
 
     def open(self, node):
         self.node = node

@@ -5,8 +5,15 @@ from functools import cache
 from pathlib import Path
 
 import nats
+from nats.errors import ConnectionClosedError, NoRespondersError, StaleConnectionError
 from nats.js.api import KeyValueConfig, StorageType
-from nats.js.errors import BucketNotFoundError, KeyNotFoundError, KeyWrongLastSequenceError
+from nats.js.errors import (
+    BucketNotFoundError,
+    KeyNotFoundError,
+    KeyWrongLastSequenceError,
+    NoStreamResponseError,
+    ServiceUnavailableError,
+)
 
 import sunder
 
@@ -187,6 +194,15 @@ async def ignore_error(_problem):
 
 class Client(sunder.Client):
     definite = (KeyWrongLastSequenceError,)
+
+    def classify(self, error):
+        match error:
+            case KeyWrongLastSequenceError():
+                return "lost-race"
+            case NoRespondersError() | NoStreamResponseError() | ServiceUnavailableError():
+                return "unavailable"
+            case ConnectionClosedError() | StaleConnectionError():
+                return "disconnected"
 
     async def open(self, node):
         self.node = node

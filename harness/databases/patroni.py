@@ -5,7 +5,7 @@ from contextlib import closing
 from http.client import HTTPConnection
 
 import psycopg
-from psycopg.errors import DeadlockDetected, FeatureNotSupported, SerializationFailure
+from psycopg import errors
 
 import sunder
 
@@ -127,8 +127,21 @@ def ask_etcd(cluster, action, **request):
 
 class Client(sunder.Client):
     # Replicas refuse serializable transactions with FeatureNotSupported.
-    definite = (SerializationFailure, DeadlockDetected, FeatureNotSupported)
+    definite = (errors.SerializationFailure, errors.DeadlockDetected, errors.FeatureNotSupported)
     follow_leader = "all"  # connect to the primary, like libpq with target_session_attrs=read-write
+
+    def classify(self, error):
+        match error:
+            case errors.SerializationFailure() | errors.DeadlockDetected():
+                return "conflict"
+            case errors.FeatureNotSupported() | errors.ReadOnlySqlTransaction():
+                return "wrong-role"
+            case errors.AdminShutdown() | errors.CrashShutdown() | errors.CannotConnectNow():
+                return "unavailable"
+            case errors.DiskFull() | errors.IoError() | errors.DataCorrupted() | errors.IndexCorrupted():
+                return "damage"
+            case errors.OperationalError(sqlstate=None):  # the driver's own error, not the server's
+                return "disconnected"
 
     def open(self, node):
         self.db = psycopg.connect(host=node.address, port=node.port, user="postgres", autocommit=True)

@@ -3,7 +3,7 @@
 import re
 
 import pika
-from pika.exceptions import NackError, UnroutableError
+from pika.exceptions import AMQPConnectionError, NackError, UnroutableError
 
 import sunder
 
@@ -82,6 +82,13 @@ def control(cluster, program, *words):
 
 class Client(sunder.Client):
     definite = (NackError, UnroutableError)
+
+    def classify(self, error):
+        match error:
+            case NackError():  # the queue has no leader, or no majority
+                return "unavailable"
+            case AMQPConnectionError():
+                return "disconnected"
 
     def open(self, node):
         wanted = pika.ConnectionParameters(

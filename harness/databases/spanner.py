@@ -64,6 +64,9 @@ class Client(sunder.Client):
     updates = sunder.option("read and write in one transaction, or overwrite", "compare", "overwrite")
     definite = (*REFUSED, RetryError)
 
+    def classify(self, error):
+        return "conflict" if isinstance(error, RetryError) else None  # each attempt was aborted
+
     def open(self, node):
         emulated = self.service == "emulator"
         self.database = "projects/sunder/instances/sunder/databases/sunder" if emulated else self.service

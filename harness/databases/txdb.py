@@ -18,6 +18,7 @@ from sunder.harness.core.spec.parts import Choices, Diagnostics, Replication, Ti
 from sunder.harness.core.spec.transport import build_request, send_request, split_response
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.world import Simulated
+from sunder.history.errors import ErrorClass
 from sunder.store.runtime import Runtime
 from sunder.store.txdb.node import Node as TxdbNode
 from sunder.store.txdb.transaction import Isolation
@@ -64,6 +65,14 @@ class TxdbOptions(msgspec.Struct, frozen=True, kw_only=True):
     ] = True
 
 
+REFUSALS: dict[str, ErrorClass] = {
+    "another transaction came first": "conflict",
+    "this node knows no leader": "unavailable",
+    "no answer, but nothing was written": "timeout",
+}
+"""The classes of the answers with the status 409."""
+
+
 class TxdbClient(Client):
     """Sends each operation to one node. A set is the text of one register."""
 
@@ -90,9 +99,9 @@ class TxdbClient(Client):
             case 200:
                 return answer
             case 409:
-                raise Definite(answer)
+                raise Definite(answer, error_class=REFUSALS.get(answer, "other"))
             case _:
-                raise Indefinite(answer)
+                raise Indefinite(answer, error_class="unavailable")
 
     async def read(self, key: str) -> str | None:
         return next(iter(await self.perform("get", key, None)), None)

@@ -7,7 +7,16 @@ import zlib
 from contextlib import suppress
 
 from kazoo.client import KazooClient
-from kazoo.exceptions import BadVersionError, NodeExistsError, NoNodeError
+from kazoo.exceptions import (
+    BadVersionError,
+    ConnectionDropped,
+    ConnectionLoss,
+    DataInconsistency,
+    NodeExistsError,
+    NoNodeError,
+    SessionExpiredError,
+    SessionMovedError,
+)
 
 import sunder
 
@@ -102,6 +111,15 @@ class Client(sunder.Client):
     reads = sunder.option(
         "what clients do before they read; after `sync`, reads can be stale", "write", "sync"
     )
+
+    def classify(self, error):
+        match error:
+            case BadVersionError() | NodeExistsError():
+                return "lost-race"
+            case ConnectionDropped() | ConnectionLoss() | SessionExpiredError() | SessionMovedError():
+                return "disconnected"
+            case DataInconsistency():
+                return "damage"
 
     def open(self, node):
         self.node, self.session = node, None

@@ -9,8 +9,9 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
 from typing import Any, cast
 
-from sunder.checkers.health.errors import error_of, generalize, is_known
+from sunder.checkers.health.errors import is_known
 from sunder.checkers.health.outages import OUTAGE_NS_MIN, SILENCE_NS_MAX, kind_of
+from sunder.history.errors import generalize
 from sunder.history.excerpt import Excerpt
 from sunder.history.history import Operation
 from sunder.history.op import NEMESIS, Header, Op
@@ -149,9 +150,10 @@ class HealthSample:
                 self._served[client, kind] = op
             else:
                 served = self._served.get((client, kind))
-                error = generalize(error_of(op)) if len(standing) < OUTCOMES_MAX else ""
+                error = generalize(op.error) if len(standing) < OUTCOMES_MAX else ""
                 outcome = (
                     outcome,
+                    op.error_class,
                     error,
                     is_known(self._header, op),
                     served and served.index > self._since_index,

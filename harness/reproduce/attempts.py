@@ -143,7 +143,7 @@ class Original(msgspec.Struct, frozen=True):
             if each.status is Status.OPEN and (not was_open or each.name.partition(":")[0] in HEALTH):
                 yield f"{each.name}: {each.text}"
         if read := errors.find_read_broken_by_maintenance(result.history):
-            yield f"a {read.f} failed after maintenance, which may hide a wrong answer: {errors.error_of(read)}"
+            yield f"a {read.f} failed after maintenance, which may hide a wrong answer: {read.error}"
         yield from (f"{name} was not judged" for name in self.broken if name not in judged)
 
 

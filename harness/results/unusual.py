@@ -10,12 +10,12 @@ from pathlib import Path
 
 import msgspec
 
-from sunder.checkers.health.errors import generalize
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.judging import run_files
 from sunder.history import limits
 from sunder.history.alarms import CONTROL_LINE
+from sunder.history.errors import generalize
 from sunder.history.history import History
 
 CLIENTS = "clients"

@@ -9,6 +9,7 @@ from typing import Any, cast
 import msgspec
 from msgspec import UNSET
 
+from sunder.history.errors import DATABASE_CLASSES, HARNESS_CLASSES, ErrorClass
 from sunder.history.formats import accounting, initial_values
 from sunder.history.formats.data_types import DATA_TYPES, DataType, Operation, data, key_of, plain
 from sunder.history.formats.edn import text_of
@@ -471,7 +472,17 @@ def translate(events: Events, model: DataType, *, keyed: bool, answers: Answers 
             kind, result = ("info", None) if nothing else answers.take(convert, events, row, value)
         if "key" in more and "key" in events.more.get(at, {}):
             _check_key(more["key"], asked)
-        done = Op(asked.process, kind, asked.f, asked.key, result, *_rest(more), events.time[row], row)
+        done = Op(
+            asked.process,
+            kind,
+            asked.f,
+            asked.key,
+            result,
+            *_rest(more),
+            events.time[row],
+            row,
+            _read_class(more),
+        )
         return answers.account(events, row, asked, done) if model.operations else done
 
     for row, process in enumerate(events.process):
@@ -527,6 +538,13 @@ def _rest(more: dict[str, Any]) -> tuple[str | None, str | None, dict[str, Any]]
         where,
         flags | {name: more[name] for name in ("version", "transaction", "batch") if name in more},
     )
+
+
+def _read_class(more: dict[str, Any]) -> ErrorClass | None:
+    """Returns the class of an error that `sunder export` has written. Another tool may mean something else by this field."""
+    if "error_class" not in more:
+        return None
+    return next((each for each in (*DATABASE_CLASSES, *HARNESS_CLASSES) if each == more["error_class"]), None)
 
 
 def _choose_parameters(

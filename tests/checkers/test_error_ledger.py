@@ -8,8 +8,9 @@ from sunder.checkers.health.errors import Ledger, find_read_broken_by_maintenanc
 from sunder.checkers.health.recovery import find_lasting_failures
 from sunder.checkers.scope import Scope
 from sunder.harness.judging.health_sample import HealthSample
+from sunder.history.errors import CLIENT_EXITED, CLIENT_KILLED, UNCHANGED, UNREADABLE
 from sunder.history.history import History
-from sunder.history.op import CLIENT_EXITED, CLIENT_KILLED, UNCHANGED, UNREADABLE, Header, Op
+from sunder.history.op import Header, Op
 
 NODES = ("n1", "n2", "n3")
 HEADER = Header(
@@ -27,8 +28,12 @@ def pair(at: float, process: Any, f: str, outcome: Any = "ok", value: Any = None
     return [Op(process, each, f, value=value, time=int(at * 1e9), **fields) for each in ("invoke", outcome)]
 
 
-def ask(at: float, error: str = "", f: str = "get", client: int = 0, outcome: str = "fail") -> list[Op]:
-    return pair(at, client, f, outcome if error else "ok", error=error or None, node=NODES[client % 3])
+def ask(
+    at: float, error: str = "", f: str = "get", client: int = 0, outcome: str = "fail", **more: Any
+) -> list[Op]:
+    return pair(
+        at, client, f, outcome if error else "ok", error=error or None, node=NODES[client % 3], **more
+    )
 
 
 def opened(at: float) -> list[Op]:
@@ -88,6 +93,10 @@ SCENES = {
     "a refusal speaks of damage": ("open", [ask(1, "index is corrupt", "put")]),
     "a node only verifies its files": ("kill", [KILL, ask(2, "verifying checksums")]),
     "no fault explains a bug": ("open", [KILL, ask(2, "500 NullPointerException")]),
+    "the class counts, not the text": ("open", [KILL, ask(2, "timeout", error_class="bug")]),
+    "a class explains any text": ("kill", [KILL, RESTART, ask(3), ask(4, "E17", error_class="unavailable")]),
+    "the class `other` is a class": ("open", [KILL, RESTART, ask(3), ask(4, "timeout", error_class="other")]),
+    "a known error hides no classified damage": ("open", [ask(1, "too many pages", error_class="damage")]),
     "a node passes on a refusal": ("kill", [KILL, ask(2, "no leader: Connection refused")]),
     "a node never takes a write": ("open", [ask(1, "status 500", "put", 1, "info")]),
     "a replica never takes a write": ("not yet served", [ask(1, "READONLY", "put", 1, "info")]),
@@ -166,6 +175,17 @@ def test_a_failure_is_booked_in_one_account(name: str) -> None:
     assert ledger.prove(Scope(3, "operations")).is_met is (account != "open")
 
 
+@pytest.mark.parametrize(
+    "error", ["NullPointerException", "page 7 is corrupt", "invalid payload", "data is gone"]
+)
+def test_neither_a_partition_nor_the_election_after_it_explains_a_defect(error: str) -> None:
+    partition, healed = fault(1, "partition", nodes=["n1"]), heal(3, "heal", "partition")
+    history = tell(
+        partition, ask(2, error), ask(2, "timeout"), healed, ask(4), ask(5, error), ask(5, "no leader")
+    )
+    assert Ledger(history).sum_accounts() == {"partition": 2, "open": 2}
+
+
 def test_a_series_of_refusals_needs_a_fault_or_a_role() -> None:
     def book(error: str, *before: list[Op]) -> dict[str, int]:
         return Ledger(tell(*before, *(ask(at, error, "put") for at in range(3, 9)))).sum_accounts()
@@ -176,22 +196,22 @@ def test_a_series_of_refusals_needs_a_fault_or_a_role() -> None:
 
 def test_a_conditional_write_loses_a_race_only_to_a_rival() -> None:
     def book(rival: list[Op]) -> dict[str, int]:
-        race = [*rival[:1], *ask(3, "wrong last sequence: 7", "put"), *rival[1:]]
+        race = [*rival[:1], *ask(3, "outdated", "put", error_class="lost-race"), *rival[1:]]
         return Ledger(tell(*[race] * 6, ask(3, UNCHANGED, "put"))).sum_accounts()
 
     assert book(ask(3, f="put", client=1)) == {"judged": 7}
-    assert book([]) == {"judged": 5, "open": 2}
+    assert book([]) == book(ask(3, f="get", client=1)) == {"judged": 5, "open": 2}
 
 
 def test_a_rival_may_begin_later_but_not_after_the_failure() -> None:
-    begin, end = ask(3, "wrong last sequence: 7", "put", outcome="info")
+    begin, end = ask(3, "outdated", "put", outcome="info", error_class="lost-race")
     rival, served = ask(3, f="put", client=1), ask(1, f="put")
     assert Ledger(tell(served, [begin, *rival, end])).sum_accounts() == {"conflict": 1}
     assert Ledger(tell(served, [begin, end, *rival])).sum_accounts() == {"open": 1}
 
 
 def test_a_read_loses_its_paxos_round_only_to_a_rival() -> None:
-    begin, end = ask(3, "CAS operation result is unknown - proposal accepted by 1 but not a quorum.", "get")
+    begin, end = ask(3, "preempted", "get", error_class="lost-race")
     rival, served = ask(3, f="get", client=1), ask(1, f="get")
     assert Ledger(tell(served, [begin, *rival, end])).sum_accounts() == {"conflict": 1}
     assert Ledger(tell(served, [begin, end, *rival])).sum_accounts() == {"open": 1}

@@ -18,6 +18,9 @@ type request struct {
 	Node      struct{ Address string }
 }
 
+// unavailable is the answer of a node that cannot reach a majority.
+type unavailable struct{ error }
+
 var client = http.Client{Timeout: 2 * time.Second}
 
 func call(method, url string, body []byte) (value any, err error) {
@@ -31,7 +34,9 @@ func call(method, url string, body []byte) (value any, err error) {
 	}
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
-	if response.StatusCode != http.StatusOK {
+	if response.StatusCode == http.StatusServiceUnavailable {
+		return nil, unavailable{errors.New(string(text))}
+	} else if response.StatusCode != http.StatusOK {
 		return nil, errors.New(string(text))
 	}
 	if len(text) > 0 {
@@ -54,10 +59,13 @@ func main() {
 		case "write":
 			value, err = call("PUT", url+r.Key, r.Value)
 		}
+		answer := map[string]any{"id": r.ID, "type": "ok", "value": value}
 		if err != nil { // A write without a majority may still have reached a node.
-			answers.Encode(map[string]any{"id": r.ID, "type": "info", "error": err.Error()})
-		} else {
-			answers.Encode(map[string]any{"id": r.ID, "type": "ok", "value": value})
+			answer["type"], answer["error"] = "info", err.Error()
 		}
+		if errors.As(err, &unavailable{}) { // sunder classifies the errors of the network itself.
+			answer["error_class"] = "unavailable"
+		}
+		answers.Encode(answer)
 	}
 }

@@ -25,12 +25,12 @@ from sunder.harness.core.cluster.answers import (
     has_text_for_number,
     repeats_steps,
 )
-from sunder.harness.core.cluster.slips import SLIPS, describe_slip
+from sunder.harness.core.cluster.errors import DATA_ERRORS, Misclassified, classify, describe_unreadable
 from sunder.harness.core.cluster.streams import Watcher
 from sunder.harness.core.spec.client import NUMBERS, STREAMS, Client, Node, describe, takes
 from sunder.harness.core.spec.properties import Property, Violated
 from sunder.harness.core.spec.transport import Transport
-from sunder.history.op import GARBLED, NO_CONNECTION, UNCHANGED, UNREADABLE
+from sunder.history.errors import GARBLED, NO_CONNECTION, UNCHANGED, UNREADABLE
 from sunder.workloads import find_workload
 from sunder.workloads.connection import METHODS, Compacted, Definite, Delivery, Indefinite, Siblings, Value
 
@@ -45,10 +45,6 @@ COMPACTIONS_MAX = 3
 
 class _NoAnswer(Exception):
     """The time limit of an operation is over. No exception of the client's `definite` may match this one."""
-
-
-class Unreadable(Indefinite):
-    """The method of a property stumbled over what a node had answered."""
 
 
 class DriverConnection:
@@ -126,8 +122,8 @@ class DriverConnection:
     async def hold(self, name: str, about: Property) -> Any:
         """Returns what the client's method says about a property.
 
-        Raises Violated if the property does not hold, and UsageError if the method's code is wrong. Raises Unreadable
-        if the method could not handle the node's answer.
+        Raises Violated if the property does not hold, and UsageError if the method's code is wrong. Raises Indefinite
+        with the class `unreadable` if the method could not handle the node's answer.
         """
         try:
             answer = await self._ask(name)
@@ -136,8 +132,8 @@ class DriverConnection:
             if isinstance(cause, AssertionError) and _is_own_line(cause, self._kind):
                 raise Violated(str(cause)) from None
             self._check_code(name, problem)
-            if isinstance(cause, SLIPS) and _is_own_line(cause, self._kind):
-                raise Unreadable(describe(cause)) from cause
+            if isinstance(cause, DATA_ERRORS) and _is_own_line(cause, self._kind):
+                raise Indefinite(describe(cause), error_class="unreadable") from cause
             raise
         return about.read(name, answer)
 
@@ -229,9 +225,12 @@ class DriverConnection:
             )
         answer = await self._ask("perform", f, key, value)
         if answer is False:
-            raise Definite(f"`perform` {UNCHANGED}")
+            raise Definite(f"`perform` {UNCHANGED}", error_class="unchanged")
         if f == "txn" and not repeats_steps(value, answer):
-            raise Indefinite(f"the answer {repr(answer)[:200]} does not fit its request; {UNREADABLE}")
+            raise Indefinite(
+                f"the answer {repr(answer)[:200]} does not fit its request; {UNREADABLE}",
+                error_class="unreadable",
+            )
         is_list = isinstance(answer, list)
         if f == "get" and not is_list:
             raise UsageError(
@@ -259,7 +258,7 @@ class DriverConnection:
                 taken[name] = wish
         answer = self._read_answer(method, sent, await self._ask(method, *sent, **taken))
         if answer is False:
-            raise Definite(f"`{method}` {UNCHANGED}")
+            raise Definite(f"`{method}` {UNCHANGED}", error_class="unchanged")
         if method == "txn":
             keys = [key for _, key, _ in arguments[0]]
             answer = [[f, key, value] for key, (f, _, value) in zip(keys, answer, strict=True)]
@@ -274,9 +273,11 @@ class DriverConnection:
             if method not in self._understood:
                 raise
             if has_text_for_number(method, returned, self._workload):
-                raise Indefinite(f"{GARBLED}{problem.shown}") from None
+                raise Indefinite(f"{GARBLED}{problem.shown}", error_class="garbled") from None
             if method != "read" or self._workload.content.type is int:
-                raise Indefinite(f"{str(problem).partition(': change')[0]}; {UNREADABLE}") from None
+                raise Indefinite(
+                    f"{str(problem).partition(': change')[0]}; {UNREADABLE}", error_class="unreadable"
+                ) from None
             return problem.shown  # no client has written this text, so the checkers will report it
         if isinstance(answer, Siblings) and not self._contexts:
             raise UsageError(
@@ -296,20 +297,25 @@ class DriverConnection:
         first, self._asked = sockets.Call.begin() if is_watched else None, client
         try:
             answer = await self._run(getattr(client, method), *arguments, **keywords)
-        except (Definite, Indefinite):
+        except (Definite, Indefinite) as problem:
+            problem.error_class = classify(problem, str(problem), client)
             raise
         except _NoAnswer as silence:
             self.close()
             limit = TimeoutError(str(silence))
-            raise Indefinite(describe(limit)) from limit
+            raise Indefinite(describe(limit), error_class="timeout") from limit
+        except Misclassified:  # from a client in another process
+            raise
         except client.definite as problem:
+            error = describe(problem)
             if isinstance(problem, ConnectionError):
                 self.close()
-                raise Definite(f"{NO_CONNECTION}: {describe(problem)}") from None
-            raise Definite(describe(problem)) from None
+                error = f"{NO_CONNECTION}: {error}"
+            raise Definite(error, error_class=classify(problem, error, client)) from None
         except client.indefinite as problem:
             self.close()
-            raise Indefinite(describe_slip(problem, self._kind, method) or describe(problem)) from problem
+            error = describe_unreadable(problem, self._kind, method) or describe(problem)
+            raise Indefinite(error, error_class=classify(problem, error, client)) from problem
         except BaseException:
             self.close()
             raise
@@ -414,17 +420,18 @@ class DriverConnection:
         node = self._choose(self._connected) or await self._await_node()
         if self._client is None or node != self._connected:
             self.close()
-            self._client, self._connected = self._kind(), node
-            self._client.number = self._number
+            self._client = client = self._kind()
+            self._connected, client.number = node, self._number
             if self._connect is not None:
-                self._client.transport = self._transport = self._connect(node.name)
+                client.transport = self._transport = self._connect(node.name)
             try:
-                await self._run(self._client.open, node)
+                await self._run(client.open, node)
             except BaseException as problem:
                 self.close()
-                if isinstance(problem, Exception):
+                if isinstance(problem, Exception) and not isinstance(problem, Misclassified):
                     why = problem if isinstance(problem, _NoAnswer) else describe(problem)
-                    raise Definite(f"{NO_CONNECTION}: {why}") from problem
+                    error = f"{NO_CONNECTION}: {why}"
+                    raise Definite(error, error_class=classify(problem, error, client)) from problem
                 raise
         return self._client
 
@@ -436,7 +443,7 @@ class DriverConnection:
                     await asyncio.sleep(POLL_S)
                 return node
         except TimeoutError:
-            raise Definite(NO_LEADER) from None
+            raise Definite(NO_LEADER, error_class="no-connection") from None
 
     async def _run(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
         if inspect.iscoroutinefunction(function):

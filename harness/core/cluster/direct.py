@@ -35,7 +35,7 @@ class _DirectInvoker:
         except (Definite, Indefinite) as problem:
             is_mistake = isinstance(problem.__cause__, (*MISTAKES, UsageError))
             outcome = "fail" if isinstance(problem, Definite) else "info"
-            return op.complete_as(outcome, error=str(problem), is_mistake=is_mistake)
+            return op.complete_as(outcome, error=problem, is_mistake=is_mistake)
 
     def close(self) -> None:
         self._connection.close()

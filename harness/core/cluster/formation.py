@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import re
 from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass
 from itertools import cycle
@@ -22,7 +21,8 @@ from sunder.harness.core.spec.client import describe, on_client
 from sunder.harness.core.spec.database import defines
 from sunder.harness.core.spec.parts import Replication, Timing
 from sunder.harness.core.spec.properties import Violated, properties_of
-from sunder.history.op import NO_CONNECTION, Op
+from sunder.history.errors import UNSENT, ClassifiedError
+from sunder.history.op import Op
 from sunder.workloads.canaries import CanaryOperations
 from sunder.workloads.connection import Definite, Indefinite
 
@@ -49,13 +49,13 @@ REFUSAL_S = 2.0
 PROBE_S = 5.0
 """How long to wait until the node that took a canary returns it. Otherwise, the client cannot use new keys."""
 
-UNREACHED = re.compile(rf"{NO_CONNECTION}|\w*(Connect|Timeout)")
-"""Matches the errors of requests that no node has answered."""
+UNREACHED = (*UNSENT, "disconnected", "timeout")
+"""The classes of the errors of requests that no node has answered."""
 
 OUTCOMES = ("saw", "missed", "standby")
 
 
-class _NoCanary(Exception):
+class _NoCanary(ClassifiedError):
     """The client cannot write a canary in this way. The message says why."""
 
 
@@ -191,7 +191,7 @@ class Formation:
                 await self._await_own(writer, canaries[writer], empty)
             except _NoCanary as problem:
                 # A client that cannot use a new key fails in another way than a cluster that does not answer.
-                failed, why = bool(UNREACHED.match(str(problem))), str(problem)
+                failed, why = problem.error_class in UNREACHED, str(problem)
                 continue
             others = [node for node in canaries if node != writer]
             answers = await concurrently(self._await(node, canaries[node], empty) for node in others)
@@ -261,7 +261,7 @@ class Formation:
                     return writer, canaries, empty.value
                 failures.append(done)
             if clock.time() > end or all(each.meta["is_mistake"] for each in failures):
-                raise _NoCanary(failures[0].error)
+                raise _NoCanary(failures[0].error, error_class=failures[0].error_class)
             await asyncio.sleep(POLL_S)
 
     async def _await_own(self, writer: str, canary: Canary, empty: Any) -> None:
@@ -295,5 +295,5 @@ class Formation:
 
     def _stands_by(self, node: str, read: Op) -> bool:
         """Whether a node may refuse reads by design: with an exception that the client expects, or as a follower."""
-        is_expected = read.type == "fail" and not UNREACHED.match(read.error or "")
+        is_expected = read.type == "fail" and read.error_class not in UNREACHED
         return is_expected or not Replication.of(self.database).standbys_serve or self.cluster.follows(node)

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, Protocol
 
-from sunder.history.op import QUIET_STREAM
+from sunder.history.errors import QUIET_STREAM
 from sunder.workloads.connection import Definite, Delivery, Position
 
 
@@ -84,11 +84,11 @@ class Watcher:
             if not stream.waiting:
                 stream.waiting = await self._connection.read_stream(key, position, delivery)
             if self._streams.get(key) is not stream:
-                raise Definite("sunder has closed the stream")
+                raise Definite("sunder has closed the stream", error_class="disconnected")
             _move_changes(stream.waiting, delivery)
             reported = [delivery.until, delivery.compacted, *(at for at, _ in delivery.changes)]
             if not any(reported):
-                raise Definite(QUIET_STREAM)
+                raise Definite(QUIET_STREAM, error_class="quiet")
             stream.position = max(position, *reported)
             self._shared.highest = max(self._shared.highest, *reported)
             return delivery

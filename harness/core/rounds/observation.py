@@ -8,7 +8,6 @@ import msgspec
 
 from sunder.checkers.health.properties import Calls, explain_stop
 from sunder.harness.core.cluster.cluster import POLL_S
-from sunder.harness.core.cluster.connection import Unreadable
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.usage import is_sampled, record_usage
 from sunder.harness.core.session import Session
@@ -22,7 +21,7 @@ STATE_EVERY_OBSERVATIONS = 4
 PROPERTIES_NS_MAX = 10_000_000_000
 """How long to wait after the recovery until every healthy node answers about every property."""
 
-SLIPS_APART_NS = 1_000_000_000
+UNREADABLE_APART_NS = 1_000_000_000
 """The minimum time between two recorded exceptions of one property on one node."""
 
 
@@ -106,9 +105,9 @@ class Observation:
             calls.last, calls.error = "refused" if isinstance(answer, Definite) else "raised", str(answer)
             now_ns = self._session.world.now_ns()
             # Before its first answer, a method may fail only because the clients have not written anything yet.
-            is_due = not calls.slips or now_ns - calls.slips[-1][0] > SLIPS_APART_NS
-            if isinstance(answer, Unreadable) and calls.answers and is_due:
-                calls.slips.append((now_ns, str(answer)))
+            is_due = not calls.unreadable or now_ns - calls.unreadable[-1][0] > UNREADABLE_APART_NS
+            if answer.error_class == "unreadable" and calls.answers and is_due:
+                calls.unreadable.append((now_ns, str(answer)))
         elif answer is None:
             calls.last, calls.error = "refused", "it returned None"
         else:

@@ -20,7 +20,6 @@ from sunder.history.excerpt import Excerpt
 from sunder.history.generator import sequence, skip_operations
 from sunder.history.history import History
 from sunder.history.journal import read_journal
-from sunder.history.op import UNCHANGED
 from sunder.workloads.pass_through import PassThrough
 
 RECOVERY_NS_MIN = 2_500_000_000
@@ -151,6 +150,6 @@ async def _use_new_key(session: Session) -> str:
             if done.type == "ok":
                 missing.discard(done.f)
             else:
-                (failing.discard if (done.error or "").endswith(UNCHANGED) else failing.add)(done.f)
+                (failing.discard if done.error_class == "unchanged" else failing.add)(done.f)
                 await world.sleep(RETRY_NS)
     return new_key

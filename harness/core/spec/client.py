@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option, collect_options, option
 from sunder.harness.core.spec.transport import Transport
+from sunder.history.errors import DatabaseErrorClass
 from sunder.workloads.connection import Definite
 
 SHARES = ("none", "half", "all")
@@ -178,6 +179,13 @@ class Client:
                 with contextlib.suppress(Exception):
                     each.close()
 
+    def classify(self, error: Exception) -> DatabaseErrorClass | None:
+        """Says what kind of error an exception of another method is, such as `unavailable` or `conflict`.
+
+        The class decides which faults can explain the error (`sunder docs error-classes`). None leaves the choice to the
+        default classifier.
+        """
+
     # A generator cannot leave the process of its client, so sunder advances streams through these two methods.
 
     def advance_stream(self, key: str, position: int, number: int) -> tuple[bool, Any]:
@@ -186,7 +194,7 @@ class Client:
         try:
             changes = next(stream)
         except StopIteration:
-            raise Definite(ENDED) from None
+            raise Definite(ENDED, error_class="disconnected") from None
         vars(self)[STREAMS][key] = number, stream
         return is_new, changes
 
@@ -196,7 +204,7 @@ class Client:
         try:
             changes = await anext(stream)
         except StopAsyncIteration:
-            raise Definite(ENDED) from None
+            raise Definite(ENDED, error_class="disconnected") from None
         vars(self)[STREAMS][key] = number, stream
         return is_new, changes
 

@@ -38,6 +38,15 @@ class RedisApi(sunder.Client):
         "trim is always true": "LTRIM answers OK",
     }
 
+    def classify(self, error):
+        match error:
+            case ReadOnlyError():
+                return "wrong-role"
+            case BusyLoadingError() | MasterDownError():
+                return "unavailable"
+            case redis.ConnectionError():
+                return "disconnected"
+
     def open(self, node):
         once = Retry(NoBackoff(), 0)  # do not retry, because a repeated write could take effect twice
         self.db = redis.Redis(node.address, node.port, socket_timeout=self.timeout_seconds, retry=once)

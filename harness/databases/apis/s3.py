@@ -16,8 +16,12 @@ BUCKET = "sunder"
 
 SESSION, SESSION_LOCK = botocore.session.get_session(), Lock()
 
-CONFLICTS = ("ConditionalRequestConflict", "OperationAborted", "SlowDown")
-"""The errors with which S3 may refuse any request that meets another one."""
+CONFLICTS = {
+    "ConditionalRequestConflict": "conflict",
+    "OperationAborted": "conflict",
+    "SlowDown": "unavailable",
+}
+"""The errors with which S3 may refuse any request that meets another one, and their classes."""
 
 ETag = sunder.earlier("ETag", of="put_object")
 
@@ -149,7 +153,7 @@ class S3Api(sunder.Client):
                 problem.response["ResponseMetadata"]["HTTPStatusCode"],
             )
             if code in CONFLICTS:
-                raise sunder.Definite(code) from None
+                raise sunder.Definite(code, error_class=CONFLICTS[code]) from None
             if code == "NoSuchKey" and "IfMatch" in arguments:  # S3 may give either if a delete comes between
                 return {"error": "PreconditionFailed"}
             if status < 500 or code == "NotImplemented":

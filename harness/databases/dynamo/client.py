@@ -10,6 +10,7 @@ import msgspec
 from sunder.harness.core.spec.client import Client, Node
 from sunder.harness.core.spec.transport import build_request, send_request, split_response
 from sunder.harness.databases.dynamo.probe import BUCKET
+from sunder.history.errors import ErrorClass
 from sunder.workloads.connection import Definite, Indefinite, Siblings, Value
 from sunder.workloads.marks import earlier, operation
 
@@ -45,7 +46,7 @@ class DynamoClient(Client):
         target = f"{_path(key)}?{query[1:]}" if query else _path(key)
         status, siblings = await self._ask(build_request("GET", target, self._node))
         if status not in (200, 300, 404):
-            raise Indefinite(f"status {status}")
+            raise Indefinite(f"status {status}", error_class=_classify_status(status))
         return siblings
 
     async def write(
@@ -95,8 +96,8 @@ class DynamoClient(Client):
         if status in (200, 204, 300):
             return siblings if self.returnbody else None
         if 400 <= status < 500:
-            raise Definite(f"status {status}")
-        raise Indefinite(f"status {status}")
+            raise Definite(f"status {status}", error_class=_classify_status(status))
+        raise Indefinite(f"status {status}", error_class=_classify_status(status))
 
     async def _ask(self, payload: bytes) -> tuple[int, Siblings]:
         return parse_siblings(await send_request(self.transport, payload, TIMEOUT_NS))
@@ -117,6 +118,11 @@ def parse_siblings(response: bytes) -> tuple[int, Siblings]:
             return status, Siblings(values, context, None in listed, truncated)
         case _:
             return status, Siblings((), context, context is not None, truncated)
+
+
+def _classify_status(status: int) -> ErrorClass:
+    """The store's status 409 is no conflict: it refuses a key with too many siblings."""
+    return "unavailable" if status == 503 else "other"
 
 
 @lru_cache(4_096)

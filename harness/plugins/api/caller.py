@@ -15,7 +15,7 @@ from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.plugins.api.arguments import NoEarlierAnswer, find_earlier, record_answer
 from sunder.harness.plugins.api.cases import CASE, Answer, Answers, Call, Case, Pace, SerialRun, Step
 from sunder.harness.plugins.api.signatures import build_arguments
-from sunder.history.op import NO_CONNECTION
+from sunder.history.errors import NO_CONNECTION, UNSENT
 from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.marks import is_operation
 
@@ -67,7 +67,10 @@ class CaseRun:
             is_definite = isinstance(problem, Definite)
             is_sent = not (is_definite and str(problem).startswith(NO_CONNECTION))
             answer = Answer(
-                "fail" if is_definite else "info", self._record(call.method, str(problem)), is_sent=is_sent
+                "fail" if is_definite else "info",
+                self._record(call.method, str(problem)),
+                is_sent=is_sent,
+                error_class=problem.error_class,
             )
         self.answers[i] = msgspec.structs.replace(answer, node=node, began=began, ended=next(self._clock))
         return self.answers[i]
@@ -84,6 +87,12 @@ class CaseRun:
 def is_lost(answer: Answer) -> bool:
     """Whether a call did not reach the database, or its answer did not come back."""
     return answer.type == "info" or (answer.type == "fail" and str(answer.value).startswith(NO_CONNECTION))
+
+
+def _end_case(method: str, answer: Answer) -> Definite:
+    """Returns the error of a case that a failed call has ended. A case uses several nodes, so its own one may be up."""
+    error_class = "unavailable" if answer.error_class in UNSENT else answer.error_class
+    return Definite(f"{method}: {answer.value}", error_class=error_class)
 
 
 class Shared(NamedTuple):
@@ -122,14 +131,14 @@ class Caller:
         case, slots = run.case, max(1, len(run.case.burst))
         for i in range(len(case.prefix)):
             if is_lost(answer := await run.call(i, self.connection(i % slots))):
-                raise Definite(f"{case.calls[i].method}: {answer.value}")
+                raise _end_case(case.calls[i].method, answer)
         # The time to connect would pull the burst apart.
         await asyncio.gather(*(self.connection(slot).ready() for slot in range(len(case.burst))))
         burst = await asyncio.gather(
             *(run.call(i, self.connection(slot)) for slot, i in enumerate(case.in_burst))
         )
         if burst and all(map(is_lost, burst)):
-            raise Definite(f"{case.burst[0].method}: {burst[0].value}")
+            raise _end_case(case.burst[0].method, burst[0])
         # A call without an answer may take effect at any time before the heal. Only the reads after it are judged then.
         for i in case.in_reads if all(each.type != "info" for each in burst) else ():
             if is_lost(await run.call(i, self.connection(i % slots))):
@@ -148,7 +157,7 @@ class Caller:
                 # A revision or a token from an earlier answer may expire. Any other refusal could hide lost data.
                 is_refused = answer.type == "fail" and i in first and first[i].type == "ok"
                 if is_lost(answer) or (is_refused and not call.needs_earlier_answer):
-                    raise Definite(f"{call.method}: {answer.value}")
+                    raise _end_case(call.method, answer)
             return run.answers
         finally:
             run.answers = first

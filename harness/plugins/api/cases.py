@@ -11,6 +11,8 @@ from typing import Annotated, Any, Literal, cast
 
 import msgspec
 
+from sunder.history.errors import ErrorClass
+
 CASE, REREAD, SERIAL = "case", "reread", "serial"
 """The operation that runs a case, the one that repeats its reads after the heal, and the observation of serial runs."""
 
@@ -55,6 +57,7 @@ class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The positions of the call's beginning and end, among those of all calls of the same run."""
     is_sent: bool = True
     """False if the call was left out, or got no connection."""
+    error_class: ErrorClass | None = None
 
     def __post_init__(self) -> None:
         if self.ended < self.began:

@@ -14,7 +14,7 @@ import msgspec
 
 from sunder.checkers.guarantees import guarantee_of
 from sunder.checkers.health.causes import Causes
-from sunder.checkers.health.errors import ADVICE, identify_client
+from sunder.checkers.health.errors import OF_CLIENT, identify_client
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -56,6 +56,7 @@ from sunder.harness.plugins.api.cases import (
 from sunder.harness.plugins.api.effects import Effects
 from sunder.harness.plugins.api.serial import Comparison, Failure, Seen, Specification
 from sunder.harness.plugins.api.variation import MISSING, RELATIVE, Leaf, Raised, list_scalars, name_field
+from sunder.history.errors import classify_text
 from sunder.history.history import History, Operation
 from sunder.history.op import Header, Process
 
@@ -472,14 +473,15 @@ def _list_unexplained(
         client, seen = identify_client(history.header, each.op.process), each.seen
         for failure in known.list_failures(seen):
             error = str(failure.answer.value)
+            error_class = failure.answer.error_class or classify_text(error)
             if failure.answer.type == "fail" and known.is_explained(failure.as_answer):
                 continue
             op = each.reread if failure.is_later and each.reread else each.op
             call = Operation(msgspec.structs.replace(op.invoke, node=failure.answer.node), op.complete)
             since_ns = op.invoke.time if failure.is_later else served_ns.get(client, 0)
-            is_inexcusable = name_error(error) in of_data or any(sign in error for sign in ADVICE)
+            is_inexcusable = name_error(error) in of_data or error_class in OF_CLIENT
             if is_inexcusable or not causes.explain(
-                call, client if isinstance(client, int) else -1, error, since_ns
+                call, client if isinstance(client, int) else -1, error_class, since_ns
             ):
                 found.append((each, failure))
         if sum(i in seen.compared[0] for i in seen.case.in_burst) == BURST_MAX:
@@ -492,7 +494,11 @@ def _read_lost_cases(history: History) -> Iterator[Tested]:
     for op in _list_lost_cases(history):
         case, (method, _, error) = _convert(op.invoke.value, Case), _read_error(op).partition(": ")
         for i in [i for i, call in enumerate(case.calls) if call.method == method][:1]:
-            yield Tested(Seen(case, {i: Answer("info", error)}), op, None)
+            yield Tested(
+                Seen(case, {i: Answer("info", error, error_class=op.complete and op.complete.error_class)}),
+                op,
+                None,
+            )
 
 
 def _prove_orders(known: Specification, explained: int, undecided: int, scope: Scope) -> Proof:

@@ -11,7 +11,6 @@ import msgspec
 
 from sunder.checkers.health.faults import faults_without_effect, find_injection
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import UNCHANGED
 from sunder.workloads.set import KEY
 
 SECOND_NS = 1_000_000_000
@@ -362,7 +361,7 @@ def _is_answered(op: Operation) -> bool:
 
 
 def _is_refused(op: Operation) -> bool:
-    return op.complete is not None and UNCHANGED in (op.complete.error or "")
+    return op.error_class == "unchanged"
 
 
 def _median_ms(requests: list[Operation], start_ns: int, end_ns: int) -> float | None:

@@ -194,7 +194,12 @@ def _lines(
             if process not in named:
                 named[process] = next(unused)
             process = named.pop(process) if event.type == "info" else named[process]
-        more = {"final?": bool(o.invoke.meta.get("final")) or None, "error": event.error, "node": event.node}
+        more = {
+            "final?": bool(o.invoke.meta.get("final")) or None,
+            "error": event.error,
+            "error-class": event.error_class and Keyword(event.error_class),
+            "node": event.node,
+        }
         write(
             event.time,
             event.type,

@@ -10,7 +10,14 @@ from sunder.history.formats.notations import first_step, token
 from sunder.history.history import Malformed
 from sunder.history.stored import EDN as MAPS
 
-_MORE = {"key": "key", "error": "error", "final?": "final", "node": "node", "rebalance-log": "rebalanced"}
+_MORE = {
+    "key": "key",
+    "error": "error",
+    "error-class": "error_class",
+    "final?": "final",
+    "node": "node",
+    "rebalance-log": "rebalanced",
+}
 """Optional keys of a map, and their names in `Events.more`."""
 
 _KNOWN = {*_MORE, "index", "op-index", "time", "process", "type", "f", "value"}

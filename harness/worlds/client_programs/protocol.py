@@ -12,6 +12,7 @@ from sunder.harness.common import limits
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.spec.client import Client, Node
 from sunder.harness.worlds.nodes.client_processes import Process
+from sunder.history.errors import ClassifiedError, DatabaseErrorClass
 from sunder.workloads.connection import Compacted, Definite, Position, Siblings
 
 T = TypeVar("T")
@@ -92,6 +93,7 @@ class Answer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     type: Literal["ok", "fail", "info"]
     value: Any = None
     error: str | None = None
+    error_class: DatabaseErrorClass | None = None
     disconnected: bool = False
     siblings: list[Any] | None = None
     context: Any = None
@@ -99,11 +101,11 @@ class Answer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     compacted: int | None = None
 
 
-class Disconnected(ConnectionError):
+class Disconnected(ClassifiedError, ConnectionError):
     """The program could not send the request to the database."""
 
 
-class ClientError(Exception):
+class ClientError(ClassifiedError):
     """The program does not know whether the operation has happened."""
 
 
@@ -190,11 +192,12 @@ def interpret(method: str, answer: Answer) -> Any:
     error = " ".join((answer.error or "the client gave no reason").split())[:200]
     match answer:
         case Answer(type="info"):
-            raise ClientError(error)
+            raise ClientError(error, error_class=answer.error_class)
         case Answer(type="fail", compacted=int(position)):
             raise Compacted(position)
         case Answer(type="fail"):
-            raise Disconnected(error) if answer.disconnected else Definite(error)
+            refusal = Disconnected if answer.disconnected else Definite
+            raise refusal(error, error_class=answer.error_class)
         case Answer(error=str(text)) if text:
             raise UsageError(
                 f"the client answered `{method}` with both `ok` and the error {error!r}: answer `fail` or `info`, and {PAGE}"

@@ -23,7 +23,7 @@ from sunder.harness.common import limits
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.spec.client import Client, Node
 from sunder.harness.core.spec.running_world import Use
-from sunder.history.op import CLIENT_EXITED, CLIENT_KILLED
+from sunder.history.errors import CLIENT_EXITED, CLIENT_KILLED
 from sunder.nemeses.client import ClientFault, KillClients, PauseClients
 from sunder.nemeses.fault import Evidence
 

@@ -27,12 +27,12 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial, wraps
 from importlib import import_module
 from multiprocessing.connection import Connection
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import signal_at_parent_exit
 from sunder.harness.core.cluster.connection import hide_messages
-from sunder.harness.core.cluster.slips import Slip, describe_slip
+from sunder.harness.core.cluster.errors import Misclassified, classify, describe_unreadable
 from sunder.harness.core.spec.client import Client, Node, describe
 from sunder.harness.worlds.nodes import names
 from sunder.harness.worlds.nodes.client_processes import (
@@ -45,11 +45,28 @@ from sunder.harness.worlds.nodes.client_processes import (
 )
 from sunder.harness.worlds.nodes.pool.worker import work
 from sunder.harness.worlds.nodes.transport import NodeTransport
+from sunder.history.errors import ClassifiedError, ErrorClass
 from sunder.workloads.connection import Definite, Indefinite
 
 
-class Refused(Exception):
+class Refused(ClassifiedError):
     """Stands for an exception that the client lists in `definite`."""
+
+
+class _Raised(NamedTuple):
+    """Describes an exception of a driver, which may not survive the way to another process."""
+
+    error: str
+    error_class: ErrorClass
+    is_definite: bool
+    is_connection_error: bool
+
+    def rebuild(self) -> Exception:
+        """Returns an exception that `DriverConnection` treats like the original one."""
+        name, _, text = self.error.partition(": ")
+        base = Refused if self.is_definite else ClassifiedError
+        bases = (base, ConnectionError) if self.is_connection_error else (base,)
+        return type(name, bases, {"error_class": self.error_class})(text)
 
 
 def fork_clients(client: type[Client], options: Mapping[str, Any], concurrency: int) -> ClientProcesses:
@@ -57,6 +74,7 @@ def fork_clients(client: type[Client], options: Mapping[str, Any], concurrency: 
     if client.__module__ == "__main__":
         raise UsageError("faults on clients need a client in a file of its own: move the class to client.py")
     methods = {name for name, _ in inspect.getmembers(client, callable) if name[0] != "_"}
+    methods.remove("classify")  # each process classifies its exceptions before it sends them
     members = {name: _forward(name, getattr(client, name)) for name in methods - vars(ProcessClient).keys()}
     own = {
         "definite": (Refused,),
@@ -130,15 +148,13 @@ class _Copy(Process):
         self.is_reusable = False
         self.send((method, arguments, keywords, attributes))
         try:
-            answer, *problem = self._pipe.recv()
+            answer = self._pipe.recv()
         except (OSError, EOFError):
             raise self.explain_end() from None
-        if isinstance(answer, Definite | Indefinite | Slip):
+        if isinstance(answer, Definite | Indefinite | Misclassified):
             raise answer
-        if problem:
-            name, text, is_definite, is_connection = problem
-            bases = [Refused] * is_definite + [ConnectionError] * is_connection
-            raise type(name, (*(bases or [Exception]),), {})(text)
+        if isinstance(answer, _Raised):
+            raise answer.rebuild()
         # A client of the load may leave a task behind that keeps its lock or its lease. Such tasks end with their process.
         self.is_reusable = method == "close" and cast("Any", client)._use != "load"
         return answer
@@ -252,15 +268,23 @@ async def _answer(pipe: Connection, receive: Callable[[], Any], kind: type[Clien
                     answer = await function()
                 else:
                     answer = await asyncio.get_running_loop().run_in_executor(thread, function)
-                pipe.send((answer,))
-            except (Definite, Indefinite) as problem:
-                pipe.send((problem,))
+                pipe.send(answer)
             except Exception as problem:
-                name, _, text = describe(problem).partition(": ")
-                definite = isinstance(problem, client.definite)
-                if not definite and (slip := describe_slip(problem, kind, method)):
-                    pipe.send((Slip(slip),))
-                else:
-                    pipe.send((None, name, text, definite, isinstance(problem, ConnectionError)))
+                pipe.send(_pack_exception(problem, client, method))
             if method == "close":
                 client = kind()
+
+
+def _pack_exception(problem: Exception, client: Client, method: str) -> Exception | _Raised:
+    """Classifies an exception, and returns it in a form that can be sent."""
+    try:
+        if isinstance(problem, Definite | Indefinite):
+            problem.error_class = classify(problem, str(problem), client)
+            return problem
+        is_definite, error = isinstance(problem, client.definite), describe(problem)
+        if not is_definite:
+            error = describe_unreadable(problem, type(client), method) or error
+        error_class = classify(problem, error, client)
+    except Misclassified as mistake:
+        return mistake
+    return _Raised(error, error_class, is_definite, isinstance(problem, ConnectionError))

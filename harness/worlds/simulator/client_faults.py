@@ -6,7 +6,7 @@ import asyncio
 
 from sunder.harness.core.spec.running_world import RunningWorld
 from sunder.harness.core.spec.transport import Refused, Silence, Transport
-from sunder.history.op import CLIENT_KILLED
+from sunder.history.errors import CLIENT_KILLED
 from sunder.nemeses.client import ClientFault, ClientLinkFault, CutOffClients, KillClients, PauseClients
 from sunder.nemeses.fault import Evidence
 

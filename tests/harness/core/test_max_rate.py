@@ -359,6 +359,20 @@ def test_a_mistake_in_a_client_ends_the_run_with_its_message() -> None:
         run(Mistaken, "unique-ids")
 
 
+class Classifying(Register):
+    def generate(self) -> Any:
+        raise RuntimeError("E17")
+
+    def classify(self, error: Exception) -> Any:
+        return "unavailable"
+
+
+@pytest.mark.slow
+def test_the_history_has_the_classes_of_errors_in_other_processes() -> None:
+    events = of_clients(run(Classifying, "unique-ids", time_seconds=0.5))
+    assert {op.error_class for op in events if op.error == "RuntimeError: E17"} == {"unavailable"}
+
+
 class Broken(Register):
     indefinite = (OSError,)
 

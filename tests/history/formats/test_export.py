@@ -182,3 +182,19 @@ def test_equal_ids_are_written_the_same_way() -> None:
         "0 invoke put true key=x\n0 ok put key=x\n0 invoke get key=x\n0 ok get [1] key=x", LINEARIZABLE
     )
     assert again(history) == ("jepsen-edn", Valid.VALID)
+
+
+def test_an_export_keeps_the_class_of_an_error() -> None:
+    history = parse(
+        """
+        0 invoke put 1 key=x
+        0 ok put 1 key=x
+        0 invoke put 2 key=x
+        0 info put 2 key=x error=E17 error_class=wrong-role
+        """,
+        LINEARIZABLE,
+    )
+    text = "\n".join(lines(history))
+    for written, read in ((":wrong-role", "wrong-role"), ("[java.io.IOException]", "other")):
+        found = catalog.parse_history(text.replace(":wrong-role", written).encode(), model="cas-register")
+        assert [op.error_class for op in found.history.client if op.type == "info"] == [read]

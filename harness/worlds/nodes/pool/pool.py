@@ -27,6 +27,7 @@ import time
 from base64 import b64decode
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Any
 
 import msgspec
 
@@ -41,8 +42,9 @@ from sunder.harness.worlds.nodes.client_processes import ClientProcesses, Worker
 from sunder.harness.worlds.nodes.pool import messages
 from sunder.harness.worlds.nodes.pool.messages import Abandon, Job, Routes
 from sunder.harness.worlds.nodes.pool.placement import find_obstacle, suits_pool
+from sunder.history.errors import CLIENT_EXITED, NO_CONNECTION
 from sunder.history.generator import MS, NEVER, SECOND, Ask, Context, Generator, Pending, Step, any_of, bit
-from sunder.history.op import CLIENT_EXITED, NO_CONNECTION, SHARED_PROCESS, Op
+from sunder.history.op import SHARED_PROCESS, Op
 from sunder.workloads import BUILT_IN_WORKLOADS
 from sunder.workloads.several import parts_of
 
@@ -348,7 +350,7 @@ class Pool:
         """Completes the operation of a worker that has ended, and gives its successor a new process number."""
         stack, errors = self._recorder.list_open(worker.process), self._output.errors
         reason = f"{NO_CONNECTION}: {worker.reason}" if worker.is_connecting else worker.reason
-        meta = {"harness_error": True} if worker.error else {}
+        meta: dict[str, Any] = {"harness_error": True} if worker.error else {}
         if worker.error:
             reason = worker.error.rpartition("\n")[2]
             errors += [f"{worker.error} in process {worker.process}"] * (len(errors) < ERRORS_MAX)

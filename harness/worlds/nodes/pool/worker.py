@@ -299,7 +299,7 @@ class _InlineConnection(_Connection):
         end = time.monotonic() + (self._kind.timeout_seconds or math.inf)
         while (node := self._choose(self._connected)) is None:
             if time.monotonic() > end:
-                raise Definite(NO_LEADER)
+                raise Definite(NO_LEADER, error_class="no-connection")
             time.sleep(POLL_S)
         return node
 

@@ -135,6 +135,28 @@ def test_an_answer_without_a_value(answer: Any, raised: Any, message: str, tmp_p
     play(scene, tmp_path)
 
 
+def test_a_program_classifies_its_errors(tmp_path: Path) -> None:
+    async def scene(connection: DriverConnection, _: ClientProcesses) -> None:
+        for answer, error_class in (
+            ({"type": "fail", "error": "E1", "error_class": "wrong-role"}, "wrong-role"),
+            ({"type": "info", "error": "E2", "error_class": "unavailable"}, "unavailable"),
+            ({"type": "info", "error": "status 504", "error_class": None}, "timeout"),
+            ({"type": "fail", "error": "E3", "error_class": "damage", "disconnected": True}, "damage"),
+            (
+                {"type": "fail", "error": "E4", "error_class": "unavailable", "disconnected": True},
+                "no-connection",
+            ),
+            ("crash", "client-exited"),
+        ):
+            with pytest.raises((sunder.Definite, sunder.Indefinite)) as raised:
+                await read(connection, answer)
+            assert raised.value.error_class == error_class
+        with pytest.raises(sunder.UsageError, match="error_class"):
+            await read(connection, {"type": "fail", "error_class": "unchanged"})
+
+    play(scene, tmp_path)
+
+
 def test_a_conditional_write_must_say_whether_it_has_written() -> None:
     with pytest.raises(sunder.UsageError, match="answer true or false"):
         interpret("cas", msgspec.convert({"id": 1, "type": "ok"}, Answer))
