@@ -16,16 +16,11 @@ from sunder.harness.plugins.kubernetes.cluster import KubernetesProblem, Pod
 from sunder.harness.plugins.kubernetes.helpers import AGENTS, Helpers
 from sunder.harness.worlds.nodes.agents.host import HOME
 from sunder.harness.worlds.nodes.agents.pods import CUT, MACHINE
-from sunder.harness.worlds.nodes.node import (
-    POLL_S_MAX,
-    SHARED_FOLDERS,
-    TREE,
-    NotReady,
-    RunningNode,
-    reason_in,
-)
+from sunder.harness.worlds.nodes.node import POLL_S_MAX, HiddenExits, NotReady, reason_in
+from sunder.harness.worlds.nodes.process_table import TREE
 from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.nodes.remote import Remote, RemoteBroken
+from sunder.harness.worlds.nodes.shell_node import SHARED_FOLDERS, ShellNode
 from sunder.harness.worlds.processes import Signal
 from sunder.history.alarms import DELETED_POD
 from sunder.history.cluster_state import OUT_OF_MEMORY, POD_DELETED, STOPPED
@@ -54,7 +49,7 @@ class PodShell(Remote):
             raise RemoteBroken(f"no shell could be opened next to {self.called}: {problem}") from problem
 
 
-class PodNode(RunningNode):
+class PodNode(ShellNode):
     reads_assertions = False
     shared_folders = SHARED_FOLDERS
     mechanisms: ClassVar[Mapping[Signal, str]] = {
@@ -96,7 +91,7 @@ class PodNode(RunningNode):
     def pod(self) -> Pod:
         return self.shell.pod
 
-    async def _launch(self) -> bool:
+    async def start_program(self) -> bool:
         """Waits until Kubernetes has started the container again. Deletes the pod if that is faster."""
         deadline = time.monotonic() + BACKOFF_S
         is_replaced = False
@@ -113,7 +108,7 @@ class PodNode(RunningNode):
                 await self._ask(self.delete)
                 is_replaced = True
             if time.monotonic() > deadline and self._seen and self._seen.exited_id not in ("", *self._known):
-                return False  # it did start, and has exited again. `_hidden_exits` records this
+                return False  # it did start, and has exited again. `take_hidden_exits` records this
             if time.monotonic() > deadline:
                 raise NotReady(f"Kubernetes did not start {self.name} again within {BACKOFF_S:g} s")
             await asyncio.sleep(POLL_S_MAX)
@@ -131,16 +126,16 @@ class PodNode(RunningNode):
             return None
         return await self._exit(self.pod) if self.keeps_network else POD_DELETED
 
-    async def _hidden_exits(self, is_dead: bool) -> list[tuple[str, str]]:
+    async def take_hidden_exits(self, *, is_dead: bool) -> HiddenExits:
         """Returns the exit of a container that Kubernetes started and that exited before sunder found it."""
         seen = self._seen
         if seen is None or seen.exited_id in ("", *self._known):
-            return []
+            return HiddenExits()
         self._known.add(seen.exited_id)
         if is_dead:  # otherwise, `_find` has read the log
             with contextlib.suppress(NodeProblem):  # Kubernetes has removed this log
                 self._keep(await self.log(stamped=True))
-        return [("", await self._exit(seen))] if seen.uid not in self._deleted else []
+        return HiddenExits([("", await self._exit(seen))] if seen.uid not in self._deleted else [])
 
     def _begin(self, began_ns: int) -> None:
         super()._begin(began_ns)
@@ -174,7 +169,7 @@ class PodNode(RunningNode):
                 return ""
             await asyncio.sleep(POLL_S_MAX)
 
-    async def _execute(self, command: Sequence[str]) -> Reply:
+    async def run_command(self, command: Sequence[str]) -> Reply:
         return await self._ask(self._cluster.execute, self.name, self.pod.container, command)
 
     async def software(self, packages: Sequence[str]) -> dict[str, str]:

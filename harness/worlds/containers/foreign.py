@@ -139,7 +139,7 @@ class ForeignContainers(Containers):
         made = ContainerNode(node, self._addresses.get(node, ""), program, self._ids[node], client, helper)
         made.has_old_assertions = self._running
         if not self._running:
-            made.log_files.count_from(self._began_ns)
+            made.copied_logs.count_from(self._began_ns)
         made.replace_container = lambda program: self._create(self._replace, node, program)
         return made
 

@@ -34,15 +34,14 @@ from sunder.harness.worlds.nodes.assertion_files import call_agent, list_paths
 from sunder.harness.worlds.nodes.children import AccountedChildren
 from sunder.harness.worlds.nodes.node import (
     HEALTH_S,
-    LOG_S,
     POLL_S_MAX,
-    SHARED_FOLDERS,
+    HiddenExits,
     NotReady,
-    RunningNode,
     connection_problem,
     reason_in,
 )
 from sunder.harness.worlds.nodes.program import VERSION, Program
+from sunder.harness.worlds.nodes.shell_node import LOG_S, SHARED_FOLDERS, ShellNode
 from sunder.harness.worlds.processes import Signal
 from sunder.history.alarms import GAP
 from sunder.history.cluster_state import OUT_OF_MEMORY, STOPPED
@@ -65,7 +64,7 @@ HARMLESS = ("1", "10", "12")
 """The numbers of SIGHUP, SIGUSR1 and SIGUSR2, which usually tell a program to read its settings or to open its logs again."""
 
 
-class ContainerNode(RunningNode):
+class ContainerNode(ShellNode):
     keeps_network = False
     shared_folders = SHARED_FOLDERS
     mechanisms: ClassVar[Mapping[Signal, str]] = {
@@ -128,7 +127,7 @@ class ContainerNode(RunningNode):
             bash,
         ]
 
-    async def _execute(self, command: Sequence[str]) -> Reply:
+    async def run_command(self, command: Sequence[str]) -> Reply:
         return await self._run(command, self.program.start_seconds)
 
     async def _run(self, command: Sequence[str], limit_s: float, **options: Any) -> Reply:
@@ -189,7 +188,7 @@ class ContainerNode(RunningNode):
 
         return await self._ask(poll)
 
-    async def _launch(self) -> bool:
+    async def start_program(self) -> bool:
         try:
             # Does nothing if the container is already running.
             await self._ask(lambda api: api.start(self.container))
@@ -246,12 +245,12 @@ class ContainerNode(RunningNode):
         await self._ask(self._note_exits)
         return ""
 
-    async def _hidden_exits(self, is_dead: bool) -> list[tuple[str, str]]:
+    async def take_hidden_exits(self, *, is_dead: bool) -> HiddenExits:
         """Returns further exits, because the engine may restart a container several times between two calls."""
         if is_dead:
             await self._ask(self._note_exits)
         hidden, self._unrecorded = self._unrecorded, []
-        return [("", how) for how in hidden]
+        return HiddenExits([("", how) for how in hidden])
 
     async def _read_assertions(self, is_dead: bool) -> None:
         """Asks the engine, which can read a stopped container. An agent saves the lines of a file that is emptied."""
@@ -308,7 +307,7 @@ class ContainerNode(RunningNode):
         self.remote.close()
         return True
 
-    async def _send(self, name: Signal) -> None:
+    async def send(self, name: Signal) -> None:
         def send(api: Any) -> None:
             match name:
                 case "STOP":

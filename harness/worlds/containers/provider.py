@@ -37,10 +37,11 @@ from sunder.harness.worlds.containers.reap import REMOVAL_S, reap_containers, re
 from sunder.harness.worlds.nodes import diagnosis
 from sunder.harness.worlds.nodes.children import CAPABILITY, AccountedChildren
 from sunder.harness.worlds.nodes.mechanism import Mechanism
-from sunder.harness.worlds.nodes.node import SHARED_FOLDERS, NotReady, RunningNode
+from sunder.harness.worlds.nodes.node import NotReady
 from sunder.harness.worlds.nodes.program import LOG, Program
 from sunder.harness.worlds.nodes.provider import Provider, choose_address
 from sunder.harness.worlds.nodes.remote import Remote
+from sunder.harness.worlds.nodes.shell_node import SHARED_FOLDERS, ShellNode
 
 T = TypeVar("T")
 
@@ -104,7 +105,7 @@ class Containers(Provider):
         self.names.update((node, [address]) for node, address in self._addresses.items())
         return dict(self._addresses)
 
-    async def machine(self, node: str, program: Program) -> RunningNode:
+    async def machine(self, node: str, program: Program) -> ShellNode:
         self.log(node).write_bytes(b"")
         try:
             client, container = await self._create(self._make_container, node, program)
@@ -112,7 +113,7 @@ class Containers(Provider):
             raise NotReady(
                 f"The engine could not start a container: {trouble.explanation or trouble}"
             ) from trouble
-        made = RunningNode(node, self._addresses[node], self._shell(node, client, container), program)
+        made = ShellNode(node, self._addresses[node], self._shell(node, client, container), program)
         made.children = AccountedChildren(node, made.remote, "/run")
         made.shared_folders = SHARED_FOLDERS
         await made.write_files()

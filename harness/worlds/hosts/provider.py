@@ -22,10 +22,10 @@ from sunder.harness.worlds.nodes import dependencies, diagnosis
 from sunder.harness.worlds.nodes.agents import host as agent
 from sunder.harness.worlds.nodes.lease import LEASE_S
 from sunder.harness.worlds.nodes.mechanism import common
-from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import SITE, Program
 from sunder.harness.worlds.nodes.provider import Provider, pack
 from sunder.harness.worlds.nodes.remote import write_file
+from sunder.harness.worlds.nodes.shell_node import ShellNode
 
 LOGGER = logging.getLogger(__name__)
 
@@ -45,7 +45,7 @@ class Hosts(Provider):
         self._shells: dict[str, HostShell] = {}
         self._facts: dict[str, reservations.Facts] = {}
         self._reserved: dict[str, Host] = {}
-        self._made: dict[str, RunningNode] = {}
+        self._made: dict[str, ShellNode] = {}
         self._copied: dict[str, int] = {}
         """For each node, how many bytes of its log this machine has."""
         self._tunnels: list[HostTunnel] = []
@@ -60,14 +60,14 @@ class Hosts(Provider):
         await concurrently(self._reserve(node) for node in self._hosts)
         return {node: self._facts[node].address for node in self._hosts}
 
-    async def machine(self, node: str, program: Program) -> RunningNode:
+    async def machine(self, node: str, program: Program) -> ShellNode:
         shell = self._shells[node]
         if SITE in program.environment.get("PYTHONPATH", ""):  # the program needs sunder's Python packages
             self._installing = self._installing or asyncio.create_task(self._install_dependencies())
             await self._installing
         await self._unpack(shell, await asyncio.to_thread(pack, program.trees), "/")
         address = self._facts[node].address
-        kind = ServiceNode if program.start else RunningNode
+        kind = ServiceNode if program.start else ShellNode
         made = self._made[node] = kind(node, address, shell, program)
         if not self._hosts[node].is_at(address):
             tunnel = await limits.in_thread(UPLOAD_S, HostTunnel, self._hosts[node], address, program.port)

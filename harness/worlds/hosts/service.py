@@ -8,9 +8,10 @@ from typing import ClassVar
 
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.agents.host import SERVICE
-from sunder.harness.worlds.nodes.listener import TREE
-from sunder.harness.worlds.nodes.node import POLL_S, NotReady, RunningNode
+from sunder.harness.worlds.nodes.node import POLL_S, HiddenExits, NotReady
+from sunder.harness.worlds.nodes.process_table import TREE
 from sunder.harness.worlds.nodes.remote import write_file
+from sunder.harness.worlds.nodes.shell_node import ShellNode
 from sunder.harness.worlds.processes import Signal
 from sunder.history.cluster_state import UNSEEN
 
@@ -39,7 +40,7 @@ command -v journalctl >/dev/null && sed -n 's|.*/\([^/]*\.service\).*|unit \1|p'
 """Prints `file SIZE PATH` if the service writes its log to a file, or `unit NAME` if systemd runs it."""
 
 
-class ServiceNode(RunningNode):
+class ServiceNode(ShellNode):
     mechanisms: ClassVar[Mapping[Signal, str]] = {
         "KILL": "SIGKILL to all processes of the service, which then stays stopped",
         "TERM": "the command that stops the service",
@@ -55,7 +56,7 @@ class ServiceNode(RunningNode):
     _skipped = 0
     """The size of the log file at that time."""
 
-    async def _launch(self) -> bool:
+    async def start_program(self) -> bool:
         if not self._began:
             self._began = await self.remote.check_output("date +%s.%N")
         is_first = not self.pid
@@ -80,11 +81,11 @@ class ServiceNode(RunningNode):
             case _:
                 self.log_file = ""
 
-    async def _hidden_exits(self, is_dead: bool) -> list[tuple[str, str]]:
+    async def take_hidden_exits(self, *, is_dead: bool) -> HiddenExits:
         known = len(self.log_sizes)
         await self._read_files()
         self.log_sizes[known:] = [(at_ns, size - self._skipped) for at_ns, size in self.log_sizes[known:]]
-        return []
+        return HiddenExits()
 
     def _print_log(self, offset: int) -> str:
         if self._unit:
@@ -112,9 +113,9 @@ class ServiceNode(RunningNode):
         """
         await write_file(self.remote, SERVICE, f"{self.pid}\n{self.program.start}".encode())
 
-    async def _send(self, name: Signal) -> None:
+    async def send(self, name: Signal) -> None:
         if name != "TERM":
-            await super()._send(name)
+            await super().send(name)
         if name in ("KILL", "TERM"):
             # Stop the service too, because the service manager might restart a killed program immediately.
             await self._manage(self.program.stop)

@@ -64,7 +64,8 @@ class AssertionFiles:
         """Takes a whole file. If it was emptied while the node ran, it has a gap, unless an agent has followed it."""
         old_pid, old = self._contents.get(path, (pid, ""))
         if not content.startswith(old):
-            self.add_lines(path, [f"{GAP}{path}"] * (old_pid == pid and not is_followed), pid, since_ns)
+            if old_pid == pid and not is_followed:
+                self.add_lines(path, [f"{GAP}{path}"], pid, since_ns)
             old = ""
         *lines, rest = content[len(old) :].split("\n")
         if (earlier := self.unfinished.pop(path, None)) and earlier[0] not in content:

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from sunder.checkers.health.crashes import FATAL_SIGNALS, HELPER_NS
-from sunder.harness.worlds.nodes.listener import TREE, WRAPPERS
+from sunder.harness.worlds.nodes.process_table import TREE, WRAPPERS
 from sunder.harness.worlds.nodes.remote import Remote
 from sunder.harness.worlds.processes import describe_signal
 from sunder.history.alarms import Child, Exit
@@ -83,7 +83,7 @@ class Children:
     async def poll(self, first: int, server: int, cause: str, *, is_dead: bool) -> None:
         """Notes the new ends. `cause` is what sunder has done to end the program. Raises NodeProblem."""
         asked_ns = time.monotonic_ns()
-        for end in await self._take(first, server, is_dead=is_dead):
+        for end in await self.take_ends(first, server, is_dead=is_dead):
             # A child may abort when it sees its parent die, just before it is killed itself.
             if cause != describe_signal("KILL") and (end.is_fatal if cause else end.is_failure):
                 self.failures.append(
@@ -100,7 +100,8 @@ class Children:
                 self.ordinary = (self.ordinary or 0) + 1
         self._looked_ns = asked_ns
 
-    async def _take(self, first: int, server: int, *, is_dead: bool) -> Sequence[End]:
+    async def take_ends(self, first: int, server: int, *, is_dead: bool) -> Sequence[End]:
+        """Returns the children that have ended since the last call. `first` and `server` are PIDs."""
         return ()
 
 
@@ -113,7 +114,7 @@ class AccountedChildren(Children):
         self._members: set[int] = set()
         """The program's processes, by the PIDs that the node sees. Health checks and sunder's commands are not among them."""
 
-    async def _take(self, first: int, server: int, *, is_dead: bool) -> Sequence[End]:
+    async def take_ends(self, first: int, server: int, *, is_dead: bool) -> Sequence[End]:
         if first != self._first and not is_dead:
             self._first, self._members, self._attempts, self.is_proved = first, set(), 0, False
         if not (self.is_proved or is_dead) and self._attempts < ATTEMPTS_MAX:

@@ -6,6 +6,7 @@ about any other file.
 
 import re
 import time
+from abc import ABC, abstractmethod
 from base64 import b64decode
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -63,8 +64,31 @@ class _File:
     times: list[Written] = field(default_factory=list[Written])
 
 
-class LogFiles:
+class LogFiles(ABC):
     """The log files of one node. Times are those of `time.monotonic_ns`."""
+
+    problem = ""
+    """Why some lines were not copied."""
+    diverted = ""
+    """The pipe or socket that is the server's standard error, unless the node's first process has it too."""
+    needs_search = True
+    """Whether the node's folders may have logs that no process has open."""
+
+    @abstractmethod
+    def outputs(self, zero_ns: int) -> dict[str, Output]:
+        """Returns the lines of each file by its path. Their times count from `zero_ns`."""
+
+    def has(self, path: str) -> bool:
+        """Whether this file is a log."""
+        return path in self.outputs(0)
+
+    def take_text(self) -> str:
+        """Returns the lines that have arrived since the last call, unless `Provider.take_log` returns them."""
+        return ""
+
+
+class ShellLogFiles(LogFiles):
+    """Finds and copies the files through a shell."""
 
     def __init__(self, remote: Remote) -> None:
         self._remote = remote
@@ -80,10 +104,6 @@ class LogFiles:
         self._running = 0
         self._is_restarted = False
         """Whether the server was down or has changed since the last poll. It may then have replaced its logs."""
-        self.problem = ""
-        """Why some lines were not copied."""
-        self.diverted = ""
-        """The pipe or socket that is the server's standard error, unless the node's first process has it too."""
 
     def count_from(self, began_ns: int) -> None:
         """Says that the node has started at this earlier wall-clock time, so that its first lines count too."""
@@ -91,11 +111,9 @@ class LogFiles:
         self._is_first = False
 
     def has(self, path: str) -> bool:
-        """Whether this file is a log."""
         return path in self._stderr or (path in self._files and self._files[path].is_log)
 
     def outputs(self, zero_ns: int) -> dict[str, Output]:
-        """Returns the lines of each file by its path. Their times count from `zero_ns`."""
         return {
             path: Output(
                 "\n".join([*file.lines, *filter(None, [file.rest])]),
@@ -110,7 +128,6 @@ class LogFiles:
         }
 
     def take_text(self) -> str:
-        """Returns the lines of all files that were copied since the last call."""
         lines: list[str] = []
         for file in self._files.values():
             lines += file.lines[file.taken :]

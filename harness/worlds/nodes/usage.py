@@ -12,8 +12,8 @@ from contextlib import suppress
 
 from sunder.checkers.health.resources import Usage
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.worlds.nodes.listener import TREE
 from sunder.harness.worlds.nodes.node import RunningNode
+from sunder.harness.worlds.nodes.process_table import TREE
 
 MEASURE_S = 20
 FIRST_POLL_S = 0.05

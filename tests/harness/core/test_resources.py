@@ -20,8 +20,9 @@ import sunder
 from sunder.checkers.health.resources import Point, Usage, find_growth
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.worlds.nodes import usage
-from sunder.harness.worlds.nodes.node import RunningNode, connection_problem
+from sunder.harness.worlds.nodes.node import connection_problem
 from sunder.harness.worlds.nodes.program import Program
+from sunder.harness.worlds.nodes.shell_node import ShellNode
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, PROBE, Header, Op
 
@@ -45,7 +46,7 @@ while print(flush=True) or (order := sys.stdin.readline().strip()):
 
 def test_a_leaking_process_is_measured_also_while_it_is_paused_and_shared_pages_count_once(tmp_path: Path):
     program = Program(port=0, ready=connection_problem, directory=str(tmp_path))
-    node = RunningNode("n1", "127.0.0.1", LocalShell(), program)
+    node = ShellNode("n1", "127.0.0.1", LocalShell(), program)
 
     async def scene() -> list[Usage]:
         pipe = asyncio.subprocess.PIPE

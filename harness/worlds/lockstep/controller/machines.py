@@ -21,7 +21,8 @@ from sunder.harness.worlds.lockstep.controller.mechanisms import (
     MECHANISMS,
     SimulatedDisks,
 )
-from sunder.harness.worlds.lockstep.controller.node import SimulatedNode, split_lines
+from sunder.harness.worlds.lockstep.controller.node import SimulatedNode
+from sunder.harness.worlds.lockstep.controller.sensors import split_lines
 from sunder.harness.worlds.lockstep.supports import SUPPORTS
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode, connection_problem

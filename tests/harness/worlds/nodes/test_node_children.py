@@ -13,24 +13,24 @@ import pytest
 from local_shell import LocalShell
 
 from sunder.harness.worlds import processes
-from sunder.harness.worlds.nodes import node as nodes
-from sunder.harness.worlds.nodes.node import RunningNode
+from sunder.harness.worlds.nodes import shell_node as nodes
 from sunder.harness.worlds.nodes.program import Program
+from sunder.harness.worlds.nodes.shell_node import ShellNode
 
 
 @pytest.fixture
-def forking(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> RunningNode:
+def forking(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ShellNode:
     """A process whose child writes its PID to a file."""
     monkeypatch.setattr(nodes, "LOG", str(tmp_path / "log"))
     monkeypatch.setattr(nodes, "FOLDER", str(tmp_path))
     monkeypatch.setattr(nodes, "EXIT", str(tmp_path / "exit"))
     script = f"sleep 600 & echo $! >{tmp_path}/part; mv {tmp_path}/part {tmp_path}/child; wait"
-    return RunningNode(
+    return ShellNode(
         "a", "127.0.0.1", LocalShell(), Program(command=f"bash -c '{script}'", port=1, ready=_ready)
     )
 
 
-def play(node: RunningNode, scene: Callable[[], Awaitable[None]]) -> None:
+def play(node: ShellNode, scene: Callable[[], Awaitable[None]]) -> None:
     async def main() -> None:
         try:
             await scene()
@@ -58,7 +58,7 @@ def _letter(pid: int) -> str:
         return ""
 
 
-def test_a_kill_includes_child_processes(forking: RunningNode, tmp_path: Path) -> None:
+def test_a_kill_includes_child_processes(forking: ShellNode, tmp_path: Path) -> None:
     async def scene() -> None:
         await forking.launch()
         child = await _child(tmp_path)
@@ -70,7 +70,7 @@ def test_a_kill_includes_child_processes(forking: RunningNode, tmp_path: Path) -
 
 
 def test_a_process_that_ignores_sigterm_is_killed(
-    forking: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    forking: ShellNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(processes, "STOP_S", 0.1)
     script = f"trap : TERM; echo $$ >{tmp_path}/child; while :; do sleep 0.01; done"
@@ -89,7 +89,7 @@ def test_a_process_that_ignores_sigterm_is_killed(
 
 
 @pytest.mark.slow
-def test_a_pause_includes_child_processes(forking: RunningNode, tmp_path: Path) -> None:
+def test_a_pause_includes_child_processes(forking: ShellNode, tmp_path: Path) -> None:
     async def scene() -> None:
         await forking.launch()
         child = await _child(tmp_path)
@@ -107,7 +107,7 @@ def test_a_pause_includes_child_processes(forking: RunningNode, tmp_path: Path) 
 
 
 @pytest.mark.slow
-def test_a_node_is_not_gone_while_a_child_process_runs(forking: RunningNode, tmp_path: Path) -> None:
+def test_a_node_is_not_gone_while_a_child_process_runs(forking: ShellNode, tmp_path: Path) -> None:
     async def scene() -> None:
         await forking.launch()
         child = await _child(tmp_path)
@@ -122,7 +122,7 @@ def test_a_node_is_not_gone_while_a_child_process_runs(forking: RunningNode, tmp
     play(forking, scene)
 
 
-def test_a_node_is_dead_before_its_first_launch(forking: RunningNode) -> None:
+def test_a_node_is_dead_before_its_first_launch(forking: ShellNode) -> None:
     async def scene() -> None:
         assert await forking.state() == "dead"
         await forking.kill_children()
@@ -133,7 +133,7 @@ def test_a_node_is_dead_before_its_first_launch(forking: RunningNode) -> None:
 @pytest.mark.parametrize(
     ("command", "said"), [("exit 3", "exit status 3"), ("kill -ABRT $$", "exit status 134")]
 )
-def test_a_dead_process_has_an_exit_status(forking: RunningNode, command: str, said: str) -> None:
+def test_a_dead_process_has_an_exit_status(forking: ShellNode, command: str, said: str) -> None:
     forking.program = msgspec.structs.replace(forking.program, command=command)
 
     async def scene() -> None:

@@ -13,10 +13,11 @@ from local_shell import LocalShell
 
 from sunder.harness.core.spec.running_world import IN_BACKGROUND
 from sunder.harness.worlds import processes
-from sunder.harness.worlds.nodes import agent, programs
+from sunder.harness.worlds.nodes import agent, programs, shell_node
 from sunder.harness.worlds.nodes import node as nodes
-from sunder.harness.worlds.nodes.node import RunningNode, connection_problem
+from sunder.harness.worlds.nodes.node import connection_problem
 from sunder.harness.worlds.nodes.program import Program
+from sunder.harness.worlds.nodes.shell_node import ShellNode
 from sunder.history.alarms import LOOPED, MANAGED, REPLACED, RESTARTED, VANISHED
 
 SERVER = """
@@ -39,7 +40,7 @@ while True:
 MANAGER = "import subprocess, sys\nwhile True: subprocess.run(sys.argv[1:])"
 
 
-def play(folder: Path, command: str, scene: Callable[[RunningNode], Awaitable[None]]) -> RunningNode:
+def play(folder: Path, command: str, scene: Callable[[ShellNode], Awaitable[None]]) -> ShellNode:
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     (folder / "server.py").write_text(SERVER)
@@ -50,7 +51,7 @@ def play(folder: Path, command: str, scene: Callable[[RunningNode], Awaitable[No
         directory=str(folder),
         logs=("trace-*",),
     )
-    node = RunningNode("a", "127.0.0.1", LocalShell(), program)
+    node = ShellNode("a", "127.0.0.1", LocalShell(), program)
 
     async def main() -> None:
         await node.launch()
@@ -66,11 +67,12 @@ def play(folder: Path, command: str, scene: Callable[[RunningNode], Awaitable[No
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.setattr(nodes, "FOLDER", str(tmp_path))
-    for name in ("LOG", "EXIT", "ENDED", "ASSERTIONS", "BEGUN"):
-        monkeypatch.setattr(nodes, name, str(tmp_path / Path(getattr(nodes, name)).name))
+    monkeypatch.setattr(shell_node, "FOLDER", str(tmp_path))
+    for module in (nodes, shell_node):
+        for name in vars(module).keys() & {"LOG", "EXIT", "ENDED", "ASSERTIONS", "BEGUN"}:
+            monkeypatch.setattr(module, name, str(tmp_path / Path(getattr(module, name)).name))
     monkeypatch.setattr(programs, "BEGUN", nodes.BEGUN)
-    monkeypatch.setattr(RunningNode, "log_file", nodes.LOG)
+    monkeypatch.setattr(ShellNode, "log_file", nodes.LOG)
     return tmp_path
 
 
@@ -95,7 +97,7 @@ async def appears(path: Path) -> None:
 def test_a_server_has_exited_if_its_process_and_its_socket_are_new(
     folder: Path, command: str, exits: list[str]
 ) -> None:
-    async def scene(node: RunningNode) -> None:
+    async def scene(node: ShellNode) -> None:
         await appears(folder / "serving")
         await node.notice_exits()
         (folder / "go").touch()
@@ -108,7 +110,7 @@ def test_a_server_has_exited_if_its_process_and_its_socket_are_new(
 
 @pytest.mark.parametrize("command", ["SERVER reopens", "setsid SERVER reopens & wait"], ids=["own", "daemon"])
 def test_a_server_gets_a_signal_only_once(folder: Path, command: str) -> None:
-    async def scene(node: RunningNode) -> None:
+    async def scene(node: ShellNode) -> None:
         await appears(folder / "serving")
         # A slow shell keeps two signals from merging into one.
         await node.remote.run('kill() { builtin kill "$@"; set -- $?; sleep 0.1; return $1; }')
@@ -129,7 +131,7 @@ def test_log_files_are_copied_but_data_and_earlier_lines_are_not(folder: Path) -
     }
     data = {"wal.log": "12:00:01 put panic: a", "000003.log": "12:00:01 put", "values.log": "panic"}
 
-    async def scene(node: RunningNode) -> None:
+    async def scene(node: ShellNode) -> None:
         await appears(folder / "started")
         await node.notice_exits()
         for name, line in (logs | data).items():
@@ -156,7 +158,7 @@ def test_log_files_are_copied_but_data_and_earlier_lines_are_not(folder: Path) -
     ids=["renamed", "copied", "twice", "compressed", "emptied"],
 )
 def test_a_rotated_log_is_followed_or_has_a_gap(folder: Path, rotate: str, lines: str) -> None:
-    async def scene(node: RunningNode) -> None:
+    async def scene(node: ShellNode) -> None:
         await appears(folder / "serving")
         await node.remote.run(f"cd {folder}; sleep 0.02; echo INFO a >db.log")
         await node.notice_exits()
@@ -176,7 +178,7 @@ def test_a_rotated_log_is_followed_or_has_a_gap(folder: Path, rotate: str, lines
 def test_alarms_that_go_nowhere_are_noticed(
     folder: Path, redirection: str, is_lost: bool, diverted: str
 ) -> None:
-    async def scene(node: RunningNode) -> None:
+    async def scene(node: ShellNode) -> None:
         node.program = msgspec.structs.replace(node.program, logs=())
         await appears(folder / "serving")
         await node.notice_exits()
@@ -187,7 +189,7 @@ def test_alarms_that_go_nowhere_are_noticed(
 
 
 def test_only_data_that_changes_counts_as_written_outside_the_data_directory(folder: Path) -> None:
-    async def scene(node: RunningNode) -> None:
+    async def scene(node: ShellNode) -> None:
         node.program = msgspec.structs.replace(node.program, directory=str(folder / "data"))
         await appears(folder / "started")
         await node.notice_exits()
@@ -201,7 +203,7 @@ def test_only_data_that_changes_counts_as_written_outside_the_data_directory(fol
 def test_a_program_that_finishes_before_the_run_is_not_started_again(folder: Path) -> None:
     late = "until [ -e go ]; do sleep 0.01; done; rm go; touch serving"
 
-    async def scene(node: RunningNode) -> None:
+    async def scene(node: ShellNode) -> None:
         await appears(folder / "made")
         while not [*folder.glob("begun-*")]:
             await asyncio.sleep(0.01)
@@ -215,11 +217,11 @@ def test_a_program_that_finishes_before_the_run_is_not_started_again(folder: Pat
 
 
 def test_a_command_in_the_background_delays_no_fault_and_ends_with_the_disk(folder: Path) -> None:
-    async def maintain(node: RunningNode) -> int:
+    async def maintain(node: ShellNode) -> int:
         IN_BACKGROUND.set(True)
         return (await node.execute(["sh", "-c", "touch begun; sleep 30"])).status
 
-    async def scene(node: RunningNode) -> None:
+    async def scene(node: ShellNode) -> None:
         command = asyncio.create_task(maintain(node))
         await appears(folder / "begun")
         await node.wipe()
@@ -233,7 +235,7 @@ def test_the_errors_of_an_agent_are_not_in_the_logs_of_the_database(
 ) -> None:
     monkeypatch.setattr(agent, "FOLDER", str(folder))
 
-    async def scene(node: RunningNode) -> None:
+    async def scene(node: ShellNode) -> None:
         for path in (Path(agent.Agent(node, "failpoints").output), folder / "server" / "log"):
             path.parent.mkdir()
             path.write_text("Traceback (most recent call last):\n")
@@ -249,7 +251,7 @@ def test_the_errors_of_an_agent_are_not_in_the_logs_of_the_database(
     [("sleep 600", VANISHED), (f"{sys.executable} -c 'import time; time.sleep(600)'", MANAGED)],
 )
 def test_a_kill_does_not_hide_the_exit_of_a_daemon(folder: Path, rest: str, how: str) -> None:
-    async def scene(node: RunningNode) -> None:
+    async def scene(node: ShellNode) -> None:
         await appears(folder / "serving")
         await node.notice_exits()
         (folder / "go").touch()

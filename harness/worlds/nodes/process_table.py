@@ -1,0 +1,119 @@
+"""What the kernel of a node knows about its processes and their sockets."""
+
+import re
+from pathlib import PurePosixPath
+from typing import NamedTuple, Protocol
+
+from sunder.harness.worlds.nodes.callers import PRINT_TABLES, Callers, read_callers
+from sunder.harness.worlds.nodes.remote import Remote, print_file
+
+TREE = """
+tree=
+tree() {
+  local list each children
+  tree+=" $1"
+  for list in /proc/$1/task/*/children; do children=; read -r children <$list; for each in $children; do tree $each; done; done
+}
+"""
+"""A bash function that adds a process and all its descendants to the variable `tree`."""
+
+WRAPPERS = frozenset({"sh", "ash", "dash", "bash", "zsh", "busybox", "supervisord", "runsv", "supervise"})
+"""Programs that start a server again, but never decide to stop it. A manager such as Patroni does both."""
+
+
+class Server(NamedTuple):
+    started: int
+    """The start time of the process, in ticks."""
+    pid: int
+    sockets: frozenset[str]
+    is_wrapped: bool
+    """Whether one of the WRAPPERS has started the process."""
+
+
+class Elder(NamedTuple):
+    """A process that is as old as a server, or older. The server's children are younger."""
+
+    names: set[str]
+    has_socket: bool
+
+
+class ProcessTable(Protocol):
+    """The methods raise NodeProblem if the machine does not answer."""
+
+    async def find_server(self, port: int) -> Server | None:
+        """Returns the oldest process that listens on a port for other machines."""
+        ...
+
+    async def is_alive(self, server: Server) -> bool: ...
+
+    async def list_elders(self, first: int, server: Server) -> list[Elder]:
+        """Returns those of the process `first` and its descendants that are older than a server."""
+        ...
+
+    async def list_ports(self) -> frozenset[int]:
+        """Returns the TCP ports on which the node listens for other machines."""
+        ...
+
+    async def list_callers(self) -> Callers | None:
+        """Returns None if the kernel counts no connections."""
+        ...
+
+
+class ShellProcessTable:
+    """Implements `ProcessTable` with /proc and `ss`."""
+
+    def __init__(self, remote: Remote) -> None:
+        self._remote = remote
+
+    async def find_server(self, port: int) -> Server | None:
+        listed = await self._list(f"-pe 'sport = :{port}'")
+        stats = {int(pid): await self._stat(int(pid)) for pid in {*re.findall(r"pid=(\d+)", listed)}}
+        if not (ages := [(int(fields[19]), pid) for pid, fields in stats.items() if fields]):
+            return None
+        started, pid = min(ages)
+        parent, session = int(stats[pid][1]), stats[pid][3]
+        programs = await self._name(parent)
+        # A process in another session is a daemon, which its parent may only have adopted.
+        is_child = (await self._stat(parent))[3:4] == [session]
+        is_wrapped = "s6-supervise" in programs or (is_child and bool(programs & WRAPPERS))
+        return Server(started, pid, frozenset(re.findall(r"ino:(\d+)", listed)), is_wrapped)
+
+    async def list_elders(self, first: int, server: Server) -> list[Elder]:
+        tree = (await self._remote.run(f"{{ {TREE} tree {first}; echo $tree; }} 2>/dev/null")).output
+        stats = {int(pid): await self._stat(int(pid)) for pid in re.findall(r"\d+", tree)}
+        alive = {pid: int(fields[19]) for pid, fields in stats.items() if fields and fields[0] != "Z"}
+        return [
+            Elder(await self._name(pid), await self._has_socket(pid))
+            for pid, started in alive.items()
+            if started <= server.started and pid != server.pid
+        ]
+
+    async def list_ports(self) -> frozenset[int]:
+        return frozenset(map(int, re.findall(r"(?m)^LISTEN +\d+ +\d+ +\S+:(\d+) ", await self._list(""))))
+
+    async def is_alive(self, server: Server) -> bool:
+        fields = await self._stat(server.pid)
+        return bool(fields) and fields[0] != "Z" and int(fields[19]) == server.started
+
+    async def list_callers(self) -> Callers | None:
+        return read_callers((await self._remote.run(PRINT_TABLES)).output)
+
+    async def _list(self, options: str) -> str:
+        listed = (await self._remote.run(f"ss -Hltn {options} 2>/dev/null")).output
+        # Start scripts often run a temporary server that only they can reach.
+        return re.sub(r"(?m)^.* (127\.[\d.]+|\[::1]|\[::ffff:127\.[\d.]+]):\d+ .*$", "", listed)
+
+    async def _has_socket(self, pid: int) -> bool:
+        """A process whose descriptors are hidden may have one."""
+        files = (await self._remote.run(f"readlink /proc/{pid}/fd/* 2>/dev/null")).output
+        return "socket:" in files or not files
+
+    async def _name(self, pid: int) -> set[str]:
+        names = await self._remote.run(f"{{ readlink /proc/{pid}/exe; cat /proc/{pid}/comm; }} 2>/dev/null")
+        return {PurePosixPath(each).name for each in names.output.splitlines()}
+
+    async def _stat(self, pid: int) -> list[str]:
+        """Returns the fields of a process that follow its name, or none if there is no such process."""
+        reply = await self._remote.run(f"{print_file(f'/proc/{pid}/stat')} 2>/dev/null")
+        fields = reply.output.rpartition(")")[2].split()
+        return fields if len(fields) > 19 else []
