@@ -34,7 +34,7 @@ SLOW_TESTS = {
     **{f"harness/databases/{name}": Selection("databases", name) for name in SHIPPED},
     "harness/databases/apis": Selection("databases", "test_api_clients"),
     **dict.fromkeys(
-        ("harness/worlds/simulator", "harness/databases/dynamo", "store"),
+        ("harness/worlds/simulator", "harness/databases/dynamo", "models/links", "store"),
         Selection("simulation", "planted_bugs or store"),
     ),
     **dict.fromkeys(("harness/databases/txdb", "store/txdb"), Selection("simulation", "txdb")),

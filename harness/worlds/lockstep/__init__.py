@@ -4,7 +4,7 @@ sunder itself runs inside, as the controller, with the user's hooks and drivers.
 supervisor for faults. The history is judged outside.
 
     world        `sunder.Lockstep`: what it can run, and what it refuses
-    roots        the files of the nodes: this machine, Debian packages, images
+    blueprint    what a node is made of; `roots` and `services` find that in this machine, packages and images
     outside      starts the supervisor, and takes the recorded run
     controller/  sunder inside: nodes and faults, as requests to the supervisor
 """
