@@ -94,7 +94,8 @@ def obligations(header: Header, checkers: Iterable[str], *, is_run: bool = True)
     declared = (CHECKERS[name] for name in CHECKERS if header.guarantees.get(name))
     counted += [each for each in declared if each.subject == "run"]
     found = [name for each in counted for name in each.list_obligations(header)]
-    found += ["load"] * (is_run and not any(each.proves_load for each in counted))
+    if is_run and not any(each.proves_load for each in counted):
+        found.append("load")
     found += CHECKERS["faults"].list_obligations(header) if header.families else []
     return tuple(dict.fromkeys(found))
 
@@ -160,7 +161,7 @@ def decide(
 def _added_by(verdict: Verdict, names: Sequence[str]) -> list[str]:
     """Returns the obligations that a checker names in its verdict. If the test has none for it, it gets one."""
     named = [each.obligation for each in (*verdict.proofs, *verdict.anomalies) if each.obligation]
-    return named or [verdict.checker] * (verdict.checker not in map(checker_of, names))
+    return named or ([verdict.checker] if verdict.checker not in map(checker_of, names) else [])
 
 
 def _outcome(name: str, verdict: Verdict | None, waived: Mapping[str, str]) -> Obligation:

@@ -112,6 +112,11 @@ class DenseInjections(Injections):
                 at_ns = self._plan_after(at_ns, is_first=len(self._events) == known)
         return 1 + max(at_ns, self._held_until_ns, *(each.time for each in self._events[known:]))
 
+    @property
+    def _patience_ns(self) -> int:
+        """How long a step waits for an acknowledged write."""
+        return 0 if self._is_quiet else PATIENCE * self._election_ns
+
     def _plan_after(self, at_ns: int, *, is_first: bool) -> int:
         """Plans one injection, which overlaps the earlier ones if their locks allow that. Returns when it begins."""
         self.number += 1
@@ -158,7 +163,7 @@ class DenseInjections(Injections):
     def _await_writes(self, steps: list[TimedFault]) -> list[TimedFault]:
         """Often lets the others acknowledge a write before the heal. Sometimes injects right after an acknowledgement."""
         first, second, *rest = steps
-        patience_ns = PATIENCE * self._election_ns * (not self._is_quiet)
+        patience_ns = self._patience_ns
         away = len(getattr(first.fault, "nodes", ()))
         if self._is("after-write", 3):
             first = replace(first, awaits_write_ns=patience_ns // 3)
@@ -198,7 +203,7 @@ class DenseInjections(Injections):
             )
         early, late = (first, second) if self._is("behind-first", 2) else (second, first)
         back_ns = length_ns + self._span(GAP, "down")
-        patience_ns = PATIENCE * self._election_ns * (not self._is_quiet)
+        patience_ns = self._patience_ns
         has_majority = early is second or len(second.nodes) == 1
         return [
             TimedFault(0, first),
@@ -226,7 +231,7 @@ class DenseInjections(Injections):
         heal_ns = wipe_ns + self._span(GAP, "down")
         return [
             TimedFault(0, cut),
-            TimedFault(wipe_ns, wipe, awaits_write_ns=PATIENCE * self._election_ns * (not self._is_quiet)),
+            TimedFault(wipe_ns, wipe, awaits_write_ns=self._patience_ns),
             TimedFault(heal_ns, undo(cut)),
             TimedFault(heal_ns + 1, undo(wipe)),
         ]

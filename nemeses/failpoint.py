@@ -146,7 +146,7 @@ def describe_injection(fault: FailpointFault) -> str:
     place, hold = describe_place(fault.failpoint), f"{fault.hold_ns / 1e6:g} ms"
     if isinstance(fault, HoldAtFailpoint):
         return f"{fault.effect} {place}, for {hold}"
-    return f"{fault.effect} {place}{' while starting' * fault.starting}, after {hold}"
+    return f"{fault.effect} {place}{' while starting' if fault.starting else ''}, after {hold}"
 
 
 def _name_package(failpoint: str) -> str:

@@ -207,7 +207,7 @@ def healers(
     rest = [each for each in custom if each not in first]
     of_all = {each.heal for each in get_args(Disruption) if each.family in SUPPORT_FAMILIES}
     own = [
-        make_heal(heal, nodes + supporting * (heal in of_all))
+        make_heal(heal, nodes + supporting if heal in of_all else nodes)
         for heal in get_args(WorldHeal)
         if heal in needed
     ]

@@ -28,7 +28,7 @@ def make_operation(name: str, node: str, *, awaited: bool = False, repeated: boo
 
     If it is `awaited`, later faults wait until it has ended. If it is `repeated`, it runs until the next fault has been injected.
     """
-    values = (("operation", name), ("awaited", awaited), *[("repeated", True)] * repeated)
+    values = (("operation", name), ("awaited", awaited), *([("repeated", True)] if repeated else []))
     return Custom((node,), MAINTENANCE, values, instant=True)
 
 

@@ -346,9 +346,8 @@ def _different_digests(
     ]
     healed = snapshot.at_ns / 1e9 - time.differed_seconds
     limit = f"the faults ended at {healed:.2f} s, so the deadline to agree was at {healed + seconds:.2f} s"
-    limit += "; the values that sunder compared agree, so only the digests are known to differ" * (
-        not keys_differ
-    )
+    if not keys_differ:
+        limit += "; the values that sunder compared agree, so only the digests are known to differ"
     steps += [(o, limit) for o in snapshot.proof[-1:]]
     return [anomaly("digests-differ", None, message, steps)]
 

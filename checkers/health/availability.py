@@ -162,7 +162,7 @@ class Availability(Checker):
             **cap_list("unavailable", [str(tries[0].key) for tries in unavailable]),
         }
         in_faults = f", {sum(each['ok'] for each in during.values()):,} of them while a fault was active"
-        succeeded = f"{evidence['ok']:,} operations succeeded{in_faults * bool(windows)}"
+        succeeded = f"{evidence['ok']:,} operations succeeded{in_faults if windows else ''}"
         scope = Scope.of_answers(history).counting(sum(each["ok"] for each in phases.values()), "operations")
         proofs = [
             little or mark_met("load", succeeded, scope),
@@ -321,7 +321,8 @@ def _stopped_working(history: History) -> str:
         if op.parent is None and isinstance(op.process, int):
             times, kind = served_ns if op.type == "ok" else refused_ns, kind_of(op)
             times[kind] = max(times.get(kind, 0), op.end_ns)
-            counts[kind] += history.weigh(op) * (op.type == "ok")
+            if op.type == "ok":
+                counts[kind] += history.weigh(op)
     for kind, since_ns in served_ns.items():
         usual_ns = since_ns / max(1, counts[kind])
         if min(end_ns, refused_ns.get(kind, 0)) - since_ns >= max(STOPPED_NS, IDLE_GAP * usual_ns):

@@ -52,7 +52,8 @@ def windows(history: History, node: str) -> list[Window]:
             has_killed = evidence(fault).get("verified") is True or description(fault).get("starting")
             is_crash = fault.f in CRASH_AT_FAILPOINT and has_killed
             families = (family_of(fault), CRASH_AT_FAILPOINT[fault.f] if is_crash else None)
-            families += ("kill",) * (fault.f == "new-address")
+            if fault.f == "new-address":
+                families += ("kill",)
             if expected.fault not in families or not (node in hit or expected.any_node):
                 continue
             until_ns = end_ns(history, fault, [node] if node in hit else hit)

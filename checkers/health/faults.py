@@ -785,7 +785,7 @@ def _parts(value: Any) -> Counter[str]:
 
 
 def _faults(count: int) -> str:
-    return f"{count} fault{'s' * (count != 1)}"
+    return f"{count} fault{'s' if count != 1 else ''}"
 
 
 def _summary(seen: dict[str, Any]) -> str:

@@ -128,7 +128,11 @@ class Formation(Checker):
             history,
             self,
             proofs=[proof],
-            not_judged=[weak * proof.text.endswith(ONLY_OPEN), _standbys(history), _bypassed(history)],
+            not_judged=[
+                weak if proof.text.endswith(ONLY_OPEN) else "",
+                _standbys(history),
+                _bypassed(history),
+            ],
         )
 
 
@@ -218,7 +222,7 @@ def _proof(history: History) -> Proof:
     if formed.saw:
         reached = [node for node in formed.saw if node not in formed.bypassed]
         scope = Scope.of(history.select_observations(name), "checks", reached)
-        return mark_met(name, formed.summary() + "; this held again at the end" * bool(later), scope)
+        return mark_met(name, formed.summary() + ("; this held again at the end" if later else ""), scope)
     if linked:
         return mark_met(name, f"{weaker}, but {', '.join(linked)} shared data of the workload", scope)
     return mark_met(name, f"{weaker}, {ONLY_OPEN}", scope)

@@ -293,7 +293,7 @@ def _proof(history: History, scan: Scan, node: str, excepted: list[str]) -> Proo
         )
     return mark_met(
         name,
-        "; ".join([f"the log of {node} has no {'other ' * bool(excepted)}alarm", *excepted]),
+        "; ".join([f"the log of {node} has no {'other ' if excepted else ''}alarm", *excepted]),
         Scope.of_run(history, 1, "logs", [node]),
     )
 

@@ -206,7 +206,7 @@ def _prove_sampled(header: Header, samples: Samples, name: str) -> Proof:
     if not peaks or not peaks.keys() >= {*needed}:
         missing = ", ".join(node for node in needed if node not in peaks) or "any node"
         return mark_unmet(
-            obligation, f"no sample shows the {resource.title} of {missing}{advice * (name == 'disk')}"
+            obligation, f"no sample shows the {resource.title} of {missing}{advice if name == 'disk' else ''}"
         )
     top = max(peaks, key=peaks.__getitem__)
     if name == "disk" and not peaks[top]:

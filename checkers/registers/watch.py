@@ -243,7 +243,11 @@ def _explain_doubt(
     # A history without watches is judged too, because the positions of its writes show whether their order is
     # right.
     watches = any(True for _ in history.select("watch"))
-    undecided = _explain_idle_watches(history, answers) if shown else "no watch delivered a change" * watches
+    undecided = (
+        _explain_idle_watches(history, answers)
+        if shown
+        else ("no watch delivered a change" if watches else "")
+    )
     places = Counter((change.key, change.value) for change, _ in known.values())
     acknowledged = Counter((w.key, get_written_value(w)) for w in writes.every if w.type == "ok")
     for (key, value), times in acknowledged.items():

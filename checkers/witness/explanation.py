@@ -103,7 +103,7 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
             returned = done.meta["returned"]
             if returned == ([op.invoke.value] if op.f == "put" else []):
                 return "ok"
-            return f"ok, key now holds {format_ids(op.key, returned)}{' side by side' * (len(returned) > 1)}"
+            return f"ok, key now holds {format_ids(op.key, returned)}{' side by side' if len(returned) > 1 else ''}"
         case "replica":
             tombstone = " and a tombstone" if key in (op.meta.get("deleted") or ()) else ""
             return f"{key}: {format_ids(key, answer.get(key) or ())}{tombstone}"
@@ -268,7 +268,8 @@ def _table_lines(table: Sequence[Sequence[str]]) -> list[str]:
     lines: list[str] = []
     for part, call, answer, other in table[1:]:
         lines += [f"{part:<8} {call} -> {answer}"]
-        lines += [f"{'':10} {table[0][-1]}: {other}"] * (other != "the same")
+        if other != "the same":
+            lines.append(f"{'':10} {table[0][-1]}: {other}")
     return lines
 
 

@@ -70,7 +70,7 @@ def make_plan(
     if faster:
         main, real = find_world(faster[0].world), find_world(usual[0].world)
         jobs = int(REAL_SHARE * core_seconds / (REAL_SLOWDOWN * _choose_length_seconds(usual[0])))
-        if reason := real.why_unavailable() or "the budget is too short" * (jobs < REAL_SEEDS_MIN):
+        if reason := real.why_unavailable() or ("the budget is too short" if jobs < REAL_SEEDS_MIN else ""):
             tell(f"all jobs run {main.where}, and none {real.where}: {reason}")
         else:
             few = usual[: jobs // REAL_SEEDS_MIN]

@@ -52,7 +52,7 @@ def _message(problem: str) -> str:
     problem = re.sub(r" - at `\$\[.*", "", problem)
     what, _, where = problem.rpartition(" - at `$.")
     message = re.sub(r"`([^`]+)`", lambda found: _types(found[1]), what or problem)
-    return f"{where.rstrip('`')}: " * bool(what) + message[:1].lower() + message[1:]
+    return (f"{where.rstrip('`')}: " if what else "") + message[:1].lower() + message[1:]
 
 
 def _types(names: str) -> str:

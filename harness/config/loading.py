@@ -93,4 +93,4 @@ def _check(project: ProjectFile) -> None:
         with project.locating():
             for problem in find_mistakes(test):
                 is_of_level = problem.startswith("what") and workload in project.content.guarantees
-                raise project.refuse(problem, *("guarantees", workload) * is_of_level)
+                raise project.refuse(problem, *(("guarantees", workload) if is_of_level else ()))

@@ -625,7 +625,7 @@ def missing(recorded: Iterable[str]) -> list[str]:
     """Returns the names of a saved run's plugins that are not loaded."""
     loaded = {
         *map(_label, list_plugins()),
-        *[FILE] * bool(find_file()),
+        *([FILE] if find_file() else []),
     }  # commands load this one by themselves
     return sorted({Path(name).name for name in recorded} - loaded)
 

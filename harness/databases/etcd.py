@@ -148,8 +148,8 @@ class Etcd(sunder.Database):
             + "".join(
                 f" --{flag} {getattr(self, name)}" for name, flag in TUNING.items() if self.is_tuned(name)
             )
-            + f" --heartbeat-interval {self.election_ms // 5}" * self.is_tuned("election_ms")
-            + " --bcrypt-cost 4" * self.has_users()
+            + (f" --heartbeat-interval {self.election_ms // 5}" if self.is_tuned("election_ms") else "")
+            + (" --bcrypt-cost 4" if self.has_users() else "")
         )
 
     def is_tuned(self, option):

@@ -91,7 +91,7 @@ def _faults(history: History) -> str:
     planned = len(asked) + len(faults_not_injected(history))
     rounds = sum(op.f == SETTLE for op in history.nemesis)
     injected = f"{sum(op.type == 'ok' for op in asked)} of {planned} planned faults injected"
-    return f"{injected}{f' in {rounds:,} settled rounds' * (rounds > 1)}" if planned else ""
+    return f"{injected}{f' in {rounds:,} settled rounds' if rounds > 1 else ''}" if planned else ""
 
 
 def _load(history: History, verdicts: Sequence[Verdict]) -> str:
@@ -102,7 +102,9 @@ def _load(history: History, verdicts: Sequence[Verdict]) -> str:
     except ValueError:
         return ""
     planned = (
-        f"{_number(rate)} planned" if isinstance(rate, int | float) else "without pauses" * (rate == "max")
+        f"{_number(rate)} planned"
+        if isinstance(rate, int | float)
+        else ("without pauses" if rate == "max" else "")
     )
     if not (isinstance(sent, int) and planned and seconds and "heal" in history.phases):
         return ""

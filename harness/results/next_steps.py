@@ -45,7 +45,7 @@ def after_run(folder: object, settings: Settings, recorded: Iterable[str], *, fa
     if names := plugins.missing(recorded):
         needed = f" (the run used the plugin {', '.join(names)}: add --plugin with your own copy)"
     return [
-        Step(_PURPOSES[name] + needed * (name != "capsule"), commands[name])
+        Step(_PURPOSES[name] + ("" if name == "capsule" else needed), commands[name])
         for name in chosen
         if name in commands
     ]

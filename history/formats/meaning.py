@@ -569,7 +569,7 @@ def _choose_parameters(
         return {**model.parameters, "initial": initial}, f", {_initially(initial)}"
     if model.checker == "queue" and isinstance(initial, list):
         number = len(cast("list[Any]", initial))
-        tail = f", with {number or 'no'} earlier message{'s' * (number != 1)}"
+        tail = f", with {number or 'no'} earlier message{'s' if number != 1 else ''}"
         return {**model.parameters, "initial": initial}, tail
     if initial is not UNSET:
         raise Malformed(f"{model.called} has no initial value; remove --initial")

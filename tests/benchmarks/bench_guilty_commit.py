@@ -124,7 +124,7 @@ def pull_request(folder: Path, *, is_harmless: bool, main_has_bug: bool) -> bool
     project.git("checkout", "--quiet", "-b", "feature")
     project.change_harmlessly(1)
     if is_harmless:
-        return project.campaign("--since", "main") == (0, ["main"] * main_has_bug)
+        return project.campaign("--since", "main") == (0, ["main"] if main_has_bug else [])
     guilty = project.change(*NO_FSYNC)
     code, bugs = project.campaign("--since", "main")
     return code == 1 and guilty in bugs

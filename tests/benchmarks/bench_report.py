@@ -53,7 +53,7 @@ def main(folder: Path) -> None:
     with sync_playwright() as playwright:
         program = next(filter(None, map(shutil.which, NAMES)))
         browser = playwright.chromium.launch(
-            executable_path=program, args=["--no-sandbox"] * (os.geteuid() == 0)
+            executable_path=program, args=["--no-sandbox"] if os.geteuid() == 0 else []
         )
         shortest = 0.0
         for name, render in list_runs():

@@ -251,7 +251,7 @@ def test_a_failover_may_restart_a_node_if_the_nodes_have_roles() -> None:
 
 def test_the_sample_of_a_long_run_gives_the_same_sums() -> None:
     calm = [ask(0.5) for _ in range(2_500)]
-    later = [ask(4 + n / 1000, "timeout" * (n in (0, 1, 700, 800))) for n in range(1_000)]
+    later = [ask(4 + n / 1000, "timeout" if n in (0, 1, 700, 800) else "") for n in range(1_000)]
     history, sample = tell(*calm, KILL, RESTART, SETTLE, *later), HealthSample(HEADER)
     for op in history.operations:
         if op.process == 0:
@@ -304,7 +304,9 @@ ENDINGS = {
 @pytest.mark.parametrize("name", ENDINGS)
 def test_only_what_certainly_never_works_again_is_broken(name: str) -> None:
     is_broken, steps = ENDINGS[name]
-    assert [each.kind for each in find_lasting_failures(tell(*steps))] == ["never-recovered"] * is_broken
+    assert [each.kind for each in find_lasting_failures(tell(*steps))] == (
+        ["never-recovered"] if is_broken else []
+    )
 
 
 @pytest.mark.parametrize(

@@ -141,7 +141,7 @@ def test_a_heal_must_undo_a_change_of_its_fault_but_counters_may_move_on(
 ) -> None:
     usual, during, before, after = ({"n1": each} for each in values)
     steps = did("custom", N1, before=usual, after=during), did("end-custom", N1, before=before, after=after)
-    assert [*open_ones("mine", *steps)] == ["heal:mine"] * (not is_healed)
+    assert [*open_ones("mine", *steps)] == (["heal:mine"] if not is_healed else [])
 
 
 def test_only_a_method_of_a_momentary_fault_can_do_without_observe() -> None:

@@ -47,7 +47,7 @@ def random_history(seed: int, order: str, *, unique: bool) -> History:
         f, result = running.get(client, ("", ...))
         if not f and left:
             left -= 1
-            f = random.choice(("enqueue",) * 5 + ("dequeue",) * 4 + ("drain",) * unique)
+            f = random.choice(("enqueue",) * 5 + ("dequeue",) * 4 + (("drain",) if unique else ()))
             value = (left if unique else random.randint(1, 3)) if f == "enqueue" else None
             events.append(Op(client, "invoke", f, "queue", value))
             running[client] = f, ...

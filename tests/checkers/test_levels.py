@@ -50,7 +50,7 @@ def scene(text: str, guaranteed: dict[str, Any]) -> History:
         meta = {"final": True} if client == "f" else {}
         process = "reader" if meta else int(client)
         asked = Op(process, "invoke", f, key, None if f == "get" else value, meta=meta)
-        answer = [value] * (value is not None) if f == "get" else value
+        answer = ([value] if value is not None else []) if f == "get" else value
         events += [asked, asked.complete_as(outcome, answer)]  # pyright: ignore[reportArgumentType]
     return History(Header(system="toy", workload="register", guarantees=guaranteed), events)
 
@@ -187,7 +187,8 @@ def random_history(random: Random, guaranteed: dict[str, Any], keys: str) -> His
         slot = random.randrange(3)
         if asked := running.pop(slot, None):
             outcome = "info" if asked.f != "get" and random.random() < 0.15 else "ok"
-            gone += [slot] * (outcome == "info")
+            if outcome == "info":
+                gone.append(slot)
             events.append(
                 asked.complete_as(
                     outcome, random.choice(values[asked.key]) if asked.f == "get" else asked.value
@@ -195,10 +196,11 @@ def random_history(random: Random, guaranteed: dict[str, Any], keys: str) -> His
             )
         elif left:
             f, key = (
-                random.choice(["get", "get", "put", "put", *["delete"] * (keys == "x")]),
+                random.choice(["get", "get", "put", "put", *(["delete"] if keys == "x" else [])]),
                 random.choice(keys),
             )
-            values[key] += [[left]] * (f == "put")
+            if f == "put":
+                values[key].append([left])
             running[slot] = Op(slot + 3 * gone.count(slot), "invoke", f, key, left if f == "put" else None)
             events.append(running[slot])
             left -= 1

@@ -141,13 +141,15 @@ def conditions(entry: Entry) -> str:
     found, said = entry.bug.conditions, ""
     if found is not None:
         settings = ", ".join(map("=".join, (found.options | found.tuning).items()))
-        said = (", ".join(found.faults) or "no fault") + f", with {settings}" * bool(settings)
+        said = (", ".join(found.faults) or "no fault") + (f", with {settings}" if settings else "")
         said = cut(printable(said), TEXT_MAX)
     if entry.is_symptom:
         shared = f" Its runs share {said}." if found and found.words else ""
         return f"Only a symptom: shrinking has not found out what it needs.{shared}"
-    rest = f" Only matched, not shrunk: {entry.matched:,} of {count(entry.jobs, 'job')}." * bool(
-        entry.matched
+    rest = (
+        f" Only matched, not shrunk: {entry.matched:,} of {count(entry.jobs, 'job')}."
+        if entry.matched
+        else ""
     )
     return (
         f"Needs {said}. Shows on {count(found.nodes, 'node')}.{rest}" if found and entry.bug.is_final else ""

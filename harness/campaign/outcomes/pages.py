@@ -94,7 +94,7 @@ def _bug(entry: Entry, title: str, folder: Path) -> Markup:
     is_renamed = "/stale-read" in bug.id and bug.message.startswith("Lost write")
     links = [el("a", "Report", href=f"{quote(entry.run)}/{run_files.REPORT}")] if entry.run else []
     state = ", ".join(
-        filter(None, ("new" if entry.new else "", "symptom" * entry.is_symptom, entry.decision))
+        filter(None, ("new" if entry.new else "", "symptom" if entry.is_symptom else "", entry.decision))
     )
     if bug.run and small_runs.is_small(folder / bug.run):
         links += [Markup(" · "), el("a", "Regression test", href=f"{quote(bug.run)}/{small_runs.TEST}")]
@@ -116,7 +116,7 @@ def _bug(entry: Entry, title: str, folder: Path) -> Markup:
                 "Shows in": _to_jobs(f"{entry.jobs:,} of {count(entry.ran, 'job')}", f'bug:"{bug.id}"'),
                 "Id": ""
                 if bug.commit
-                else bug.id + " (a stale read that lasts is a lost write)" * is_renamed,
+                else bug.id + (" (a stale read that lasts is a lost write)" if is_renamed else ""),
             }
         ),
         command_box(entry.command, "repeat the bug"),

@@ -193,7 +193,7 @@ def campaign(
             "campaign",
             *([str(file)] if file else []),
             *flags,
-            *["--no-shrink"] * no_shrink,
+            *(["--no-shrink"] if no_shrink else []),
             *plugins.words(),
             "--resume",
         ]
@@ -271,7 +271,7 @@ def list_jobs(plan: config.Plan) -> None:
     else:
         for label, seeds in Counter(job.label for job in jobs.values()).items():
             screen.out(f"{label}  {count(seeds, 'seed')}")
-    total = f", {len(jobs)} jobs" * (not plan.shares)
+    total = f", {len(jobs)} jobs" if not plan.shares else ""
     screen.note(f"{len(plan.configurations)} configurations{total}; nothing was run")
 
 

@@ -247,7 +247,7 @@ def _check_variables(project: ProjectFile) -> None:
     texts: list[tuple[tuple[str, ...], Command, Sequence[str]]] = [
         (("image",), content.image, options),
         (("peer",), content.peer, (*OF_NODE, *options)),
-        (("command",), content.command, (*everything, *["JOIN"] * bool(content.join))),
+        (("command",), content.command, (*everything, *(["JOIN"] if content.join else []))),
         (("join",), content.join, everything),
         (("set_up",), content.set_up, everything),
         *((("environment", name), str(each), everything) for name, each in content.environment.items()),

@@ -117,7 +117,7 @@ class ProjectFile:
         exact += [
             each for each in below if quoted and quoted[1] in (each.text, *re.split(r"[,\s]+", each.text))
         ]
-        line = next((f", line {each.line}" for each in exact + below * bool(keys)), "")
+        line = next((f", line {each.line}" for each in (exact + below if keys else exact)), "")
         return Mistake(f"{self}{line}: {text}")
 
     @contextmanager

@@ -129,7 +129,7 @@ class Case(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
             raise msgspec.ValidationError("it answers a call that its case does not have")
 
     def __str__(self) -> str:
-        burst = [" | ".join(map(str, self.burst))] * bool(self.burst)
+        burst = [" | ".join(map(str, self.burst))] if self.burst else []
         return "; ".join(
             [
                 *(f"if needed: {each}" if each.seeks else str(each) for each in self.prefix),

@@ -92,11 +92,11 @@ class Api(Checker):
         declared: Any = header.guarantees.get(cls.name)
         is_recent = isinstance(declared, dict) and "accepted" in declared
         return [
-            *["rules"] * is_recent,
+            *(["rules"] if is_recent else []),
             cls.name,
             "effects",
             "pairs",
-            *["exceptions", "writes", "conditions"] * is_recent,
+            *(["exceptions", "writes", "conditions"] if is_recent else []),
         ]
 
     @classmethod
@@ -180,8 +180,8 @@ class Api(Checker):
             "differences": {kind: count for kind, (count, _) in kinds.items()},
         }
         if compared := sum(_is_compared(each.seen.case, known) for each in tested):
-            found = f"{len(kinds)} kind{'s' * (len(kinds) > 1)} of" if kinds else "no"
-            evidence["summary"] = f"{found} difference in {compared:,} case{'s' * (compared > 1)}"
+            found = f"{len(kinds)} kind{'s' if len(kinds) > 1 else ''} of" if kinds else "no"
+            evidence["summary"] = f"{found} difference in {compared:,} case{'s' if compared > 1 else ''}"
         lost, unread = _list_lost_cases(history), sum(_is_unread(each.seen) for each in tested)
         exempt = [each for each in declared.accepted or () if each.endswith(accepted.EXEMPTIONS)]
         not_judged = [
@@ -192,7 +192,7 @@ class Api(Checker):
             unread
             and f"the last reads of {unread:,} cases, because what they took from earlier answers has expired",
             unpaired and f"{_name_some(unpaired)}, because no burst of them was judged",
-            "calls through different nodes, because only one node is guaranteed" * declared.one_node,
+            "calls through different nodes, because only one node is guaranteed" if declared.one_node else "",
         ]
         anomalies += [example for _, example in kinds.values()]
         return conclude(
@@ -363,7 +363,7 @@ def _tabulate(
             mine = _describe(answers[i])
             theirs = "the same" if answers[i].type == "ok" else _describe(other.answers.get(i))
             if wrong:
-                mine, theirs = _mark(wrong, 0) + f" in {mine}" * bool(wrong[0].field[1]), _mark(wrong, 1)
+                mine, theirs = _mark(wrong, 0) + (f" in {mine}" if wrong[0].field[1] else ""), _mark(wrong, 1)
             cells = (part, f"{case.calls[i]} on {answers[i].node}", mine, theirs)
             rows.append(tuple(map(readable, cells)))
     return tuple(rows)
@@ -388,7 +388,7 @@ def _contrast(leaf: Leaf) -> list[str]:
     return [
         text
         if isinstance(value, Raised)
-        else "..." * bool(start) + text[start:end] + "..." * (len(text) > end)
+        else ("..." if start else "") + text[start:end] + ("..." if len(text) > end else "")
         for value, text in zip(values, texts, strict=True)
     ]
 
@@ -513,7 +513,7 @@ def _prove_orders(known: Specification, explained: int, undecided: int, scope: S
         return mark_unmet(
             "api",
             f"the serial runs of {undecided:,} of {explained + undecided:,} cases got no answers, or did not end in time"
-            + ", or fit only without a proposed rule" * bool(known.variation.proposals),
+            + (", or fit only without a proposed rule" if known.variation.proposals else ""),
         )
     if not explained:
         return mark_unmet("api", "no case got its answers, so nothing was tested")

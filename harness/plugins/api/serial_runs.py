@@ -233,7 +233,8 @@ class SerialRuns(Participant):
                 like = seen.answers | seen.later if is_later else seen.later | seen.answers
                 if not await self._run(seen.case, *wanted, like):
                     break
-            refuted += [methods] * (wanted is None and not known.is_explained(seen))
+            if wanted is None and not known.is_explained(seen):
+                refuted.append(methods)
         return known.variation is not before and not refuted
 
     async def _slow_down_differences(self, cases: Sequence[Case]) -> None:

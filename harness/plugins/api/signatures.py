@@ -57,7 +57,9 @@ def _list_conditions(name: str, method: Any) -> tuple[str, ...]:
         if _names_condition(each.name) or _is_earlier(each.annotation)
     ]
     return tuple(
-        dict.fromkeys([name] * (getattr(method, MARK).conditional or _names_condition(name)) + found)
+        dict.fromkeys(
+            [name, *found] if getattr(method, MARK).conditional or _names_condition(name) else found
+        )
     )
 
 

@@ -310,7 +310,7 @@ class PodNode(ShellNode):
     def life(self) -> str:
         """Returns the UID of the pod, and whether the pod is ending. Empty if there is no pod."""
         seen = self._cluster.pod(self.name)
-        return f"{seen.uid}{', ending' * seen.is_ending}" if seen else ""
+        return f"{seen.uid}{', ending' if seen.is_ending else ''}" if seen else ""
 
     async def unready(self) -> str:
         """A pod that was deleted may still serve clients for a while, but counts as not ready."""

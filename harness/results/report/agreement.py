@@ -39,9 +39,8 @@ def in_words(time: Agreement) -> str:
     else:
         said = f"not within {watched} {since}: {left:,} of the {time.unit} still differed"
         said = said if left else f"not confirmed within {watched} {since}"
-        notes += [f"they agreed after {len(uppers):,} of {len(time.rounds):,} rounds"] * (
-            len(time.rounds) > 1
-        )
+        if len(time.rounds) > 1:
+            notes.append(f"they agreed after {len(uppers):,} of {len(time.rounds):,} rounds")
     return f"{said} ({'; '.join(notes)})" if notes else said
 
 

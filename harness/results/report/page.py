@@ -160,8 +160,9 @@ def _name_subject(header: Header, environment: Mapping[str, Any]) -> str:
     release = re.sub(r"^\d+:|^sha256:.*", "", release)  # Debian's epoch, or the digest of an image
     name = release if release.startswith(header.system) else f"{header.system} {release}".strip()
     world = find_world(header.world)
-    notes = ["planted bug"] * bool(header.config.get("planted_bug"))
-    notes += ["simulated time"] * (world.simulated or world.simulates_time)
+    notes = ["planted bug"] if header.config.get("planted_bug") else []
+    if world.simulated or world.simulates_time:
+        notes.append("simulated time")
     return ", ".join([cut(name, SUBJECT_MAX), *notes]) if environment else ""
 
 
@@ -180,12 +181,12 @@ def _summary(result: Result, run: RunData, environment: Mapping[str, Any], steps
         "system": header.system,
         "options": options or None,
         "software": _software(environment) or None,
-        "world": header.world + f": {SIMULATED_TIME}" * find_world(header.world).simulates_time,
+        "world": header.world + (f": {SIMULATED_TIME}" if find_world(header.world).simulates_time else ""),
         "seed": result.seed,
         "nodes": _nodes(header),
         "duration": duration(run.last_ns) if len(run.history) else "—",
         "operations": f"{run.timeline.tally().total:,}"
-        + ", with sunder's own reads" * ("final" in run.history.phases),
+        + (", with sunder's own reads" if "final" in run.history.phases else ""),
         "faults": _faults(run),
         "tested": coverage.in_words(run.history, result.obligations, result.checks),
         "controls": coverage.describe_controls(run.history),
@@ -291,21 +292,22 @@ def _repeat(command: str, header: Header, environment: Mapping[str, Any], steps:
     """Shows the command that repeats the run. A history of another tool has none, so it gets the first of the `steps`."""
     if not command:
         return join(*(join(el("p", el("b", f"{s.purpose}:")), command_box(s.command)) for s in steps[:1]))
-    notes = ["fill in VALUE first"] * ("=VALUE" in command)
+    notes = ["fill in VALUE first"] if "=VALUE" in command else []
     if command.count("=VALUE") == 1 and "release=VALUE" in command and (software := _software(environment)):
         notes = [f"VALUE is your folder with the programs of {cut(software.split()[-1], SUBJECT_MAX)}"]
     if project := mapping(environment.get("project")):
         commit = str(project.get("commit") or "").replace("-dirty", " with uncommitted changes")
         notes.append(
             f"in your checkout of {header.system}, which has {project.get('file')}"
-            + f", at commit {commit}" * bool(commit)
+            + (f", at commit {commit}" if commit else "")
         )
     loaded = f"{project.get('file')} {' '.join(re.findall('--(?:plugin|client) .*', command))}"
     if absent := [
         cut(name, SUBJECT_MAX) for name in mapping(environment.get("plugins")) if name not in loaded
     ]:
         notes.append(f"add --plugin with your copy of {join_items(absent, PLUGINS_MAX)}")
-    notes += ["timing varies, so the outcome may differ"] * (not find_world(header.world).deterministic)
+    if not find_world(header.world).deterministic:
+        notes.append("timing varies, so the outcome may differ")
     return join(
         el("p", el("b", "Repeat the run"), f" ({'; '.join(notes)}):" if notes else ":"), command_box(command)
     )

@@ -75,7 +75,7 @@ def _fold_anomalies(numbered: Sequence[tuple[int, Verdict, Anomaly]], run: RunDa
     examples, rest = list[Markup](), list[Markup]()
     for number, verdict, anomaly in numbered:
         times = next((times for each, times in verdict.by_kind() if each is anomaly), 0)
-        kind = f"{verdict.checker} / {anomaly.kind}" + f" ({times:,})" * (times > 1)
+        kind = f"{verdict.checker} / {anomaly.kind}" + (f" ({times:,})" if times > 1 else "")
         title = el("span", format_message(anomaly.message), class_="message"), el("span", kind, class_="kind")
         proof = el("div", *_prove(number, anomaly, run), class_="inside")
         (examples if times else rest).append(
@@ -165,7 +165,7 @@ def _operations(teller: WitnessText, operations: Sequence[Operation], name: str)
         )
         why = teller.why(o) if o.index in teller.anomaly.witness else ""
         outcome = el("span", cut(f"→ {teller.result(o)}", OPERATION_MAX), class_="outcome")
-        when = f"{client_name(o)}, {'requested at ' * (o.process == NEMESIS)}{seconds(o.invoke.time)}"
+        when = f"{client_name(o)}, {'requested at ' if o.process == NEMESIS else ''}{seconds(o.invoke.time)}"
         rows.append(
             el(
                 "li",

@@ -277,7 +277,7 @@ class ForeignContainers(Containers):
         with open_engine() as client:
             try:
                 self._ids[node] = self._make_of_image(
-                    client, node, program, mounts=[mount] * bool(self._data)
+                    client, node, program, mounts=[mount] if self._data else []
                 )
                 client.api.start(self._ids[node])
             except docker.errors.APIError as trouble:

@@ -177,13 +177,11 @@ class ShellLogFiles(LogFiles):
 
         Also returns the standard error of each process.
         """
+        find_paths = "for each in $tree; do grep -aoz 'log_path=/[^:, ]*' /proc/$each/environ; done; "
         reply = await self._remote.run(
             f"{{ {processes}\nset --; for each in $tree; do set -- $@ /proc/$each/fd /proc/$each/cwd; done; "
             "[ $# = 0 ] || find $@ -maxdepth 1 '(' -lname '/*' -o -name 2 ')' -printf '%p %l\\n'; "
-            + (
-                "for each in $tree; do grep -aoz 'log_path=/[^:, ]*' /proc/$each/environ; done; "
-                * bool(folders)
-            )
+            + (find_paths if folders else "")
             + "} 2>/dev/null"
         )
         links = re.findall(r"(?m)^/proc/\S+/(\d+|cwd) (/(?!dev/|proc/|sys/|memfd:).*)$", reply.output)

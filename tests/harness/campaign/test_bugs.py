@@ -727,9 +727,9 @@ def test_a_branch_must_not_make_an_old_failure_more_frequent(
     """The shrunk runs show only the old bug, which fails with other seeds on the main branch."""
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
     run_jobs = jobs_that_fail(
-        lambda tree, seed: (LOST,) * (seed > 17 and (tree / "lost_writes-lost").exists())
+        lambda tree, seed: (LOST,) if seed > 17 and (tree / "lost_writes-lost").exists() else ()
     )
-    jobs = [(LOST,) * (seed < failing) for seed in range(20)]
+    jobs = [((LOST,) if seed < failing else ()) for seed in range(20)]
     assert campaigns.run(*jobs, since=main, run_jobs=run_jobs).exit_code == code
 
 
@@ -759,7 +759,7 @@ def test_a_new_bug_is_not_named_after_an_old_one_in_the_same_jobs(
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
     showing = small_runs.showing
     monkeypatch.setattr(small_runs, "showing", lambda job: {LOST: showing(job)[LOST]} if showing(job) else {})
-    run_jobs = jobs_that_fail(lambda tree, _: (LOST,) * (tree / "lost_writes-lost").exists())
+    run_jobs = jobs_that_fail(lambda tree, _: (LOST,) if (tree / "lost_writes-lost").exists() else ())
     found = campaigns.run(*[(DIVERGED, LOST)] * 6, since=main, run_jobs=run_jobs)
     assert [(entry.bug.failure, entry.accepted) for entry in found.entries] == [
         (DIVERGED, False),
@@ -780,7 +780,7 @@ def test_a_new_bug_is_found_behind_an_old_one_with_the_same_failure(
 
     fail_at_rate(monkeypatch, repeats)
     run_jobs = jobs_that_fail(
-        lambda tree, _: (LOST,) * ((tree / "hint").exists() or (tree / "read").exists())
+        lambda tree, _: (LOST,) if (tree / "hint").exists() or (tree / "read").exists() else ()
     )
     found = campaigns.run((LOST,), (LOST,), since=main, run_jobs=run_jobs)
     assert (found.exit_code, [entry.bug.id for entry in found.red]) == (1, [guilty])

@@ -442,5 +442,6 @@ def test_each_command_of_a_campaign_works_with_a_drawn_option_that_needs_one_of_
         "capsule",
     }
     for each in sorted(commands):
-        dry = " --dry-run" * ("--world docker" in each)  # the client needs the names that lockstep resolves
+        # The client needs the names that lockstep resolves.
+        dry = " --dry-run" if "--world docker" in each else ""
         sunder(each + dry, 1 if each.split()[1] in ("run", "explain", "check") else 0)

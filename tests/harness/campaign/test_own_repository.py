@@ -49,7 +49,7 @@ def search(
     def repeat(run: Path, build: Build, numbers: Sequence[int], *_: object) -> Iterator[Attempt]:
         for number in numbers:
             attempts.append(share := chance(Path(build.folder, "built").read_text().split()))
-            shown = (CRASH, *[LOST] * (draws.random() < (share or 0)))
+            shown = (CRASH, *([LOST] if draws.random() < (share or 0) else []))
             yield Attempt(number, "unknown" if share is None else "failed", "", shown)
 
     monkeypatch.setattr("sunder.harness.reproduce.attempts.repeat", repeat)

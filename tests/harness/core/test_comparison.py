@@ -236,7 +236,9 @@ def test_a_write_gets_the_context_of_its_read_and_may_replace_only_these_values(
     history = read_journal(journal.bytes())
     lost, siblings = check_all(history, ["lost_writes", "siblings"])
     assert history.client[-1].value == ([3] if clobbers else [2, 3])
-    assert [each.kind for each in (*lost.anomalies, *siblings.anomalies)] == ["clobbered"] * clobbers
+    assert [each.kind for each in (*lost.anomalies, *siblings.anomalies)] == (
+        ["clobbered"] if clobbers else []
+    )
 
 
 @pytest.mark.parametrize(("serving_from", "read"), [({}, {"n1"}), ({"n2": 0, "n3": 4}, {"n1", "n2", "n3"})])

@@ -172,7 +172,9 @@ def write_history(path: Path, count: int, *, lasting: Callable[[int], Any] | Non
 def test_the_verdict_does_not_read_the_file_again_for_keys_that_last(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    path = write_history(tmp_path / "history.jsonl.gz", 100, lasting=lambda window: [7] * (window == 50))
+    path = write_history(
+        tmp_path / "history.jsonl.gz", 100, lasting=lambda window: [7] if window == 50 else []
+    )
     read_again, spans = JournalStream.read_again, list[int]()
 
     def count(stream: JournalStream, first: int, last: int) -> Iterator[Op]:

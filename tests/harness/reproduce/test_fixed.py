@@ -53,7 +53,7 @@ def play(letters: str, numbers: Sequence[int]) -> Generator[Attempt]:
     """The first letter is the outcome of the original seed. The others repeat."""
     for n in numbers:
         letter = letters[n and 1 + (n - 1) % len(letters[1:])]
-        yield Attempt(n, LETTERS[letter], f"reason {n}", ("convergence/diverged",) * (letter == "M"))
+        yield Attempt(n, LETTERS[letter], f"reason {n}", ("convergence/diverged",) if letter == "M" else ())
 
 
 @pytest.fixture

@@ -324,7 +324,8 @@ def test_lockstep_finds_the_round_the_fault_and_the_settings_with_several_seeds(
             isinstance(f.fault, crashes) for f in candidate.faults
         )
         fails &= candidate.seed not in used
-        used.update([candidate.seed] * fails)
+        if fails:
+            used.add(candidate.seed)
         return outcome(candidate, WANTED if fails else None)
 
     replace_runs(monkeypatch, run)

@@ -50,7 +50,7 @@ def describe_fault(fault: faults.Action, nodes: Sequence[str]) -> tuple[dict[str
         case faults.Impair():
             said = impairment(fault)
             effects, where = _on_links(set(fault.links), nodes, said or "links impaired")
-            return effects, f"{fault.kind} {where}{f' ({said})' * bool(said)}"
+            return effects, f"{fault.kind} {where}{f' ({said})' if said else ''}"
         case faults.ResetConnections():
             effects, where = _on_links(set(fault.links), nodes, fault.effect)
             return effects, f"{name} {where}"
@@ -71,8 +71,8 @@ def describe_fault(fault: faults.Action, nodes: Sequence[str]) -> tuple[dict[str
             return dict.fromkeys(fault.nodes, said), f"{' '.join(fault.nodes)} {said}"
         case faults.Custom() | faults.EndCustom():
             values = ", ".join(f"{option} {value}" for option, value in getattr(fault, "values", ()))
-            ends = "end of " * isinstance(fault, faults.EndCustom)
-            said = f"{ends}{fault.family} {' '.join(fault.nodes)}{f' ({values})' * bool(values)}"
+            ends = "end of " if isinstance(fault, faults.EndCustom) else ""
+            said = f"{ends}{fault.family} {' '.join(fault.nodes)}{f' ({values})' if values else ''}"
             return dict.fromkeys(fault.nodes, fault.family) if not ends else {}, said
         case _:
             hit = getattr(fault, "nodes", ())
@@ -173,7 +173,7 @@ def _partition(fault: faults.Partition, nodes: Sequence[str]) -> tuple[dict[str,
             *_describe_blocked_links(blocked - both, nodes, "cannot reach"),
         )
     )
-    refused = "; connections are refused" * (fault.mode == "reject")
+    refused = "; connections are refused" if fault.mode == "reject" else ""
     return effects, f"{'' if both else 'one-way '}partition ({cut(said, TEXT_MAX)}{refused})"
 
 

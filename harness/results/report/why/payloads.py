@@ -192,5 +192,5 @@ def _find_words(content: bytes) -> str:
         if number % 2:
             parts.append(part.decode())
         elif part := re.sub(rb"\0\0+", b"\0", part).strip(b"\0"):
-            parts.append(f"<{part[:HEX_BYTES_MAX].hex()}{'…' * (len(part) > HEX_BYTES_MAX)}>")
+            parts.append(f"<{part[:HEX_BYTES_MAX].hex()}{'…' if len(part) > HEX_BYTES_MAX else ''}>")
     return " ".join(parts)

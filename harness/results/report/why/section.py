@@ -197,7 +197,7 @@ def _draw_row(story: Story, row: Row, lanes: dict[str, int]) -> Markup:
             " ",
             row.remark and el("i", cut(row.remark, TEXT_MAX)),
         ),
-        class_=f"step is-{row.kind}" + " is-lost" * row.is_lost,
+        class_=f"step is-{row.kind}" + (" is-lost" if row.is_lost else ""),
         title=cut(row.text, 3 * TEXT_MAX) if row.is_open and len(row.text) > TEXT_MAX else None,
     )
 

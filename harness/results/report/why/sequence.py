@@ -164,7 +164,8 @@ class Story:
     def _describe_operation(self, o: Operation, number: str) -> Iterator[Row]:
         kind, node, request = "witness" if number else "operation", o.node or "", self._teller.request(o)
         is_open = bool(number) or any(o.parent == each.index for each in self._witness)
-        request += f" on {plain(o.key)}" * (o.key is not None and plain(o.key) not in request)
+        if o.key is not None and plain(o.key) not in request:
+            request += f" on {plain(o.key)}"
         yield Row(o.invoke.time, kind, CLIENTS, f"{number}{request}", node, client_name(o), is_open)
         if o.complete is not None:
             text, why = f"{number}{request} → {self._teller.result(o)}", number and self._teller.why(o)

@@ -176,8 +176,9 @@ def follow(pid: str, gap: str, paths: "list[str]") -> None:
     tail.poll(searches=True)
     os.write(1, f"{pid}\n".encode())
     ready: list[int] = []
+    watched, timeout_s = ([process, tail.inotify], 1) if is_told else ([process], POLL_S)
     while process not in ready:
-        ready = select.select([process, *[tail.inotify] * is_told], [], [], 1 if is_told else POLL_S)[0]
+        ready = select.select(watched, [], [], timeout_s)[0]
         tail.poll(searches=not is_told)
         select.select(
             [process], [], [], POLL_S / 10

@@ -323,7 +323,9 @@ class Pool:
         is_late = 0 < timeout_seconds < (now_ns - worker.heard_ns) / 1e9 - POLL_S
         if is_late and self._recorder.depth(worker.process):
             return f"TimeoutError: no answer in {timeout_seconds:g} s"
-        return "abandoned, because it did not complete at the end of the load" * (now_ns > self._end_ns)
+        return (
+            "abandoned, because it did not complete at the end of the load" if now_ns > self._end_ns else ""
+        )
 
     def _make_job(self, worker: _Worker, routes: Routes) -> Job:
         test, cluster = self._test, self._cluster
@@ -353,7 +355,8 @@ class Pool:
         meta: dict[str, Any] = {"harness_error": True} if worker.error else {}
         if worker.error:
             reason = worker.error.rpartition("\n")[2]
-            errors += [f"{worker.error} in process {worker.process}"] * (len(errors) < ERRORS_MAX)
+            if len(errors) < ERRORS_MAX:
+                errors.append(f"{worker.error} in process {worker.process}")
         # A composite operation reads first. So if its open request has had no effect, neither has the operation.
         has_failed = stack and not worker.error and (worker.is_connecting or self._reads_only(stack[-1]))
         for op in reversed(stack):

@@ -398,4 +398,4 @@ def test_a_command_that_lacks_a_plugin_of_its_run_says_so(flags: str) -> None:
     page = render(
         parse(""), sample_runs.results(), {}, title="t", command=f"sunder run {flags}", environment=used
     )
-    assert re.findall(r"with your copy of ([^);]*)", page) == ["votes.py"] * (".py" not in flags)
+    assert re.findall(r"with your copy of ([^);]*)", page) == (["votes.py"] if ".py" not in flags else [])
