@@ -7,6 +7,7 @@ import platform
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -30,25 +31,32 @@ def find_wrong_system() -> str:
     return f"Linux {platform.release()}" if release < KERNEL_MIN else ""
 
 
-def supervise(start: Start, folder: Path, hear: Callable[[bytes], object]) -> End:
+def supervise(start: Start, folder: Path, hear: Callable[[bytes], bytes | None]) -> End:
     """Runs the controller until it exits. Raises SupervisorDied. Check `find_wrong_system` first.
 
-    `folder` must be empty, and gets the file TRACE. `hear` gets each line of `Supervisor.tell`. What the controller
-    prints goes to the standard error of this process.
+    `folder` must be empty, and gets the file TRACE. `hear` gets each line of `Supervisor.tell`, and may return a
+    line in reply. What the controller prints goes to the standard error of this process.
     """
     (folder / protocol.START).write_bytes(msgspec.msgpack.encode(start))
     command = [sys.executable, "-P", "-X", "faulthandler", "-m", SUPERVISOR, str(folder)]
     paths = os.pathsep.join(each for each in map(os.path.abspath, sys.path) if os.path.exists(each))
     environment = {**os.environ, "PYTHONPATH": paths, "PYTHONHASHSEED": "0"}
     with subprocess.Popen(
-        command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, env=environment, process_group=0
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment, process_group=0
     ) as child:
+        assert child.stdin and child.stdout
         try:
-            for line in child.stdout or ():
-                hear(line)
+            for line in child.stdout:
+                reply = hear(line) or b""
+                with suppress(BrokenPipeError):  # the supervisor has died, which shows below
+                    child.stdin.write(reply + b"\n")
+                    child.stdin.flush()
         except BaseException:
             child.kill()
             raise
+        finally:
+            with suppress(BrokenPipeError):
+                child.stdin.close()
     if not (folder / protocol.END).exists():
         raise SupervisorDied(
             f"The supervisor of lockstep has ended with status {child.returncode}. If it has printed an error above, "

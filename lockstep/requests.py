@@ -41,8 +41,8 @@ class Supervisor(Protocol):
         """Takes all further turns and delays from another seed."""
         ...
 
-    def tell(self, line: bytes) -> None:
-        """Passes a line to the function `hear` of `supervise`."""
+    def tell(self, line: bytes) -> bytes:
+        """Passes a line to the function `hear` of `supervise`, and returns its reply. The whole run stands still meanwhile."""
         ...
 
     # Nodes and their files

@@ -146,6 +146,7 @@ class JudgeProcess:
                 pass
             match request:
                 case "anomaly":
+                    judge.judge_lasting_keys()
                     pipe.send(Findings(self._anomaly))
                 case "nodes":
                     judge.judge_nodes()

@@ -9,8 +9,11 @@ import msgspec
 
 from sunder.history.op import Op
 
+DISK_FULL = "The disk is full, so the rest of the run could not be judged. Free some space."
+
 Question = Literal["anomaly", "nodes", "unsettled", "latest"]
-"""`anomaly` judges the complete windows, and `nodes` also the exits and alarms. The others ask for their field of `Findings`."""
+"""`anomaly` judges the complete windows and the lasting keys, and `nodes` the exits and alarms.
+The others ask for their field of `Findings`."""
 
 
 class Findings(msgspec.Struct, frozen=True):

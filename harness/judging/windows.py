@@ -133,7 +133,7 @@ class WindowJudge:
         self._invalid: list[_Window] = []
         self._announced: set[str] = set()
         self._changed: set[str] = set()
-        self._watch_index = self._reads_again = 0
+        self._watch_index = self._lasting_index = self._reads_again = 0
 
     def advance(self) -> bool:
         """Reads further events, and judges the windows that are complete. Returns False at the current end of the file."""
@@ -162,6 +162,16 @@ class WindowJudge:
     def list_latest(self) -> list[Op]:
         """Returns the phases, and the last windows if `lost_writes` is judged. The recovery then waits for their writes."""
         return [*self._phases, *(self._fetch_latest() if "lost_writes" in self._checkers else ())]
+
+    def judge_lasting_keys(self) -> None:
+        """Announces an anomaly of the keys that never retire. They are judged anew each time, so most calls do nothing."""
+        window = self._windows.get(NO_WINDOW)
+        if window is None or len(self._stream) < self._lasting_index:
+            return
+        self._lasting_index = len(self._stream) + 2 * len(window.events)
+        history = Excerpt(self._header, [*self._phases, *window.events])
+        for verdict in check_all(history, self._checkers, witnesses=False):
+            self._announce(verdict)
 
     def judge_nodes(self) -> None:
         """Judges the exits and the alarms that have been recorded so far."""

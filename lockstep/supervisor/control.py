@@ -97,9 +97,10 @@ class Control:
     def reseed(self, seed: int) -> None:
         self._scheduler.reseed(seed)
 
-    def tell(self, line: bytes) -> None:
+    def tell(self, line: bytes) -> bytes:
         sys.stdout.buffer.write(line + b"\n")
         sys.stdout.flush()
+        return sys.stdin.buffer.readline().removesuffix(b"\n")
 
     # Nodes and their files
 

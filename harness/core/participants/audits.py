@@ -15,6 +15,7 @@ from sunder.harness.core.keys import RECENT_NS
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.rounds.reads import audit
 from sunder.harness.core.session import Session
+from sunder.harness.judging.live import DISK_FULL
 from sunder.history.op import AUDITED
 
 POLL_NS = 100_000_000
@@ -110,9 +111,7 @@ class Audits(Participant):
     async def _check_judge(self) -> bool:
         """Raises an error if the rest of the run could not be judged."""
         if self.session.journal.is_cut:
-            raise NodeProblem(
-                "The disk is full, so the rest of the run could not be judged. Free some space."
-            )
+            raise NodeProblem(DISK_FULL)
         assert self.session.judge is not None
         self.session.judge.poll()
         return False

@@ -4,6 +4,7 @@ import msgspec
 
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.progress import Progress
+from sunder.harness.judging.live import Question
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
@@ -28,6 +29,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     """The environment of the programs that the controller starts."""
     schedule: bytes = b""
     lean: bool = False
+    has_judge: bool = False
     only_tries: bool = False
     """Whether to take the steps of `sunder try` instead of a run."""
 
@@ -41,5 +43,5 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
 
 
-Event = Progress | tuple[bool, str]
-"""A line that the controller tells: the progress of a run, or a step of `sunder try`."""
+Event = Progress | tuple[bool, str] | Question
+"""A line that the controller tells: the progress of a run, a step of `sunder try`, or a question for the live judge."""

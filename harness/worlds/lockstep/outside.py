@@ -18,11 +18,13 @@ from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_settings, strip_config
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.cluster.cluster import RunningCluster
+from sunder.harness.core.execution import start_judge
 from sunder.harness.core.spec.parts import Releases
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import Tell
 from sunder.harness.judging import run_files
+from sunder.harness.judging.live import DISK_FULL, Findings, LiveJudge
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.client_programs.client import ClientProgram, list_hellos, split_command
 from sunder.harness.worlds.containers.compose import Project
@@ -67,6 +69,7 @@ def record(
     test: Test,
     folder: Path | None,
     progress: Callable[[Progress], None] | None,
+    judge: LiveJudge | None = None,
     dump: Dump | None = None,
 ) -> Recorded:
     """Does what `World.record` does. Raises UsageError if a program does something that lockstep cannot model."""
@@ -75,14 +78,23 @@ def record(
         source = exchange / "shared" / messages.RUN / run_files.HISTORY
         return folder is None or _append_rest(source, folder / run_files.HISTORY)
 
-    def hear(event: Event) -> None:
-        save_history()
-        if progress is not None and isinstance(event, Progress):
-            progress(event)
+    def hear(event: Event) -> Findings | None:
+        is_saved = save_history()
+        if judge is not None and not is_saved:
+            raise NodeProblem(DISK_FULL)
+        match event:
+            case str():
+                assert judge is not None
+                return judge.ask(event)
+            case Progress() if progress is not None:
+                progress(event if judge is None else msgspec.structs.replace(event, anomaly=judge.poll()))
+            case _:
+                pass
+        return None
 
     with scratch.folder("lockstep") as exchange:
         try:
-            answer, end, job = _ask(world, test, exchange, hear, dump=dump)
+            answer, end, job = _ask(world, test, exchange, hear, has_judge=judge is not None, dump=dump)
         except BaseException:
             save_history()
             if folder is not None:
@@ -107,6 +119,12 @@ def record(
     return msgspec.structs.replace(
         answer.recorded, capture=captured, trace=end.trace, environment=environment, is_cut=is_cut
     )
+
+
+def dump_core(world: ContainerWorld, test: Test, dump: Dump) -> Recorded:
+    """Does what `World.dump_core` does. A run that had a live judge repeats only with one."""
+    with scratch.folder("run") as folder, start_judge(test, folder) as judge:
+        return record(world, test, folder, None, judge, dump)
 
 
 def _append_rest(source: Path, copy: Path) -> bool:
@@ -136,6 +154,7 @@ def _ask(
     hear: Callable[[Event], object],
     *,
     only_tries: bool = False,
+    has_judge: bool = False,
     dump: Dump | None = None,
 ) -> tuple[Answer, End, Job]:
     if found := find_wrong_system():
@@ -155,12 +174,15 @@ def _ask(
         schedule=b"" if schedule is None else encode_schedule(schedule),
         lean=test.lean,
         only_tries=only_tries,
+        has_judge=has_judge,
     )
     (shared := exchange / "shared").mkdir()
     (shared / messages.JOB).write_bytes(msgspec.msgpack.encode(job))
     start = msgspec.structs.replace(_plan_controller(test, shared, folders), dump=dump)
     try:
-        end = supervise(start, exchange, lambda line: hear(msgspec.json.decode(line, type=Event)))
+        end = supervise(
+            start, exchange, lambda line: msgspec.json.encode(hear(msgspec.json.decode(line, type=Event)))
+        )
     except SupervisorDied as problem:
         raise MachineProblem(str(problem)) from None
     if end.obstacle:

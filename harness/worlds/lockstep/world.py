@@ -64,12 +64,12 @@ class Lockstep(ContainerWorld):
     ) -> Recorded:
         from sunder.harness.worlds.lockstep import outside
 
-        return outside.record(self, test, folder, progress)
+        return outside.record(self, test, folder, progress, judge)
 
     def dump_core(self, test: Test, node: str, wall_ns: int, folder: Path) -> Recorded:
         from sunder.harness.worlds.lockstep import outside
 
-        return outside.record(self, test, None, None, Dump(node, wall_ns, str(folder)))
+        return outside.dump_core(self, test, Dump(node, wall_ns, str(folder)))
 
     def try_database(self, test: Test, tell: Tell, here: Callable[[], list[str]]) -> list[str]:
         from sunder.harness.worlds.lockstep import outside

@@ -22,6 +22,7 @@ from sunder.harness.core.smoke_test import try_database
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.planning import Seeds, list_seeds
 from sunder.harness.core.spec.test import Test
+from sunder.harness.judging.live import Findings, Question
 from sunder.harness.worlds.client_programs.client import HELLOS
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.lockstep import messages, own_classes
@@ -54,6 +55,18 @@ class Inside(Lockstep):
 
     def _find_running_world(self) -> type[SimulatedNodes]:
         return SimulatedNodes
+
+
+class _OutsideJudge:
+    """Passes questions to the `LiveJudge` outside. That follows the real clock, so only its answers may reach the run."""
+
+    events = 0
+
+    def poll(self) -> str:
+        return ""
+
+    def ask(self, question: Question) -> Findings:
+        return msgspec.json.decode(supervisor.tell(msgspec.json.encode(question)), type=Findings)
 
 
 def main() -> None:
@@ -90,7 +103,10 @@ def _answer(job: Job, folder: Path) -> Answer:
                 try_database(cluster, lambda has_passed, text: _tell((has_passed, text)))
             )
         )
-    return Answer(recorded=open_session(cluster, folder, _tell, _follow_seeds(test)).record(run_rounds))
+    judge = _OutsideJudge() if job.has_judge else None
+    return Answer(
+        recorded=open_session(cluster, folder, _tell, _follow_seeds(test), judge).record(run_rounds)
+    )
 
 
 def _build_test(job: Job) -> Test:

@@ -25,6 +25,7 @@ from waiting import wait_for
 from sunder import check
 from sunder.harness.common import exits
 from sunder.harness.reproduce.attempts import Original
+from sunder.history.generator import SECOND
 from sunder.history.journal import read_journal
 from sunder.lockstep import TRACE
 
@@ -288,6 +289,29 @@ def test_the_missing_fsync_of_the_go_example_is_found_replayed_and_shrunk(tmp_pa
     assert 0 < (place / "test_loss.py").read_text().count("'f':") <= 20
     # The small case may lose the write on one node only, which makes it a stale read.
     assert "returned no value, although the put of" in run_tests("test_loss.py", at=place).stdout
+
+
+@pytest.mark.slow
+def test_fail_fast_stops_at_the_first_anomaly_and_its_run_repeats(place: Path) -> None:
+    """The only write that gets lost is one of a key that never retires."""
+    (place / "faults.yaml").write_text(POWER_LOSS)
+    sunder(f"{RUN} --time 1m --faults faults.yaml --option syncs=false --fail-fast", place, 1)
+    history = read_journal(place / "runs/latest/history.jsonl.gz")
+    assert [*history.phases] == ["safety"] and history.last_ns < 10 * SECOND
+    first = read_run(place)
+    sunder("replay runs/latest --plugin tiny_store.py", place)
+    assert "replay" in str((place / "runs/latest").resolve()) and read_run(place) == first
+
+
+@pytest.mark.nightly
+def test_fail_fast_lets_the_go_example_pass_and_stops_at_its_stale_read(tmp_path: Path) -> None:
+    place = Path(shutil.copytree(ROOT / "examples/go-store", tmp_path / "kv"))
+    sunder("run --fail-fast --seed 1", place)
+    main = place / "server/main.go"
+    main.write_text(main.read_text().replace("nodes.get)", 'Nodes{"127.0.0.1:8000"}.get)'))
+    sunder("run --fail-fast --seed 1 --time 3m", place, 1)
+    assert read_journal(place / "runs/latest/history.jsonl.gz").last_ns < 60 * SECOND
+    assert "REPRODUCED" in sunder("replay runs/latest", place)
 
 
 @pytest.mark.nightly
