@@ -43,6 +43,15 @@ def translate_names(text: str) -> str:
     return _NAME.sub("failpoint", text)
 
 
+def translate_tested(text: str) -> str:
+    """Translates one of the things that a saved attempt has tested.
+
+    >>> translate_tested("the point `wal.sync`")
+    'the failpoint `wal.sync`'
+    """
+    return re.sub("^the point `", "the failpoint `", text)
+
+
 def translate_settings(saved: Mapping[str, Any]) -> dict[str, Any]:
     """Translates the settings or the environment of a run.
 

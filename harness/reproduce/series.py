@@ -25,6 +25,7 @@ from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Outcome
 from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
 from sunder.harness.results import environment
 from sunder.history import limits
+from sunder.history.old_words import translate_tested
 
 FILE = "attempts.jsonl"
 
@@ -240,7 +241,10 @@ def read_series(run: Path, stamp: str | None = None) -> dict[str, Series]:
                 line = msgspec.json.decode(text, type=_Line)
                 if stamp not in (None, line.stamp):
                     continue
-                found.setdefault(line.key, Series(line.build)).attempts[line.attempt.number] = line.attempt
+                attempt = msgspec.structs.replace(
+                    line.attempt, tested=tuple(map(translate_tested, line.attempt.tested))
+                )
+                found.setdefault(line.key, Series(line.build)).attempts[attempt.number] = attempt
     return found
 
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import sqlite3
 from contextlib import closing
+from pathlib import Path
 from typing import Annotated, Any
 
 import msgspec
 
-from sunder.harness.campaign.outcomes.upgrades import EARLIER_VERSIONS, upgrade
+from sunder.harness.campaign.outcomes.upgrades import EARLIER_VERSIONS, link_pages, upgrade
 from sunder.harness.common.errors import UsageError
 from sunder.history.limits import describe_other_version
 
@@ -139,7 +140,7 @@ JOB = "CREATE TEMP VIEW job AS SELECT * FROM result r JOIN configuration c ON c.
 """A view that every connection gets. Other programs cannot see it."""
 
 
-def prepare(connection: sqlite3.Connection, path: object) -> None:
+def prepare(connection: sqlite3.Connection, path: Path) -> None:
     """Creates the tables of a new database, and upgrades those of an earlier version.
 
     Raises UsageError if another release of sunder created the database, or if it has views or triggers, because a
@@ -156,6 +157,7 @@ def prepare(connection: sqlite3.Connection, path: object) -> None:
         )
     if version != VERSION:
         upgrade(connection, version, VERSION)
+        link_pages(path.parent)
     connection.execute(JOB)
 
 

@@ -1,7 +1,9 @@
 """Brings the database of a campaign from an earlier version to the current one."""
 
+import os
 import sqlite3
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -87,6 +89,13 @@ def upgrade(connection: sqlite3.Connection, version: int, current: int) -> None:
         )
         _translate_configurations(connection)
         connection.execute(f"PRAGMA user_version = {current}")
+
+
+def link_pages(folder: Path) -> None:
+    """Gives the pages of earlier campaigns the names by which newer pages link to them."""
+    for page in folder.glob("night-*.html"):
+        with suppress(OSError):  # a broken link in a chart must not stop a campaign
+            os.link(page, page.with_name(page.name.replace("night", "campaign")), follow_symlinks=False)
 
 
 def _translate_configurations(connection: sqlite3.Connection) -> None:

@@ -13,6 +13,7 @@ import pytest
 from commands import printed
 
 from sunder.harness.campaign import config, notes, small_runs
+from sunder.harness.campaign.outcomes import pages
 from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.reproduce.conditions import Conditions
 
@@ -58,6 +59,13 @@ def test_a_campaign_keeps_its_jobs_its_failpoints_and_the_decisions_about_its_bu
         assert (reached["fault: failpoint"], reached["failpoint: before write log-#"]) == (5, 2)
     [run] = plan.folder.glob("set/*")
     assert small_runs.read_conditions(run) == Conditions(faults=faults, nodes=3)
+
+
+def test_the_page_of_an_earlier_campaign_stays_reachable() -> None:
+    unpack("52b379f3-planted-bug")
+    DATABASE.with_name("night-1.html").write_text("the first page")
+    Outcomes(DATABASE).close()
+    assert DATABASE.with_name(pages.file_of(1)).read_text() == "the first page"
 
 
 def test_the_tables_that_an_earlier_version_lacks_are_added() -> None:

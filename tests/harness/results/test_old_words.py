@@ -12,7 +12,8 @@ import pytest
 from commands import printed, python
 
 import sunder
-from sunder.harness.reproduce import inputs
+from sunder.harness.reproduce import inputs, series
+from sunder.harness.reproduce.attempts import Original
 from sunder.harness.results import run_folder
 from sunder.history.journal import read_journal
 from sunder.history.op import PROBE
@@ -64,6 +65,13 @@ def test_an_old_history_says_why_no_canary_was_written() -> None:
     ]
     history = read_journal("".join(f"{json.dumps(each)}\n" for each in lines).encode())
     assert [op.value for op in history.select_observations("formation")] == [{"canary_error": "one queue"}]
+
+
+def test_old_attempts_have_tested_the_same_failpoints_as_new_ones() -> None:
+    attempt = {"number": 1, "outcome": "failed", "tested": ["the point `before write log-#`"]}
+    Path("run", series.FILE).write_text(json.dumps({"build": "old", "key": "old", "attempt": attempt}))
+    [old] = series.read_series(Path("run"))["old"].attempts.values()
+    assert old.tested == Original((), (), None).judge(1, sunder.check(Path("run"))).tested
 
 
 def test_the_command_that_repeats_an_old_run_plans_its_faults() -> None:
