@@ -11,7 +11,7 @@ from functools import partial
 from itertools import pairwise, takewhile
 from typing import Any, NamedTuple, cast
 
-from sunder.checkers.health import crossings, maintenance
+from sunder.checkers.health import maintenance, partition_leaks
 from sunder.checkers.observations import list_exits
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -244,15 +244,15 @@ def _flaws(history: History, family: str) -> Iterator[str]:
         elif op.f == "custom" and not _seen_before(op) and (PRINTED in seen or not about.get("instant")):
             what = "had an effect" if about.get("instant") else "lasted, and that `heal` ended it"
             yield f"nothing shows that the fault {family} {what}: give it an `observe` that returns what it changes"
-        elif op.f == "partition" and (crossing := _crossing(history, position)):
-            yield crossing
+        elif op.f == "partition" and (leak := _describe_leak(history, position)):
+            yield leak
 
 
-def _crossing(history: History, position: int) -> str:
+def _describe_leak(history: History, position: int) -> str:
     """Says that data has crossed a partition. A node that restarts has no firewall for a moment, so only the time until
     the next fault or heal counts."""
     fault, end = history.nemesis[position], next(_later(history, position), None)
-    if end is None or not (found := crossings.find(history, _links(fault), fault.end, end.index)):
+    if end is None or not (found := partition_leaks.find(history, _links(fault), fault.end, end.index)):
         return ""
     exits = list_exits(history)
     if any(fault.invoke.time <= each.at_ns and each.running_ns <= end.end_ns for each in exits):

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from test_error_ledger import NODES, fault, heal, observe, pair
 
-from sunder.checkers.health import crossings, expected
+from sunder.checkers.health import expected, partition_leaks
 from sunder.checkers.health.departures import list_doubts
 from sunder.checkers.health.maintenance import ATTEMPTS_MAX, prove_maintenance
 from sunder.checkers.registry import CHECKERS
@@ -177,7 +177,7 @@ def test_any_kind_of_data_can_cross_a_partition(write: tuple[str, Any], read: tu
             pair(1, 0, write[0], value=write[1], key="x", node="n1") * writes,
             pair(2, 1, read[0], outcome, read[1], key="x", node="n2"),
         )
-        return crossings.find(history, [("n1", each) for each in blocked], 0, len(history)) is not None
+        return partition_leaks.find(history, [("n1", each) for each in blocked], 0, len(history)) is not None
 
     assert has_crossed("n2", "n3")
     assert not has_crossed("n2"), "it may have passed through n3"

@@ -160,7 +160,7 @@ def test_one_power_loss_that_misses_a_file_spoils_the_others() -> None:
     assert open_ones("power", *steps) == {"fault:power": "outside"}
 
 
-CROSSING = """
+LEAK = """
     nemesis invoke partition {"blocked":BLOCKED} family=partition
     nemesis ok     partition {"verified":true}
     0 invoke put 7 key=x node=n1
@@ -186,7 +186,7 @@ CROSSING = """
     ids=["crosses", "old value", "driver chooses its nodes", "through n2", "other direction"],
 )
 def test_no_data_may_cross_a_partition(blocked: str, read: str, direct: str, crosses: bool) -> None:
-    text = CROSSING.replace("BLOCKED", blocked).replace("READ", read).replace("DIRECT", direct)
+    text = LEAK.replace("BLOCKED", blocked).replace("READ", read).replace("DIRECT", direct)
     verdict = Faults().check(parse(text, Header(nodes=("n1", "n2", "n3"), families=("partition",))))
     assert ("did not stop the data" in verdict.reason, bool(verdict.reason)) == (crosses, crosses)
 
