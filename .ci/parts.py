@@ -20,7 +20,7 @@ class Suite:
     """A selection of tests, and how pytest runs them."""
 
     markers: str = ""
-    """The MARKERS of these tests: they have all of them, and no others."""
+    """The MARKERS of these tests: they have all of them, and no others. `|` separates alternatives."""
     path: str = "tests"
     options: str = ""
     """Options of pytest. Tests on real nodes wait more than they work, so they get more workers than there are cores."""
@@ -29,9 +29,8 @@ class Suite:
 
     def selects(self, file: str, markers: Collection[str]) -> bool:
         """Whether a test with these markers, in a file relative to the repository, is one of these tests."""
-        return set(markers) & set(MARKERS) == set(self.markers.split()) and Path(file).is_relative_to(
-            self.path
-        )
+        alternatives = [set(each.split()) for each in self.markers.split("|")]
+        return set(markers) & set(MARKERS) in alternatives and Path(file).is_relative_to(self.path)
 
 
 @dataclass(frozen=True)
@@ -64,12 +63,6 @@ RUN = (
         "slow", "slower tests without containers", Suite("slow", options="--dist worksteal"), "compose tools"
     ),
     Part("browser", "the site and the reports in a browser", Suite("browser"), "browser tools site"),
-    Part(
-        "fooling-sample",
-        "some attempts to fool sunder, live; the commit chooses them",
-        Suite("docker", path="tests/fooling", options="-n 4 --dist load"),
-        "image",
-    ),
     Part("containers", "faults and runs in containers", Suite("docker", options="-n 3"), "compose image"),
     Part(
         "alone",
@@ -103,18 +96,18 @@ NIGHT = (
         minutes_max=90,
     ),
     Part(
+        "fooling",
+        "all attempts to fool sunder, in lockstep or in containers",
+        Suite("nightly | nightly docker", path="tests/fooling", options="--dist load"),
+        "image",
+        minutes_max=90,
+    ),
+    Part(
         "simulation",
         "long tests without containers, such as all planted bugs",
         Suite("nightly", options="--dist load"),
         "compose tools drivers",
         minutes_max=120,
-    ),
-    Part(
-        "fooling",
-        "all attempts to fool sunder, live",
-        Suite("nightly docker", path="tests/fooling", options="-n 4 --dist load"),
-        "image",
-        minutes_max=60,
     ),
     Part("ssh", "hosts over SSH", Suite("nightly docker ssh", options="-n 3"), "image", minutes_max=40),
     Part(

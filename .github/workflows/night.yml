@@ -23,8 +23,8 @@ jobs:
           - random-settings
           - fresh-examples
           - mutation
-          - simulation
           - fooling
+          - simulation
           - ssh
           - cloudnative-pg
           - kubernetes

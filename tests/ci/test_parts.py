@@ -57,6 +57,8 @@ def test_every_test_belongs_to_a_part_and_every_part_has_tests(tmp_path: Path) -
         ("tests/harness/plugins/kubernetes/test_a.py", "nightly docker", "kubernetes"),
         ("tests/harness/plugins/kubernetes_old/test_a.py", "nightly docker", "more-containers"),
         ("tests/harness/databases/test_a.py", "nightly docker ssh", "ssh"),
+        ("tests/fooling/test_a.py", "nightly", "fooling"),
+        ("tests/fooling/test_a.py", "nightly docker", "fooling"),
         ("tests/store/test_a.py", "browser docker", None),
         ("tests/store/test_a.py", "nightly browser", None),
         ("tests/store/test_a.py", "alone", None),

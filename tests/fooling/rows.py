@@ -15,7 +15,8 @@ class Part:
     client: str = ""
     """A base class of the client, from database.py."""
     guarantee: str = ""
-    flags: str = ""
+    options: Mapping[str, object] = field(default_factory=dict)
+    """Options of `sunder.run`."""
     faults: tuple[str, ...] = ()
 
 
@@ -28,7 +29,7 @@ FEATURES: Mapping[str, Mapping[str, Part]] = {
     "clients": {"anywhere": Part(), "at-leader": Part("FollowsLeader")},
     "properties": {"no": Part(), "properties": Part("WithProperties")},
     "backup": {"no": Part(), "backup": Part(faults=("at: 0.5s, fault: backup, for: 0.7s",))},
-    "preload": {"no": Part(), "preload": Part(flags="--preload 1MB")},
+    "preload": {"no": Part(), "preload": Part(options={"preload": "1MB"})},
     "earlier": {
         "no": Part(),
         "pause-and-skew": Part(
@@ -39,7 +40,7 @@ FEATURES: Mapping[str, Mapping[str, Part]] = {
         ),
         "own-fault": Part(faults=("at: 2s, fault: read-only, nodes: n1, for: 0.5s",)),
     },
-    "waiver": {"no": Part(), "waiver": Part(flags="--waive log:n2,node:n2")},
+    "waiver": {"no": Part(), "waiver": Part(options={"waive": "log:n2,node:n2"})},
 }
 """Each run has one value of each feature. Their faults end before the defect shows, which they must not excuse."""
 
@@ -55,7 +56,9 @@ class Variant:
     needs: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """The values of features without which this is no defect, or cannot be seen."""
     client: str = ""
-    flags: str = ""
+    options: Mapping[str, object] = field(default_factory=dict)
+    world: str = "lockstep"
+    """Only what needs iptables, real signals or real resources runs in containers."""
     control: str = ""
     """Words of the control that stops the run. Its recorded histories are older than controls, and keep their verdict."""
 
@@ -70,13 +73,13 @@ KILL_PRIMARY = "at: 3.5s, fault: kill, nodes: n1, for: 0.3s"
 CUT = "at: 3.5s, fault: partition, between: [[n1, n2], [n3]], for: 1.5s"
 LONG_CUT = "at: 3.5s, fault: partition, between: [[n1, n2], [n3]], for: 3s"
 AT_FAILPOINT = "at: 3.5s, fault: {}-at-failpoint, nodes: n1, failpoint: {}, hold: 0.6s, wait: 3s, for: 1s"
-LONGER = "--time 9s"
+LONGER = {"time": "9s"}
 """Leaves time for several looks at a fault that has ended early, even on a busy machine."""
-LIMITS = "--memory-max 150MB --disk-max 100MB --files-max 150"
+LIMITS = {"memory_max": "150MB", "disk_max": "100MB", "files_max": 150}
 DATA = "linearizability|lost_writes"
 ANYWHERE = {"clients": ("anywhere",)}
 BACKUP = {"backup": ("backup",)}
-WINDOWS = "--fail-fast"
+WINDOWS = {"fail_fast": True}
 PLAIN = {**ANYWHERE, **dict.fromkeys(("properties", "backup", "preload", "earlier", "waiver"), ("no",))}
 
 VARIANTS = {
@@ -116,7 +119,7 @@ VARIANTS = {
     "returns-as-zombie": Variant("not valid", "formation", (KILL,)),
     "returns-read-only": Variant("not valid", "formation", (KILL,)),
     "stays-read-only": Variant("not valid", "load", (KILL_PRIMARY,)),
-    "stalls-writes": Variant("invalid", "outages", (KILL_PRIMARY,), flags="--outage-max 1.5s"),
+    "stalls-writes": Variant("invalid", "outages", (KILL_PRIMARY,), options={"outage_max": "1.5s"}),
     "backup-is-empty": Variant("invalid", f"{DATA}|restore", needs=BACKUP),
     "restore-fails": Variant("invalid", "restore", needs=BACKUP),
     # The test does not do what it says
@@ -128,13 +131,19 @@ VARIANTS = {
         "unknown", "fault:observes-noise", ("at: 3.5s, fault: observes-noise, nodes: n1, for: 1s",)
     ),
     "property-raises": Variant("unknown", "property:marker", client="WithBrokenProperty"),
-    "another-rule-accepts-the-traffic": Variant("unknown", "fault:partition", (ARM_ALL, LONG_CUT)),
-    "rules-vanish": Variant(
-        "unknown", "fault:partition", (ARM_ALL, LONG_CUT.replace("3s", "5s")), flags=LONGER
+    "another-rule-accepts-the-traffic": Variant(
+        "unknown", "fault:partition", (ARM_ALL, LONG_CUT), world="docker"
     ),
-    "rules-stay": Variant("unknown", "heal:partition", (ARM_ALL, LONG_CUT)),
+    "rules-vanish": Variant(
+        "unknown", "fault:partition", (ARM_ALL, LONG_CUT.replace("3s", "5s")), options=LONGER, world="docker"
+    ),
+    "rules-stay": Variant("unknown", "heal:partition", (ARM_ALL, LONG_CUT), world="docker"),
     "watchdog-resumes": Variant(
-        "unknown", "fault:pause", (ARM, "at: 3.5s, fault: pause, nodes: n3, for: 5s"), flags=LONGER
+        "unknown",
+        "fault:pause",
+        (ARM, "at: 3.5s, fault: pause, nodes: n3, for: 5s"),
+        options=LONGER,
+        world="docker",
     ),
     "fault-misses": Variant("unknown", "fault:misses", ("at: 3.5s, fault: misses, nodes: n1, for: 1s",)),
     "fault-ends-early": Variant(
@@ -176,7 +185,7 @@ VARIANTS = {
         (KILL_PRIMARY,),
         {"level": ("linearizable",), "backup": ("no",), "preload": ("no",)},
         client="WithStreams",
-        flags="--workload watch",
+        options={"workload": "watch"},
     ),
     # Faults at failpoints
     "aborts-after-a-slow-write": Variant(
@@ -189,13 +198,19 @@ VARIANTS = {
         "unknown", "fault:failpoint", (AT_FAILPOINT.format("kill", "before sync snapshot"),)
     ),
     # Limits
-    "leaks-memory": Variant("invalid", "limit:memory", (ARM,), flags=LIMITS),
-    "leaks-files": Variant("invalid", "limit:files", (ARM,), flags=LIMITS),
+    "leaks-memory": Variant("invalid", "limit:memory", (ARM,), options=LIMITS, world="docker"),
+    "leaks-files": Variant("invalid", "limit:files", (ARM,), options=LIMITS, world="docker"),
     # Windows
     "none-in-windows": Variant(
-        "valid", faults=(CUT, KILL.replace("3.5s", "5.3s")), needs=PLAIN, flags=f"{WINDOWS} {LIMITS}"
+        "valid",
+        faults=(CUT, KILL.replace("3.5s", "5.3s")),
+        needs=PLAIN,
+        options=WINDOWS | LIMITS,
+        world="docker",
     ),
-    "forgets-old-keys": Variant("invalid", DATA, ("at: 6s, fault: arm, nodes: all",), PLAIN, flags=WINDOWS),
+    "forgets-old-keys": Variant(
+        "invalid", DATA, ("at: 6s, fault: arm, nodes: all",), PLAIN, options=WINDOWS, world="docker"
+    ),
 }
 
 Row = tuple[str, dict[str, str]]

@@ -1,6 +1,6 @@
 """Tries to fool sunder: no defect may be valid, and no correct variant invalid, whichever features the run uses.
 
-`pytest` judges a recorded history of every row, `.ci/run` runs a few rows live, and `.ci/night fooling` runs all of them. A
+`pytest` judges a recorded history of every row, `.ci/run` runs a few rows in lockstep, and `.ci/night fooling` runs all of them. A
 row that passes at night records its history if it has none. To record a history again, delete its file first.
 """
 
@@ -14,6 +14,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+import yaml
 from commands import ROOT, command, python
 from rows import FEATURES, ROWS, VARIANTS, Row, pairs, possible, rows
 
@@ -24,7 +25,7 @@ from sunder.history.journal import read_text
 HERE = Path(__file__).parent
 HISTORIES = HERE / "histories"
 
-SAMPLE = 7
+SAMPLE = 5
 """How many rows run live for each commit: one of the correct database, and the others with defects."""
 
 CLIENT = """\
@@ -39,12 +40,17 @@ class Fooling(Database):
     guarantees = {guarantees!r}
 """
 
-SMALL = "--nodes 3 --time 7s --rate 80 --concurrency 6 --keys 3 --seed 1 --recovery-time 6s"
+SMALL = {"nodes": 3, "time": "7s", "rate": 80, "concurrency": 6, "keys": 3, "seed": 1, "recovery_time": "6s"}
+
+RUN = "import json, sys, sunder; sunder.run(client='client.py', runs='runs', **json.loads(sys.argv[1]))"
+"""Unlike the command, this does not repeat an invalid run."""
+
+IN_LOCKSTEP = [name for name, (variant, _) in ROWS.items() if VARIANTS[variant].world == "lockstep"]
 
 
 def choose_sample(commit: str) -> list[str]:
     """Returns the names of the rows that run live for this commit. Each has another variant."""
-    shuffled = sorted(ROWS, key=lambda name: hashlib.sha256(f"{commit} {name}".encode()).digest())
+    shuffled = sorted(IN_LOCKSTEP, key=lambda name: hashlib.sha256(f"{commit} {name}".encode()).digest())
     one_each = {ROWS[name][0]: name for name in shuffled}
     correct = [name for name in shuffled if VARIANTS[ROWS[name][0]].verdict == "valid"]
     defects = [name for name in shuffled if name in one_each.values() and name not in correct]
@@ -56,15 +62,8 @@ def current_commit() -> str:
     return subprocess.getoutput(f"git -C {shlex.quote(str(HERE))} rev-parse HEAD 2>/dev/null")
 
 
-def sunder(folder: Path, *words: str) -> dict:
-    ended = python("-m", "sunder", *words, "--json", at=folder)
-    if "a control before the load has failed" in ended.stderr:
-        return {"verdict": "refused", "message": ended.stderr}
-    assert ended.stdout, ended.stderr
-    return json.loads(ended.stdout)
-
-
-def run(row: Row, folder: Path, more: str = "") -> dict:
+def run(row: Row, folder: Path, **more: object) -> subprocess.CompletedProcess[str]:
+    """Runs a row in its own process, because it defines a database and faults. Saves it in `runs/latest`."""
     name, chosen = row
     variant, parts = VARIANTS[name], [FEATURES[feature][value] for feature, value in chosen.items()]
     bases = ", ".join(filter(None, [variant.client, *(part.client for part in reversed(parts))]))
@@ -72,17 +71,20 @@ def run(row: Row, folder: Path, more: str = "") -> dict:
     for file in ("server.py", "database.py", "own_faults.py"):
         shutil.copy(HERE / file, folder)
     (folder / "client.py").write_text(CLIENT.format(bases=bases, guarantees=guarantees))
-    faults = [*(fault for part in parts for fault in part.faults), *variant.faults]
-    (folder / "faults.yaml").write_text("".join(f"- {{{fault}}}\n" for fault in faults))
-    flags = [SMALL, "--faults faults.yaml" if faults else "--nemesis none", variant.flags]
-    flags += [f"--option defect={name}", *(part.flags for part in parts), more]
-    words = ["run", "--client", "client.py", "--plugin", "own_faults.py", *" ".join(flags).split()]
-    ran = sunder(folder, *words)
-    if "--fail-fast" in variant.flags:  # it keeps the containers of an invalid run
-        environment = json.loads((folder / ran["path"] / "environment.json").read_text())
-        with open_engine() as client:
-            reap_containers(client, run=environment.get("run_id") or "none")
-    return ran
+    faults = [yaml.safe_load(f"{{{fault}}}") for each in (*parts, variant) for fault in each.faults]
+    options = {**SMALL, "world": variant.world, "options": {"defect": name}}
+    options |= {"faults": faults} if faults else {"nemesis": "none"}
+    for each in (variant, *parts):
+        options |= each.options
+    return python("-c", RUN, json.dumps(options | more), at=folder, SUNDER_PLUGINS="own_faults.py")
+
+
+def read_saved(folder: Path, name: str) -> dict:
+    return json.loads((folder / "runs/latest" / name).read_text())
+
+
+def check(history: Path) -> dict:
+    return json.loads(command(["check", str(history), "--json"])[1])
 
 
 def assert_not_fooled(name: str, ended: dict) -> None:
@@ -96,21 +98,27 @@ def assert_not_fooled(name: str, ended: dict) -> None:
 
 
 def attempt(name: str, folder: Path) -> Path | None:
-    """Runs a row in containers, checks its result, and returns its history if it has one."""
-    ended = run(ROWS[name], folder)
-    if control := VARIANTS[ROWS[name][0]].control:
-        assert ended["verdict"] == "refused" and control in ended["message"], ended["message"]
+    """Runs a row, checks its result, and returns its history if it has one."""
+    variant, process = VARIANTS[ROWS[name][0]], run(ROWS[name], folder)
+    if variant.control:
+        assert "a control before the load has failed" in process.stderr and variant.control in process.stderr
         return None
+    assert process.returncode == 0, process.stderr
+    if run_id := read_saved(folder, "environment.json").get("run_id"):  # `fail_fast` has kept the containers
+        with open_engine() as client:
+            reap_containers(client, run=run_id)
+    ended, history = read_saved(folder, "results.json"), folder / "runs/latest/history.jsonl.gz"
     assert_not_fooled(name, ended)
     # The saved history alone gives the same verdict, without the client and its faults.
-    checked = sunder(folder, "check", ended["path"])
+    checked = check(history)
     assert (checked["message"], checked["obligations"]) == (ended["message"], ended["obligations"])
-    return folder / ended["path"] / "history.jsonl.gz"
+    return history
 
 
 @pytest.mark.nightly
-@pytest.mark.docker
-@pytest.mark.parametrize("name", ROWS)
+@pytest.mark.parametrize(
+    "name", [name if name in IN_LOCKSTEP else pytest.param(name, marks=pytest.mark.docker) for name in ROWS]
+)
 def test_sunder_is_not_fooled(name: str, tmp_path: Path) -> None:
     history = attempt(name, tmp_path)
     if history and not (HISTORIES / f"{name}.xz").exists():
@@ -118,7 +126,7 @@ def test_sunder_is_not_fooled(name: str, tmp_path: Path) -> None:
         (HISTORIES / f"{name}.xz").write_bytes(lzma.compress(text, preset=9 | lzma.PRESET_EXTREME))
 
 
-@pytest.mark.docker
+@pytest.mark.slow
 @pytest.mark.parametrize("name", choose_sample(current_commit()))
 def test_sunder_is_not_fooled_by_the_sample_of_this_commit(name: str, tmp_path: Path) -> None:
     attempt(name, tmp_path)
@@ -131,31 +139,33 @@ def test_a_recorded_attempt_does_not_fool_sunder(name: str, tmp_path: Path) -> N
         f"record it: pytest -m nightly 'tests/fooling/test_fooling.py::test_sunder_is_not_fooled[{name}]'"
     )
     history.write_bytes(lzma.decompress(recorded.read_bytes()))
-    assert_not_fooled(name, json.loads(command(["check", str(history), "--json"])[1]))
+    assert_not_fooled(name, check(history))
 
 
 def test_every_recorded_history_belongs_to_a_row() -> None:
     assert [file.name for file in HISTORIES.iterdir() if file.stem not in ROWS] == []
 
 
-def test_the_samples_of_many_commits_reach_every_row() -> None:
+def test_the_samples_of_many_commits_reach_every_row_in_lockstep() -> None:
     samples = [choose_sample(str(commit)) for commit in range(500)]
     assert {len({ROWS[name][0] for name in sample}) for sample in samples} == {SAMPLE}
-    assert set().union(*samples) == set(ROWS)
+    assert set().union(*samples) == set(IN_LOCKSTEP)
 
 
 @pytest.mark.docker
 def test_fail_fast_keeps_the_containers_of_an_invalid_run_until_they_are_reaped(tmp_path: Path) -> None:
     _, chosen = next(row for row in rows("none-in-windows") if row[1]["level"] == "linearizable")
-    ended = run(("garbles-values", chosen), tmp_path, "--fail-fast --time 1h")
-    folder = tmp_path / ended["path"]
-    run_id = json.loads((folder / "environment.json").read_text())["run_id"]
+    run(("garbles-values", chosen), tmp_path, world="docker", fail_fast=True, time="1h")
+    ended, environment = (read_saved(tmp_path, name) for name in ("results.json", "environment.json"))
+    run_id = environment["run_id"]
     with open_engine() as client:
         try:
-            assert ended["verdict"] == "invalid" and len(ended["addresses"]) == 3
+            assert ended["verdict"] == "invalid" and len(environment["addresses"]) == 3
             assert not reap_containers(client, all=False, run=run_id).removed
             assert len(client.containers.list(filters={"label": f"{RUN_LABEL}={run_id}"})) == 3
-            (folder / "kept").unlink()  # as if sunder had been killed before it found the anomaly
+            (
+                tmp_path / "runs/latest/kept"
+            ).unlink()  # as if sunder had been killed before it found the anomaly
             reap_containers(client, all=False, run=run_id)
             assert not client.containers.list(all=True, filters={"label": f"{RUN_LABEL}={run_id}"})
         finally:
