@@ -27,6 +27,7 @@ SHIPPED = sorted({path.stem for path in ROOT.glob("harness/databases/[a-z]*")} -
 SLOW_TESTS = {
     **dict.fromkeys(("harness/worlds", "models"), Selection("more-containers")),
     "harness/worlds/client_programs": Selection("more-containers", "client_programs"),
+    "harness/worlds/nodes/pool": Selection("simulation", "test_max_rate"),
     "harness/worlds/hosts": Selection("ssh"),
     "harness/plugins/kubernetes": Selection("kubernetes"),
     **dict.fromkeys(("harness/worlds/lockstep", "lockstep"), Selection("simulation", "lockstep")),

@@ -20,10 +20,10 @@ from parts import NIGHT, PARTS, ROOT, RUN, Part
 from records import ATTEMPT, Entry
 from summary import Result, clock, write_summary
 
-RUN_SECONDS = 30 * 60
+RUN_SECONDS = 25 * 60
 """The time for all of `.ci/run`. The step `changes` gets only what the others have left of it."""
 CHANGES_SECONDS_MAX = 10 * 60
-SPARE_SECONDS = 150
+SPARE_SECONDS = 90
 """Time for what happens before and after the steps, such as the clean-up of interrupted tests."""
 
 CHANGES = Part("changes", "the slow tests of the worlds and databases that have changed", ())
@@ -31,7 +31,7 @@ NIGHTS = ROOT / "build" / "nights"
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Runs the checks that every commit must pass, in half an hour. The exit code is 1 if a step fails or hangs."""
+    """Runs the checks that every commit must pass, in 25 minutes. The exit code is 1 if a step fails or hangs."""
     parser = make_parser("run", run.__doc__, (*RUN, CHANGES))
     parser.add_argument("--since", default="", metavar="COMMIT", help="the last commit that has landed")
     options, chosen = parse(parser, arguments, (*RUN, CHANGES))

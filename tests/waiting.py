@@ -1,7 +1,8 @@
-"""Lets tests wait for something that happens in another process."""
+"""Lets tests wait for something that happens in another process, thread or task."""
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable
 from typing import TypeVar
@@ -15,4 +16,12 @@ def wait_for(condition: Callable[[], T], seconds: float = 600.0) -> T:
     while not (found := condition()):
         assert time.monotonic() < deadline, "nothing happened for a long time"
         time.sleep(0.02)
+    return found
+
+
+async def until(condition: Callable[[], T], seconds: float = 600.0) -> T:
+    """Like `wait_for`, but lets other tasks run."""
+    async with asyncio.timeout(seconds):
+        while not (found := condition()):
+            await asyncio.sleep(0.005)
     return found

@@ -9,6 +9,8 @@ from collections.abc import Callable, Coroutine, Mapping
 from functools import cached_property
 from typing import Any
 
+import simulated_time
+
 from sunder.checkers.health.resources import Usage
 from sunder.harness.common import limits
 from sunder.harness.core.spec.running_world import Output, Summary, Support
@@ -87,6 +89,8 @@ class VirtualWorld:
         return self._now
 
     async def call_blocking(self, function: Any, *arguments: Any) -> Any:
+        if isinstance(asyncio.get_running_loop(), simulated_time.Loop):  # its clock does not wait for threads
+            return function(*arguments)
         return await limits.in_thread(None, function, *arguments)
 
     async def sleep(self, delay_ns: int) -> None:

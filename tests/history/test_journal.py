@@ -8,7 +8,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +15,7 @@ import msgspec
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from waiting import wait_for
 
 from sunder.history import journal
 from sunder.history.history import Malformed
@@ -123,10 +123,7 @@ def test_the_events_of_a_writer_that_hangs_survive_its_death(tmp_path: Path) -> 
     with subprocess.Popen([sys.executable, "-c", WRITER, str(path)], stdin=pipe, stdout=pipe) as writer:
         assert writer.stdout is not None
         writer.stdout.readline()
-        for _ in range(1_000):
-            if len(read_journal(path)) == 500:
-                break
-            time.sleep(0.05)
+        wait_for(lambda: len(read_journal(path)) == 500)
         writer.send_signal(signal.SIGKILL)
     assert len(read_journal(path)) == 500
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 import json
 import signal
 import struct
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import count
@@ -137,7 +136,7 @@ def test_an_invalid_message_is_refused_and_the_next_one_is_accepted(ring: NodePr
     write = messages.encode(messages.Write(1, key, record, "", 0))
     ring.throw("b", hello("a", "b") + frame_content(b"abc") + frame_content(write), port="peer")
     ring.await_log("b", "refused a message from a: not a valid message")
-    _await(lambda: ring.ask("b", "GET", "/admin/replica/b/after-nonsense").status == 200)
+    wait_for(lambda: ring.ask("b", "GET", "/admin/replica/b/after-nonsense").status == 200)
     assert "a" in json.loads(ring.ask("b", "GET", "/status").body)["notices"]["messages_refused"]
 
 
@@ -181,18 +180,11 @@ def test_writes_continue_while_a_node_is_dead_and_hints_bring_them_to_it(tmp_pat
 
 
 def _await_view(ring: NodeProcesses, name: str, *, of: str, up: bool) -> None:
-    _await(lambda: json.loads(ring.ask(name, "GET", "/status").body)["peers"][of]["up"] is up)
+    wait_for(lambda: json.loads(ring.ask(name, "GET", "/status").body)["peers"][of]["up"] is up)
 
 
 def _await_no_hints(ring: NodeProcesses, name: str) -> None:
-    _await(lambda: json.loads(ring.ask(name, "GET", "/admin/hints").body) == [])
-
-
-def _await(condition: Callable[[], bool]) -> None:
-    until = time.monotonic() + 300
-    while not condition():
-        assert time.monotonic() < until, "this should have come true by now"
-        time.sleep(0.02)
+    wait_for(lambda: json.loads(ring.ask(name, "GET", "/admin/hints").body) == [])
 
 
 @pytest.mark.slow

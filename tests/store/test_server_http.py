@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 import pytest
+import simulated_time
 import uvloop
 from scenes import scene
 
@@ -67,7 +68,9 @@ async def rest(connection: Connection) -> list[str]:
     return [f"{part[:3]} {part.rpartition(chr(10))[2]}" for part in text.split("HTTP/1.1 ")[1:]]
 
 
-def with_toy(scene: Callable[[Toy], Coroutine[Any, Any, None]]) -> None:
+def with_toy(
+    scene: Callable[[Toy], Coroutine[Any, Any, None]], run: Callable[..., None] = uvloop.run
+) -> None:
     problems: list[dict[str, Any]] = []
 
     async def main() -> None:
@@ -81,7 +84,7 @@ def with_toy(scene: Callable[[Toy], Coroutine[Any, Any, None]]) -> None:
         await toy.server.drain()
         assert toy.metrics.http_connections == 0
 
-    uvloop.run(main())
+    run(main())
     assert problems == []
 
 
@@ -115,7 +118,7 @@ async def test_an_overloaded_node_refuses_requests_at_once(toy: Toy) -> None:
     assert len(await rest(client)) == 4
 
 
-@scene(with_toy)
+@scene(with_toy, run=simulated_time.run)
 async def test_a_request_that_arrives_too_slowly_gets_status_408(
     toy: Toy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -126,7 +129,7 @@ async def test_a_request_that_arrives_too_slowly_gets_status_408(
     assert toy.asked == []
 
 
-@scene(with_toy)
+@scene(with_toy, run=simulated_time.run)
 async def test_an_idle_connection_is_closed_unless_it_waits_for_an_answer(
     toy: Toy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -138,7 +141,7 @@ async def test_an_idle_connection_is_closed_unless_it_waits_for_an_answer(
     assert await rest(client) == ["200 /slow/1"]
 
 
-@scene(with_toy)
+@scene(with_toy, run=simulated_time.run)
 async def test_a_client_that_never_reads_its_responses_is_disconnected(
     toy: Toy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -151,7 +154,7 @@ async def test_a_client_that_never_reads_its_responses_is_disconnected(
     assert toy.asked
 
 
-@scene(with_toy)
+@scene(with_toy, run=simulated_time.run)
 async def test_a_client_may_disconnect_before_its_response(toy: Toy) -> None:
     _, writer = await toy.connect(lines("GET /slow/1"))
     await toy.until_asked(1)
@@ -160,7 +163,7 @@ async def test_a_client_may_disconnect_before_its_response(toy: Toy) -> None:
     await toy.answer("/slow/1")
 
 
-@scene(with_toy)
+@scene(with_toy, run=simulated_time.run)
 async def test_few_responses_of_a_connection_are_in_memory_at_once(
     toy: Toy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -174,7 +177,7 @@ async def test_few_responses_of_a_connection_are_in_memory_at_once(
     assert await rest(client) == ["200 /slow/1", "200 /slow/2", "200 /last"]
 
 
-@scene(with_toy)
+@scene(with_toy, run=simulated_time.run)
 async def test_incomplete_requests_count_towards_the_memory_limit(
     toy: Toy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -207,7 +210,7 @@ async def test_a_half_closed_client_gets_its_response(toy: Toy) -> None:
     assert await rest(client) == ["200 /slow/1"]
 
 
-@scene(with_toy)
+@scene(with_toy, run=simulated_time.run)
 async def test_a_write_continues_after_its_client_disconnects(toy: Toy) -> None:
     _, writer = await toy.connect(lines("PUT /slow/1", "PUT /slow/1", more="Content-Length: 0\r\n"))
     await toy.until_asked(1)

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import simulated_time
 import uvloop
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -207,7 +208,7 @@ def test_a_silent_foreign_connection_is_closed(monkeypatch: pytest.MonkeyPatch) 
         writer.close()
         b.close()
 
-    run(scene)
+    run(scene, simulated_time.Loop)
 
 
 def test_too_many_silent_connections_do_not_keep_a_peer_out() -> None:
@@ -243,7 +244,7 @@ def test_messages_of_any_size_arrive_in_order_without_delaying_others() -> None:
         a.close()
         b.close()
 
-    run(scene)
+    run(scene, simulated_time.Loop)
 
 
 @pytest.mark.parametrize(

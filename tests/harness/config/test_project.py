@@ -5,6 +5,8 @@ import os
 import shutil
 import subprocess
 import sys
+from contextlib import redirect_stderr
+from io import StringIO
 from pathlib import Path
 
 import pytest
@@ -13,6 +15,7 @@ from commands import ROOT, command, printed, python, refused, run_tests
 from sunder import UsageError
 from sunder.harness.campaign.projects import find_repository
 from sunder.harness.campaign.repository import copy_repository
+from sunder.harness.cli.main import call
 from sunder.harness.common import building, screen
 from sunder.harness.config import plugins
 from sunder.harness.config.configuration import resolve
@@ -242,8 +245,20 @@ def test_a_failed_build_shows_its_output(file: Path) -> None:
 def test_a_long_build_shows_its_latest_line(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(screen, "PLAIN_SECONDS", 0)
     monkeypatch.setattr(building, "POLL_SECONDS", 0.02)
-    file.write_text(PROJECT.replace("echo built >>builds", "seq 41 42; sleep 0.5"))
-    assert "building: 42 (" in printed(["run", "--dry-run"]).err
+    file.write_text(
+        PROJECT.replace(
+            "echo built >>builds", "seq 41 42; timeout 600 sh -c 'until test -e seen; do sleep 0.01; done'"
+        )
+    )
+
+    class Reader(StringIO):
+        def write(self, text: str) -> int:
+            if "building: 42 (" in text:
+                file.with_name("seen").touch()
+            return super().write(text)
+
+    with redirect_stderr(Reader()):
+        assert call(["run", "--dry-run"]) == 0  # the build ends only after its line was shown
 
 
 def test_the_client_begins_in_the_folder_of_the_file(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:

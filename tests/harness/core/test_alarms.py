@@ -13,8 +13,6 @@ import sunder
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS, add_fault
 from sunder.nemeses.fault import FAMILY
 
-pytestmark = pytest.mark.docker
-
 SERVER = """
 import http.server, json, os, sys, threading, time, urllib.request
 
@@ -119,10 +117,18 @@ def broken(result: sunder.Result) -> dict[str, list[str]]:
     return found
 
 
+@pytest.mark.parametrize(
+    "world",
+    [
+        pytest.param("lockstep", marks=pytest.mark.slow),
+        pytest.param("docker", marks=[pytest.mark.nightly, pytest.mark.docker]),
+    ],
+)
 def test_crashes_and_alarms_count_but_exits_that_sunder_causes_or_expects_do_not(
-    monkeypatch: pytest.MonkeyPatch,
+    world: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node_image()
+    if world == "docker":
+        node_image()
     monkeypatch.setitem(CUSTOM_FAULTS, "bounce", Bounce)
     monkeypatch.setitem(FAMILY, "bounce", FAMILY["kill"])  # only so that both entries are removed afterwards
     add_fault(Bounce, "test")
@@ -131,7 +137,7 @@ def test_crashes_and_alarms_count_but_exits_that_sunder_causes_or_expects_do_not
         {"at": "3s", "fault": "pause", "nodes": "n5", "for": "2s"},
         {"at": "6s", "fault": "bounce", "nodes": "n3"},
     ]
-    result = sunder.run(system=Defective, nodes=5, faults=schedule, time="8s", **LOAD)
+    result = sunder.run(system=Defective, world=world, nodes=5, faults=schedule, time="8s", **LOAD)
     assert broken(result) == {
         "node:n2": ["crash/replay_log, <module>"],
         "node:n4": ["Crash: server on n4 exited"],
@@ -145,6 +151,7 @@ def test_crashes_and_alarms_count_but_exits_that_sunder_causes_or_expects_do_not
 
 
 @pytest.mark.nightly
+@pytest.mark.docker
 def test_a_container_crashes_although_the_engine_starts_it_again(tmp_path: Path) -> None:
     def service(*words: str) -> dict[str, Any]:
         return {"image": node_image(), "restart": "always", "entrypoint": ["python3", "-c", SERVER, *words]}

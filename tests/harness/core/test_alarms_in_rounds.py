@@ -67,6 +67,7 @@ def build_image() -> str:
     return tag
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 @pytest.mark.parametrize("source", ["image", "packages"])
 def test_fail_fast_stops_after_the_round_in_which_a_real_node_panics(source: str) -> None:

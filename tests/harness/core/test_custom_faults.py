@@ -181,12 +181,13 @@ def properties(result: sunder.Result) -> sunder.Verdict:
     return next(each for each in result.checks if each.checker == "properties")
 
 
-@pytest.mark.docker
+@pytest.mark.slow
 def test_a_custom_fault_takes_effect_and_ends(client: Path) -> None:
     schedule = [{"at": "500ms", "fault": "read-only", "nodes": "n1", "for": "3s"}]
-    result = sunder.run(client=str(client), nodes=1, faults=schedule, time="5s", seed=1)
-    # On a slow machine, all writes may come during the fault. Then the run is unknown.
-    assert result.verdict != "invalid", result
+    result = sunder.run(
+        client=str(client), world="lockstep", rate=20, nodes=1, faults=schedule, time="5s", seed=1
+    )
+    assert result.verdict == "valid", result
     events = [event for event in result.history.nemesis if event.f in ("custom", "end-custom")]
     injected, ended = (event.complete for event in events[:2])
     assert injected is not None and ended is not None
@@ -228,20 +229,29 @@ def test_nodes_that_contradict_each_other_break_a_property(client: Path) -> None
     assert broken.message.startswith("Broken guarantee: All nodes agree on the first value. For first, n")
 
 
-@pytest.mark.docker
+@pytest.mark.slow
 def test_a_custom_fault_without_an_observed_effect_tests_nothing(client: Path) -> None:
     result = sunder.run(
-        client=str(client), nodes=1, nemesis="nothing", time="3s", nemesis_interval="1s", seed=1
+        client=str(client),
+        world="lockstep",
+        rate=20,
+        nodes=1,
+        nemesis="nothing",
+        time="3s",
+        nemesis_interval="1s",
+        seed=1,
     )
     assert result.verdict == "unknown"
     assert "not tested: nothing" in str(result)
     assert "no effect was observed: `inject` returned no evidence on n1" in str(result)
 
 
-@pytest.mark.docker
+@pytest.mark.slow
 def test_the_verdict_says_why_a_custom_fault_failed(client: Path) -> None:
     schedule = [{"at": "500ms", "fault": "broken", "nodes": "n1"}]
-    result = sunder.run(client=str(client), nodes=1, faults=schedule, time="2s", seed=1)
+    result = sunder.run(
+        client=str(client), world="lockstep", rate=20, nodes=1, faults=schedule, time="2s", seed=1
+    )
     assert "`inject` failed on n1: RuntimeError" in str(result)
     [injected, *_] = result.history.nemesis
     assert injected.complete is not None

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
+import simulated_time
 from building import open_cluster
 from commands import printed
 from containers import node_image
@@ -71,7 +71,7 @@ def formed(n3: Any, monkeypatch: pytest.MonkeyPatch, workload: str = "register")
     kind = database_of(Client)
     kind.timing = sunder.Timing(formation_seconds=0.15)  # pyright: ignore[reportAttributeAccessIssue]
     cluster = open_cluster(kind(), VirtualWorld(), workload)
-    asyncio.run(cluster.begin())
+    simulated_time.run(cluster.begin())
     assert cluster.formation.first is not None
     return cluster.formation.first
 
@@ -220,6 +220,7 @@ def test_nodes_start_in_order_and_try_names_the_one_that_never_joined(tmp_path: 
     assert "the cluster never formed: a write through n1 was not seen through n3 within" in out
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 def test_a_partition_also_cuts_a_second_network(tmp_path: Path) -> None:
     (tmp_path / "server.py").write_text(SERVER)

@@ -8,8 +8,10 @@ from collections.abc import Callable, Coroutine
 from typing import Any, ClassVar
 
 import pytest
+import simulated_time
 from building import open_cluster, problems_of
 from virtual_world import VirtualWorld
+from waiting import until
 
 import sunder
 from sunder.harness.common.errors import UsageError
@@ -54,7 +56,7 @@ async def begin(
     class Eager(sunder.Database):
         replication = sunder.Replication(read_every_node=False)
 
-        def formed(self, cluster: sunder.Cluster) -> bool:
+        async def formed(self, cluster: sunder.Cluster) -> bool:
             return True
 
     cluster = open_cluster(type("Toy", (Eager,), {"client": client})(**options), VirtualWorld(), workload)
@@ -74,10 +76,9 @@ def test_the_connections_that_look_for_the_leader_are_closed_at_the_end() -> Non
     async def main() -> None:
         Replicated.says.update(n1=True, n2=False, n3=False)
         cluster = await begin(Slow)
-        while cluster.leader is None:
-            await asyncio.sleep(0.01)
+        await until(lambda: cluster.leader)
 
-    asyncio.run(main())
+    simulated_time.run(main())
     assert sorted(Slow.closed) == ["n1", "n2", "n3"]
 
 
@@ -92,21 +93,18 @@ def play(
     `scene` gets the cluster and a function. This function changes what the nodes answer, and waits until the cluster
     has asked all of them.
     """
-    monkeypatch.setattr(clusters, "LOOK_S", 0)
-    monkeypatch.setattr(clusters, "REST_S", 0)
     monkeypatch.setattr(sunder.Timing, "formation_seconds", 0)  # these clients cannot write a canary
     Replicated.says.clear()
 
     async def say(**answers: Any) -> None:
         Replicated.says.clear()
         Replicated.says.update(answers)
-        for _ in range(50):
-            await asyncio.sleep(0)
+        await asyncio.sleep(6)  # longer than any pause between two questions
 
     async def main() -> None:
         await scene(await begin(Replicated), say)
 
-    asyncio.run(main())
+    simulated_time.run(main())
 
 
 def test_the_leader_is_the_node_that_was_named_last(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -143,9 +141,7 @@ def test_administrative_requests_go_to_a_node_that_answers(monkeypatch: pytest.M
     play(scene, monkeypatch)
 
 
-def test_administrative_requests_avoid_a_frozen_node_before_its_time_limit(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_administrative_requests_avoid_a_frozen_node_before_its_time_limit() -> None:
     class Frozen(Replicated):
         timeout_seconds = 60
 
@@ -155,17 +151,12 @@ def test_administrative_requests_avoid_a_frozen_node_before_its_time_limit(
     async def main() -> None:
         Replicated.says.update(n1=True, n2="n1", n3="n1")
         cluster = await begin(Frozen)
-        while cluster.leader is None:
-            await asyncio.sleep(0.01)
+        await until(lambda: cluster.leader)
         Replicated.says["n1"] = "frozen"
-        while cluster.members[0].name == "n1":
-            await asyncio.sleep(0.01)
+        await until(lambda: cluster.members[0].name != "n1")
         assert [(await cluster.connect()).node, cluster.leader.name] == ["n2", "n1"]
 
-    monkeypatch.setattr(clusters, "LOOK_S", 0.01)
-    monkeypatch.setattr(clusters, "REST_S", 0.01)
-    monkeypatch.setattr(clusters, "LATE_S", 0.05)
-    asyncio.run(main())
+    simulated_time.run(main())
 
 
 def test_a_fault_does_not_close_the_clients_of_a_membership_change(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -303,8 +294,7 @@ def test_a_standby_may_have_no_open_port(monkeypatch: pytest.MonkeyPatch) -> Non
         assert not await problem(system, "n2")
         assert "does not accept" in await problem(system, "n1")
         await say()
-        while system.leader_name:
-            await asyncio.sleep(0.01)
+        await until(lambda: not (system.leader_name))
         assert "does not accept" in await problem(system, "n2")
 
     play(scene, monkeypatch)
@@ -317,10 +307,10 @@ def test_a_test_begins_when_a_node_answers_a_read(monkeypatch: pytest.MonkeyPatc
     asked: list[str] = []
 
     class Electing(sunder.Client):
-        def open(self, node: sunder.Node) -> None:
+        async def open(self, node: sunder.Node) -> None:
             self.node = node.name
 
-        def read(self, key: str) -> None:
+        async def read(self, key: str) -> None:
             asked.append(self.node)
             if key != "ready":
                 asked.pop()
@@ -328,7 +318,7 @@ def test_a_test_begins_when_a_node_answers_a_read(monkeypatch: pytest.MonkeyPatc
             if len(asked) < 5:
                 raise ConnectionError("there is no leader yet")
 
-        def write(self, key: str, value: int) -> None: ...
+        async def write(self, key: str, value: int) -> None: ...
 
     async def scene(_: clusters.RunningCluster, say: Any) -> None:
         await open_cluster(database_of(Electing)(), VirtualWorld()).begin()

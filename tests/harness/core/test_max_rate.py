@@ -1,4 +1,7 @@
-"""At `--rate max`, clients make no pauses. On real nodes, they run in several processes."""
+"""At `--rate max`, clients make no pauses. On real nodes, they run in several processes.
+
+The tests that need a certain load in real time run at night.
+"""
 
 from __future__ import annotations
 
@@ -202,7 +205,7 @@ def of_clients(result: sunder.Result) -> list[sunder.Op]:
     return [op for op in read_events(result) if isinstance(op.process, int)]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("client", [Register, Async])
 def test_recorded_intervals_contain_the_calls_of_several_processes(client: type[sunder.Client]) -> None:
     result = run(client, lean=client is Async)
@@ -235,7 +238,7 @@ class Prefixed(Register):
         return super().ask(f, f"{PREFIX}/{key}", value)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_readers_see_the_keys_of_clients_that_choose_a_prefix_at_import() -> None:
     result = run(Prefixed, lean=False)
     assert result.verdict is sunder.Valid.VALID, result
@@ -258,7 +261,7 @@ class Caching(Register):
         return vars(self).setdefault(key, found) if found else None
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_stale_read_is_found() -> None:
     result = run(Caching, keys=2)
     assert result.verdict is sunder.Valid.INVALID
@@ -298,7 +301,7 @@ def list_outcomes(result: sunder.Result) -> set[tuple[int, str, str, str | None]
     return {(int(op.process) % 4, op.f, op.type, op.error) for op in done}
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_clients_that_hang_are_replaced_and_do_nothing_unrecorded() -> None:
     result, late = run(Hanging, time_seconds=4), "TimeoutError: no answer in 0.3 s"
     assert list_outcomes(result) >= {(0, "put", "info", late), (1, "get", "fail", late)}
@@ -314,7 +317,7 @@ class Dying(Register):
         os.kill(os.getpid(), signal.SIGKILL)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_process_that_dies_is_replaced() -> None:
     result = run(Dying, time_seconds=2)
     assert {each[1:] for each in list_outcomes(result)} >= {("put", "info", "the client has exited")}
@@ -329,7 +332,7 @@ class Stuck(Register):
         ctypes.PyDLL(None).sleep(1_000)  # keeps the lock of the interpreter
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_process_that_is_stuck_is_killed() -> None:
     outcomes = list_outcomes(run(Stuck, time_seconds=2))
     assert ("put", "info", "TimeoutError: no answer in 0.2 s") in {each[1:] for each in outcomes}
@@ -342,7 +345,7 @@ class Large(Register):
         return f"{os.getpid()}-{time.monotonic_ns()}-" * 1_000
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_events_that_exceed_an_atomic_write_arrive_whole() -> None:
     ids = [op.value for op in of_clients(run(Large, "unique-ids")) if op.type == "ok"]
     assert len(ids) > 10
@@ -356,7 +359,7 @@ class Mistaken(Register):
 
 def test_a_mistake_in_a_client_ends_the_run_with_its_message() -> None:
     with pytest.raises(sunder.UsageError, match=r"generate\(\) returned 0.5, but should return the new id"):
-        run(Mistaken, "unique-ids")
+        run(Mistaken, "unique-ids", time_seconds=600)
 
 
 class Classifying(Register):
@@ -380,7 +383,7 @@ class Broken(Register):
         raise KeyError("oops")
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_an_unlisted_exception_of_a_client_spoils_the_run() -> None:
     result = run(Broken, "unique-ids")
     assert result.verdict is sunder.Valid.HARNESS_ERROR

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import time
+import threading
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import msgspec
 import pytest
+import simulated_time
 from building import open_cluster, program_of
 from virtual_world import VirtualWorld
+from waiting import until
 
 import sunder
 from sunder.checkers.verdict import Valid
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.cluster import cluster as clusters
 from sunder.harness.core.cluster import members
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.judging.verdicts import judge
@@ -267,10 +268,9 @@ def test_a_node_that_joined_gets_its_data_even_if_the_first_attempt_fails() -> N
 
 
 @pytest.mark.parametrize("is_frozen", [True, False])
-def test_changes_are_sent_to_a_member_that_serves_clients(
-    is_frozen: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(clusters, "LATE_S", 0.05)
+def test_changes_are_sent_to_a_member_that_serves_clients(is_frozen: bool) -> None:
+    async def choose(cluster: RunningCluster) -> str:
+        return cluster.members[0].name
 
     async def starting() -> str:
         await asyncio.sleep(60 if is_frozen else 0)
@@ -280,28 +280,32 @@ def test_changes_are_sent_to_a_member_that_serves_clients(
         nodes: dict[str, Any] = {name: Running(name) for name in ("n1", "n2")}
         cluster = cluster_of(Database(), nodes)
         nodes["n1"].unready = starting
-        assert await cluster.change(lambda each: each.members[0].name) == "n2"
+        assert await cluster.change(choose) == "n2"
         del nodes["n1"].unready
-        assert await cluster.change(lambda each: each.members[0].name) == "n1"
+        assert await cluster.change(choose) == "n1"
 
-    asyncio.run(main())
+    simulated_time.run(main())
 
 
 def test_a_change_waits_until_an_earlier_one_has_ended() -> None:
     """The earlier one took too long, and its thread still changes the database."""
     done: list[str] = []
+    may_end = threading.Event()
 
     def restore(_: RunningCluster, backup: str) -> None:
         done.append(f"begin {backup}")
-        time.sleep(0.2)
+        may_end.wait()
         done.append(f"end {backup}")
 
     async def main() -> None:
         cluster = cluster_of(Database(), {"n1": Running("n1")})
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(0.05):
-                await cluster.change(restore, "first")
-        await cluster.change(restore, "second")
+        first = asyncio.create_task(cluster.change(restore, "first"))
+        await until(lambda: done)
+        first.cancel()
+        second = asyncio.create_task(cluster.change(restore, "second"))
+        await asyncio.wait([second], timeout=0.1)  # a longer wait gives the same result
+        may_end.set()
+        await second
 
     asyncio.run(main())
     assert done == ["begin first", "end first", "begin second", "end second"]

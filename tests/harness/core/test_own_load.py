@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Any
 
 import pytest
+import simulated_time
 
 import sunder
 from sunder.harness.common.errors import UsageError
@@ -109,6 +110,8 @@ def test_a_transaction_may_stay_open_for_longer_than_the_time_limit() -> None:
     class Slow(sunder.Client):
         timeout_seconds = 0.1
 
+        async def open(self, node: sunder.Node) -> None: ...
+
         async def txn(self, steps: Any) -> Any:
             await asyncio.sleep(self.hold_seconds)
             return steps
@@ -121,7 +124,7 @@ def test_a_transaction_may_stay_open_for_longer_than_the_time_limit() -> None:
         recorder: Any = None  # this client does not use it
         return (await client.invoke(asked, recorder)).type
 
-    assert asyncio.run(main()) == "ok"
+    assert simulated_time.run(main()) == "ok"
 
 
 def test_an_operation_cas_of_a_model_has_any_value() -> None:

@@ -10,7 +10,6 @@ import signal
 import socket
 import subprocess
 import threading
-import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError
 from contextlib import nullcontext
@@ -23,10 +22,12 @@ from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
+import simulated_time
 from building import guarantees_of, make_test, open_cluster, problems_of, program_of
 from commands import python
 from scenes import scene
 from virtual_world import VirtualWorld
+from waiting import wait_for
 
 import sunder
 from sunder.harness.common.errors import NodeProblem, UsageError
@@ -374,8 +375,7 @@ def test_programs_of_a_node_run_together_and_start_again_when_they_end(tmp_path:
     ) as process:
         assert process.stdout is not None
         said = process.stdout.readline()
-        while not out.exists() or out.read_text().count("work") < 2:
-            time.sleep(0.01)
+        wait_for(lambda: out.exists() and out.read_text().count("work") >= 2)
         os.killpg(process.pid, signal.SIGKILL)
     assert said == b"server's work ended with status 3, and starts again\n"
     assert (tmp_path / "ended").read_text().startswith("3 server's work\n")
@@ -458,13 +458,15 @@ def test_no_attribute_removes_an_obligation_without_a_waiver() -> None:
 def test_the_time_limit_is_never_a_definite_failure() -> None:
     class Slow(Dictionary):
         definite = (OSError,)  # TimeoutError is one of them
-        timeout_seconds = 0.5  # it also limits `open`, which may be slow on a busy machine
+        timeout_seconds = 0.5
+
+        async def open(self, node: sunder.Node) -> None: ...
 
         async def write(self, key: str, value: int) -> None:
             await asyncio.sleep(60)
 
     with pytest.raises(Indefinite, match=r"no answer in 0\.5 s"):
-        asyncio.run(DriverConnection(Slow, here).put("k", 1))
+        simulated_time.run(DriverConnection(Slow, here).put("k", 1))
 
 
 def test_one_method_can_perform_all_operations() -> None:

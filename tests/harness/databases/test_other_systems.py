@@ -42,6 +42,7 @@ def of(outcome: Result, checker: str) -> Verdict:
     return next(v for v in outcome.checks if v.checker == checker)
 
 
+@pytest.mark.nightly
 def test_etcd_is_linearizable_under_partitions_kills_and_pauses() -> None:
     ended = outcome("etcd", "set", faults=ONE_AT_A_TIME, time="20s")
     assert ended.verdict is Valid.VALID, ended.message

@@ -17,7 +17,7 @@ from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 
-pytestmark = pytest.mark.docker
+pytestmark = [pytest.mark.nightly, pytest.mark.docker]
 
 SEEDS = (1, 2, 3)
 """On real nodes a seed does not reproduce a run exactly, so a bug may need several runs."""
@@ -47,7 +47,7 @@ def check_is_found(name: str, **settings: Any) -> None:
     ("name", "nemesis"),
     [
         ("hint-pop-first", "partition"),
-        pytest.param("ack-before-fsync", "power,partition", marks=pytest.mark.nightly),
+        ("ack-before-fsync", "power,partition"),
     ],
 )
 def test_a_planted_bug_is_found_in_containers(name: str, nemesis: str) -> None:
@@ -59,13 +59,8 @@ def test_a_planted_bug_is_found_in_containers(name: str, nemesis: str) -> None:
     [
         {"preset": "register", "nemesis": "partition,kill,pause"},
         # Each family must have an effect during the run. So each run has only a few families.
-        pytest.param(
-            {"workload": "set", "nemesis": "wipe,rot,power", "time": "30s"}, marks=pytest.mark.nightly
-        ),
-        pytest.param(
-            {"workload": "set", "nemesis": "rollback,fsync,disk-full", "time": "30s"},
-            marks=pytest.mark.nightly,
-        ),
+        {"workload": "set", "nemesis": "wipe,rot,power", "time": "30s"},
+        {"workload": "set", "nemesis": "rollback,fsync,disk-full", "time": "30s"},
     ],
     ids=["partition-kill-pause", "wipe-rot-power", "rollback-fsync-full"],
 )
@@ -74,7 +69,6 @@ def test_the_store_without_bugs_is_valid_in_containers(settings: dict[str, Any])
     assert result.verdict is Valid.VALID, result.result.message
 
 
-@pytest.mark.nightly
 @pytest.mark.ssh
 def test_the_store_without_bugs_is_valid_on_hosts(lent: Hosts, tmp_path: Path) -> None:
     said = {"world": "ssh", "hosts": str(lent.written()), "preset": "register", "time": "20s", "seed": 1}

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import socket
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
@@ -282,11 +281,7 @@ def test_a_longer_time_in_the_lease_delays_its_end(tmp_path: Path, monkeypatch: 
     lease = tmp_path / "lease"
     lease.write_text("3600\n")
     monkeypatch.setattr(host, "LEASE", str(lease))
-    monkeypatch.setattr(host, "POLL_S", 0.01)
-    waiting = threading.Thread(target=host.wait_for_expiry, args=(0.05,), daemon=True)
-    waiting.start()
-    time.sleep(0.3)
-    assert waiting.is_alive()
-    lease.write_text("0\n")
-    waiting.join(10)
-    assert not waiting.is_alive()
+    pauses: list[float] = []
+    monkeypatch.setattr(host, "time", SimpleNamespace(monotonic=lambda: 1 + sum(pauses), sleep=pauses.append))
+    host.wait_for_expiry(5)
+    assert 3600 <= sum(pauses) < 3605

@@ -365,9 +365,12 @@ FAULTS = """
 @pytest.mark.parametrize(
     ("language", "world"),
     [
-        ("go_image", "docker"),
-        *(pytest.param(each, "docker", marks=pytest.mark.nightly) for each in ("python", "javascript")),
-        *(pytest.param(each, "lockstep", marks=pytest.mark.nightly) for each in ("go_image", "javascript")),
+        ("go_image", "lockstep"),
+        *(
+            pytest.param(each, "docker", marks=pytest.mark.nightly)
+            for each in ("python", "javascript", "go_image")
+        ),
+        pytest.param("javascript", "lockstep", marks=pytest.mark.nightly),
     ],
 )
 def test_each_example_proves_the_same_stale_read(

@@ -88,6 +88,7 @@ class Shop(sunder.Database):
     deployment = sunder.Deployment(roles={"db*": "node"})
 
 
+@pytest.mark.nightly
 def test_faults_reach_every_role_but_clients_only_the_nodes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -18,6 +18,7 @@ import pytest
 from commands import TESTS, printed
 from containers import contained, node_image, run_id
 from docker_nodes import docker_engine, held, stub_store, stub_world
+from waiting import wait_for
 
 from sunder.harness.common.processes import is_alive, unique_id
 from sunder.harness.worlds.containers import provider
@@ -95,8 +96,7 @@ def test_a_signal_removes_everything(owned: Owner, by: int) -> None:
 
 @pytest.mark.docker
 def test_ctrl_c_during_the_start_removes_everything(owned: Owner) -> None:
-    while not held(owned.run_id):
-        time.sleep(0.01)
+    wait_for(lambda: held(owned.run_id))
     assert owned.end(signal.SIGINT) == 130
     assert held(owned.run_id) == []
 

@@ -164,8 +164,7 @@ def test_a_program_gets_its_clock_although_its_process_was_just_starting_it(
 def test_the_clock_of_an_ended_process_needs_no_change() -> None:
     # The program has ended, but remains as a zombie until `Popen` reaps it.
     with subprocess.Popen(["true"]) as ended:
-        while Path(f"/proc/{ended.pid}/maps").read_text():
-            time.sleep(0.001)
+        wait_for(lambda: not Path(f"/proc/{ended.pid}/maps").read_text())
         with pytest.raises(ProcessLookupError):
             agent.span(ended.pid)
 

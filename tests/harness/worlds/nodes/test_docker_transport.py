@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 import pytest
+import simulated_time
 
 from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.worlds.nodes.transport import NodeTransport
@@ -48,7 +49,7 @@ def play(serve: Serve, scene: Callable[[NodeTransport], Awaitable[None]]) -> int
                 task.cancel()
             await asyncio.gather(*others, return_exceptions=True)
 
-    asyncio.run(main())
+    simulated_time.run(main())
     return connections
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from local_shell import LocalShell
+from waiting import until
 
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.nodes import shell_node as nodes
@@ -46,8 +47,7 @@ async def _ready(address: str) -> str:
 
 async def _child(tmp_path: Path) -> int:
     file = tmp_path / "child"
-    while not (file.exists() and file.read_text()):
-        await asyncio.sleep(0.005)
+    await until(lambda: file.exists() and file.read_text())
     return int(file.read_text())
 
 
@@ -112,8 +112,7 @@ def test_a_node_is_not_gone_while_a_child_process_runs(forking: ShellNode, tmp_p
         await forking.launch()
         child = await _child(tmp_path)
         os.kill(forking.pid, signal.SIGKILL)
-        while _letter(forking.pid):
-            await asyncio.sleep(0.005)
+        await until(lambda: not _letter(forking.pid))
         assert await forking.state() == "running"
         await forking.kill_children()
         assert await forking.state() == "dead"

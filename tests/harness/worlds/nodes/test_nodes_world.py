@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any, ClassVar, cast
 
 import pytest
+import simulated_time
 
 from sunder.harness.common import tasks
 from sunder.harness.common.errors import NodeProblem
@@ -241,7 +242,7 @@ def test_a_long_wait_is_explained_once(
             await asyncio.sleep(seconds)
 
     monkeypatch.setattr(tasks, "WARN_S", 0.05)
-    asyncio.run(wait(0))
+    simulated_time.run(wait(0))
     assert not caplog.messages
-    asyncio.run(wait(0.2))
+    simulated_time.run(wait(0.2))
     assert caplog.messages == ["n1 is still not ready after 0.05 s: connection refused"]

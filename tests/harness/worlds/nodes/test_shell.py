@@ -69,7 +69,7 @@ async def test_a_new_shell_replaces_one_that_ended_or_did_not_answer(shell: Loca
     with pytest.raises(RemoteBroken, match="ended in the middle"):
         await shell.run("exit")
     with pytest.raises(RemoteBroken, match=r"more than 0\.1 s"):
-        await shell.run("sleep 1; echo late", 0.1)
+        await shell.run("sleep 600; echo late", 0.1)
     assert await shell.run("echo next") == (0, "next\n")
 
 

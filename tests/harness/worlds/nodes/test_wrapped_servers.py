@@ -10,6 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from local_shell import LocalShell
+from waiting import until
 
 from sunder.harness.core.spec.running_world import IN_BACKGROUND
 from sunder.harness.worlds import processes
@@ -77,8 +78,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 async def appears(path: Path) -> None:
-    while not path.exists():
-        await asyncio.sleep(0.01)
+    await until(path.exists)
     path.unlink()
 
 
@@ -205,8 +205,7 @@ def test_a_program_that_finishes_before_the_run_is_not_started_again(folder: Pat
 
     async def scene(node: ShellNode) -> None:
         await appears(folder / "made")
-        while not [*folder.glob("begun-*")]:
-            await asyncio.sleep(0.01)
+        await until(lambda: [*folder.glob("begun-*")])
         await node.announce_run()
         (folder / "go").touch()
         while not node.exits:
