@@ -107,6 +107,8 @@ class ProcFiles:
             return "".join(
                 ["  sl  local_address rem_address   st\n", *map(_describe_listener, count(), listeners)]
             )
+        if name == "net/snmp":  # shows whether a client has asked its database at all
+            return f"Ip: OutRequests\nIp: {thread.node.packets_sent}\n"
         if name not in FIXED:
             raise FileNotFoundError(errno.ENOENT, name)
         return FIXED[name]

@@ -53,6 +53,8 @@ class Node:
     processes: list[Process] = field(default_factory=list["Process"])
     threads: dict[int, Thread] = field(default_factory=dict[int, "Thread"])
     """The threads by the ids that the node sees."""
+    packets_sent: int = 0
+    """The number of its attempts to connect or to send."""
 
 
 @dataclass(eq=False)

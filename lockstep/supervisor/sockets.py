@@ -214,6 +214,7 @@ class Sockets:
         address = address if client.local.address == ANY else client.local.address
         client.local = Endpoint(address, client.local.port or self.ports.choose_port(client.node))
         client.remote, client.state = target, "connecting"
+        client.node.packets_sent += 1
         descriptor.socket.setsockopt(SOL_SOCKET, socket.SO_SNDBUF, BUFFER_BYTES)
         descriptor.socket.connect(DOOR)
         descriptor.socket.send(PLUG)

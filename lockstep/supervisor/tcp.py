@@ -68,6 +68,7 @@ class TcpSocket(InternetSocket):
             return -error
         if self.state in ("new", "listening"):
             return -errno.EPIPE
+        self.node.packets_sent += 1
         if self.state == "connecting":
             return (
                 self._write_later(thread, descriptor, transfer)

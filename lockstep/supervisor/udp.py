@@ -62,6 +62,7 @@ class Datagrams:
     def send(self, sender: UdpSocket, target: Endpoint, content: bytes) -> None:
         scheduler, here = self._scheduler, sender.node
         there, address, target = route(scheduler.nodes, here, target)
+        here.packets_sent += 1
         if not sender.local.port:
             self.ports.bind(sender, Endpoint())
         source = sender.local._replace(address=address) if sender.local.address == ANY else sender.local
