@@ -208,9 +208,7 @@ VARIANTS = {
         options=WINDOWS | LIMITS,
         world="docker",
     ),
-    "forgets-old-keys": Variant(
-        "invalid", DATA, ("at: 6s, fault: arm, nodes: all",), PLAIN, options=WINDOWS, world="docker"
-    ),
+    "forgets-old-keys": Variant("invalid", DATA, ("at: 6s, fault: arm, nodes: all",), PLAIN, options=WINDOWS),
 }
 
 Row = tuple[str, dict[str, str]]

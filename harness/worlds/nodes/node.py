@@ -442,7 +442,10 @@ class RunningNode(ABC):
             running_ns, at_ns = self._running_ns, now_ns
             if not name and (end_ns := self.read_end_ns()) is not None:
                 at_ns = max(end_ns, running_ns)
-                running_ns = at_ns - 1
+                if (
+                    not cause
+                ):  # otherwise keep the time before the signal, because the program may log its end
+                    running_ns = at_ns - 1
             self.exits.append(
                 Exit(
                     node=self.name,
