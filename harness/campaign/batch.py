@@ -27,6 +27,7 @@ from sunder.harness.campaign.pool import Worker
 from sunder.harness.campaign.worker import Request
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config import plugins
 from sunder.harness.reproduce import attempts
 from sunder.harness.results import environment
 from sunder.harness.results.environment import Build
@@ -84,7 +85,7 @@ def replay(packed: bytes, own: dict[str, str], numbers: Sequence[int]) -> list[a
 
 def run(build: Build, execute: str, packed: bytes, seconds: float, code: bytes = b"") -> bytes | str:
     """Runs packed requests one after another, and returns the packed answers. `code` contains the folders that
-    `Scheduler.variables` names, if there are any.
+    the variables of `Scheduler.build` name, if there are any.
 
     Requests that do not start within `seconds` get no answer. If the build of this machine
     differs from the campaign's `build`, runs nothing and returns a description of this machine's build.
@@ -127,8 +128,10 @@ _lock = threading.Lock()
 def _worker(execute: str, planted_bug: str | None, code: bytes) -> Generator[Worker]:
     """Yields an idle worker process, or a new one. Prefers a process whose store already has this planted bug."""
     if code:
-        with unpacked_folders(code) as variables, closing(Worker(execute, variables)) as worker:
-            yield worker
+        with unpacked_folders(code) as variables:
+            build = attempts.Build(variables=variables, plugins=tuple(plugins.list_plugins()))
+            with closing(Worker(execute, build)) as worker:
+                yield worker
         return
     with _lock:
         able = sorted((w for w in _idle if w.execute == execute), key=lambda w: w.planted_bug != planted_bug)

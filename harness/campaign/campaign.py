@@ -35,7 +35,6 @@ from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.scheduler import RunJobs
 from sunder.harness.campaign.worker import Shrinking
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config.registry import find_world
 from sunder.harness.judging.failure_names import name_symptom
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.conditions import Conditions
@@ -218,13 +217,9 @@ class RunningCampaign:
         return time.monotonic() >= self.end
 
     def _without_folder(self, done: FinishedJob) -> FinishedJob:
-        """Deletes the run folder of a failure if there are enough examples of it, because the seed can repeat the run."""
+        """Deletes the run folder of a failure if there are enough examples of it, and the seed has decided all its events."""
         result = done.result
-        if (
-            result.folder is None
-            or not find_world(done.job.settings.world).simulated
-            or result.verdict is not Valid.INVALID
-        ):
+        if result.folder is None or done.trace is None or result.verdict is not Valid.INVALID:
             return done
         had = small_runs.read_conditions(result.folder) or Conditions()
         kinds = [(word, *result.fingerprints) for word in ("", *had.words) if word not in had.tuning]

@@ -15,7 +15,7 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import campaign as campaigns
-from sunder.harness.campaign import config, grouping, pool
+from sunder.harness.campaign import config, grouping
 from sunder.harness.campaign import dask as clusters
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.outcomes import exports, junit, message, pages, summary, webhook
@@ -23,12 +23,11 @@ from sunder.harness.campaign.outcomes.database import MISSED, not_written
 from sunder.harness.campaign.versions import Releases
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config.registry import DATABASES, find_world
-from sunder.harness.config.settings import Settings
 from sunder.harness.reproduce import capsule
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import incomplete
 from sunder.harness.results.report import lists
+from sunder.history.op import OWN_SYSTEMS
 
 SUMMARY = "summary.md"
 
@@ -51,11 +50,9 @@ def lacks_commit(running: campaigns.RunningCampaign, releases: Releases | None, 
     bug = entry.bug
     if bug.commit or bug.between or bug.inherited or bug.id.startswith(MISSED) or not entry.jobs:
         return False
-    example = running.outcomes.example(bug)
-    settings = Settings(system=example.system, world=example.world)
-    has_versions = (releases is not None and not find_world(example.world).simulated) or (
-        example.system in DATABASES and any(each.covers(settings) for each in running.plan.repositories)
-    )
+    system = running.outcomes.example(bug).system
+    has_releases = releases is not None and system not in OWN_SYSTEMS
+    has_versions = has_releases or any(each.covers(system) for each in running.plan.repositories)
     return has_versions and entry.verdict is not Valid.HARNESS_ERROR
 
 
@@ -137,9 +134,9 @@ def trace_bugs(
                 since=since,
                 own=plan.own_settings,
                 workers=plan.workers or machines.threads(),
-                clusters=min(plan.workers or pool.clusters_max(), pool.clusters_max()),
                 run_jobs=machines.run_jobs,
                 branches=plan.file.branches,
+                shrinking=running.shrinking,
                 replay=machines.replay,
                 go_on=go_on,
             )

@@ -24,7 +24,6 @@ from sunder.harness.campaign.scheduler import POLL_SECONDS, RunJobs, Scheduler, 
 from sunder.harness.campaign.worker import Request
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import count_cores
-from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import attempts
 from sunder.harness.results import environment
@@ -164,13 +163,13 @@ class Cluster(Scheduler):
         """Addresses of the workers that may get jobs."""
         self.refused: dict[str, str] = {}
         """The workers that get no jobs, each with the reason."""
-        self.job_seconds: dict[str | None, float] = {}
-        """The average duration of a job. Each planted bug has its own average."""
+        self.job_seconds: dict[tuple[str, str | None], float] = {}
+        """The average duration of a job. Each world and planted bug has its own average."""
         self.streaks = causes.Streaks()
         self.seen = time.monotonic()
         """The last time at which the cluster had a usable worker."""
         self.waited = False
-        self.code = batch.pack_folders(self.variables) if self.variables else b""
+        self.code = batch.pack_folders(self.build.variables) if self.build else b""
         self.remedy = f"start some with `dask worker {self.address}`"
 
     def poll(self) -> Iterator[FinishedJob]:
@@ -205,9 +204,9 @@ class Cluster(Scheduler):
     def batch_from(self, job: Job, attempt: int) -> Sequence[tuple[Job, int]]:
         s = job.settings
         # A retried job gets its own batch, because it may crash the worker again.
-        if attempt > 1 or not find_world(s.world).simulated or s.planted_bug not in self.job_seconds:
+        if attempt > 1 or (kind := (s.world, s.planted_bug)) not in self.job_seconds:
             return ((job, attempt),)
-        count = min(JOBS_MAX, int(self.seconds / self.job_seconds[s.planted_bug]))
+        count = min(JOBS_MAX, int(self.seconds / self.job_seconds[kind]))
         return ((job, 1), *((more, 1) for more in self.queue.more(job, count - 1)))
 
     @property
@@ -240,8 +239,8 @@ class Cluster(Scheduler):
         else:
             answers = batch.unpack(reply)
         for place, answer in enumerate(answers):
-            before = self.job_seconds.get(slot.planted_bug, answer.result.seconds)
-            self.job_seconds[slot.planted_bug] = max(1e-3, before + (answer.result.seconds - before) * WEIGHT)
+            before = self.job_seconds.get(kind := (slot.world, slot.planted_bug), answer.result.seconds)
+            self.job_seconds[kind] = max(1e-3, before + (answer.result.seconds - before) * WEIGHT)
             if self.streaks.stops(slot.worker, cause := causes.cause(answer.result)):
                 self.refuse(slot.worker, f"failed {causes.STREAK} jobs in a row (cause: {cause})")
             answers[place] = batch.unpack_folder(answer, slot.jobs[place][0], self.runs or "runs")

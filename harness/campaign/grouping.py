@@ -51,7 +51,7 @@ def group(outcomes: Outcomes, campaign: Campaign, folder: Path, search: Search =
         commits,
         search,
         outcomes.find_unknown_jobs(campaign),
-        outcomes.find_simulated_jobs(campaign),
+        outcomes.find_judged_jobs(campaign),
     )
     with closing(tracer.causes(folder)) as found:
         for shape, cause in found:
@@ -101,7 +101,7 @@ def _compare_with_main(
     found: dict[str, Bug] = {}
     for finding in tracer.findings:
         name = finding.fingerprint
-        if name not in found and (name in searched or (doubts and finding.job in tracer.simulated)):
+        if name not in found and (name in searched or (doubts and finding.job in tracer.judged)):
             bug = described.get(name) or _from_finding(name, tracer.findings)
             found[name] = _copy_comparison(bug, tracer.compare_with_main(name, searched.get(name, ())))
     return found

@@ -6,13 +6,12 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from math import inf
 from threading import Timer
-from types import MappingProxyType
 from typing import Any
 
 import msgspec
@@ -20,17 +19,17 @@ import msgspec
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.jobs import FinishedJob, Job, fail_job
 from sunder.harness.campaign.queue import Queue
-from sunder.harness.campaign.scheduler import Scheduler, Slot, has_clusters
+from sunder.harness.campaign.scheduler import Scheduler, Slot
 from sunder.harness.campaign.small_runs import OPERATIONS_SHARE, Backlog, Order, Task, limit_seconds
 from sunder.harness.campaign.worker import Request, Shrinking
 from sunder.harness.common import screen
 from sunder.harness.common.child import Child
 from sunder.harness.common.processes import count_cores
+from sunder.harness.config import plugins
 from sunder.harness.config.registry import find_world
-from sunder.harness.judging.resource_limits import free_bytes
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
-from sunder.harness.worlds.leftovers import reap_dead_runs
+from sunder.harness.reproduce.attempts import Build
 
 SLOWDOWN_MAX = 4
 """A slow machine may make a run this many times as long as its `time`."""
@@ -45,12 +44,9 @@ GRACE_SECONDS = 300.0
 SAVING_SHARE = 0.1
 """The share of the time for shrinking that is kept for the last attempt, and for writing the small run."""
 
-CLUSTER_MB = 3_000
-"""The memory that a database cluster in containers may need."""
-
 END_SECONDS = 10.0
-HEAL_SECONDS = 60.0
-"""How long an interrupted worker may take to stop its containers."""
+HEAL_ATTEMPTS = 3
+"""An interrupted worker may take as long as this many short runs to stop its nodes."""
 
 
 class Worker:
@@ -59,18 +55,16 @@ class Worker:
     Starts a new process after a crash, or if the next job has a different planted bug.
     """
 
-    def __init__(self, execute: str, variables: Mapping[str, str] = MappingProxyType({})) -> None:
-        """`execute` is the name of the function that runs a job, as `module:function`. `variables` are added to the
-        environment of the process.
-        """
+    def __init__(self, execute: str, build: Build | None = None) -> None:
+        """`execute` names the function that runs a job, as `module:function`. `build` is as in `Scheduler`."""
         self.execute = execute
-        self.variables = variables
+        self.build = build or Build(plugins=tuple(plugins.list_plugins()))
         self.planted_bug: str | None = None
         self._child: Child | None = None
         self.backlog = Backlog()
         """The failures of its jobs, if no pool collects them."""
         self.shrunk_seconds = 0.0
-        self._outside = False
+        self._heal_seconds = 0.0
         self._stopped = False
         self._variant = ExitStack()
 
@@ -85,7 +79,7 @@ class Worker:
             child = self._child = self._child or self._start(s.planted_bug)
         except apply.DoesNotApply as problem:
             return fail_job(s, str(problem))
-        self._outside = not find_world(s.world).simulated
+        self._heal_seconds = HEAL_ATTEMPTS * find_world(s.world).attempt_seconds
         if self._stopped:
             child.process.kill()
         rounds = s.rounds or s.time_seconds // s.nemesis_interval_seconds
@@ -134,12 +128,16 @@ class Worker:
 
     def _start(self, planted_bug: str | None) -> Child:
         """Starts a process. Raises DoesNotApply if the bug cannot be planted."""
-        environment = {**os.environ, **self.variables}
+        environment = {
+            **os.environ,
+            plugins.VARIABLE: plugins.encode_names(self.build.plugins),
+            **self.build.variables,
+        }
         if planted_bug is not None:
             variant = self._variant.enter_context(apply.copy_with_bug(PLANTED_BUGS[planted_bug]))
             environment = variant.environment(environment)
         self.planted_bug = planted_bug
-        return Child("sunder.harness.campaign.worker", self.execute, environment)
+        return Child("sunder.harness.campaign.worker", self.execute, environment, self.build.folder)
 
     def stop(self) -> None:
         """Ends the process, even if `run` is waiting for it in another thread. Real nodes are stopped first."""
@@ -148,10 +146,10 @@ class Worker:
             self._end(child)
 
     def _end(self, child: Child) -> None:
-        if self._outside and child.process.poll() is None:
+        if child.process.poll() is None:
             child.process.send_signal(signal.SIGINT)
             with suppress(subprocess.TimeoutExpired):
-                child.process.wait(HEAL_SECONDS)
+                child.process.wait(self._heal_seconds)
         child.process.kill()
 
     def close(self) -> None:
@@ -173,16 +171,6 @@ def _exit_reason(child: Child) -> str:
     return f"The worker crashed (exit code {code})."
 
 
-def clusters_max() -> int:
-    """Returns how many database clusters in containers can run at the same time, depending on the processors and the
-    free memory."""
-    free = free_bytes()
-    if free is None:  # Docker Desktop gives half of the memory to its engine
-        free = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2
-    free_mb = free >> 20
-    return max(1, min(count_cores(), free_mb // CLUSTER_MB))
-
-
 def run_jobs(
     jobs: Iterable[Job] | Queue, workers: int | None = None, **options: Any
 ) -> Generator[FinishedJob]:
@@ -192,7 +180,7 @@ def run_jobs(
     The fields of `Scheduler` describe the other options.
     """
     queue = jobs if isinstance(jobs, Queue) else Queue(list(jobs))
-    pool = Pool(queue=queue, size=workers or count_cores(), clusters_max=clusters_max(), **options)
+    pool = Pool(queue=queue, size=workers or count_cores(), **options)
     with closing(pool):
         yield from pool.results()
 
@@ -208,13 +196,11 @@ class Pool(Scheduler):
     size: int
 
     def __post_init__(self) -> None:
-        self.workers = {
-            str(number): Worker(self.execute, self.variables) for number in range(1, self.size + 1)
-        }
+        self.workers = {str(number): Worker(self.execute, self.build) for number in range(1, self.size + 1)}
         self.free = [Slot(name) for name in self.workers]
         self.threads = ThreadPoolExecutor(self.size)
         self.tasks: dict[Slot, Task] = {}
-        self.has_clusters = any(map(has_clusters, self.queue.worlds))
+        self.worlds = self.queue.worlds
 
     def assign(self) -> None:
         """Gives work to every free slot. Shrinking begins after the last job has started, so it delays none."""
@@ -261,5 +247,5 @@ class Pool(Scheduler):
         self.threads.shutdown()
         for worker in self.workers.values():
             worker.close()
-        if self.has_clusters:  # a worker that was killed has left its nodes running
-            reap_dead_runs()
+        for name in self.worlds:  # a worker that was killed has left its nodes running
+            find_world(name).reap()

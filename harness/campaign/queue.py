@@ -72,19 +72,21 @@ class Queue:
         """Removes the next job and returns it with the number of the attempt.
 
         `hosted` contains the planted bugs that free workers have already loaded. In each sweep, jobs with these bugs
-        come first. `worlds` are the worlds in which a job may start now. If `eager` is True, jobs in the simulator
-        come last.
+        come first. `worlds` are the worlds in which a job may start now. If `eager` is True, the slowest worlds
+        come first.
         """
 
-        def rank(group: Group) -> tuple[bool, float, bool, int]:
+        def rank(group: Group) -> tuple[float, float, bool, int]:
             (planted_bug, _, world, _), (number, place, _, _) = group, self._groups[group][0]
             turn = self._weigh_time(group) if self._shares and number != _RETRY else number
-            return not eager or find_world(world).simulated, turn, planted_bug not in hosted, place
+            return -find_world(world).attempt_seconds if eager else 0, turn, planted_bug not in hosted, place
 
         waiting = sorted((group for group, jobs in self._groups.items() if jobs), key=rank)
         group = next((each for each in waiting if each[2] in worlds), None)
-        # If other jobs wait for memory, those in real time must not take their share.
-        if group is None or (self._shares and group != waiting[0] and not find_world(group[2]).deterministic):
+        if group is None:
+            return None
+        # If other jobs wait for memory, those of a slower world must not take their share.
+        if self._shares and find_world(group[2]).attempt_seconds > find_world(waiting[0][2]).attempt_seconds:
             return None
         self._begun[group] += 1
         _, _, job, attempt = self._groups[group].popleft()

@@ -20,14 +20,15 @@ from sunder.harness.common import scratch, screen
 from sunder.harness.common.building import BuildFailed, make_environment, run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_text
+from sunder.harness.config import configuration
 from sunder.harness.config.project.database import OF_ONE_NODE
 from sunder.harness.config.project.file import read_project
 from sunder.harness.config.project.place import CLIENT_FOLDER
-from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.apply import top
-from sunder.harness.worlds.simulator.world import needs_real_nodes
+from sunder.harness.reproduce.attempts import Build
+from sunder.history.op import OWN_SYSTEMS
 
 UNUSABLE = (subprocess.CalledProcessError, BuildFailed)
 """The errors of `Checkout.at`."""
@@ -55,10 +56,9 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
         """Where the source of a client program is, relative to the root."""
         return str(Path(self.project).parent / CLIENT_FOLDER)
 
-    def covers(self, settings: Settings) -> bool:
-        """Whether this repository has the code that a run tests, and repeating the run can compare its commits."""
-        world = find_world(settings.world)
-        return not world.simulated if self.build else not needs_real_nodes(DATABASES[settings.system])
+    def covers(self, system: str) -> bool:
+        """Whether this repository has the code of a database."""
+        return (system in OWN_SYSTEMS) == bool(self.variable)
 
     def with_checks(self, files: Iterable[Path]) -> Repository:
         """Returns the repository with these files, and the source of the client program, as those of the test.
@@ -184,8 +184,6 @@ class Checkout:
         self.repository = repository
         self.copy = copy
         self.paths = repository.paths
-        self.variables = {repository.variable: str(copy)} if repository.variable else {}
-        """The environment variables with which a process uses the code of the copy."""
         self.has_built = False
         self.git("clone", "--quiet", "--shared", "--sparse", str(repository.root), ".")
         if repository.variable == apply.VARIABLE:
@@ -197,6 +195,28 @@ class Checkout:
 
     def git(self, *words: str, check: bool = True, text: str = "") -> str:
         return git(self.copy, *words, check=check, text=text)
+
+    def adapt(self, build: Build) -> Build:
+        """Returns what makes a process test the copy, as `build` makes it test the checkout."""
+        variable = self.repository.variable
+        return Build(
+            own={key: self.locate(text) for key, text in build.own.items()},
+            variables={variable: str(self.copy)} if variable else {},
+            plugins=tuple(map(self.locate, build.plugins)),
+            folder=self.locate(build.folder),
+        )
+
+    def adapt_settings(self, settings: Settings) -> Settings:
+        """Returns the settings for a job in the copy. The user must have confirmed those that are `withheld`."""
+        # Relative paths within the repository stay, because the job's folder keeps them, and the copy does not last.
+        own = {
+            key: text
+            if os.path.relpath(located := self.locate(text), self.locate(".")) == os.path.normpath(text)
+            else located
+            for key, text in settings.withheld
+        }
+        values = configuration.merge_settings(configuration.values(settings), configuration.read(own))
+        return msgspec.structs.replace(configuration.settings_of(values), withheld=())
 
     def locate(self, word: str) -> str:
         """Returns a word of a command line for use in the copy. A path into the user's repository then leads into the copy."""
@@ -223,6 +243,9 @@ class Checkout:
                 (self.copy / name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(self.repository.root / name, self.copy / name)
                 lent.append(self.copy / name)
+            Path(self.locate(".")).mkdir(
+                parents=True, exist_ok=True
+            )  # the commit may lack the working directory
             self.has_built = True
             self.repository.run_build(self.copy, go_on)
             yield

@@ -23,9 +23,9 @@ from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.small_runs import Backlog
 from sunder.harness.campaign.worker import Request, Shrinking
-from sunder.harness.config.registry import WORLDS, find_world
-from sunder.harness.core.spec.world import World
+from sunder.harness.config.registry import WORLDS
 from sunder.harness.judging.result import Result
+from sunder.harness.reproduce.attempts import Build
 from sunder.harness.reproduce.determinism import EXECUTE, SAME
 
 POLL_SECONDS = 1.0
@@ -64,8 +64,8 @@ class Scheduler(ABC):
     """The directory for the run folders of failures."""
     execute: str = field(default_factory=lambda: EXECUTE)
     """The name of the function that runs a job."""
-    variables: Mapping[str, str] = field(default_factory=dict[str, str])
-    """Environment variables that make the processes use another version of the code. Each value is a folder."""
+    build: Build | None = None
+    """The version of the code to test, if it is not the campaign's own. Its plugins have absolute paths."""
     attempts_max: int = 2
     """How many times to run a job that ends in a harness error or loses its worker."""
     go_on: Callable[[], bool] = lambda: True
@@ -87,8 +87,10 @@ class Scheduler(ABC):
     seconds_left: Callable[[], float] = lambda: inf
     """A function that returns the time until `is_late`."""
 
-    clusters_max: int = 1
-    """The maximum number of database clusters in containers that run at once."""
+    runs_max: Mapping[str, int] = field(
+        default_factory=lambda: {name: WORLDS[name].runs_max() for name in WORLDS}
+    )
+    """How many jobs may run at once in each world. It is fixed before the first job takes memory."""
 
     free: list[Slot] = field(default_factory=list[Slot])
     busy: dict[Future[Any], Slot] = field(default_factory=dict[Future[Any], Slot])
@@ -159,19 +161,9 @@ class Scheduler(ABC):
     def startable(self) -> set[str]:
         """Returns the worlds in which another job may start now."""
         running = Counter(slot.world for slot in self.busy.values())
-        real = [slot for slot in self.busy.values() if not find_world(slot.world).deterministic]
-        # Jobs on hosts, in pods or in the user's running containers all share the same nodes, so only one such job
-        # can run at a time.
-        shared = any(not has_clusters(slot.world) or slot.jobs[0][0].settings.containers for slot in real)
-
-        def may_start(name: str, world: type[World]) -> bool:
-            if world.simulated:
-                return True
-            if world.deterministic:
-                return running[name] < world.runs_max()
-            return not shared and len(real) < self.clusters_max if world.is_disposable else not real
-
-        return {name for name, world in WORLDS.items() if may_start(name, world)}
+        # Jobs in the user's running containers share their nodes.
+        taken = {slot.world for slot in self.busy.values() if slot.jobs[0][0].settings.containers}
+        return {name for name, most in self.runs_max.items() if running[name] < most} - taken
 
     def begin(self, slot: Slot, future: Future[Any], *, shrinks: bool = False) -> None:
         """Marks the slot as busy. When its future is done, `results` passes the future to `receive`."""
@@ -196,12 +188,6 @@ class Scheduler(ABC):
                 yield msgspec.structs.replace(answer, job=job, attempts=attempt)
         for job, attempt in reversed(slot.jobs[len(answers) :]):
             self.queue.retry(job, attempt)
-
-
-def has_clusters(world: str) -> bool:
-    """Returns whether each job in this world gets a cluster of its own that runs in real time, and so mostly waits."""
-    kind = find_world(world)
-    return kind.is_disposable and not kind.deterministic
 
 
 def should_retry(result: Result) -> bool:

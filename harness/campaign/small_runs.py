@@ -6,7 +6,6 @@ The small run contains only the faults, settings and operations that the bug nee
 
 from __future__ import annotations
 
-import gc
 import hashlib
 import re
 import shutil
@@ -46,9 +45,8 @@ MUTED_EXAMPLES_MAX = 20
 TINY_EVENTS = 20
 """A run with at most this many operations and faults hardly shows two bugs by chance."""
 
-SIMULATOR_SECONDS = 60.0
-NODES_SECONDS = 600.0
-"""The time limits for shrinking one failure."""
+ATTEMPTS_MAX, SECONDS_MAX = 60, 600.0
+"""Shrinking one failure may take as long as this many short runs, but at most this time."""
 
 OPERATIONS_SHARE = 1 / 3
 """The share of this time for removing single operations, after the needs of the failure are known."""
@@ -213,7 +211,7 @@ class Backlog:
             examples > 0,
             not task.is_muted,
             examples,
-            not find_world(task.job.settings.world).deterministic,
+            find_world(task.job.settings.world).attempt_seconds,
             len(self._taken[task.fingerprint]),
             failure_names.severity(task.fingerprint),
             len(task.conditions.words),  # each costs attempts
@@ -222,7 +220,7 @@ class Backlog:
 
 def limit_seconds(settings: Settings) -> float:
     """Returns the time limit for shrinking one failure."""
-    return SIMULATOR_SECONDS if find_world(settings.world).simulated else NODES_SECONDS
+    return min(ATTEMPTS_MAX * find_world(settings.world).attempt_seconds, SECONDS_MAX)
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -239,8 +237,6 @@ def shrink(order: Order, settings: Settings) -> None:
 
     `settings` are those of the job, with its hosts and paths. An interrupt is raised again, after the run is written.
     """
-    # Turn garbage collection on again. Workers turn it off for single runs, but shrinking makes many runs.
-    gc.enable()
     job, own = Path(order.folder), configuration.own_settings(settings)
     folder = folder_of(job, order.fingerprint)
     sources = [inputs.read(job)]

@@ -5,7 +5,7 @@ Most jobs run dense rounds in simulated time. A share runs in containers, for th
 
 import math
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -26,16 +26,17 @@ DENSE_ELECTIONS, REAL_ELECTIONS = 80, 40
 """The length of a run in simulated and in real time, in election timeouts. A longer run spends less on its start, and a
 shorter one lets the campaign try more settings."""
 
-SHORT_BUDGET_SECONDS = 600
-"""With less than this, the jobs of real databases in simulated time are half as long, so that several fit."""
+SHORT_BUDGET_ATTEMPTS = 60
+"""If the budget has room for fewer short runs, jobs in simulated time are half as long, so that several fit."""
 
 REAL_SHARE, REAL_SEEDS_MIN = 0.1, 3
 """The share of the budget for jobs in real time, if the others simulate it. One seed alone often misses a fault."""
 REAL_SLOWDOWN = 2
 """With its start and its checks, a job in real time takes about this many times its planned length."""
 
-HEAVY_CALLS, HEAVY_SECONDS_MIN = 5, 300
-"""If each operation has so many calls, a job in simulated time takes minutes. Such a workload needs this much of a campaign."""
+HEAVY_COST, HEAVY_SECONDS_MIN = 50, 300
+"""A job in simulated time takes minutes if the calls of each operation, times the seconds of a short run, reach this cost.
+Such a workload needs this much of a campaign."""
 
 JOBS_PER_SECOND_MAX, JOBS_MAX = 2, 100_000
 """More runs than one core can do in a second, and the most jobs of a campaign."""
@@ -69,7 +70,7 @@ def make_plan(
     shares = _divide(chosen, 1)
     if faster:
         main, real = find_world(faster[0].world), find_world(usual[0].world)
-        jobs = int(REAL_SHARE * core_seconds / (REAL_SLOWDOWN * _choose_length_seconds(usual[0])))
+        jobs = int(REAL_SHARE * core_seconds / (REAL_SLOWDOWN * _size_jobs(usual[0]).job_seconds))
         if reason := real.why_unavailable() or ("the budget is too short" if jobs < REAL_SEEDS_MIN else ""):
             tell(f"all jobs run {main.where}, and none {real.where}: {reason}")
         else:
@@ -139,11 +140,9 @@ def _leave_out_heavy(
 ) -> Sequence[Settings]:
     """Leaves out the workloads of which a single job would take much of a short campaign, unless there are no others."""
     heavy = {
-        each.workload: HEAVY_SECONDS_MIN / share / count_cores()
+        each.workload: seconds / share / count_cores()
         for each, share in _divide(configurations, 1)
-        if find_world(each.world).simulates_time
-        and WORKLOADS[each.workload].calls_per_operation >= HEAVY_CALLS
-        and share * core_seconds < HEAVY_SECONDS_MIN
+        if share * core_seconds < (seconds := _size_jobs(each).total_seconds_min)
     }
     if len(heavy) == len(configurations):
         return configurations
@@ -163,12 +162,8 @@ def _divide(configurations: Sequence[Settings], share: float) -> list[tuple[Sett
 def _write_part(settings: Settings, seeds: int, chosen: Mapping[str, Any], budget: str) -> dict[str, Any]:
     """Returns a part of a campaign file. The user's `chosen` settings stay."""
     measures_outages = settings.outage_max_seconds or "outage_max" in chosen  # dense rounds cannot do that
-    world = find_world(settings.world)
-    is_short = (
-        world.simulates_time and not world.simulated and config.budget_of(budget) < SHORT_BUDGET_SECONDS
-    )
     own = {
-        "time": f"{_choose_length_seconds(settings) / (1 + is_short):g}s",
+        "time": f"{_size_jobs(settings, config.budget_of(budget)).job_seconds:g}s",
         "dense": None if measures_outages else True,
     }
     return {
@@ -179,8 +174,19 @@ def _write_part(settings: Settings, seeds: int, chosen: Mapping[str, Any], budge
     }
 
 
-def _choose_length_seconds(settings: Settings) -> float:
+class _Size(NamedTuple):
+    job_seconds: float
+    total_seconds_min: float = 0
+    """How much of one core's time the workload needs."""
+
+
+def _size_jobs(settings: Settings, budget_seconds: float = math.inf) -> _Size:
+    """In real time, a job mostly waits. In simulated time, it pays for each call."""
     test = make_test(settings)
-    is_fast = test.world.simulated or test.world.simulates_time
-    elections = DENSE_ELECTIONS / min(3, test.workload.calls_per_operation) if is_fast else REAL_ELECTIONS
-    return elections * test.election_ns / 1e9
+    world, calls, election_seconds = test.world, test.workload.calls_per_operation, test.election_ns / 1e9
+    if not world.deterministic:
+        return _Size(REAL_ELECTIONS * election_seconds)
+    seconds = DENSE_ELECTIONS / min(3, calls) * election_seconds
+    if budget_seconds < SHORT_BUDGET_ATTEMPTS * world.attempt_seconds:
+        seconds /= 2
+    return _Size(seconds, HEAVY_SECONDS_MIN if calls * world.attempt_seconds >= HEAVY_COST else 0)

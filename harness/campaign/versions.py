@@ -21,16 +21,17 @@ from sunder.harness.campaign.jobs import without_release
 from sunder.harness.campaign.outcomes.database import Commit
 from sunder.harness.campaign.repository import UNUSABLE, Checkout, Repository, explain
 from sunder.harness.campaign.scheduler import RunJobs
+from sunder.harness.campaign.worker import Shrinking
 from sunder.harness.common import screen
 from sunder.harness.common.building import BuildFailed
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
-from sunder.harness.config.registry import find_world
 from sunder.harness.reproduce import attempts
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Build
 from sunder.harness.reproduce.confidence import CHECKPOINTS, attempts_needed
 from sunder.harness.reproduce.series import Series, find_baseline, is_rarer, make_key
 from sunder.harness.results import run_folder
+from sunder.history.op import OWN_SYSTEMS
 
 PASSES_MIN = 3
 """The smallest number of attempts after which the search takes a commit for good."""
@@ -78,14 +79,16 @@ class Search(NamedTuple):
     and the value as text."""
     workers: int = 1
     """The number of searches that run at once."""
-    clusters: int = 1
-    """The number of attempts on real nodes that run at once."""
+    processes: int = 1
+    """The number of attempts of one search that run at once."""
     run_jobs: RunJobs | None = None
-    """Runs failed jobs again. If this is None, the search does not look for bugs that are hidden by other bugs."""
+    """Runs failed jobs again. Without it, the search looks for no bugs that other bugs hide."""
     branches: int = 0
     """The campaign's setting of this name. Jobs that are compared with the commit `since` run with it too."""
+    shrinking: Shrinking = Shrinking()
+    """How long the failures of these jobs are shrunk."""
     replay: attempts.Repeat | None = None
-    """A function that repeats simulated runs, for example on other machines. By default, this machine repeats them."""
+    """Repeats runs of the built-in databases, whose code can be sent to other machines. By default, this one does."""
     go_on: Callable[[], bool] = lambda: True
     """The searches end when this returns False."""
 
@@ -107,9 +110,9 @@ def find_build(run: Path, search: Search, **variables: str) -> Build:
 
 def _repeat(run: Path, build: Build, numbers: Sequence[int], search: Search) -> Generator[Attempt]:
     if search.go_on():
-        is_simulated = find_world(run_folder.read_run(run).settings.world).simulated
-        repeat = search.replay if search.replay and is_simulated else attempts.repeat
-        yield from repeat(run, build, numbers, search.go_on, search.clusters)
+        is_portable = run_folder.read_run(run).settings.system in OWN_SYSTEMS and not build.own
+        repeat = search.replay if search.replay and is_portable else attempts.repeat
+        yield from repeat(run, build, numbers, search.go_on, search.processes)
 
 
 def on_build(run: Path, build: Build, name: str, search: Search) -> Series:
@@ -124,21 +127,14 @@ def on_commit(
 ) -> Series:
     """Returns the series on a commit, without the commits in `without`. It continues saved attempts on the same code."""
     name = f"commit {commit[:8]}" + f" without {', '.join(each[:8] for each in without)}" * bool(without)
-    in_copy = Build(
-        own={key: checkout.locate(text) for key, text in build.own.items()},
-        variables=checkout.variables,
-        plugins=tuple(map(checkout.locate, build.plugins)),
-        folder=checkout.locate(build.folder),
-    )
 
     def make(numbers: Sequence[int]) -> Generator[Attempt]:
         try:
             if search.go_on():
                 search.tell(f"building {name}")
                 with checkout.at(commit, without, search.go_on):
-                    Path(in_copy.folder).mkdir(parents=True, exist_ok=True)  # the commit may lack it
                     search.tell(f"repeating the failure on {name}")
-                    yield from _repeat(run, in_copy, numbers, search)
+                    yield from _repeat(run, checkout.adapt(build), numbers, search)
         except UNUSABLE as problem:
             if isinstance(problem, BuildFailed):
                 screen.note(f"{name}: {explain(problem)}")
@@ -169,8 +165,16 @@ def is_gone(run: Path, search: Search, *, needs_proof: bool, fingerprint: str = 
 class Versions:
     """Searches the commits of a repository for the cause of the failure of one run."""
 
-    def __init__(self, checkout: Checkout, search: Search, run: Path, fingerprint: str = "") -> None:
-        """With a `fingerprint`, the run's other failures do not count."""
+    def __init__(
+        self,
+        checkout: Checkout,
+        search: Search,
+        run: Path,
+        fingerprint: str = "",
+        left_out: Sequence[str] = (),
+    ) -> None:
+        """With a `fingerprint`, the run's other failures do not count. No version has the commits in `left_out`."""
+        self.left_out = left_out
         self.checkout = checkout
         self.search = search
         self.run = run
@@ -184,18 +188,22 @@ class Versions:
     def on(self, commit: str, without: Sequence[str] = ()) -> Series:
         """Returns the attempts on a commit, after taking out the commits in `without`."""
         if (key := (commit, *without)) not in self._series:
-            build = find_build(self.run, self.search)
+            build, without = find_build(self.run, self.search), [*without, *self.left_out]
             self._series[key] = on_commit(self.run, build, self.checkout, commit, without, self.search)
             self._series[key].count_only(self.fingerprint)
         return self._series[key]
+
+    def is_frequent(self) -> bool | None:
+        """Whether a few attempts on the latest commit show the failure. None if they say nothing."""
+        return self.on(self.latest).shows(CHECKPOINTS[0])
 
     def is_cause(self, commit: str, others: Sequence[str] = ()) -> bool:
         """Whether the latest code fails clearly less often without this commit. Takes `others` out of both sides."""
         return bool(is_rarer(self.on(self.latest, [commit, *others]), self.on(self.latest, others)))
 
-    def is_inherited(self, since: str, without: Sequence[str] = ()) -> bool | None:
+    def is_inherited(self, since: str) -> bool | None:
         """Whether the commit `since` already has the failure, or None if the attempts do not show that."""
-        before, now = self.on(since, without), self.on(self.latest, without)
+        before, now = self.on(since), self.on(self.latest)
         if (is_new := is_rarer(before, now)) is not None:
             return not is_new
         before.extend([ORIGINAL])  # the failure may be too rare for new seeds

@@ -51,8 +51,14 @@ are always kept.
 """
 
 SECOND_RUN_SHARE = 0.05
-"""The share of the remaining budget that a second run of real programs may take. If the campaign ended during this run, the
+"""The share of the remaining budget that a second run may take. If the campaign ended during this run, the
 result of the first one would be lost."""
+
+SECOND_RUN_SECONDS = 10
+"""If both runs of a job take longer than this, further failures of its system do not run twice."""
+
+GARBAGE_OBJECTS = 200_000
+"""How many new objects start a garbage collection. With Python's default, collections slow short runs down."""
 
 
 class Shrinking(msgspec.Struct, frozen=True, kw_only=True):
@@ -79,7 +85,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     """A job to run.
 
     `runs` is the directory for its run folder, if any. `twice` says when to run the job a second time and compare the
-    results. True means always, False means only if it fails, and None means never. Only the simulator can repeat runs.
+    results. True means always, False means only if it fails, and None means never. Only deterministic worlds can repeat runs.
 
     `branches` says how many times to continue a valid run from its first rare moment, each time with another seed (see
     `reseeding.RareMoments`).
@@ -140,7 +146,7 @@ def work(
         )
     error = result.error
     repeats = request.twice or (request.twice is False and result.verdict in KEPT)
-    if request.seconds_left is not None and not find_world(settings.world).simulated:
+    if request.seconds_left is not None:
         repeats = repeats and time.monotonic() - began < SECOND_RUN_SHARE * request.seconds_left
     if second is not None and result.recorded.trace and repeats:
         result = second.confirm(result, settings)
@@ -199,13 +205,12 @@ def answering(execute_name: str) -> Callable[[Request], FinishedJob]:
     execute = pkgutil.resolve_name(execute_name)
     apply.current()  # raises an error if this process has not imported the planted bug
     plugins.load_all()
+    gc.set_threshold(GARBAGE_OBJECTS)
     second, rare = SecondProcess(execute_name), RareMoments()
     repeating = set[tuple[str, str]]()
-    """The real programs that have repeated a run. A second run of each failure would take much of the campaign."""
+    """The systems and worlds that have repeated a slow run. A second run of each failure would take much of the campaign."""
 
     def answer(request: Request) -> FinishedJob:
-        # Simulated runs are short, so it is faster to collect garbage only once, after the run.
-        (gc.disable if find_world(request.settings.world).simulated else gc.enable)()
         if request.failure is not None:
             try:
                 small_runs.shrink(request.failure, request.settings)
@@ -216,7 +221,7 @@ def answering(execute_name: str) -> Callable[[Request], FinishedJob]:
         if request.twice is False and subject in repeating:
             request = msgspec.structs.replace(request, twice=None)
         done = work(request, execute, second, rare)
-        if done.result.again == SAME and not find_world(request.settings.world).simulated:
+        if done.result.again == SAME and done.result.seconds > SECOND_RUN_SECONDS:
             repeating.add(subject)
         return done
 

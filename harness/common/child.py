@@ -19,13 +19,14 @@ _Request = TypeVar("_Request")
 class Child:
     """A child process that answers requests. The parent uses this class, and the child calls `serve_parent`."""
 
-    def __init__(self, module: str, argument: str, environment: Mapping[str, str]) -> None:
+    def __init__(self, module: str, argument: str, environment: Mapping[str, str], folder: str = ".") -> None:
         self._errors: IO[bytes] = tempfile.TemporaryFile()  # noqa: SIM115  closed in `close`
         self.process = subprocess.Popen(
             [sys.executable, "-P", "-m", module, argument],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self._errors,
+            cwd=folder,
             env=processes.child_environment(environment),
             # Ctrl-C should reach only the parent.
             start_new_session=True,

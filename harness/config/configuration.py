@@ -137,7 +137,7 @@ def read_saved_settings(written: Mapping[str, Any], *, source: str) -> Settings:
     """
     kept = {key: value for key, value in translate_settings(written).items() if key not in OBSOLETE}
     if (
-        isinstance(world := kept.get("world"), str) and world not in WORLDS
+        isinstance(name := kept.get("world"), str) and name not in WORLDS
     ):  # its plugin declares the other keys
         kept = {key: value for key, value in kept.items() if key in list_options()}
     return screen_settings(settings_of(read(kept, source)))
@@ -368,7 +368,8 @@ def check_test(test: Test, *, elsewhere: bool = False) -> None:
     world, chosen = test.world, Choices.of(test.database).chosen.items()
     must_be_obligations([*test.waive, *Checks.of(test.database).waived])
     if unfit := set(chosen) - set(fitting(chosen, test.database.name, world.name)):
-        names, other = ", ".join(sorted(name for name, _ in unfit)), "docker" if world.simulated else "sim"
+        names = ", ".join(sorted(name for name, _ in unfit))
+        other = next(each for each in WORLDS if fitting(unfit, test.database.name, each))
         raise UsageError(
             f"{names} has no effect in the world {world.name}: leave it out, or use --world {other}"
         )

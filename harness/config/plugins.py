@@ -46,7 +46,6 @@ from sunder.harness.core.spec.fault import CUSTOM_FAULTS, Fault, add_fault
 from sunder.harness.core.spec.parts import Choices
 from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import World
-from sunder.harness.worlds.nodes.world import RealWorld
 from sunder.history.formats.catalog import FORMATS
 from sunder.history.formats.data_types import DATA_TYPES, describe_users_model
 from sunder.history.formats.events import Format
@@ -469,10 +468,13 @@ def list_projects() -> list[ProjectFile]:
     return [read_project(Path(name)) for name in list_plugins() if is_project_file(name)]
 
 
+def encode_names(names: Iterable[str]) -> str:
+    """Returns the value of VARIABLE that names these plugins."""
+    return os.pathsep.join(each.replace("%", "%25").replace(os.pathsep, "%3A") for each in names)
+
+
 def _set_plugins(names: Iterable[str]) -> None:
-    os.environ[VARIABLE] = os.pathsep.join(
-        each.replace("%", "%25").replace(os.pathsep, "%3A") for each in names
-    )
+    os.environ[VARIABLE] = encode_names(names)
 
 
 def _is_python_file(name: str) -> bool:
@@ -583,17 +585,8 @@ def watch_nodes(test: Test) -> tuple[set[Path], set[bytes]]:
     """
     opened = {*filter(Path.is_file, test.workload.list_files(test.database.client))}
     sent = {file.read_bytes() for file in opened}
-    if isinstance(test.world, RealWorld):
-        from sunder.harness.worlds.nodes.programs import Programs
-
-        programs, addresses = (
-            Programs(RunningCluster(test), test.world, test.database),
-            dict.fromkeys(test.nodes, "127.0.0.1"),
-        )
-        with own_files.watch_opens(opened):
-            sent |= {
-                content for node in addresses for content in programs.build(node, addresses).files.values()
-            }
+    with own_files.watch_opens(opened):
+        sent.update(test.world.list_node_files(RunningCluster(test)))
     return opened, sent
 
 

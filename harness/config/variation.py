@@ -6,7 +6,7 @@ another mix (Groce et al., "Swarm testing", ISSTA 2012). The result is an ordina
 
 import secrets
 from collections.abc import Mapping, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
 from statistics import median
 from typing import Any
 
@@ -15,10 +15,8 @@ from msgspec.structs import replace
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_test
-from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import ALL, SIZES, Settings
 from sunder.harness.core.cluster.cluster import RunningCluster
-from sunder.harness.core.session import find_support
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.test import Test
 from sunder.history.op import MAINTENANCE
@@ -59,7 +57,7 @@ def list_choices(settings: Settings) -> dict[str, tuple[Any, ...]]:
         return {}
     test, found = make_test(settings), dict[str, tuple[Any, ...]]()
     # Hosts, pods and compose files bring their own nodes.
-    makes_nodes = (test.world.simulated or test.world.is_disposable) and not (
+    makes_nodes = test.world.is_disposable and not (
         settings.compose or test.database.compose or test.world.finds_running_nodes(test.database)
     )
     for name, values in configuration.list_variables(settings.system).items():
@@ -80,16 +78,14 @@ def _list_families(settings: Settings) -> tuple[str, ...]:
     # Many databases need fixed addresses by design, so the user must ask for new ones.
     known = [name for name in FAMILY if name != "new-address" or name in named]
     possible = [name for name in known if _is_possible(replace(settings, nemesis=(*named, name)))]
-    world = find_world(settings.world)
     test = make_test(replace(settings, nemesis=tuple(possible)))
-    if world.deterministic and not world.simulated:  # its nodes exist only while a run is recorded
-        return tuple(
-            name
-            for name in possible
-            if not (name in CUSTOM_FAULTS and CUSTOM_FAULTS[name].problem(test.world))
-        )
-    cluster = RunningCluster.open(test)
-    return tuple(name for name in possible if find_support(cluster, name).mechanism)
+    open_world = cache(lambda: RunningCluster.open(test).world)
+
+    def can_inject(name: str) -> bool:
+        fault = CUSTOM_FAULTS.get(name)
+        return not fault.problem(test.world) if fault else test.world.can_inject(name, open_world)
+
+    return tuple(filter(can_inject, possible))
 
 
 def _scale_time(drawn: Settings, asked: Settings, choices: Mapping[str, Sequence[Any]]) -> float:
@@ -139,8 +135,7 @@ def _change(settings: Settings, name: str, value: Any) -> Settings:
 
 
 def _suits(changed: Settings, usual: Test) -> bool:
-    is_real = not (usual.world.simulated or usual.world.simulates_time)
-    shortest_ns = min(usual.election_ns, REAL_ELECTION_NS_MIN) * is_real
+    shortest_ns = 0 if usual.world.deterministic else min(usual.election_ns, REAL_ELECTION_NS_MIN)
     return _is_possible(changed) and make_test(changed).election_ns >= shortest_ns
 
 

@@ -61,7 +61,7 @@ class Service(sunder.Database):
         """Returns the folder on this machine that contains the emulator, or None if the emulator is missing."""
 
     def problems(self):
-        if isinstance(self.test.world, sunder.Ssh):
+        if self.test.world.is_shared:
             yield f"{self.name} needs containers, because its nodes would be open proxies on your hosts: add --world docker"
         if self.emulated and self.emulator_folder() is None:
             yield f"the emulator of {self.name} is missing: {self.install}, or name your own account with --option service"

@@ -200,8 +200,6 @@ class Txdb(Database, Simulated):
         self.settings = struct_of(TxdbOptions, self.choices.chosen)
 
     def problems(self) -> Iterator[str]:
-        if not self.test.world.simulated:
-            yield f"txdb runs only in the simulator: leave out --world {self.test.world.name}, or choose another --system"
         if self.settings.clock_uncertainty_seconds and self.settings.isolation != "strict-serializable":
             yield "clock_uncertainty needs the isolation level strict-serializable: leave out one of the two options"
         if self.test.hold_seconds and "lock" not in self.test.workload.name.split(","):

@@ -37,8 +37,8 @@ from sunder.nemeses.pacing import reconnect_events
 ORIGINAL = 0
 """The number of the attempt with the failure's own seed. Attempt N adds N to this seed."""
 
-START_SECONDS, NODES_START_SECONDS = 120.0, 1200.0
-"""How much longer than its run an attempt may take. The images of real nodes may have to be built first."""
+START_ATTEMPTS = 120
+"""An attempt may take as long as this many short runs, on top of its own. Images may have to be built first."""
 
 HEAL_SECONDS = 60.0
 POLL_SECONDS = 0.05
@@ -185,10 +185,10 @@ def repeat(
     """
     settings = run_folder.read_run(run).settings
     world = find_world(build.own.get("world", settings.world))
-    has_own_nodes = world.is_disposable and not world.simulated and "containers" not in build.own
+    has_own_nodes = world.is_disposable and "containers" not in build.own
     workers = min(workers if has_own_nodes else 1, len(numbers))
     seconds_max = 2 * (settings.time_seconds + settings.recovery_time_seconds)  # with a control run
-    seconds_max += START_SECONDS if world.simulated else NODES_START_SECONDS
+    seconds_max += START_ATTEMPTS * world.attempt_seconds
     with scratch.folder("attempts") as folder, ExitStack() as stack:
         answers = stack.enter_context((folder / "answers").open("w+b"))
         children = [

@@ -57,10 +57,10 @@ def _difference(mine: Mapping[str, str], other: Mapping[str, str]) -> str:
 
 
 def confirm_failure(test: Test, result: Result) -> Result:
-    """Repeats a failed run in a second process, if its world is deterministic. Returns the result with `again` set."""
+    """Repeats a failed run in a second process, if its world has seen all its events. Returns the result with `again` set."""
     world = test.world
     is_long = result.history.is_excerpt
-    if is_long or not world.deterministic or result.verdict not in (Valid.INVALID, Valid.HARNESS_ERROR):
+    if is_long or not result.recorded.trace or result.verdict not in (Valid.INVALID, Valid.HARNESS_ERROR):
         return result
     with closing(SecondProcess(EXECUTE)) as second, screen.line() as show:
         show(lambda: "running the same seed again, to check that it gives the same history")

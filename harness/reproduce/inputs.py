@@ -17,7 +17,7 @@ from sunder.harness.config.configuration import read as read_settings
 from sunder.harness.config.configuration import settings_of as settings_from
 from sunder.harness.config.loading import choose_system
 from sunder.harness.config.objects import make_test, world_settings
-from sunder.harness.config.registry import WORLDS, find_world, options_of_system
+from sunder.harness.config.registry import WORLDS, find_world, fitting, options_of_system
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.planning import families_in
 from sunder.harness.core.spec.test import Test
@@ -125,17 +125,10 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         return msgspec.structs.replace(found, witness=witness, context=context)
 
     def pace(self, world: str) -> Schedule:
-        """Returns the schedule, paced for this world.
-
-        Real nodes are slower than the simulator. So on real nodes, each event waits for the events that had ended before
-        it began in the original run.
-        """
-        kind = find_world(world)
-        is_exact = kind.simulated or (kind.deterministic and world == self.settings.world)
-        # In simulated time, choosing the events was a part of the run. So its schedule alone has another timing.
-        is_exact &= not kind.simulates_time or bool(self.environment.get("scheduled"))
-        history = None if is_exact else self.read_history()
-        return self.schedule if history is None else pacing.order_schedule(self.schedule, history)
+        """Returns the schedule for a run in this world. It stays as it is if the original run has played it there."""
+        if self.environment.get("scheduled") and world == self.settings.world:
+            return self.schedule
+        return find_world(world).pace(self.schedule, self.read_history)
 
     def read_history(self) -> History | None:
         return journals.read_journal(self.journal) if self.journal else self.stretch
@@ -211,21 +204,23 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
     given = read_settings(own)
     held = dict(source.settings.withheld)
     of_worlds = {setting for each in WORLDS.values() for setting in world_settings(each)}
-    unused = held.keys() if WORLDS[world].simulated else of_worlds - world_settings(WORLDS[world]).keys()
+    unused = of_worlds - world_settings(WORLDS[world]).keys()
+    system, known = source.settings.system, options_of_system(source.settings.system) or {}
+    options = fitting(((name, None) for name in configuration.list_withheld_options(held)), system, world)
+    if not options:
+        unused.add("options")
     if missing := {key: text for key, text in held.items() if key not in {*given, *unused}}:
         raise configuration.must_repeat(source.name, missing)
-    known = options_of_system(source.settings.system) or {}
-    for name in () if "options" in unused else configuration.list_withheld_options(held):
+    for name, _ in options:
         if name in known and name not in dict(given["options"]):
             raise UsageError(
                 f"{source.name} ran with the option {name}, so another database would be tested without it: "
                 f"add --option {name}=VALUE"
             )
-    # Only now are all options known. One that the file has may need one that the user has added, such as a release.
-    original = configuration.merge_settings(
-        configuration.values(source.settings), {"options": given.get("options", ())}
-    )
-    if not WORLDS[world].simulated and not find_world(source.settings.world).simulated:
+    if system not in OWN_SYSTEMS:
+        # Only now are all options known. One that the file has may need one that the user has added, such as a release.
+        added = {"options": fitting(given.get("options", ()), system, source.settings.world)}
+        original = configuration.merge_settings(configuration.values(source.settings), added)
         configuration.validate(settings_from(original), elsewhere=True)
     settings = settings_from(
         configuration.merge_settings(configuration.values(source.settings), {**given, "world": world})
@@ -249,7 +244,7 @@ def _validate(settings: Settings) -> None:
             "if a plugin provides it, add --plugin; otherwise run the test again in another world"
         )
     configuration.check_names(settings)
-    if find_world(settings.world).simulated or settings.system in OWN_SYSTEMS:
+    if settings.system in OWN_SYSTEMS:
         configuration.validate(settings, elsewhere=True)
 
 
@@ -407,7 +402,7 @@ def check_schedule(name: str, schedule: Schedule, test: Test) -> None:
         only_serving = isinstance(fault.fault, Disruption) and fault.fault.family not in SUPPORT_FAMILIES
         nodes = test.nodes if only_serving else test.all_nodes
         for node in nodes_in(fault.fault):
-            if node not in nodes and (node != LEADER or test.world.deterministic):
+            if node not in nodes and node != LEADER:
                 raise UsageError(f"{name}: fault {i}: {refuse_unknown('node', node, nodes)}")
 
 

@@ -49,8 +49,8 @@ def replay(
     Returns the last attempt that reproduced the original run, or else the last attempt. If the original result is
     unknown, stops at the first invalid attempt, and returns the worst one.
 
-    With `saves`, each attempt gets a run folder. Raises UsageError if the original run did not finish, or if a simulated
-    attempt takes longer than `seconds_max`. Raises MemoryError if it needs more memory than is `allowed`.
+    With `saves`, each attempt with real programs gets a run folder. Raises UsageError if the original run did not
+    finish, or if a simulated attempt takes longer than `seconds_max`. Raises MemoryError if it needs more memory than is `allowed`.
     """
     if times < 1:
         raise UsageError(f"a replay cannot make {times} attempts: set `times` to 1 or more")
@@ -90,30 +90,29 @@ def prepare(
     limited = (allowed or resource_limits.ResourceLimits()).memory
     with limited():
         world, schedule = find_world(settings.world), source.pace(settings.world)
-    # In a deterministic world of real programs, sunder's own work affects the timing of the nodes. Choosing operations and faults is a part
-    # of this work. So the repeated run must choose them again, or its history would differ.
-    from_seed = is_repeatable(source, settings) and not world.simulated
 
-    def attempt(number: int) -> Result:
-        planned = None if from_seed and number == 0 else world.repeat(schedule, number)
+    def in_this_process(number: int) -> Result:
         try:
-            with (
-                limited() if world.simulated else nullcontext(),
-                resource_limits.at_most(seconds_max if world.simulated else None),
-            ):
-                result = _run(settings, planned, saves, watch)
+            with limited(), resource_limits.at_most(seconds_max):
+                result = _run(settings, world.repeat(schedule, number), saves=False, watch=watch)
         except resource_limits.TimeIsUp:
             raise UsageError(
                 f"{source.name} was stopped after {seconds_max:g} s, so it has no verdict: raise --time"
             ) from None
-        if world.simulated and "\nMemoryError" in result.error:
+        if "\nMemoryError" in result.error:
             raise MemoryError
         return result
 
-    return attempt
+    def with_programs(number: int) -> Result:
+        # sunder's own work affects the timing of the programs, and choosing the events is a part of it. So an exact
+        # repetition must choose them again.
+        is_exact = number == 0 and is_repeatable(source, settings)
+        return _run(settings, None if is_exact else world.repeat(schedule, number), saves=saves, watch=watch)
+
+    return in_this_process if world.simulated else with_programs
 
 
-def _run(settings: Settings, schedule: Schedule | None, saves: bool, watch: Watch) -> Result:
+def _run(settings: Settings, schedule: Schedule | None, *, saves: bool, watch: Watch) -> Result:
     """Makes one attempt."""
     test = build_test(settings, schedule)
     if not saves:

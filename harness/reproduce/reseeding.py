@@ -11,7 +11,6 @@ from collections.abc import Callable
 import msgspec
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Result
 
@@ -38,7 +37,7 @@ class RareMoments:
         Returns None if no branch is invalid, if the run itself is not valid or shows no new error, or if its world
         cannot repeat it.
         """
-        if not count or result.verdict is not Valid.VALID or not find_world(settings.world).deterministic:
+        if not count or result.verdict is not Valid.VALID or not result.recorded.trace:
             return None
         new: list[float] = []
         for operation in result.history.client:

@@ -63,7 +63,7 @@ def describe_controls(history: History) -> str:
     with suppress(Malformed, TooLarge):
         if passed := list_controls(history):
             return f"passed for {', '.join(passed)}"
-    if history.header.simulated and history.header.system in OWN_SYSTEMS:
+    if history.header.system in OWN_SYSTEMS:
         return "none in this run; for the built-in databases, planted bugs prove the sensors"
     return "none; the verdict trusts that the history shows what happened"
 

@@ -1,6 +1,5 @@
 """Cleans up after runs that were killed, for `sunder reap`."""
 
-from contextlib import suppress
 from pathlib import Path
 
 from sunder.harness.common import processes, scratch, screen
@@ -41,15 +40,6 @@ def reap_here(dry_run: bool, run: str = "") -> tuple[list[str], list[str]]:
     ]
     done = "would remove" if dry_run else "removed"
     return [f"{done} {kind} {name}" for kind, name in found], problems
-
-
-def reap_dead_runs() -> None:
-    """Removes the containers of killed runs, as each run does before it starts. Keeps those that were meant to stay."""
-    from sunder.harness.worlds.containers.engine import NoEngine, open_engine
-    from sunder.harness.worlds.containers.reap import reap_containers
-
-    with suppress(NoEngine, OSError), open_engine() as client:
-        reap_containers(client, all=False)
 
 
 def reap_hosts(path: Path, dry_run: bool) -> tuple[list[str], list[str]]:

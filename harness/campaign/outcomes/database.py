@@ -523,9 +523,9 @@ class Outcomes:
             for label, message, seed, jobs in rows
         }
 
-    def find_simulated_jobs(self, campaign: Campaign) -> set[tuple[int, int]]:
-        """Returns the configurations and seeds of the jobs that the simulator judged. Leaves out planted bugs."""
-        where = "campaign = ? AND world = 'sim' AND verdict != 'harness-error' AND planted_bug IS NULL"
+    def find_judged_jobs(self, campaign: Campaign) -> set[tuple[int, int]]:
+        """Returns the configurations and seeds of the jobs that were judged. Leaves out planted bugs."""
+        where = "campaign = ? AND verdict != 'harness-error' AND planted_bug IS NULL"
         return set(self._ask(f"SELECT configuration, seed FROM job WHERE {where}", campaign.id))
 
     def find_missed_jobs(self, campaign: Campaign) -> list[Finding]:

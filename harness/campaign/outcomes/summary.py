@@ -34,7 +34,7 @@ from sunder.harness.campaign.outcomes.database import (
 from sunder.harness.common import exits
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
-from sunder.harness.config.registry import DATABASES, find_world
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.judging.failure_names import LOST_WRITE, is_alarm, is_loss, lasting_kind
@@ -303,7 +303,7 @@ def summarise(
             shown=shown,
             ran=ran,
             matched=sum(shown.values()) - identified[bug.id] if example.verdict is Valid.INVALID else 0,
-            builds=_describe_builds(folder / run) if run else (),
+            builds=_describe_builds(folder / run, bug.id) if run else (),
             since=since,
             new=since.id == campaign.id,
             accepted=note.accepts(day, options_of(shown)) or bug.inherited,
@@ -406,11 +406,10 @@ def _shows_lost_write(folder: Path, finding: Finding) -> bool:
     return "Lost write" in finding.message
 
 
-def _describe_builds(run: Path) -> tuple[str, ...]:
-    # If a small run fails too rarely, the search continues with its job.
-    return tuple(str(each) for place in (run, run.parent) for each in read_series(place).values())[
-        -BUILDS_MAX:
-    ]
+def _describe_builds(run: Path, bug: str) -> tuple[str, ...]:
+    # If a small run fails too rarely, the search continues with its job. The job of a hidden bug shows another one.
+    places = (run,) if run.name.endswith(f"-{bug}") else (run, run.parent)
+    return tuple(str(each) for place in places for each in read_series(place).values())[-BUILDS_MAX:]
 
 
 def options_of(configurations: Iterable[str]) -> tuple[str, ...]:
@@ -454,7 +453,7 @@ def replay_command(folder: Path, row: Row, chosen: Mapping[str, Settings]) -> st
     Its seed is not enough, because the campaign in `folder` has also given it failpoints and faults.
     """
     if (
-        (row.verdict is Valid.INVALID or not find_world(row.world).simulated)
+        row.verdict is not Valid.HARNESS_ERROR
         and row.settings.get("vary")
         and row.folder
         and _is_folder_in(folder, run_name(row.folder))

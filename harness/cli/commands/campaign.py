@@ -318,7 +318,7 @@ def build(
 def find_branch_point(plan: config.Plan, since: str) -> str:
     """Returns the commit with which `--since` compares. Raises UsageError if the tested code has no such commit."""
     for repository in plan.repositories:
-        if any(map(repository.covers, plan.configurations)):
+        if any(repository.covers(each.system) for each in plan.configurations):
             return repository.find_branch_point(since)
     raise UsageError(
         "--since must build and test earlier commits of the database: commit it to git, and add its build command "

@@ -30,11 +30,7 @@ def doctor(world: str | None, hosts: Path | None) -> int:
     """
     if world is not None:
         must_exist("world", world)
-    exact = (
-        [name for name in WORLDS if WORLDS[name].deterministic and not WORLDS[name].simulated]
-        if not world
-        else []
-    )
+    exact = [] if world else [name for name in WORLDS if WORLDS[name].confirmed_in]
     for name in [world] if world else ["sim", "docker", *exact, *(["ssh"] if hosts else [])]:
         show(name, make_world(Settings(world=name, hosts=hosts and str(hosts))).diagnose())
     return exits.VALID

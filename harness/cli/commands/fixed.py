@@ -12,7 +12,7 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
-from sunder.harness.campaign import pool, projects
+from sunder.harness.campaign import projects
 from sunder.harness.campaign.config import budget_of
 from sunder.harness.campaign.repository import Repository, copy_repository, git, own_repositories
 from sunder.harness.campaign.versions import Search, on_commit
@@ -90,14 +90,14 @@ def fixed(
         raise UsageError(f"--before and --after are both {before}: name two different builds")
     end = time.monotonic() + budget_of(budget)
     own = {key: value for key, value in own.items() if value is not None}
-    search = Search(
-        clusters=workers or min(count_cores(), pool.clusters_max()), go_on=lambda: time.monotonic() < end
-    )
+    search = Search(go_on=lambda: time.monotonic() < end)
     if repository := (_find_repository(command) if command else None):
         repository.run_build(go_on=search.go_on)
     for name in plugin_names:  # only now, because a client may be a program that the build makes
         loading.load(name, builds=not command)
     source = inputs.read(path)
+    runs_max = find_world(own.get("world", source.settings.world)).runs_max()
+    search = search._replace(processes=workers or min(count_cores(), runs_max))
     repository = repository or next(map(projects.find_repository, plugins.list_projects()), None)
     if source.folder is None or source.result is None or not source.result.fingerprints:
         raise UsageError(
@@ -114,8 +114,7 @@ def fixed(
         screen.note(
             f"making at least {times} attempts on each build, for at most {screen.duration(budget_of(budget))}"
         )
-        if find_world(own.get("world", source.settings.world)).deterministic:
-            new.extend([ORIGINAL])
+        new.extend([ORIGINAL])
         answer, message = _decide(old, new, times, screen.note if as_json else screen.prose, search.go_on)
     checkpoint = max(
         (n for n in CHECKPOINTS if new.rate(n).times == n and (old.rate(n).times == n or not old.make)),
@@ -220,7 +219,7 @@ class Builds:
                 [*plugins.list_test_files(), *map(Path, self.own.values())]
             )
         elif not (
-            repository := next((r for r in own_repositories() if r.covers(self.source.settings)), None)
+            repository := next((r for r in own_repositories() if r.covers(self.source.settings.system)), None)
         ):
             raise UsageError(
                 f"the commit {name} must be built: add --build COMMAND, or name a build as NAME=VALUE"
@@ -250,7 +249,7 @@ class Builds:
         def make(numbers: Sequence[int]) -> Generator[Attempt]:
             if self.repository is not None:  # a commit may have replaced an image of the same name
                 self.repository.run_build()
-            return attempts.repeat(self.run, build, numbers, self.search.go_on, self.search.clusters)
+            return attempts.repeat(self.run, build, numbers, self.search.go_on, self.search.processes)
 
         if not build.variables:  # a compose file may need them
             inputs.settings_in(self.source, build.own.get("world", self.source.settings.world), build.own)

@@ -14,7 +14,6 @@ from sunder.harness.cli.options import FILE, count_option, option, with_json, wi
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError, positive_seconds
-from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import resource_limits
 from sunder.harness.judging.resource_limits import ResourceLimits
@@ -99,7 +98,7 @@ def replay(
         source,
         settings,
         times=times,
-        saves=not find_world(settings.world).simulated,
+        saves=True,
         seconds_max=resource_limits.SECONDS if time is None else positive_seconds("--time", time),
         allowed=allowed,
         watch=running.watch_run,

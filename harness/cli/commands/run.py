@@ -31,7 +31,6 @@ from sunder.harness.core.spec.database import list_options
 from sunder.harness.core.spec.live_judging import describe_judging
 from sunder.harness.core.spec.planning import plan_faults
 from sunder.harness.core.spec.progress import Progress
-from sunder.harness.core.spec.world import SIMULATED_TIME
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
@@ -216,10 +215,8 @@ def announce(settings: Settings) -> None:
         screen.prose(chosen, sys.stderr)
     if judging := describe_judging(test):
         screen.prose(judging, sys.stderr)
-    if not find_world(settings.world).deterministic:
-        screen.note(
-            "The seed repeats the operations and faults of this run. On real nodes their timing and order still vary."
-        )
+    if about := test.world.about_repeats:
+        screen.note(f"The seed repeats the operations and faults of this run, but {about}.")
 
 
 @contextmanager
@@ -346,15 +343,13 @@ def print_result(recording: Recording, result: Result, *, as_json: bool) -> None
             screen.out(
                 f"compare  {dict(next_steps.next_commands(folder, settings))['replay'].replace('replay', command, 1)}"
             )
-    if find_world(settings.world).simulates_time:
-        screen.out(f"times    {SIMULATED_TIME}; long faults and recoveries come on top of --time")
+    if about := find_world(settings.world).about_times:
+        screen.out(f"times    {about}; long faults and recoveries come on top of --time")
     screen.out(f"report   {report}" if report.is_file() else f"folder   {folder}")
     screen.out(f"repeat   {recording.command}")
     if result.verdict is Valid.INVALID:
         for word, next_command in next_steps.next_commands(folder, settings):
             screen.out(f"{word:8} {next_command}")
-    elif not find_world(settings.world).simulated and result.recorded.journal:
-        screen.out(f"replay   {dict(next_steps.next_commands(folder, settings))['replay']}")
 
 
 def print_verdict(result: Result) -> None:

@@ -20,13 +20,13 @@ from sunder.harness.core.spec.running_world import FIXED_ADDRESSES, CountCallers
 from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.result import Recorded
 from sunder.history.controls import Controls
+from sunder.history.history import History
+from sunder.nemeses.pacing import order_schedule
 from sunder.nemeses.schedule import Schedule, aimed_at_leader
 
 if TYPE_CHECKING:
     from sunder.harness.core.spec.database import Database
     from sunder.harness.core.spec.test import Test
-
-SIMULATED_TIME = "all times are simulated, and computing takes none"
 
 Tell = Callable[[bool, str], None]
 """Receives whether a step of `sunder try` has passed, and what it found."""
@@ -56,9 +56,9 @@ class World:
     simulated: ClassVar[bool] = False
     """Whether the nodes run inside this process, in simulated time. Then waiting and observing cost nothing."""
     deterministic: ClassVar[bool] = False
-    """Whether the same test always gives the same history, byte for byte."""
-    simulates_time: ClassVar[bool] = False
-    """Whether real programs run in simulated time, in which computing takes none. Reports then say so."""
+    """Whether time is simulated, and the same test always gives the same history, byte for byte."""
+    attempt_seconds: ClassVar[float] = 20
+    """About how long a short run takes on the wall clock. Campaigns derive their limits and priorities from it."""
     attempts_max: ClassVar[int] = 10
     """How often shrinking may try a schedule. One is enough if removing an event leaves the others as they were."""
     confirmed_in: ClassVar[str] = ""
@@ -69,8 +69,12 @@ class World:
     """The command of sunder that shows where two runs of one seed begin to differ, if there is one."""
     where: ClassVar[str] = "on real nodes"
     """The world in a sentence, such as "in containers"."""
+    about_repeats: ClassVar[str] = "timing varies, so the outcome may differ"
+    """What users must know when they repeat a run."""
+    about_times: ClassVar[str] = ""
+    """What users must know about the times in a history."""
     is_disposable: ClassVar[bool] = False
-    """Whether sunder makes new machines for each run. Then several runs may go on at once."""
+    """Whether sunder makes new nodes for each run. Then several runs may go on at once."""
     is_shared: ClassVar[bool] = False
     """Whether the nodes run on machines that others may use too. Regression tests never touch those."""
     pacing: ClassVar[Pacing] = Pacing()
@@ -114,6 +118,10 @@ class World:
     def name_spares(self) -> tuple[str, ...]:
         return tuple(f"n{self.nodes + i + 1}" for i in range(self.spares))
 
+    def uses_images(self, database: Database) -> bool:
+        """Whether the nodes run in the database's own images, instead of on machines that sunder prepares."""
+        return False
+
     def finds_running_nodes(self, database: Database) -> bool:
         """Whether the nodes run before the test starts, and continue afterwards."""
         return False
@@ -139,6 +147,14 @@ class World:
         """Returns the reason why nodes cannot return with new addresses. Returns "" if they can."""
         return f"{FIXED_ADDRESSES}: leave out new-address, or choose such a world"
 
+    def can_inject(self, family: str, open_world: Callable[[], RunningWorld]) -> bool:
+        """Whether the faults of a family work on this machine."""
+        return bool(open_world().support(family).mechanism)
+
+    def list_node_files(self, cluster: ClusterView) -> list[bytes]:
+        """Returns the content of each file that the nodes get."""
+        return []
+
     def diagnose(self) -> Diagnosis:
         """Finds out which faults work on this machine, for `sunder doctor`. Raises UsageError if it cannot."""
         raise UsageError(
@@ -158,6 +174,15 @@ class World:
         If there is a `judge`, the history must grow in the folder while the run lasts.
         """
         return here()
+
+    @classmethod
+    def pace(cls, schedule: Schedule, read_history: Callable[[], History | None]) -> Schedule:
+        """Prepares the schedule of a recorded run for this world, where its events may take longer.
+
+        Each event then waits for those that had ended before it began.
+        """
+        history = read_history()
+        return schedule if history is None else order_schedule(schedule, history)
 
     @classmethod
     def repeat(cls, schedule: Schedule, attempt: int) -> Schedule:
@@ -182,8 +207,12 @@ class World:
 
     @classmethod
     def runs_max(cls) -> int:
-        """Returns how many runs fit on this machine at once. Campaigns ask only deterministic worlds of real nodes."""
+        """Returns how many runs fit on this machine at once."""
         return 1
+
+    @classmethod
+    def reap(cls) -> None:
+        """Removes what killed runs have left on this machine."""
 
     def find_evidence(self, folder: Path) -> list[Path]:
         """Returns the large files in a run folder that show where two runs of one seed begin to differ."""

@@ -36,7 +36,6 @@ from sunder.harness.databases.dynamo.membership import RingOperator
 from sunder.harness.databases.dynamo.options import DynamoOptions
 from sunder.harness.databases.dynamo.probe import BUCKET
 from sunder.harness.worlds.nodes.program import CODE, FOLDER, SITE, VERSION
-from sunder.harness.worlds.nodes.world import RealWorld
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.simulation import SimWorld, Watcher
 from sunder.harness.worlds.simulator.world import Simulated
@@ -239,8 +238,7 @@ class Dynamo(Database, Simulated):
         return drawn | rare_branches.constants_among(self.choices.chosen)
 
     def problems(self) -> Iterator[str]:
-        world = self.test.world
-        if isinstance(world, RealWorld) and world.uses_images(self):
+        if self.test.world.uses_images(self):
             yield "these nodes do not run the built-in store, so they need a client: add --client FILE (see `sunder docs your-database`)"
         yield from self.settings.problems(self.test)
 

@@ -139,7 +139,7 @@ class Search:
 
     def _guess(self, turn: int) -> bool:
         """Gives each guess one attempt, and keeps the first that fails."""
-        if not (self.source and (anomaly := self._read_anomaly())):
+        if len(self.best.events) <= GAIN_MIN or not (self.source and (anomaly := self._read_anomaly())):
             return False
         guesses, test = Guesses(self.best, anomaly), make_test(self.settings, self.best)
         history = self.source.read_history()

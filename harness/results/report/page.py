@@ -11,7 +11,6 @@ from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.samples import Sample
-from sunder.harness.core.spec.world import SIMULATED_TIME
 from sunder.harness.judging.result import Result, order_checks
 from sunder.harness.results import coverage, tally
 from sunder.harness.results.next_steps import Step
@@ -159,9 +158,8 @@ def _name_subject(header: Header, environment: Mapping[str, Any]) -> str:
     release = next((str(version) for name, version in software.items() if header.system in name), "")
     release = re.sub(r"^\d+:|^sha256:.*", "", release)  # Debian's epoch, or the digest of an image
     name = release if release.startswith(header.system) else f"{header.system} {release}".strip()
-    world = find_world(header.world)
     notes = ["planted bug"] if header.config.get("planted_bug") else []
-    if world.simulated or world.simulates_time:
+    if find_world(header.world).deterministic:
         notes.append("simulated time")
     return ", ".join([cut(name, SUBJECT_MAX), *notes]) if environment else ""
 
@@ -169,9 +167,9 @@ def _name_subject(header: Header, environment: Mapping[str, Any]) -> str:
 def _summary(result: Result, run: RunData, environment: Mapping[str, Any], steps: Sequence[Step]) -> Markup:
     """Says what the run has tested, and what it leaves open."""
     header, verdicts = run.history.header, order_checks(result.checks)
-    # The summary shows no options for runs in the simulator, because sunder chooses many of them at random there.
-    chosen = {} if header.simulated else mapping(header.config.get("options"))
-    options = ", ".join(f"{name}={value}" for name, value in chosen.items())
+    # Leave out the store's constants, whose names have a dot. The seed chooses many of them.
+    chosen = mapping(header.config.get("options"))
+    options = ", ".join(f"{name}={value}" for name, value in chosen.items() if "." not in name)
     counted = tally.make_tally(result.checks)
     about: dict[str, Content] = {
         "writes": tally.describe_writes(counted) or None,
@@ -181,7 +179,7 @@ def _summary(result: Result, run: RunData, environment: Mapping[str, Any], steps
         "system": header.system,
         "options": options or None,
         "software": _software(environment) or None,
-        "world": header.world + (f": {SIMULATED_TIME}" if find_world(header.world).simulates_time else ""),
+        "world": ": ".join(filter(None, (header.world, find_world(header.world).about_times))),
         "seed": result.seed,
         "nodes": _nodes(header),
         "duration": duration(run.last_ns) if len(run.history) else "—",
@@ -306,8 +304,8 @@ def _repeat(command: str, header: Header, environment: Mapping[str, Any], steps:
         cut(name, SUBJECT_MAX) for name in mapping(environment.get("plugins")) if name not in loaded
     ]:
         notes.append(f"add --plugin with your copy of {join_items(absent, PLUGINS_MAX)}")
-    if not find_world(header.world).deterministic:
-        notes.append("timing varies, so the outcome may differ")
+    if about := find_world(header.world).about_repeats:
+        notes.append(about)
     return join(
         el("p", el("b", "Repeat the run"), f" ({'; '.join(notes)}):" if notes else ":"), command_box(command)
     )

@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from sunder.harness.common import screen
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.processes import count_cores
 from sunder.harness.core.spec.database import Database, has_program
 from sunder.harness.core.spec.parts import Deployment, Timing
 from sunder.harness.core.spec.progress import Progress
@@ -18,12 +20,16 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import Check, Diagnosis, Tell
 from sunder.harness.judging import run_files
 from sunder.harness.judging.live import LiveJudge
+from sunder.harness.judging.resource_limits import free_bytes
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.nodes.world import RealWorld
 
 if TYPE_CHECKING:
     from sunder.harness.worlds.containers.compose import Project
     from sunder.harness.worlds.nodes.provider import Provider
+
+CLUSTER_MB = 3_000
+"""The memory that a database cluster may need."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -154,6 +160,21 @@ class Docker(ContainerWorld):
         yield from super().missing(database)
         if self.compose and self.containers:
             yield "--compose starts containers, but --containers names running containers: leave one of them out"
+
+    @classmethod
+    def runs_max(cls) -> int:
+        free = free_bytes()
+        if free is None:  # Docker Desktop gives half of the memory to its engine
+            free = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2
+        return max(1, min(count_cores(), (free >> 20) // CLUSTER_MB))
+
+    @classmethod
+    def reap(cls) -> None:
+        from sunder.harness.worlds.containers.engine import NoEngine, open_engine
+        from sunder.harness.worlds.containers.reap import reap_containers
+
+        with suppress(NoEngine, OSError), open_engine() as client:
+            reap_containers(client, all=False)
 
     def provide(self, test: Test, folder: Path) -> Provider:
         from sunder.harness.worlds.containers.engine import open_engine

@@ -10,6 +10,7 @@ from pathlib import Path
 from sunder.harness.common.options import option
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.progress import Progress
+from sunder.harness.core.spec.running_world import RunningWorld
 from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import Diagnosis, Pacing, Tell
 from sunder.harness.judging.live import LiveJudge
@@ -29,7 +30,9 @@ class Lockstep(ContainerWorld):
     name = "lockstep"
     where = "in lockstep"
     deterministic = True
-    simulates_time = True
+    attempt_seconds = 10
+    about_repeats = ""
+    about_times = "all times are simulated, and computing takes none"
     confirmed_in = "docker"
     compares_with = "first-difference"
     dumps_cores = True
@@ -82,6 +85,9 @@ class Lockstep(ContainerWorld):
 
     def abridge(self, test: Test, checker: str) -> Test:
         return test  # whatever sunder leaves out changes the timing of the nodes
+
+    def can_inject(self, family: str, open_world: Callable[[], RunningWorld]) -> bool:
+        return True  # no fault depends on the machine
 
     def diagnose(self) -> Diagnosis:
         from sunder.harness.worlds.lockstep import doctor

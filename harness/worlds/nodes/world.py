@@ -18,6 +18,7 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import ClusterView, World
 from sunder.harness.judging import run_files
 from sunder.harness.worlds.nodes.pool.placement import needs_processes
+from sunder.harness.worlds.simulator.world import Simulated
 
 if TYPE_CHECKING:
     from sunder.harness.worlds.nodes.client_processes import Launcher, ProcessClient, Surroundings
@@ -38,10 +39,6 @@ class RealWorld(World):
     def provide(self, test: Test, folder: Path) -> Provider:
         """Returns the provider of one machine for each of `test.nodes`. It writes their logs to `folder`."""
         raise NotImplementedError
-
-    def uses_images(self, database: Database) -> bool:
-        """Whether the nodes run in the database's own images, instead of on machines that sunder prepares."""
-        return False
 
     def starts_programs(self, database: Database) -> bool:
         """Whether sunder decides which program each node runs, so that it can change the program."""
@@ -106,6 +103,8 @@ class RealWorld(World):
     def problems(self, test: Test) -> Iterator[str]:
         database, name = test.database, test.database.name
         is_given = self.uses_images(database) or self.finds_running_nodes(database)
+        if isinstance(database, Simulated) and not (is_given or has_program(database)):
+            yield f"{name} runs only in the simulator: leave out --world {self.name}, or choose another --system"
         for option in ("release", "upgrade_to", "arguments"):
             if is_given and getattr(Releases.of(database), option):
                 yield f"{option} has no effect on nodes that come from an image or are already running: leave it out"
@@ -131,6 +130,13 @@ class RealWorld(World):
             yield f"{name} cannot have {self.nodes} nodes: add --nodes {Deployment.of(database).nodes_max}"
         if test.preload_mb > Deployment.of(database).data_mb and self.is_disposable and database.data:
             yield f"{test.preload_mb} MB do not fit into the data directory: increase `data_mb` in the `sunder.Deployment` of {name}"
+
+    def list_node_files(self, cluster: ClusterView) -> list[bytes]:
+        from sunder.harness.worlds.nodes.programs import Programs
+
+        programs = Programs(cluster, self, cluster.test.database)
+        addresses = dict.fromkeys(cluster.test.nodes, "127.0.0.1")
+        return [content for node in addresses for content in programs.build(node, addresses).files.values()]
 
     def missing(self, database: Database) -> Iterator[str]:
         if not (has_program(database) or self.uses_images(database) or self.finds_running_nodes(database)):

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import sys
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -14,6 +15,7 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import ClusterView, Diagnosis, Pacing, World
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.simulation import SimWorld, Watcher, find_support
+from sunder.history.history import History
 from sunder.nemeses.fault import FAMILIES
 from sunder.nemeses.schedule import Schedule, reseeded
 from sunder.store.runtime import Runtime
@@ -51,7 +53,10 @@ class Simulator(World):
     measures = ("disk",)
     pacing = Pacing(overlaps_faults=False, keeps_gaps=False, stretch_max=1, readers_max=1, polls_nodes=False)
     deterministic = True
+    attempt_seconds = 1
     attempts_max = 1
+    about_repeats = ""
+    is_disposable = True
 
     def open(self, cluster: ClusterView, folder: Path | None) -> SimWorld:
         test, database, nodes = cluster.test, cluster.test.database, cluster.test.nodes
@@ -72,6 +77,14 @@ class Simulator(World):
             yield problem
         if test.preload_mb:
             yield "preload needs real nodes: add --world docker"
+
+    @classmethod
+    def runs_max(cls) -> int:
+        return sys.maxsize
+
+    @classmethod
+    def pace(cls, schedule: Schedule, read_history: Callable[[], History | None]) -> Schedule:
+        return schedule  # no other world is faster
 
     @classmethod
     def repeat(cls, schedule: Schedule, attempt: int) -> Schedule:

@@ -516,9 +516,9 @@ def test_a_bug_is_found_behind_another_one(
         return Rate(20 * (tree / ("read" if "again" in run.parent.name else "hint")).exists(), 20)
 
     def run_jobs(
-        queue: Queue, workers: int, *, runs: str, variables: Mapping[str, str], **_: object
+        queue: Queue, workers: int, *, runs: str, build: Build, **_: object
     ) -> Iterator[FinishedJob]:
-        (tree,) = map(Path, variables.values())
+        (tree,) = map(Path, build.variables.values())
         while job := queue.take(()):
             folder = Path(runs) / "cart" / f"again-{job[0].settings.seed}"
             if not (tree / "hint").exists() and (tree / "read").exists():
@@ -703,9 +703,9 @@ def jobs_that_fail(failures: Callable[[Path, int], tuple[str, ...]]) -> Any:
     """Returns a `run_jobs`. `failures` gets the files of the tested version and the seed of a job."""
 
     def run_jobs(
-        queue: Queue, workers: int, *, variables: Mapping[str, str], runs: str = "", **_: object
+        queue: Queue, workers: int, *, build: Build, runs: str = "", **_: object
     ) -> Iterator[FinishedJob]:
-        (tree,) = map(Path, variables.values())
+        (tree,) = map(Path, build.variables.values())
         while taken := queue.take(()):
             settings = taken[0].settings
             shown, folder = failures(tree, settings.seed or 0), Path(runs, "cart", f"again-{settings.seed}")

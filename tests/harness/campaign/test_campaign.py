@@ -297,15 +297,20 @@ def test_passing_jobs_leave_a_row_and_failing_ones_a_folder() -> None:
     assert (p.folder / "cart" / kept[0] / "report.html").is_file()
 
 
-def test_a_frequent_bug_keeps_only_some_run_folders(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("trace", "kept"), [("hash", 2), (None, 4)])
+def test_a_frequent_bug_keeps_only_some_run_folders_if_seeds_repeat_its_runs(
+    monkeypatch: pytest.MonkeyPatch, trace: str | None, kept: int
+) -> None:
+    run = Worker.run
+    monkeypatch.setattr(Worker, "run", lambda *given: msgspec.structs.replace(run(*given), trace=trace))
     monkeypatch.setattr(campaigns, "FOLDERS_MAX", 2)
     p = plan(seeds=[7, 107, 207, 307])
     run_campaign(p)
-    assert len([*(p.folder / "cart").iterdir()]) == 2
+    assert len([*(p.folder / "cart").iterdir()]) == kept
     with closing(Outcomes(p.folder / campaigns.DATABASE)) as outcomes:
         rows = outcomes.rows(outcomes.campaigns()[0])
     assert [row.verdict for row in rows] == [Valid.INVALID] * 4
-    assert [row.folder is None for row in rows] == [False, False, True, True]
+    assert [row.folder is None for row in rows] == [False] * kept + [True] * (4 - kept)
 
 
 def test_a_missing_campaign_file_gets_a_suggestion(alone: Path) -> None:

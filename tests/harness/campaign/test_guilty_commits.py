@@ -10,19 +10,23 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from commands import python
+from commands import ROOT, python
 from dask_machines import machines
 
+from sunder.harness.campaign.outcomes import exports
+from sunder.harness.judging import run_files
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 
 
 class Checkout:
-    """A copy of sunder in a new git repository."""
+    """A new git repository with a copy of sunder, or of one of its examples."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, example: str = "") -> None:
         self.folder = folder
-        for part in apply.PARTS:
+        if example:
+            shutil.copytree(ROOT / "examples" / example, folder, ignore=shutil.ignore_patterns("bin", "runs"))
+        for part in () if example else apply.PARTS:
             ignored = shutil.ignore_patterns("__pycache__")
             shutil.copytree(apply.top() / part, folder / part, symlinks=True, ignore=ignored)
         self.git("init", "--quiet", "--initial-branch", "main")
@@ -46,6 +50,12 @@ class Checkout:
         for file, text in apply.patch_sources(PLANTED_BUGS[planted_bug], self.folder).items():
             (self.folder / file).write_text(text)
         return self.commit(f"Break the store with {planted_bug}")
+
+    def change(self, subject: str, file: str, old: str, new: str) -> str:
+        text = (self.folder / file).read_text()
+        assert text.count(old) == 1, (file, old)
+        (self.folder / file).write_text(text.replace(old, new))
+        return self.commit(subject)
 
     def change_timing(self) -> str:
         """Commits a harmless change that shifts the course of every seed."""
@@ -96,3 +106,28 @@ def test_the_workers_of_a_cluster_search_for_the_guilty_commit(tmp_path: Path) -
     assert done.returncode == 1, done.stderr
     (bug,) = json.loads((checkout.folder / "runs/campaign/summary.json").read_text())["bugs"]
     assert bug["id"] == guilty
+
+
+POWER_LOSS = """
+seeds: 1
+shrink: false
+defaults: {nodes: 1, time: 0.5s, rate: 40, concurrency: 2, keys: 8, recovery_time: 2s}
+settings:
+  - faults: [{at: 0.4s, fault: power-loss, nodes: all, for: 0.05s}]
+"""
+
+
+@pytest.mark.nightly
+def test_in_lockstep_a_bug_of_the_go_example_is_found_behind_a_guilty_commit(tmp_path: Path) -> None:
+    """A node that cannot restart does not show that it has lost writes."""
+    checkout = Checkout(tmp_path / "kv", "go-store")
+    hidden = checkout.change("Write faster", "server/disk.go", "must(disk.file.Sync())", "")
+    guilty = checkout.change("Protect old files", "server/disk.go", "os.O_CREATE", "os.O_CREATE|os.O_EXCL")
+    (tmp_path / "short.yaml").write_text(POWER_LOSS)
+    words = ("-m", "sunder", "campaign", "../short.yaml", "--plugin", "sunder.yaml", "--workers", "1")
+    done = python(*words, at=checkout.folder, XDG_STATE_HOME=str(tmp_path))
+    assert done.returncode == 1, done.stdout + done.stderr
+    bugs = json.loads((checkout.folder / "runs/short" / exports.JSON).read_text())["bugs"]
+    assert {bug["id"] for bug in bugs} == {guilty, hidden}, done.stdout + done.stderr
+    job = json.loads((checkout.folder / "runs/short/latest" / run_files.RESULTS).read_text())
+    assert job["fingerprints"] == ["crashes/crash/kv"], "the job itself shows no lost write"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 from collections.abc import Callable, Iterator, Sequence
+from itertools import count
 from pathlib import Path
 
 import msgspec
@@ -13,16 +14,23 @@ from commands import printed, python, refused
 from containers import node_image
 from test_bugs import Repository as Git
 
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign import small_runs
+from sunder.harness.campaign.jobs import FinishedJob
 from sunder.harness.campaign.outcomes.database import Finding
+from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.repository import Checkout, Repository
 from sunder.harness.campaign.tracing import Shape, Tracer, _is_inherited
 from sunder.harness.campaign.versions import Cause, Search, Versions
 from sunder.harness.common import processes
 from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.judging import run_files
+from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.attempts import Attempt, Build
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.series import read_series
+from sunder.harness.results.run_folder import read_run
+from sunder.nemeses.schedule import Schedule, encode_schedule
 
 LOST, CRASH = "linearizability/stale-read/db", "crashes/crash/db"
 
@@ -110,7 +118,7 @@ def test_an_old_bug_excuses_no_configuration_that_was_not_compared(tmp_path: Pat
     searched = [(Cause(inherited=True), Shape(tmp_path, 1, [old]))]
     assert Tracer([old], (), Search()).compare_with_main(LOST, searched).inherited
     assert Tracer([old, other], (), Search()).compare_with_main(LOST, searched).undecided
-    tracer = Tracer([old], (), Search(), simulated=[old.job])
+    tracer = Tracer([old], (), Search(), judged=[old.job])
     tracer.rates[LOST] = Rate(5, 50), Rate(6, 50)
     assert tracer.compare_with_main(LOST, []).inherited
     assert tracer.compare_with_main(LOST, [(Cause(undecided=True), Shape(tmp_path, 1, [old]))]).undecided
@@ -124,7 +132,7 @@ def test_a_rare_failure_is_not_excused_by_a_store_that_the_branch_has_not_change
     store, _, _ = search(git, tmp_path, monkeypatch, lambda files: 1.0)
     assert store.is_inherited("main")
     whole, _, _ = search(git, tmp_path, monkeypatch, lambda files: 0.0, seed=2)
-    assert _is_inherited([store, whole], "main", ()) is None
+    assert _is_inherited([store, whole], "main") is None
 
 
 def test_a_commit_that_cannot_be_built_is_neither_good_nor_bad(
@@ -139,10 +147,87 @@ def test_a_commit_that_cannot_be_built_is_neither_good_nor_bad(
     assert "ls >built` ended with the status 1" in str([*read_series(run).values()][-1])
 
 
+def write_job(folder: Path, seed: int = 1) -> str:
+    """Writes the folder of a job in containers that was not shrunk."""
+    folder.mkdir(parents=True)
+    settings = resolve({"system": "etcd", "world": "docker", "seed": seed})
+    written = encode_settings(msgspec.structs.replace(settings, compose="compose.yaml"))
+    (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written))
+    (folder / run_files.HISTORY).touch()
+    return str(folder)
+
+
+def trace(
+    git: Git,
+    monkeypatch: pytest.MonkeyPatch,
+    findings: Sequence[Finding],
+    shown: Callable[[int, list[str]], str],
+    since: str = "",
+) -> list[tuple[str, Cause]]:
+    """Returns the cause of each failure. `shown` returns the failure of a seed on a build with some files, or ""."""
+
+    folders = count()
+
+    def play(seed: int | None, build: Build) -> tuple[str, ...]:
+        return tuple(filter(None, [shown(seed or 0, Path(build.folder, "built").read_text().split())]))
+
+    def repeat(run: Path, build: Build, numbers: Sequence[int], *_: object) -> Iterator[Attempt]:
+        found = play(read_run(run).settings.seed, build)
+        yield from (Attempt(number, "failed" if found else "passed", "", found) for number in numbers)
+
+    def run_jobs(
+        queue: Queue, _: int, *, build: Build, runs: str = "", **__: object
+    ) -> Iterator[FinishedJob]:
+        while taken := queue.take(()):
+            assert taken[0].settings.compose == "compose.yaml"
+            found = play(taken[0].settings.seed, build)
+            path = write_job(Path(runs, "db", f"again-{next(folders)}")) if runs else None
+            verdict = Valid.INVALID if found else Valid.VALID
+            yield FinishedJob(taken[0], Result(verdict=verdict, message="", fingerprints=found, path=path))
+
+    monkeypatch.setattr("sunder.harness.reproduce.attempts.repeat", repeat)
+    repositories, own = [Repository(root=git.folder, build="ls >built")], {("compose", "compose.yaml")}
+    search = Search(repositories=repositories, own=own, run_jobs=run_jobs, since=since)
+    tracer = Tracer(findings, (), search, judged=[each.job for each in findings])
+    return [(shape.worst, cause) for shape, cause in tracer.causes(git.folder.parent)]
+
+
+def test_on_real_nodes_a_bug_is_found_behind_a_guilty_commit(
+    git: Git, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hidden, guilty = (git.commit(f"Add {name}", add=name) for name in ("lost", "crash"))
+    crash = Finding(CRASH, 1, 1, "", write_job(tmp_path / "jobs" / "job"), None)
+    found = trace(
+        git, monkeypatch, [crash], lambda _, files: CRASH if "crash" in files else LOST * ("lost" in files)
+    )
+    assert [(name, [each.id for each in cause.commits]) for name, cause in found] == [
+        (CRASH, [guilty]),
+        (LOST, [hidden]),
+    ]
+
+
+def test_an_old_shrunk_failure_does_not_excuse_a_new_one_that_was_not_shrunk(
+    git: Git, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    base, guilty = git.git("rev-parse", "HEAD"), git.commit("Change", add="change")
+    old, new = (Finding(LOST, n, n, "", write_job(tmp_path / "jobs" / f"job-{n}", n), None) for n in (1, 2))
+    small = Path(write_job(small_runs.folder_of(tmp_path / "jobs/job-1", LOST)))
+    (small / run_files.SCHEDULE).write_bytes(encode_schedule(Schedule()))
+    monkeypatch.setattr(small_runs, "showing", lambda job: {LOST: small} if job == small.parent else {})
+    found = trace(
+        git, monkeypatch, [old, new], lambda seed, files: LOST * (seed == 1 or "change" in files), base
+    )
+    assert [(cause.inherited, [each.id for each in cause.commits]) for _, cause in found] == [
+        (True, []),
+        (False, [guilty]),
+    ]
+
+
 # The command
 
 PLUGIN = """
 import socket
+from itertools import count
 from pathlib import Path
 
 import sunder

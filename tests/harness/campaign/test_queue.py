@@ -132,7 +132,7 @@ def started(jobs: Sequence[Job], **options: Any) -> Counter[str]:
 
 
 def test_clusters_run_at_the_same_time_while_there_is_memory() -> None:
-    assert started(planned(worlds=["docker", "sim"], seeds=9), clusters_max=4) == {
+    assert started(planned(worlds=["docker", "sim"], seeds=9), runs_max={"docker": 4, "sim": 9}) == {
         "docker": 4,
         "sim": 2,
     }
@@ -140,7 +140,7 @@ def test_clusters_run_at_the_same_time_while_there_is_memory() -> None:
 
 def test_only_one_job_at_a_time_uses_containers_that_were_already_running() -> None:
     running = [Job(replace(job.settings, containers=("db1",))) for job in planned(worlds="docker", seeds=9)]
-    assert started(running, clusters_max=4) == {"docker": 1}
+    assert started(running, runs_max={"docker": 4, "sim": 9}) == {"docker": 1}
 
 
 def test_jobs_in_lockstep_run_at_the_same_time_while_there_is_memory(

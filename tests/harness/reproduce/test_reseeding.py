@@ -32,9 +32,11 @@ def test_a_moment_is_rare_if_no_earlier_run_has_shown_its_error() -> None:
     )
     ran: list[Settings] = []
 
-    def tries(rare: RareMoments, history: History, **changed: Any) -> bool:
+    def tries(rare: RareMoments, history: History, trace: str | None = "hash", **changed: Any) -> bool:
         before = len(ran)
-        valid: Any = SimpleNamespace(verdict=Valid.VALID, history=history)
+        valid: Any = SimpleNamespace(
+            verdict=Valid.VALID, history=history, recorded=SimpleNamespace(trace=trace)
+        )
         settings = msgspec.structs.replace(SETTINGS, **changed)
         assert rare.failing_branch(settings, valid, 1, lambda s: ran.append(s) or valid) is None
         return len(ran) > before
@@ -42,7 +44,7 @@ def test_a_moment_is_rare_if_no_earlier_run_has_shown_its_error() -> None:
     rare = RareMoments()
     assert tries(rare, history) and ran[0].reseed == ((0.001, 1),)
     assert not tries(rare, later)
-    assert not tries(RareMoments(), history, world="docker")
+    assert not tries(RareMoments(), history, trace=None, world="docker")
     assert not tries(RareMoments(), history, time_seconds=0.001)
 
 
