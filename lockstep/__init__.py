@@ -16,13 +16,13 @@ How to use it
 
     mounts, links = mount_machine()
     machine = Machine(name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links)
-    end = supervise(Start(seed=1, machine=machine, command=Command(words=("./raft.test",))), empty_folder, print)
+    end = supervise(Start(seed=1, machine=machine, command=Command(words=("/opt/raft.test",))), empty_folder, print)
 
 The controller may be any program. One in Python can also add nodes and inject faults, as sunder does:
 
     supervisor = connect()
     supervisor.add_node(Machine(name="n1", address="10.0.0.1", mounts=(*mounts,), links=links))
-    job, _ = supervisor.start("n1", Command(words=("etcd",)), is_program=True)
+    job, _ = supervisor.start("n1", Command(words=("/usr/bin/etcd",)), is_program=True)
     supervisor.partition([(CONTROLLER, "n1")])
 
     protocol     what a run starts with, and what it leaves
