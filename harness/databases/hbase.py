@@ -194,11 +194,9 @@ class Client(sunder.Client):
     )
 
     def classify(self, error):
-        return (
-            "unavailable"
-            if isinstance(error, RemoteException) and re.search(UNAVAILABLE, error.msg)
-            else None
-        )
+        if isinstance(error, RemoteException) and re.search(UNAVAILABLE, error.msg or ""):
+            return "unavailable"
+        return None
 
     def open(self, node):
         self.node = node
