@@ -225,6 +225,7 @@ class Checker:
     judges_windows: ClassVar[bool] = False
     """Whether it can judge the operations on a few keys without the rest of the history."""
     needs_final_reads: ClassVar[bool] = True
+    """If not, no beginning of a valid history may be invalid, even while some operations are open."""
     spans_keys: ClassVar[bool] = False
     """Whether it also judges the order in which a client uses different keys."""
     watches: ClassVar[str] = ""

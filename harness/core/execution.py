@@ -86,7 +86,10 @@ def start_judge(test: Test, folder: Path | None) -> Generator[JudgeProcess | Non
         return
     from sunder.harness.judging.judge_process import JudgeProcess
 
-    with closing(JudgeProcess(folder / run_files.HISTORY, reads_ahead=not test.fail_fast)) as live:
+    must_repeat = (
+        test.fail_fast and test.world.deterministic
+    )  # each run of a seed must stop at the same event
+    with closing(JudgeProcess(folder / run_files.HISTORY, reads_ahead=not must_repeat)) as live:
         live.start()
         try:
             yield live

@@ -23,6 +23,8 @@ from sunder.history.stream import JournalStream
 
 POLL_S = 0.05
 
+DIED = "the process that judges the windows has ended, perhaps for lack of memory"
+
 
 class _Conclude(NamedTuple):
     failure: Failure | None
@@ -43,7 +45,7 @@ class JudgeProcess:
         """Unless it `reads_ahead`, the judge works only during questions. Their answers then depend only on the history."""
         self._path, self._reads_ahead = path, reads_ahead
         self._pid = 0
-        self._anomaly = ""
+        self._anomaly = self._crash = ""
         self._turn = threading.Lock()
 
     def start(self) -> None:
@@ -101,10 +103,9 @@ class JudgeProcess:
         try:
             message = self._pipe.recv()
         except (EOFError, OSError):
-            raise JudgeFailed(
-                "the process that judges the windows has ended, perhaps for lack of memory"
-            ) from None
+            raise JudgeFailed(self._crash or DIED) from None
         if isinstance(message, _Crash):
+            self._crash = message.text  # nobody may await the task that gets it first
             raise JudgeFailed(message.text)
         if isinstance(message, _Anomaly):
             self._anomaly = message.text

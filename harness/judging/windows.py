@@ -168,9 +168,10 @@ class WindowJudge:
         window = self._windows.get(NO_WINDOW)
         if window is None or len(self._stream) < self._lasting_index:
             return
-        self._lasting_index = len(self._stream) + 2 * len(window.events)
+        self._lasting_index = len(self._stream) + max(2 * len(window.events), len(self._stream) // 4)
         history = Excerpt(self._header, [*self._phases, *window.events])
-        for verdict in check_all(history, self._checkers, witnesses=False):
+        names = [name for name in self._checkers if not CHECKERS[name].needs_final_reads]
+        for verdict in check_all(history, names, witnesses=False):
             self._announce(verdict)
 
     def judge_nodes(self) -> None:

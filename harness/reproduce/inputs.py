@@ -1,4 +1,8 @@
-"""Reads what the user wants to repeat (a run folder, a capsule, a schedule or a history), and checks that it can be run."""
+"""Reads what the user wants to repeat (a run folder, a capsule, a schedule or a history), and checks that it can be run.
+
+`read` returns an `Input` with the schedule, and `settings_in` the settings for a world. The methods of `Input` serve shrinking,
+except `pace`, which lets a world adapt the schedule.
+"""
 
 from __future__ import annotations
 
@@ -152,7 +156,7 @@ def _read(path: Path) -> Input:
         if not path.is_file() or (
             path.name in capsule.PARTS and (path.parent / run_files.SETTINGS).is_file()
         ):
-            return _run(run_folder.read_run(path))
+            return _read_run_folder(run_folder.read_run(path))
         with limits.regular(path) as file:
             begin = file.read(4096)
         if schedules.FORMAT.encode() in begin:
@@ -271,7 +275,7 @@ def _with_code(run: run_folder.SavedRun, problem: UsageError) -> UsageError:
     return problem
 
 
-def _run(run: run_folder.SavedRun) -> Input:
+def _read_run_folder(run: run_folder.SavedRun) -> Input:
     run_folder.refuse_links(run.folder)
     file, history = run.folder / run_files.SCHEDULE, run_files.find_history(run.folder)
     if run.result is not None and not history.is_file():

@@ -19,6 +19,8 @@ from sunder.checkers.running import run_checker
 from sunder.checkers.verdict import Valid
 from sunder.checkers.witness import minimal_witness
 from sunder.checkers.witness.explanation import witness_lines
+from sunder.history.excerpt import Excerpt
+from sunder.history.history import History
 from sunder.history.op import Header
 from sunder.history.text import parse
 
@@ -34,16 +36,33 @@ def told(text: str) -> dict[str, Any]:
     }
 
 
-@pytest.mark.parametrize("file", FILES, ids=lambda f: f"{f.parent.name}/{f.stem}")
-def test_a_golden_history_gets_the_verdict_in_its_name(file: Path) -> None:
-    text = file.read_text()
-    expected = told(text)
+def read_golden(file: Path) -> History:
+    expected = told(text := file.read_text())
     header = Header(
         guarantees=expected.get("guarantees", {}),
         families=tuple(expected.get("families", ())),
         nodes=tuple(expected.get("nodes", ())),
     )
-    history = parse(text, header)
+    return parse(text, header)
+
+
+@pytest.mark.parametrize(
+    "checker", [name for name, each in CHECKERS.items() if each.judges_windows and not each.needs_final_reads]
+)
+def test_no_beginning_of_a_valid_history_is_invalid(checker: str) -> None:
+    """`--fail-fast` judges the lasting keys while operations are open."""
+    files = [*GOLDEN.glob(f"{checker}/ok-*.txt")]
+    for file in files:
+        history = read_golden(file)
+        for end in range(len(history)):
+            beginning = Excerpt(history.header, history.events[:end])
+            assert run_checker(checker, beginning).valid is not Valid.INVALID, (file.name, end)
+    assert files
+
+
+@pytest.mark.parametrize("file", FILES, ids=lambda f: f"{f.parent.name}/{f.stem}")
+def test_a_golden_history_gets_the_verdict_in_its_name(file: Path) -> None:
+    expected, history = told(file.read_text()), read_golden(file)
     verdict = run_checker(file.parent.name, history)
     assert verdict.checker == file.parent.name
     assert verdict.valid is VERDICTS[file.stem.partition("-")[0]], verdict

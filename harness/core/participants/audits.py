@@ -67,7 +67,8 @@ class Audits(Participant):
             self._goes_on = False
 
     async def end_round(self) -> None:
-        await self.session.alarms.poll()  # an interrupted run keeps them
+        if not self.session.test.world.pacing.polls_nodes:
+            await self.session.alarms.poll()  # an interrupted run keeps them
 
     async def wind_down(self) -> None:
         self._keys.wanted += (await self.session.ask_judge("unsettled")).unsettled

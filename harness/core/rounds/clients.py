@@ -4,10 +4,13 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from sunder.harness.core.interpreter import Interpreter
 from sunder.harness.core.rounds.service import ServiceWatch, find_patience_ns
 from sunder.harness.core.session import Session
 from sunder.history.generator import SECOND, TICK_NS, Generator, any_of, as_long_as, wait_until
+from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule
 
 T = TypeVar("T")
 
@@ -46,12 +49,16 @@ class Clients:
         lanes.on_free = self.interpreter.wake
 
     async def work(self, lead: Generator) -> None:
-        """Sends `operations` until the lead has ended."""
+        """Runs the lead, and sends `operations` beside it until the lead has ended."""
         await self.interpreter.advance(as_long_as(lead, self.operations))
 
-    async def follow(self, lead: Generator) -> None:
-        """Sends only what the lead asks for."""
+    async def run_only(self, lead: Generator) -> None:
+        """Runs the lead without `operations`."""
         await self.interpreter.advance(lead)
+
+    async def inject(self, step: TimedFault) -> None:
+        """Hands the plan's next step to the nemesis at once, which takes it from the plan. Does not wait for its end."""
+        await self.work(follow_schedule(Schedule(faults=(replace(step, time=0),))))
 
     async def work_until(self, end_ns: int) -> None:
         await self.work(wait_until(lambda _: False, end_ns))

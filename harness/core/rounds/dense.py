@@ -20,7 +20,7 @@ from sunder.history.op import MAINTENANCE, Op
 from sunder.nemeses.draw import choose, log_uniform
 from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.fault import Disruption, Settle
-from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule
+from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import nodes_in
 from sunder.workloads.several import parts_of
 
@@ -70,17 +70,15 @@ class DenseRound(Round):
 
     async def _take_step(self, step: TimedFault) -> bool:
         """Injects one fault or heal in the middle of a burst. Returns False if the time of the round is over."""
-        is_maintenance, is_at_failpoint = (
-            step.fault.family == MAINTENANCE,
-            isinstance(step.fault, AtFailpoint),
-        )
+        is_maintenance = step.fault.family == MAINTENANCE
+        is_at_failpoint = isinstance(step.fault, AtFailpoint)
         await self._await(lambda ctx: not ctx.busy & bit(NEMESIS_THREAD))
         if not (self._is_quiet or is_maintenance or is_at_failpoint):
             victim = self.session.nemesis.predict_victim(step.fault)
             await self._begin_burst(step, victim, await self._await_writes(step, victim))
         if self.now_ns() >= self._limit_ns:
             return False
-        await self.clients.work(follow_schedule(Schedule(faults=(replace(step, time=0),))))
+        await self.clients.inject(step)
         if isinstance(step.fault, Disruption) and not is_maintenance:
             # An injection takes a moment, and a thread reaches most failpoints only while clients work.
             sparse_ns = self._election_ns // 8 if is_at_failpoint else NEVER
@@ -125,9 +123,8 @@ class DenseRound(Round):
         before, now_ns = 0 if written else self._draw("before", count // 2, count), self.now_ns()
         requests = [Request(now_ns + i * gap_ns, "" if i % 2 else victim) for i in range(count)]
         inject_ns, read = now_ns + before * gap_ns, self._bursts.last_read
-        if read and not isinstance(
-            step.fault, Disruption
-        ):  # the victim is asked as it is healed, and just after
+        # The victim is asked as it is healed, and just after.
+        if read and not isinstance(step.fault, Disruption):
             if written and written.key and read.key and len(parts_of(self.session.workload)) == 1:
                 read = replace(read, key=written.key)
             lead_ns = self._draw("question", MS // 10, 5 * MS)
@@ -139,7 +136,7 @@ class DenseRound(Round):
     async def await_heals(self) -> None:
         clients, (_, end) = self.clients, self.plan.next_round
         if self._is_quiet:
-            await clients.follow(clients.until_nemesis_is_idle())
+            await clients.run_only(clients.until_nemesis_is_idle())
             return
         await clients.work(clients.until_nemesis_is_idle())
         if end is not None:
@@ -150,6 +147,7 @@ class DenseRound(Round):
         return log_uniform(low, high, self.session.draw, purpose, len(self.plan.remaining))
 
     async def _await(self, is_over: Callable[[Context], bool], end_ns: int = NEVER) -> None:
+        """Works until the condition holds, and a tick longer, so that a replay keeps the order of the next event."""
         await self.clients.work(wait_until(is_over, min(end_ns, self._limit_ns), poll_ns=SECOND))
         await self._sleep_until(self.now_ns() + TICK_NS)
 

@@ -37,11 +37,11 @@ class ReplayRound(Round):
             first_ns = min((each.time for each in (*ops[:1], *faults[:1])), default=end_ns)
             self.plan.align(first_ns, max(first_ns, self.now_ns()))
         part = replace(self._schedule, ops=tuple(ops), faults=tuple(faults), end=end_ns)
-        await self.clients.follow(follow_schedule(part, lag_ns=self.plan.lag_ns))
+        await self.clients.run_only(follow_schedule(part, lag_ns=self.plan.lag_ns))
         return True
 
     async def await_heals(self) -> None:
-        await self.clients.follow(self.clients.until_nemesis_is_idle())
+        await self.clients.run_only(self.clients.until_nemesis_is_idle())
 
     def end_plan(self) -> None:
         """Faults behind the end of a schedule were cut off on purpose, so they are not recorded as left out."""

@@ -44,7 +44,8 @@ class Examiner:
         session.keys.end_round()
         if problem:
             load.end_early(f"after round {load.round.number}, {problem}")
-        await participant.end_round()
+        else:
+            await participant.end_round()
 
     async def _examine(self, participant: Participant) -> str:
         """Returns why the run cannot go on, or ""."""

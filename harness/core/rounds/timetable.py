@@ -59,7 +59,7 @@ class TimetableRound(Round):
     async def inject(self) -> bool:
         began_ns, (_, end) = self.now_ns(), self.plan.next_round
         self._limit_ns = limit_ns = self.find_limit_ns()
-        await self.clients.follow(self._make_lead(limit_ns))
+        await self.clients.run_only(self._make_lead(limit_ns))
         self._limit_ns = None
         if end is None and self.number == 1:  # the preparations must not shorten the load
             await self.clients.work_until(began_ns + self.test.time_ns)
@@ -69,7 +69,7 @@ class TimetableRound(Round):
         """An outage must end first too, or its length would be unknown."""
         clients, (_, end) = self.clients, self.plan.next_round
         if self._is_quiet:
-            await clients.follow(clients.until_nemesis_is_idle())
+            await clients.run_only(clients.until_nemesis_is_idle())
             return
         await clients.work(clients.until_nemesis_is_idle())
         if end is not None:

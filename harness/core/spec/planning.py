@@ -60,10 +60,10 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
     windows = [(max(begin, begin_ns), end) for begin, end in windows]
     if test.dense and test.has_own_rounds:
         failover_ns = test.recovery_ns * test.tests_failover
-        strikes = DenseInjections(
+        injections = DenseInjections(
             families, scope, draw, election_ns=test.election_ns, failover_ns=failover_ns
         )
-        planned = plan_parts(strikes, windows, interval_ns)
+        planned = plan_parts(injections, windows, interval_ns)
     else:
         planned = scheme(families, scope, windows, interval_ns, draw, in_rounds=test.has_own_rounds)
     if MAINTENANCE in test.families:

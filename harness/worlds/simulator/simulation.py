@@ -221,9 +221,7 @@ class SimWorld:
         return self.loop.sleep(delay_ns)
 
     async def call_blocking(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        return function(
-            *arguments
-        )  # a thread would not be deterministic, and simulated time stands still meanwhile
+        return function(*arguments)  # a thread would not be deterministic
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any], *, name: str) -> asyncio.Task[Any]:
         task = self.loop.create_task(coroutine, name=name)
