@@ -74,10 +74,11 @@ _PATTERNS: dict[ErrorClass, str] = {
     "client-killed": CLIENT_KILLED,
     "unchanged": f"{UNCHANGED}$",
     "quiet": f"^{QUIET_STREAM}$",
-    "bug": r"null ?pointer|nil pointer|index out of bounds|class cast|concurrent modification exception"
+    "bug": r"null ?pointer|nil pointer|index out of bounds|class cast|concurrent modification (exception|error)"
     r"|function clause|assertion failed",
     "damage": r"no space left|enospc|space exceeded|disk (is )?full|disk quota|input/output error|\beio\b|corrupt"
-    r"|(bad|wrong|invalid) (checksum|crc)|(checksum|crc)\w{0,3} (mismatch|error|fail)|(invalid|malformed) payload"
+    r"|(bad|wrong|invalid) (checksum|crc)|(checksum|crc)\w{0,9}( \w{1,9})? (mismatch|error|fail)"
+    r"|(invalid|malformed) payload"
     rf"|\bdata (is|was|has been) (gone|lost)|{_GRPC}data loss",
     # Only at the start, because a node may also pass on that another one refuses.
     "connection-refused": rf"^({NO_CONNECTION}.*)?(connection ?refused|econnrefused)",
@@ -88,7 +89,8 @@ _PATTERNS: dict[ErrorClass, str] = {
     rf"|{_GRPC}aborted\b)",
     "timeout": r"\btimed? ?out|etimedout|no answer|deadline|^abandoned\b",
     "wrong-role": r"\bread.?only|\bstandby|\bfollower|\bmoved\b|\bredirect|\b(is|am|on) a (replica|secondary)\b"
-    r"|\b(not|use|ask) (the |a |writable )?(leader|primary|master)\b|\b(leader|primary|master) is (at |now )?\S{0,40}\d",
+    r"|\b(not|use|ask) (the |a |writable )?(leader|primary|master)\b|\b(leader|primary|master) is (at |now )?\S{0,40}\d"
+    r"|\bnotleader|\b(only|must go to) the (leader|primary|master)\b",
     "disconnected": r"\b(closed|cancell?ed|reset|ended|eof|disconnected|econnreset|epipe)\b|broken pipe|lost connection"
     r"|connection (aborted|broke|los[st])|end of (file|stream|data|input)|line 1 column 1 \(char 0\)",
     "unavailable": r"unavailable|not available|unreachable|no route|\bconnect|\bsocket\b|no respon|not respond"
@@ -99,7 +101,10 @@ _PATTERNS: dict[ErrorClass, str] = {
 """The first pattern that matches decides. They see the text in lower case, with names split into their words."""
 
 _WORD_BORDER = re.compile(r"_|(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
-_HTTP_STATUS = re.compile(r"(?:^|(?:status|code|error|http(?:/[\d.]{1,3})?)\W{1,3})(\d{3})\b")
+_HTTP_STATUS = re.compile(
+    r"(?:^|(?:status|code|http(?: error|/[\d.]{1,3})?|error(?=\W{1,3}5))\W{1,3})(\d{3})\b"
+)
+"""After a bare "error", only 5xx counts. The others would excuse an error without any fault."""
 
 _HTTP_CLASSES: dict[int, ErrorClass] = {
     307: "wrong-role",

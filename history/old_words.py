@@ -1,6 +1,6 @@
 """Translates the words in files that earlier versions of sunder have saved.
 
-A mutant is now a planted bug, a point is a failpoint, and a marker is a canary.
+A night is now a campaign, a mutant is a planted bug, a point is a failpoint, and a marker is a canary.
 Each function leaves the content of a newer file as it is.
 """
 
@@ -10,6 +10,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
+from sunder.history.errors import ErrorClass, classify_text
 from sunder.history.op import NEMESIS, PROBE, Header, Op
 
 _KEYS = {
@@ -21,6 +22,7 @@ _KEYS = {
 }
 
 _NAME = re.compile(r"(?:^|(?<=\b(?:hold|kill|loss)-at-)|(?<=\bfault:)|(?<=\bheal:))point(?=$|[+\"',}\s])")
+_LOST_RACE = re.compile(r"wrong last sequence|^BadVersionError|proposal accepted by \d+ but not a quorum")
 _FIELD = re.compile(r"""([{,\n][ -]*["']?)point(?=["']?\s*:)""")
 
 
@@ -41,6 +43,31 @@ def translate_names(text: str) -> str:
     ['failpoint', 'heal:failpoint', 'set_full/lost+kill-at-failpoint+cache', 'endpoint']
     """
     return _NAME.sub("failpoint", text)
+
+
+def first_name_of(family: str) -> str:
+    """Returns the name that a family has in the purposes of random numbers, so that a saved seed keeps its plan."""
+    return "point" if family == "failpoint" else family
+
+
+def classify_old_error(error: str) -> ErrorClass:
+    """Returns the class of an error that was recorded without one. Shipped clients now classify their lost races."""
+    return "lost-race" if _LOST_RACE.search(error) else classify_text(error)
+
+
+def translate_project(written: Mapping[str, Any]) -> dict[str, Any]:
+    """Translates a `sunder.yaml`. Run folders and the user's earlier commits have copies that nobody can edit.
+
+    >>> translate_project({"night": {"budget": "2h"}, "defaults": {"nemesis": ["point"]}})
+    {'nightly': {'budget': '2h'}, 'defaults': {'nemesis': ['failpoint']}}
+    """
+    found = {
+        "nightly" if key == "night" and "nightly" not in written else key: each
+        for key, each in written.items()
+    }
+    return _change_field(
+        found, "defaults", lambda each: translate_settings(each) if isinstance(each, dict) else each
+    )
 
 
 def translate_tested(text: str) -> str:

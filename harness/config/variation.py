@@ -19,6 +19,7 @@ from sunder.harness.config.settings import ALL, SIZES, Settings
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.test import Test
+from sunder.history.old_words import first_name_of
 from sunder.history.op import MAINTENANCE
 from sunder.models.draws import Draws
 from sunder.nemeses.dense import list_lots, pair_families
@@ -108,7 +109,9 @@ def _scale_time(drawn: Settings, asked: Settings, choices: Mapping[str, Sequence
 def _draw_families(settings: Settings, draw: Draws) -> Settings:
     possible = list_families(settings)
     lots = enumerate(list_lots(name for name in possible if name != MAINTENANCE))
-    order = [name for _, name in sorted(lots, key=lambda each: draw("families", *each))]
+    order = [
+        name for _, name in sorted(lots, key=lambda each: draw("families", each[0], first_name_of(each[1])))
+    ]
     if not order:
         raise UsageError("no fault is possible here: `sunder doctor` says why")
     chosen = [name for name in settings.nemesis if name != ALL]

@@ -3,13 +3,14 @@
 import pytest
 
 from sunder.history.errors import classify_text
-from sunder.history.history import Malformed
+from sunder.history.history import History, Malformed
 from sunder.history.journal import MemoryJournal, read_events, read_journal
 from sunder.history.op import Header, Op
 
 TEXTS = {
     "unavailable": [
         "status 503",
+        "RuntimeError: 503",
         "HTTPError: 502 Server Error: Bad Gateway",
         "rpc error: code = Unavailable desc = no",
         "no leader: Connection refused",
@@ -18,16 +19,33 @@ TEXTS = {
     ],
     "timeout": ["ReadTimeout", "i/o timeout", "StatusCode.DEADLINE_EXCEEDED", "HTTP Error 504", "no answer"],
     "disconnected": ["EOFError", "read ECONNRESET", "BrokenPipeError", "Connection aborted"],
-    "wrong-role": ["NotPrimaryError", "READONLY", "503: not the leader", "the leader is n2", "status 307"],
+    "wrong-role": [
+        "NotPrimaryError",
+        "READONLY",
+        "503: not the leader",
+        "the leader is n2",
+        "NOTLEADER",
+        "only the leader accepts writes",
+        "writes must go to the primary",
+        "status 307",
+    ],
     "conflict": ["Deadlock found", "Lock wait timeout exceeded", "code = Aborted", "status 409"],
     "lost-race": ["HTTPError: 412 Client Error"],
-    "damage": ["status 503: bad checksum", "StatusCode.DATA_LOSS", "invalid payload", "data is gone"],
-    "bug": ["timeout after NullPointerException", "assertion failed"],
+    "damage": [
+        "status 503: bad checksum",
+        "StatusCode.DATA_LOSS",
+        "invalid payload",
+        "crc_check failed",
+        "CRC32Check failed",
+        "data is gone",
+    ],
+    "bug": ["timeout after NullPointerException", "assertion failed", "ConcurrentModificationError"],
     "no-connection": ["no connection: timed out"],
     "connection-refused": ["ConnectionRefusedError", "no connection: dial tcp: connection refused"],
     "other": [
         "status 500",
         "key 503 is missing",
+        "RuntimeError: 409 bytes missing in segment",
         "the key was removed",
         "duplicate primary key",
         "cannot upload the preset",
@@ -42,6 +60,11 @@ def test_the_default_class_of_a_text(error_class: str) -> None:
     assert {text: classify_text(text) for text in TEXTS[error_class]} == dict.fromkeys(
         TEXTS[error_class], error_class
     )
+
+
+def test_an_old_history_keeps_the_lost_races_of_shipped_clients() -> None:
+    events = [Op(0, "invoke", "put", index=0), Op(0, "fail", "put", error="BadVersionError: ", index=1)]
+    assert [op.error_class for op in History(Header(), events).client] == ["lost-race"]
 
 
 def write_journal(error_class: object) -> bytes:

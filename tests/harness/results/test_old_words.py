@@ -12,6 +12,10 @@ import pytest
 from commands import printed, python
 
 import sunder
+from sunder.harness.config.build import build_test
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.project.file import read_project
+from sunder.harness.core.spec.planning import plan_faults
 from sunder.harness.reproduce import inputs, series
 from sunder.harness.reproduce.attempts import Original
 from sunder.harness.results import run_folder
@@ -86,3 +90,17 @@ def test_an_old_run_replays_with_its_planted_bug_and_its_faults(tmp_path: Path) 
     replayed = sunder.check(Path("runs/latest"))
     assert "set_full/lost" in replayed.fingerprints, done.stdout + done.stderr
     assert [op.f for op in replayed.history.nemesis if "failpoint" in op.f] == [name for name, _ in FAULTS]
+
+
+def test_an_old_seed_plans_the_same_failpoints() -> None:
+    """Lockstep replays a run from its seed. The expected steps are those of 52b379f3."""
+    settings = resolve(
+        {"world": "lockstep", "nodes": 3, "time": "40s", "seed": 2, "nemesis": "kill,failpoint"}
+    )
+    steps = [(each.time // 10**6, tag_of(each.fault)) for each in plan_faults(build_test(settings))]
+    assert steps[:4] == [(1431, "kill-at-failpoint"), (6431, "restart"), (6431, "settle"), (7740, "kill")]
+
+
+def test_the_project_file_of_an_old_commit_can_be_read() -> None:
+    Path("sunder.yaml").write_text("name: kv\nclient: ./client\nnight: {budget: 2h}\n")
+    assert read_project(Path("sunder.yaml")).content.nightly == {"budget": "2h"}
