@@ -212,11 +212,11 @@ class Forwarding(sunder.Database):
 """
 
 
-@pytest.mark.docker
+@pytest.mark.slow
 def test_nodes_start_in_order_and_try_names_the_one_that_never_joined(tmp_path: Path) -> None:
     file = tmp_path / "forwarding.py"
     file.write_text(CLIENT + SYSTEM)
-    out = " ".join(printed(["try", str(file)], exits.USAGE).err.split())
+    out = " ".join(printed(["try", str(file), "--world", "lockstep"], exits.USAGE).err.split())
     assert "the cluster never formed: a write through n1 was not seen through n3 within" in out
 
 
