@@ -192,6 +192,8 @@ RETIRED = {
     r"-at-point|[a-z]AtPoint|--point|nemesis point|[Ff]aults? at (a )?point": "failpoint",
     r"Situation|SITUATION|[_.]situation|rare situation": "coverage goal",
     r"\bMark(ing|ed|er)\b|markings|unmarked": "canary",
+    r'(?<![a-z"])([Ss]trik(e|ing)|[Ss]truck)|STRIKE': "inject, or injection",
+    r"\bLOOKS?(_|\b)|_LOOKS?(_|\b)": "probe, poll or snapshot",
 }
 """Words that only this project used, each with what the field says."""
 

@@ -156,7 +156,7 @@ def freeze_code(revision: str | None) -> Generator[None]:
 @contextmanager
 def copy_with_bug(bug: PlantedBug) -> Generator[Variant]:
     """Like `apply`, but uses a temporary directory, which is deleted at the end of the `with` block."""
-    with scratch.folder("planted-bug") as directory:
+    with scratch.folder("bug") as directory:
         yield apply(bug, directory)
 
 

@@ -34,7 +34,7 @@ def dead(room: Path) -> Path:
     """The temporary folder of a process that was killed."""
     program = (
         "from sunder.harness.common import scratch; import time\n"
-        "with scratch.folder('planted-bug') as made: print(made, flush=True); time.sleep(60)"
+        "with scratch.folder('bug') as made: print(made, flush=True); time.sleep(60)"
     )
     with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, text=True) as maker:
         assert maker.stdout is not None
@@ -46,10 +46,10 @@ def dead(room: Path) -> Path:
 
 
 def test_only_folders_of_dead_processes_are_removed(room: Path, dead: Path) -> None:
-    stranger = room / "sunder-planted-bug-of-somebody"
+    stranger = room / "sunder-bug-of-somebody"
     stranger.mkdir()
     (room / f"{dead.name}x").symlink_to(stranger)
-    with scratch.folder("planted-bug") as living:
+    with scratch.folder("bug") as living:
         assert scratch.orphans() == [dead]
         assert scratch.remove_orphans() == [dead]
         assert living.is_dir()

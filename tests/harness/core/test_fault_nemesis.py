@@ -62,7 +62,7 @@ def nemesis_of(w: SimWorld, **more: Any) -> Nemesis:
 
 async def done(nemesis: Nemesis, fault: Action) -> tuple[Op, Op]:
     """Injects a fault. Returns its invocation and its completion."""
-    asked = nemesis.prepare(Op(NEMESIS, "invoke", "strike", None, fault))
+    asked = nemesis.prepare(Op(NEMESIS, "invoke", "inject", None, fault))
     return asked, await nemesis.invoke(asked)
 
 

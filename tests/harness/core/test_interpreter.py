@@ -620,18 +620,18 @@ def test_a_schedule_gives_the_same_history_byte_for_byte(rate: str) -> None:
 
 
 class Slow(VirtualWorld):
-    """A world whose restarted nodes answer only after 10 s. `struck` lists the faults, and the seconds at which they ended."""
+    """A world whose restarted nodes answer only after 10 s. `injections` lists the faults, and the seconds at which they ended."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.struck: list[tuple[Action, int]] = []
+        self.injections: list[tuple[Action, int]] = []
 
     async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
         if isinstance(fault, Restart):
             ON_INJECTED.get()()
             await self.sleep(max(0, min(until_ns, 10 * SECOND) - self.now_ns()))
         is_ready = self.now_ns() >= 10 * SECOND
-        self.struck.append((fault, self.now_ns() // SECOND))
+        self.injections.append((fault, self.now_ns() // SECOND))
         return Evidence(is_ready, "", 0, 0, {}, {} if is_ready else {"n1": STARTING})
 
 
@@ -653,7 +653,7 @@ def test_only_faults_that_take_nodes_away_wait_until_restarted_nodes_answer() ->
     scene = Scene(at_once, world=world, planned=planned)
     scene.run(follow_schedule(Schedule(concurrency=2, faults=tuple(planned))))
     # The kill waits for the first node, but only until the partition should end.
-    assert world.struck == [
+    assert world.injections == [
         (first, 3),
         (cut, 3),
         (first, 8),
@@ -669,12 +669,12 @@ def test_a_database_that_starts_slowly_gets_the_planned_time_between_two_faults(
 ) -> None:
     class Starting(VirtualWorld):
         async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
-            struck.append(self.now_ns() // SECOND)
+            injections.append(self.now_ns() // SECOND)
             if isinstance(fault, Restart):
                 await self.sleep(10 * SECOND)
             return Evidence(True, "", 0, 0)
 
-    struck: list[int] = []
+    injections: list[int] = []
     nodes = ("n1",)
     planned = (
         TimedFault(1 * SECOND, Kill(nodes), 1),
@@ -684,22 +684,22 @@ def test_a_database_that_starts_slowly_gets_the_planned_time_between_two_faults(
     )
     schedule = Schedule(concurrency=2, faults=planned)
     Scene(at_once, world=Starting()).run(follow_schedule(schedule, unhurried=unhurried))
-    assert struck == seconds
-    struck.clear()
+    assert injections == seconds
+    injections.clear()
     cut = TimedFault(13 * SECOND, Partition("isolate", (("n1", "n3"),)), 3)  # it need not wait
     schedule = Schedule(concurrency=2, faults=(*planned[:2], cut))
     Scene(at_once, world=Starting()).run(follow_schedule(schedule, unhurried=unhurried))
-    assert struck == [1, 2, 13]
+    assert injections == [1, 2, 13]
 
 
 def test_a_late_fault_keeps_its_duration_and_its_clients() -> None:
     class Starting(VirtualWorld):
         async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
-            struck.append(self.now_ns() // SECOND)
-            await self.sleep(10 * SECOND * (len(struck) == 1))
+            injections.append(self.now_ns() // SECOND)
+            await self.sleep(10 * SECOND * (len(injections) == 1))
             return Evidence(True, "", 0, 0)
 
-    struck: list[int] = []
+    injections: list[int] = []
     times = (1 * SECOND, 3 * SECOND, 6 * SECOND)
     faults = (Restart(("n1",)), Kill(("n1",)), Restart(("n1",)))
     planned = tuple(
@@ -713,15 +713,17 @@ def test_a_late_fault_keeps_its_duration_and_its_clients() -> None:
 
     asked: list[int] = []
     Scene(at_once, world=Starting()).run(as_long_as(script, stagger(SECOND // 10, fn("read", read))))
-    assert (struck, max(asked)) == ([1, 11, 13], 14)
+    assert (injections, max(asked)) == ([1, 11, 13], 14)
 
 
 def test_a_membership_change_that_a_pause_prevented_is_completed_after_the_pause() -> None:
-    struck: list[Action] = []
+    injections: list[Action] = []
 
     async def change(fault: Any) -> Evidence:
-        struck.append(fault)
-        return Evidence(len(struck) > 1, "", 0, 0, {}, {} if len(struck) > 1 else {"refused": TOO_FEW})
+        injections.append(fault)
+        return Evidence(
+            len(injections) > 1, "", 0, 0, {}, {} if len(injections) > 1 else {"refused": TOO_FEW}
+        )
 
     scene = Scene(at_once, injected=lambda _: Evidence(True, "", 0, 0), change=change)
     planned = (
@@ -730,23 +732,23 @@ def test_a_membership_change_that_a_pause_prevented_is_completed_after_the_pause
         TimedFault(3, Resume(("n1",)), 3),
     )
     scene.run(follow_schedule(Schedule(concurrency=2, faults=planned)))
-    assert struck == [SettleRing(), SettleRing()]
+    assert injections == [SettleRing(), SettleRing()]
 
 
-def test_a_partition_strikes_while_a_node_joins_the_cluster() -> None:
-    struck: list[tuple[str, int]] = []
+def test_a_partition_is_injected_while_a_node_joins_the_cluster() -> None:
+    injections: list[tuple[str, int]] = []
 
     async def change(_fault: Any) -> Evidence:
         began_ns = scene.world.now_ns()
         await scene.world.sleep(5 * SECOND)
         # The partition prevents the first attempt.
-        joined = not any(name == "Partition" for name, _ in struck) or began_ns > 20 * SECOND
-        struck.append(("joined" if joined else "failed", scene.world.now_ns() // SECOND))
+        joined = not any(name == "Partition" for name, _ in injections) or began_ns > 20 * SECOND
+        injections.append(("joined" if joined else "failed", scene.world.now_ns() // SECOND))
         return Evidence(joined, "", 0, 0, {}, {} if joined else {"failed": "no leader"})
 
     class World(VirtualWorld):
         async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
-            struck.append((type(fault).__name__, self.now_ns() // SECOND))
+            injections.append((type(fault).__name__, self.now_ns() // SECOND))
             return Evidence(True, "", 0, 0)
 
     planned = (
@@ -759,7 +761,7 @@ def test_a_partition_strikes_while_a_node_joins_the_cluster() -> None:
     scene = Scene(at_once, world=World(), planned=planned, change=change)
     scene.run(follow_schedule(Schedule(concurrency=2, faults=planned)))
     # The kill waits for the new member. The change is repeated after each heal until it succeeds.
-    assert struck == [
+    assert injections == [
         ("Partition", 3),
         ("failed", 6),
         ("Kill", 6),
@@ -771,17 +773,17 @@ def test_a_partition_strikes_while_a_node_joins_the_cluster() -> None:
 
 
 def test_a_kill_does_not_wait_for_a_change_that_the_next_heal_makes_possible() -> None:
-    struck: list[tuple[str, int]] = []
+    injections: list[tuple[str, int]] = []
 
     async def change(_fault: Any) -> Evidence:
-        while "HealPartition" not in dict(struck):
+        while "HealPartition" not in dict(injections):
             await scene.world.sleep(SECOND)
-        struck.append(("joined", scene.world.now_ns() // SECOND))
+        injections.append(("joined", scene.world.now_ns() // SECOND))
         return Evidence(True, "", 0, 0)
 
     class World(VirtualWorld):
         async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
-            struck.append((type(fault).__name__, self.now_ns() // SECOND))
+            injections.append((type(fault).__name__, self.now_ns() // SECOND))
             return Evidence(True, "", 0, 0)
 
     planned = (
@@ -794,7 +796,7 @@ def test_a_kill_does_not_wait_for_a_change_that_the_next_heal_makes_possible() -
     )
     scene = Scene(at_once, world=World(), planned=planned, change=change)
     history = scene.run(follow_schedule(Schedule(concurrency=2, faults=planned)))
-    assert struck[:4] == [("Partition", 7), ("Kill", 12), ("HealPartition", 14), ("joined", 15)]
+    assert injections[:4] == [("Partition", 7), ("Kill", 12), ("HealPartition", 14), ("joined", 15)]
     [refused] = [op for op in history.nemesis if op.f == "leave"]
     assert refused.type == "fail"
 
@@ -813,4 +815,4 @@ def test_a_replay_waits_for_restarted_nodes_only_if_the_recorded_run_did(left_st
     database = type("Toy", (sunder.Database,), {"client": sunder.Client})()
     session = open_session(open_cluster(database, world, schedule=schedule, concurrency=2))
     world.run(run_load(session))
-    assert world.struck == ([(restart, 3), (cut, 3)] if left_starting else [(restart, 10), (cut, 10)])
+    assert world.injections == ([(restart, 3), (cut, 3)] if left_starting else [(restart, 10), (cut, 10)])

@@ -90,7 +90,7 @@ def refused(begin: int, end: int, f: str = "put") -> list[Request]:
     ("requests", "faults", "seconds"),
     [
         ([*served(0, 1_000), *refused(1_000, 3_000), *served(3_000, 4_000)], (1_000,), [2.005]),
-        # The second fault strikes while the database is already down.
+        # The second fault is injected while the database is already down.
         ([*served(0, 1_000), *refused(1_000, 3_000), *served(3_000, 4_000)], (1_000, 2_000), [2.005, 0.0]),
         # The clients stop while some of them still wait. Nothing shows that the database is down.
         ([*served(0, 1_050), *(Request(1_010, 4_000, n, "info") for n in NODES[:3])], (1_000,), [0.0]),
@@ -184,11 +184,11 @@ def test_it_is_an_outage_if_all_clients_follow_a_leader_that_holds_back_writes()
 def with_limit(*events: Op) -> Verdict:
     """Judges some events and a kill at 1 s, with a limit of 2 s. Each operation takes no time."""
     fault = Op("nemesis", "invoke", "kill", value={"nodes": ["n1"]}, meta={"family": "kill"}, time=10**9)
-    struck = [fault, Op("nemesis", "ok", "kill", value={"verified": True}, time=10**9)]
+    injections = [fault, Op("nemesis", "ok", "kill", value={"verified": True}, time=10**9)]
     header = Header(
         world="docker", nodes=("n1",), families=("kill",), guarantees={"outages": {"seconds_max": 2}}
     )
-    return Outages().check(History(header, sorted([*events, *struck], key=lambda event: event.time)))
+    return Outages().check(History(header, sorted([*events, *injections], key=lambda event: event.time)))
 
 
 def txn(ms: int, step: str, outcome: Any) -> list[Op]:

@@ -65,7 +65,7 @@ def test_the_schedule_in_the_docs_injects_its_faults(scripted: Result) -> None:
     assert planned == [o.f for o in scripted.history.nemesis if o.index < scripted.history.phases["heal"]]
 
 
-def test_home_replicas_are_resolved_when_the_fault_strikes(scripted: Result) -> None:
+def test_home_replicas_are_resolved_when_the_fault_is_injected(scripted: Result) -> None:
     homes = next(o.value for o in scripted.history.select_observations("homes") if o.type == "ok")
     killed = made(scripted, "kill")[0]
     assert killed.invoke.value["nodes"] == homes["cart0"]
@@ -142,7 +142,9 @@ HELD_UP = """
 """
 
 
-def test_a_scheduled_fault_that_is_held_up_still_strikes_under_load(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scheduled_fault_that_is_held_up_is_still_injected_under_load(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def for_long(inspector: Any, _: int) -> dict[str, object]:
         await inspector._world.sleep(20_000_000_000)
         return {"hints": [], "ranges": []}

@@ -1,4 +1,4 @@
-"""On real nodes, faults strike at their planned times, and are proved beside each other."""
+"""On real nodes, faults are injected at their planned times, and are proved beside each other."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ from sunder.nemeses.schedule import Schedule
 
 
 class Timed(VirtualWorld):
-    """Some steps need some seconds before they strike, or for their proofs. `struck` has the time of each."""
+    """Some steps need some seconds before they take effect, or for their proofs. `injections` has the time of each."""
 
     def __init__(self, before: Mapping[str, float] = {}, after: Mapping[str, float] = {}) -> None:
         super().__init__()
         self._before, self._after = before, after
-        self.struck: list[tuple[str, float]] = []
+        self.injections: list[tuple[str, float]] = []
         self.paused_ns = NEVER
 
     async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
@@ -42,7 +42,7 @@ class Timed(VirtualWorld):
             name += f" for {(until_ns - self.now_ns()) // MS} ms"
         await self.sleep(int(self._before.get(name, 0) * SECOND))
         injected_ns = self.now_ns()
-        self.struck.append((name, round(injected_ns / SECOND, 3)))
+        self.injections.append((name, round(injected_ns / SECOND, 3)))
         if isinstance(fault, Pause | Resume):
             self.paused_ns = injected_ns if isinstance(fault, Pause) else NEVER
         ON_INJECTED.get()()
@@ -94,7 +94,7 @@ ON_TIME = [("kill", 1), ("restart", 2), ("partition", 3), ("heal-partition", 4)]
 def test_a_slow_restart_does_not_delay_a_partition_and_is_still_proved() -> None:
     world = Timed(after={"restart": 5})
     history = play(world, BOTH)
-    assert world.struck == ON_TIME
+    assert world.injections == ON_TIME
     assert [(op.f, op.type, op.end_ns // SECOND, op.parent) for op in history.nemesis] == [
         ("kill", "ok", 1, None),
         ("restart", "ok", 7, None),
@@ -114,7 +114,7 @@ def test_a_replay_overlaps_only_the_steps_that_overlapped(original_seconds: int,
     history, world = play(Timed(after={"restart": original_seconds}), BOTH), Timed(after={"restart": 5})
     faults = Schedule.from_history(history.with_events(history.events, with_clients(history))).faults
     play(world, Schedule(concurrency=2, faults=faults))
-    assert [seconds for _, seconds in world.struck] == times
+    assert [seconds for _, seconds in world.injections] == times
 
 
 def test_the_stretch_of_a_long_run_may_begin_while_a_step_is_open(
@@ -138,26 +138,26 @@ def with_clients(history: History) -> Any:
 def test_a_kill_waits_for_the_proof_of_a_partition_because_it_would_spoil_it() -> None:
     world = Timed(after={"partition": 0.5})
     play(world, "[{at: 1s, fault: partition, shape: isolate, nodes: n2}, {at: 1.1s, fault: kill, nodes: n1}]")
-    assert world.struck == [("partition", 1), ("kill", 1.5)]
+    assert world.injections == [("partition", 1), ("kill", 1.5)]
 
 
-def test_a_fault_that_strikes_late_keeps_its_length() -> None:
+def test_a_fault_that_is_injected_late_keeps_its_length() -> None:
     world = Timed(before={"pause": 0.4})
     play(world, "- {at: 1s, fault: pause, nodes: n1, for: 0.5s}")
-    assert world.struck == [("pause", 1.4), ("resume", 1.9)]
+    assert world.injections == [("pause", 1.4), ("resume", 1.9)]
 
 
 def test_a_fault_does_not_overtake_a_heal_that_waits() -> None:
     world = Timed(before={"partition": 0.6})
     partition = "{at: 1s, fault: partition, shape: isolate, nodes: n2, for: 1s}"
     play(world, f"[{partition}, {{at: 2.1s, fault: pause, nodes: n1, for: 1s}}]")
-    assert world.struck == [("partition", 1.6), ("heal-partition", 2.6), ("pause", 2.6), ("resume", 3.6)]
+    assert world.injections == [("partition", 1.6), ("heal-partition", 2.6), ("pause", 2.6), ("resume", 3.6)]
 
 
 def test_the_machine_of_a_node_ends_a_brief_pause() -> None:
     world = Timed()
     play(world, "- {at: 1s, fault: pause, nodes: n1, for: 7ms}")
-    assert [name for name, _ in world.struck] == ["pause for 7 ms", "resume"]
+    assert [name for name, _ in world.injections] == ["pause for 7 ms", "resume"]
 
 
 def test_a_look_that_a_step_has_disturbed_is_repeated() -> None:
@@ -191,7 +191,7 @@ def test_rounds_grow_with_the_measured_failover_and_keep_their_faults() -> None:
             await load.finish()
 
         world.run(main())
-        return [end - begin for (name, begin), (_, end) in pairwise(world.struck) if name == "pause"]
+        return [end - begin for (name, begin), (_, end) in pairwise(world.injections) if name == "pause"]
 
     quick, slow = list_pauses(0.1), list_pauses(0.75)
     assert len(quick) == len(slow) > 10
