@@ -6,6 +6,7 @@ import os
 import shutil
 import sys
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -13,7 +14,7 @@ from typing import Any
 import fake_runner
 import pytest
 
-from sunder.harness.campaign import scheduler
+from sunder.harness.campaign import scheduler, tracing
 from sunder.harness.cli.main import call
 from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_settings
@@ -51,6 +52,9 @@ def fake_workers(alone: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent), prepend=os.pathsep)
     monkeypatch.setenv("FAKE_NOTES", str(alone / "notes"))
     monkeypatch.setattr(scheduler, "EXECUTE", "fake_runner:run")
+    monkeypatch.setattr(
+        tracing, "_copy_repositories", lambda _: nullcontext([])
+    )  # no commit has these failures
 
 
 @pytest.fixture(scope="session")

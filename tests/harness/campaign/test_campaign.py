@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sqlite3
 import subprocess
 import sys
@@ -379,7 +380,7 @@ def test_a_new_campaign_runs_everything_again() -> None:
     p = plan(seeds=[1, 2, 7, 3, 107])
     assert run_campaign(p) == [1, 2, 7, 3, 107]
     assert run_campaign(p) == [1, 2, 7, 3, 107]
-    assert whole_summary(p).begun.id == 2
+    assert whole_summary(p).campaign.id == 2
 
 
 @pytest.mark.parametrize("content", [{}, {"parts": None}])
@@ -609,11 +610,11 @@ def test_the_summary_stays_below_a_mebibyte_with_failures_first(tmp_path: Path) 
 def test_the_command_prints_failure_groups_and_the_summary_paths() -> None:
     out, err = campaign("seeds: 5..9\nnemeses: kill", "--workers", "2", code=1)
     assert out.startswith("INVALID  campaign shows 2 bugs, all of them new.")
-    assert "\n      sunder run --nemesis kill --seed 7\n" in out
+    assert re.search(r"\n      sunder replay runs/campaign/cart/\w+-7\n", out)
     assert "harness-error: " in err
     suite = ElementTree.parse("runs/campaign/junit.xml").getroot()[0]
     assert [suite.get(k) for k in ("tests", "failures", "errors", "skipped")] == ["3", "1", "1", "1"]
-    assert "--seed 7" in Path("runs/campaign/summary.md").read_text()
+    assert "sunder replay" in Path("runs/campaign/summary.md").read_text()
 
 
 @pytest.mark.slow
