@@ -132,7 +132,7 @@ class Tracer:
 
     def causes(self, folder: Path) -> Generator[tuple[Shape, Cause]]:
         """Yields the causes of the failures, each as soon as it is known. `folder` is the campaign's folder."""
-        shapes, spare = _find_shapes(self.findings, folder, None if self.search.since else SHAPES_MAX)
+        shapes, spare = _find_shapes(self.findings, folder, of_branch=bool(self.search.since))
         runs_max = min([self.search.workers, *(_count_runs_max(each.run) for each in (*shapes, *spare))])
         # A build may write outside its copy of the repository, such as the tag of an image. So only one runs at a time.
         builds = self.search.releases or any(each.build for each in self.search.repositories)
@@ -344,7 +344,7 @@ class Tracer:
         failed = self._list_explained(folder)
         folders = {finding.job: Path(finding.run or "") for finding in failed}
         while failed := self._remaining(failed, runs):
-            for shape, cause in self._causes(_find_shapes(failed, runs, SHAPES_MAX)[0], pool):
+            for shape, cause in self._causes(_find_shapes(failed, runs)[0], pool):
                 # These jobs failed even without the commits in `left_out`, so another commit is the cause.
                 commits = tuple(commit for commit in cause.commits if commit not in self.left_out)
                 if cause.inherited or not commits:
@@ -495,12 +495,13 @@ def _copy_repositories(search: Search) -> Generator[Sequence[Checkout]]:
 
 
 def _find_shapes(
-    findings: Sequence[Finding], folder: Path, shapes_max: int | None
+    findings: Sequence[Finding], folder: Path, *, of_branch: bool = False
 ) -> tuple[list[Shape], list[Shape]]:
     """Groups similar runs of these failures. Sorts the groups by the size of their smallest run, because small
     runs can be repeated quickly, and often have the same cause as the larger ones.
 
-    Returns the `shapes_max` most frequent groups. A pull request needs all, because main excuses only what was compared.
+    Returns the most frequent groups. A branch gets all, and each has one configuration, because main excuses only what was
+    compared.
     Complete runs are returned apart, as spare ones, if the same kind of failure also has a shrunk run.
     """
     similar: defaultdict[tuple[str, ...], list[tuple[int, Path, Finding]]] = defaultdict(list)
@@ -515,6 +516,8 @@ def _find_shapes(
             with suppress(Malformed):  # a damaged file must not prevent the summary of the campaign
                 schedule = schedules.load_schedule(run / run_files.SCHEDULE)
                 alike = (run.name, *sorted(small_runs.kinds(schedule)), *had.words)
+                if of_branch:
+                    alike = (*alike, str(finding.configuration))
                 similar[alike].append((len(schedule.events), run, finding))
         elif run_files.find_history(job).is_file():
             # One configuration can draw many kinds of faults.
@@ -528,4 +531,4 @@ def _find_shapes(
     shrunk = {finding.fingerprint for each in shapes if each.is_shrunk for finding in each.findings}
     spare = [each for each in shapes if not each.is_shrunk and each.worst in shrunk]
     frequent = sorted((each for each in shapes if each not in spare), key=lambda each: -len(each.findings))
-    return sorted(frequent[:shapes_max], key=lambda each: each.events), spare
+    return sorted(frequent if of_branch else frequent[:SHAPES_MAX], key=lambda each: each.events), spare

@@ -20,7 +20,7 @@ from sunder.harness.campaign.jobs import FinishedJob
 from sunder.harness.campaign.outcomes.database import Finding
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.repository import Checkout, Repository
-from sunder.harness.campaign.tracing import Shape, Tracer, _is_inherited
+from sunder.harness.campaign.tracing import Shape, Tracer, _find_shapes, _is_inherited
 from sunder.harness.campaign.versions import Cause, Search, Versions
 from sunder.harness.common import processes
 from sunder.harness.config.configuration import encode_settings, resolve
@@ -108,6 +108,15 @@ def test_a_branch_is_compared_with_main_by_the_rate_of_one_failure(
     git.commit("Change", add="change")
     found, _, _ = search(git, tmp_path, monkeypatch, lambda files: branch if "change" in files else main)
     assert found.is_inherited(base) is is_inherited
+
+
+def test_the_failures_of_a_branch_are_compared_with_main_in_each_configuration(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / run_files.SCHEDULE).write_bytes(encode_schedule(Schedule()))
+    monkeypatch.setattr("sunder.harness.campaign.small_runs.showing", lambda job: {LOST: tmp_path})
+    findings = [Finding(LOST, configuration, 1, "", "job", None) for configuration in (1, 2)]
+    assert [len(_find_shapes(findings, tmp_path, of_branch=each)[0]) for each in (False, True)] == [1, 2]
 
 
 def test_an_old_bug_excuses_no_configuration_that_was_not_compared(tmp_path: Path) -> None:
