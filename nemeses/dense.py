@@ -109,8 +109,8 @@ class DenseInjections(Injections):
         else:
             self._is_quiet = is_tested and not draw("quiet", self._burst) % QUIET_EVERY
             # Another purpose would give each seed another plan.
-        for _ in range(choose(INJECTIONS, draw, "strikes", self._burst)):
-            at_ns = self._plan_after(at_ns, is_first=len(self._events) == known)
+            for _ in range(choose(INJECTIONS, draw, "strikes", self._burst)):
+                at_ns = self._plan_after(at_ns, is_first=len(self._events) == known)
         return 1 + max(at_ns, self._held_until_ns, *(each.time for each in self._events[known:]))
 
     @property

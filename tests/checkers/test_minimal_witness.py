@@ -36,7 +36,6 @@ WHOLE = {
     "formation": "it never condemns",
     "restore": "one observation or two failed restores prove it",
     "api": "a case is a single operation",
-    "commands": "one command proves it",
     "digests": "the first and the last answer of two members prove it",
     "preload": "one observation proves it",
     "resources": "one sample proves it, or only the whole history",

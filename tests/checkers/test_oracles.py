@@ -125,7 +125,6 @@ WITHOUT = {
     "causal": "test_causal.py compares it with a definition of its own",
     "transactions": "test_isolation.py compares it with an oracle of its own",
     "api": "its definition is the search for an order; tests/harness/core/test_api_workload.py runs it on defects",
-    "commands": "its definition is the exit status of each command",
     "bank": "its definition is the sum of each read",
     "queue": "test_fifo_queue.py compares it with a search for an order",
     "partitioned_log": "its golden histories have every kind of anomaly",
