@@ -66,7 +66,9 @@ def translate_project(written: Mapping[str, Any]) -> dict[str, Any]:
         for key, each in written.items()
     }
     return _change_field(
-        found, "defaults", lambda each: translate_settings(each) if isinstance(each, dict) else each
+        found,
+        "defaults",
+        lambda each: translate_settings(cast("Any", each)) if isinstance(each, dict) else each,
     )
 
 

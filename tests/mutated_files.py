@@ -36,7 +36,6 @@ sys.path[:0] = [str(HERE), str(HERE / "harness")]
 import many_campaigns  # noqa: E402  the paths above lead to it
 from saved_runs import schedule_text  # noqa: E402
 
-from sunder.harness.cli import main as main_module  # noqa: E402
 from sunder.harness.cli.main import call  # noqa: E402
 from sunder.harness.judging import run_files  # noqa: E402
 from sunder.harness.reproduce import capsule  # noqa: E402
@@ -465,9 +464,6 @@ def campaign(
     codes: Counter[str] = Counter()
     kinds: Counter[str] = Counter()
     environment.revision = lambda: "0123456789ab"  # so that replays do not start git
-    main_module._has_installed_plugins = lambda: (
-        False
-    )  # so that commands do not read the metadata of all packages
     before = Path.cwd()
     slowest = (0.0, -1)
     with tempfile.TemporaryDirectory(prefix="mutated-") as made:

@@ -134,4 +134,5 @@ def answer_of(read: Op) -> Any:
         return read.value
     if read.f == "txn":
         return read.value[0][2]
-    return sorted(read.value, key=str) if read.f == "get" and type(read.value) is list else read.value
+    has_siblings = read.f == "get" and read.value.__class__ is list
+    return sorted(read.value, key=str) if has_siblings else read.value

@@ -225,8 +225,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         """A campaign must test each configuration, reach each fault, and find each planted bug."""
         judged = Counter(dict.fromkeys(self.not_run, 0))
         for each in self.counts:
-            if each.planted_bug is None and each.verdict in (Valid.VALID, Valid.INVALID):
-                judged[each.label] += each.jobs
+            if each.planted_bug is None:  # a configuration without a judged job must be listed too
+                judged[each.label] += each.jobs if each.verdict in (Valid.VALID, Valid.INVALID) else 0
         for label, jobs in judged.items():
             name, reason = f"{CAMPAIGN}:{label}", self.undecided.get(label)
             yield mark_unmet(name, reason) if reason else mark_met(name, "it was tested", Scope(jobs, "jobs"))

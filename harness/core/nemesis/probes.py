@@ -90,7 +90,8 @@ class Probes:
 
     async def _probe(self, when: Literal["before", "after", "now"], **about: Any) -> bool:
         """Returns False, and records nothing, if a step may have changed the state meanwhile."""
-        changes, meta = self._changes, {"when": when, **about}
+        changes = self._changes
+        meta: dict[str, Any] = {"when": when, **about}
         state = await self._world.cluster_state()
         if changes != self._changes:
             return False

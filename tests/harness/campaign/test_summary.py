@@ -129,6 +129,7 @@ def test_other_jobs_prove_only_what_a_seed_has_not_tested(outcomes: Outcomes) ->
 
     assert exit_code(unsure(1, "fault:kill"), unsure(2, "fault:kill", "load")) == 0
     assert exit_code(unsure(1)) == 2, "it has more than gaps"
+    assert exit_code(unsure(1, nemesis="none")) == 2, "no job of its configuration was judged"
     assert exit_code(unsure(1, "fault:kill", "fault:pause")) == 2, "no job has proved a pause"
     assert exit_code(*(unsure(seed, "load") for seed in (1, 2, 3))) == 2, "most jobs miss it"
     assert exit_code(unsure(1, "load", nodes=7), good(2, nodes=7)) == 2, (
