@@ -60,7 +60,11 @@ RUN = (
     Part("lint", "linters", ("ruff check .", "ruff format --check .", "lint-imports", "deptry ."), "tools"),
     Part("types", "pyright", ("pyright --threads",), "tools"),
     Part(
-        "slow", "slower tests without containers", Suite("slow", options="--dist worksteal"), "compose tools"
+        "slow",
+        "slower tests without containers",
+        Suite("slow", options="--dist worksteal"),
+        "compose tools",
+        minutes_max=40,
     ),
     Part("browser", "the site and the reports in a browser", Suite("browser"), "browser tools site"),
     Part("containers", "faults and runs in containers", Suite("docker", options="-n 3"), "compose image"),

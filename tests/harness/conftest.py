@@ -19,10 +19,12 @@ from sunder.harness.cli.main import call
 from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_settings
 from sunder.harness.core import execution
+from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.test import Test
 from sunder.harness.judging import verdicts
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import determinism
+from sunder.nemeses.fault import FAMILY
 
 
 @pytest.fixture
@@ -81,12 +83,15 @@ def at_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.setenv(plugins.VARIABLE, "")
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / ".state"))
     before = set(sys.modules)
-    path = list(sys.path)
+    path, faults = list(sys.path), set(CUSTOM_FAULTS)
     yield tmp_path
     sys.path[:] = path
     for name in set(sys.modules) - before:
         if name.startswith("own_"):
             del sys.modules[name]
+    for name in set(CUSTOM_FAULTS) - faults:
+        if not CUSTOM_FAULTS[name].__module__.startswith("sunder."):
+            del CUSTOM_FAULTS[name], FAMILY[name]
     for registry, names in known:
         for name in set(registry) - names:
             del registry[name]

@@ -170,9 +170,9 @@ class Client(sunder.Client):
 '''
 
 
-@pytest.fixture(scope="module")
-def client(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    file = tmp_path_factory.mktemp("client") / "small.py"
+@pytest.fixture
+def client(at_home: Path) -> Path:
+    file = at_home / "small.py"
     file.write_text(CLIENT)
     return file
 
