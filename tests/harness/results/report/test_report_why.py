@@ -4,17 +4,19 @@ import gzip
 import html
 import re
 from collections.abc import Sequence
+from contextlib import nullcontext
 from pathlib import Path
 
 import dpkt
 import msgspec
 import pytest
 import sample_runs
-from commands import printed, python, refused
+from commands import printed, refused
 from hypothesis import given
 from hypothesis import strategies as st
 
 from sunder.checkers.verdict import Anomaly
+from sunder.harness.campaign import tracing
 from sunder.harness.config.configuration import screen_settings
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
@@ -229,7 +231,9 @@ def test_a_full_capture_loses_its_oldest_events() -> None:
 
 
 @pytest.mark.slow
-def test_a_campaign_shows_why_without_further_steps(tmp_path: Path) -> None:
+def test_a_campaign_shows_why_without_further_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(tracing, "_copy_repositories", lambda _: nullcontext([]))  # no commit is guilty
     (tmp_path / "campaign.yaml").write_text(
         """
         name: campaign
@@ -245,8 +249,7 @@ def test_a_campaign_shows_why_without_further_steps(tmp_path: Path) -> None:
                 checkers: [linearizability]
         """
     )
-    done = python("-m", "sunder", "campaign", "campaign.yaml", at=tmp_path)
-    assert done.returncode == 1, done.stdout + done.stderr
+    printed(["campaign", "campaign.yaml"], 1)
     index = (tmp_path / "runs/campaign/index.html").read_text()
     file = tmp_path / "runs/campaign" / re.findall(r'href="([^"]*report.html)"', index)[0]
     for page in (index, file.read_text()):
