@@ -82,8 +82,6 @@ class RunningCluster(Cluster):
         self.membership = Members(self)
         self.streams = Streams()
         self.stash = {}
-        self.assertions: dict[str, list[tuple[str, int, int]]] = {}
-        """What the commands of a workload have reported in each container, as in `Output.assertions`."""
         self._drained: dict[Any, list[Any]] = {}
         self.understood = set[str]()
         """The methods of the client that have returned a correct answer."""

@@ -43,8 +43,6 @@ class AlarmWatch:
         self._matches: dict[str, dict[object, Match]] = {}
         """What the partial records have for each node."""
         self._last_lines: dict[str, str] = {}
-        self._assertions: dict[str, int] = {}
-        """For each container, how many assertions of its commands have been read."""
         self._is_due = False
         self.has_begun = False
         """Whether the nodes have started."""
@@ -75,9 +73,6 @@ class AlarmWatch:
         async with self._turn:
             for node in self._list_nodes():
                 self._is_due |= self._has_alarm(node, await world.take_output(node))
-            for name, lines in self._cluster.assertions.items():
-                new, self._assertions[name] = lines[self._assertions.get(name, 0) :], len(lines)
-                self._is_due |= self._has_alarm(name, Output("", assertions=new))
             exits = world.list_exits()
             if self._is_due or not all(each in self._exits or _is_orderly(each) for each in exits):
                 await world.sleep(REPORT_NS)
@@ -117,14 +112,7 @@ class AlarmWatch:
         return has_failed or bool((alarms := count(text)) and alarms > count(before))
 
     def _read_outputs(self) -> dict[str, Output]:
-        outputs = {node: self._world.output(node) for node in self._list_nodes()}
-        for name, lines in self._cluster.assertions.items():
-            own = outputs.get(name, Output(""))
-            known = {line for line, _, _ in lines}  # the world may have followed the same files
-            outputs[name] = own._replace(
-                assertions=[*(e for e in own.assertions if e[0] not in known), *lines]
-            )
-        return dict(sorted(outputs.items()))
+        return {node: self._world.output(node) for node in self._list_nodes()}
 
     def _scan(
         self, outputs: Mapping[str, Output], exits: Sequence[Exit]
@@ -145,8 +133,7 @@ class AlarmWatch:
             said = read_assertions(output.assertions, self._declared)
             failed = [each for each in said.failed if each.is_alarm]
             known = [each for each in said.failed if not each.is_alarm]
-            if node in self._list_nodes() or said.failed or said.problems:
-                matches[node] = [*found.matches, *failed[:MATCHES_MAX], *known[:EXCEPTIONS_MAX]]
+            matches[node] = [*found.matches, *failed[:MATCHES_MAX], *known[:EXCEPTIONS_MAX]]
             if left_out := found.left_out + len(failed[MATCHES_MAX:]):
                 meta["left_out"][node] = left_out
             if problem := output.problem or next(iter(said.problems), ""):
