@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from signal import Signals
-from typing import Any, Literal, NamedTuple, Protocol
+from typing import Literal, NamedTuple, Protocol
 
 from sunder.lockstep.protocol import Command, Machine
+from sunder.models.disk.requests import DiskAnswer, DiskRequest
+from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
 from sunder.models.links import Quality, Train
 from sunder.models.wallclock import Deviation
 from sunder.nemeses.base import Link
@@ -207,13 +209,11 @@ class Supervisor(Protocol):
 
     def read_clock(self, node: str) -> Deviation: ...
 
-    def ask_disk(self, node: str, request: dict[str, Any]) -> dict[str, Any]:
-        """Passes a message to a disk with `has_disk_faults`. Real nodes get the same JSON (models/disk/control.py)."""
+    def ask_disk(self, node: str, request: DiskRequest) -> DiskAnswer:
+        """The node must have `has_disk_faults`."""
         ...
 
-    def ask_failpoints(self, node: str, request: dict[str, Any]) -> dict[str, Any]:
-        """Passes a message to the failpoints of a node. Real nodes get the same JSON."""
-        ...
+    def ask_failpoints(self, node: str, request: FailpointRequest) -> FailpointAnswer: ...
 
 
 class Started(NamedTuple):

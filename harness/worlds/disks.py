@@ -1,37 +1,19 @@
 """Injects disk faults, and verifies them. All worlds share this code.
 
-Each world has a function that handles requests to the disk of a node. The requests are:
-
-    probe           changes nothing
-    digests         returns the checksum of each file as `files`
-    cut-power       makes all syncs wait until the next `release` or `lose-unsynced`
-    release         makes the waiting syncs fail
-    lose-unsynced   drops all unsynced writes, or a random subset if the page cache was `written_back`; returns as `lost`
-                    the number of changes of each kind
-    snapshot        copies all files, and returns as `copied` whether the copy is complete
-    put-back        deletes all files if `wiped`, otherwise replaces them with the copy
-    damage          damages the files that match the pattern `files`, in the way `how`; returns their paths as `damaged`
-    rot             damages files at random places, and returns the places as `rotten`
-    fail-fsync      makes the next fsync fail
-    slow-fsync      makes each fsync take `factor` times as long
-    fill            fills the disk
-    mend            ends `fail-fsync`, `slow-fsync` and `fill`; returns as `fired` how many operations they affected, if
-                    they were counted, and `full` if the disk is still full
-
-The answer to `probe` contains counters: `unsynced` writes, writes `at_risk` (unsynced, in files whose names are
-durable), `failed` and `late` syncs, and `refused` appends.
+Each world has a function that handles requests to the disk of a node.
 """
 
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 from sunder.harness.common.errors import MachineProblem
 from sunder.harness.common.tasks import from_each
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.processes import Controlled
+from sunder.models.disk.requests import DiskAnswer, DiskRequest
 from sunder.nemeses import fault as faults
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.fault import Evidence
@@ -43,6 +25,9 @@ POLL_NS = 20_000_000
 
 Probe = dict[str, Any]
 
+Measure = Literal["files", "unsynced", "failed", "late", "refused"]
+"""The fields of `DiskAnswer` that the evidence compares before and after a fault."""
+
 Seen = tuple[Probe, Probe, bool, int | None]
 """The fields `before`, `after`, `verified` and `fired` of `Evidence`."""
 
@@ -52,8 +37,8 @@ class DiskFaults:
     """Injects disk faults into the nodes of one world."""
 
     nodes: Mapping[str, Controlled]
-    ask: Callable[..., Coroutine[Any, Any, Probe]]
-    """`ask(node, request, **details)` handles a request."""
+    ask: Callable[[str, DiskRequest], Coroutine[Any, Any, DiskAnswer]]
+    """Sends a request to the disk of a node."""
     mechanisms: Mapping[str, str]
     """Describes how each family of faults is injected."""
     now_ns: Callable[[], int]
@@ -88,8 +73,8 @@ class DiskFaults:
                 copied = tuple(node for node in nodes if node in self.copied)
                 return await self._replace_files(nodes, copied, wiped=False)
             case faults.Snapshot():
-                answers = await self._ask_all(nodes, "snapshot")
-                copied = {node for node, answer in answers.items() if answer["copied"]}
+                answers = await self._ask_all(nodes, DiskRequest("snapshot"))
+                copied = {node for node, answer in answers.items() if answer.copied}
                 self.copied |= copied
                 return {}, await self._files(nodes), copied == set(nodes), None
             case faults.Rot():
@@ -97,23 +82,23 @@ class DiskFaults:
             case faults.Damage(files=files, how=how):
                 before = await self._files(nodes)
                 await self._kill(nodes)
-                answers = await self._ask_all(nodes, "damage", files=files, how=how)
+                answers = await self._ask_all(nodes, DiskRequest("damage", files=files, how=how))
                 after = await self._files(nodes)
                 for node, answer in answers.items():
-                    after[node]["damaged"] = answer["damaged"]
-                damaged = [len(answer["damaged"]) for answer in answers.values()]
+                    after[node]["damaged"] = answer.damaged
+                damaged = [len(answer.damaged) for answer in answers.values()]
                 return before, after, all(damaged) and _all_differ(before, after, "files"), sum(damaged)
             case faults.FailFsync():
-                return await self._disturb(nodes, "failed", "fail-fsync")
+                return await self._disturb(nodes, "failed", DiskRequest("fail-fsync"))
             case faults.SlowFsync(factor=factor):
-                return await self._disturb(nodes, "late", "slow-fsync", factor=factor)
+                return await self._disturb(nodes, "late", DiskRequest("slow-fsync", factor=factor))
             case faults.FillDisk():
-                return await self._disturb(nodes, "refused", "fill")
+                return await self._disturb(nodes, "refused", DiskRequest("fill"))
             case faults.MendDisk():
-                answers = await self._ask_all(nodes, "mend")
+                answers = await self._ask_all(nodes, DiskRequest("mend"))
                 started = await processes.restart(self._get_nodes(nodes), self.now_ns)
-                fired = [answer["fired"] for answer in answers.values() if "fired" in answer]
-                left = [f"the disk of {node} is still full" for node in nodes if answers[node].get("full")]
+                fired = [answer.fired for answer in answers.values() if answer.fired is not None]
+                left = [f"the disk of {node} is still full" for node in nodes if answers[node].full]
                 after = started.after | ({"problem": left[0]} if left else {})
                 return started.before, after, started.verified and not left, sum(fired) if fired else None
 
@@ -122,7 +107,7 @@ class DiskFaults:
         kill would have had the same effect.
         """
         try:
-            await self._ask_all(nodes, "cut-power")
+            await self._ask_all(nodes, DiskRequest("cut-power"))
             await self._wait_for_write(nodes)
             before = await self._probe(nodes, "unsynced")
             await self._kill(nodes)
@@ -130,12 +115,12 @@ class DiskFaults:
             # Decide at random whether the machines had already written a part of the page cache to disk. The decision
             # is the same for all nodes, because similar machines write to disk at similar times.
             written_back = not self.below(2, "power-written-back", self.moment())
-            answers = await self._ask_all(nodes, "lose-unsynced", written_back=written_back)
+            answers = await self._ask_all(nodes, DiskRequest("lose-unsynced", written_back=written_back))
         except BaseException:
             with contextlib.suppress(MachineProblem):
-                await self._ask_all(nodes, "release")
+                await self._ask_all(nodes, DiskRequest("release"))
             raise
-        lost = sum(sum(answer["lost"].values()) for answer in answers.values())
+        lost = sum(sum(answer.lost.values()) for answer in answers.values())
         at_risk = any(seen["unsynced"] for seen in before.values()) and not self.must_lose_writes
         verified = await self._files(nodes) != cached if lost else at_risk
         after = await self._probe(nodes, "unsynced")
@@ -156,13 +141,13 @@ class DiskFaults:
             await asyncio.sleep(self.write_delay_ns // 10 / 1e9)
 
     async def _is_at_risk(self, nodes: tuple[str, ...]) -> bool:
-        return any(answer["at_risk"] for answer in (await self._ask_all(nodes, "probe")).values())
+        return any(answer.at_risk for answer in (await self._ask_all(nodes, DiskRequest("probe"))).values())
 
     async def _replace_files(self, nodes: tuple[str, ...], affected: tuple[str, ...], *, wiped: bool) -> Seen:
         """Kills the affected nodes, and deletes their files or restores their snapshots."""
         before = await self._files(nodes)
         await self._kill(affected)
-        await self._ask_all(affected, "put-back", wiped=wiped)
+        await self._ask_all(affected, DiskRequest("put-back", wiped=wiped))
         after = await self._files(nodes)
         dead = all(seen["process"] == "dead" for seen in after.values())
         return before, after, dead and _all_differ(before, after, "files"), None
@@ -171,19 +156,21 @@ class DiskFaults:
         before = await self._files(fault.nodes)
         if fault.stopped:
             await self._kill(fault.nodes)
-        answers = await self._ask_all(fault.nodes, "rot", flips=fault.flips, unreadable=fault.unreadable)
+        answers = await self._ask_all(
+            fault.nodes, DiskRequest("rot", flips=fault.flips, unreadable=fault.unreadable)
+        )
         after = await self._files(fault.nodes)
         # Unreadable sectors do not change checksums.
         changed = fault.unreadable or _all_differ(before, after, "files")
         for node, answer in answers.items():
-            after[node]["rotten"] = answer["rotten"]
-        places = [answer["rotten"] for answer in answers.values()]
+            after[node]["rotten"] = answer.rotten
+        places = [answer.rotten for answer in answers.values()]
         return before, after, changed and all(places), sum(map(len, places))
 
-    async def _disturb(self, nodes: tuple[str, ...], counter: str, request: str, **details: object) -> Seen:
+    async def _disturb(self, nodes: tuple[str, ...], counter: Measure, request: DiskRequest) -> Seen:
         """Begins a fault, and waits until it has affected an operation on every node."""
         before = await self._probe(nodes, counter)
-        await self._ask_all(nodes, request, **details)
+        await self._ask_all(nodes, request)
         deadline_ns = self.now_ns() + self.effect_ns_max
         after = await self._probe(nodes, counter)
         while not _all_differ(before, after, counter) and self.now_ns() < deadline_ns:
@@ -197,17 +184,17 @@ class DiskFaults:
     async def _kill(self, nodes: tuple[str, ...]) -> None:
         await processes.kill(self._get_nodes(nodes), self.now_ns)
 
-    async def _ask_all(self, nodes: tuple[str, ...], request: str, **details: object) -> dict[str, Probe]:
-        return await from_each(self._get_nodes(nodes), lambda node: self.ask(node.name, request, **details))
+    async def _ask_all(self, nodes: tuple[str, ...], request: DiskRequest) -> dict[str, DiskAnswer]:
+        return await from_each(self._get_nodes(nodes), lambda node: self.ask(node.name, request))
 
-    async def _probe(self, nodes: tuple[str, ...], what: str, request: str = "probe") -> dict[str, Probe]:
-        """Returns the field `what` of each disk's answer to a request, and the state of the node's process."""
+    async def _probe(self, nodes: tuple[str, ...], what: Measure) -> dict[str, Probe]:
+        """Returns one measure of each disk, and the state of the node's process."""
         states = await processes.states(self._get_nodes(nodes))
-        answers = await self._ask_all(nodes, request)
-        return {node: {"process": states[node], what: answers[node][what]} for node in nodes}
+        answers = await self._ask_all(nodes, DiskRequest("digests" if what == "files" else "probe"))
+        return {node: {"process": states[node], what: getattr(answers[node], what)} for node in nodes}
 
     async def _files(self, nodes: tuple[str, ...]) -> dict[str, Probe]:
-        return await self._probe(nodes, "files", "digests")
+        return await self._probe(nodes, "files")
 
 
 def _all_differ(before: Mapping[str, Probe], after: Mapping[str, Probe], what: str) -> bool:

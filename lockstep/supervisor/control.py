@@ -12,7 +12,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from signal import Signals
-from typing import Any
 
 from xxhash import xxh3_64_hexdigest
 
@@ -38,6 +37,8 @@ from sunder.lockstep.supervisor.sandbox import Sandbox
 from sunder.lockstep.supervisor.scheduler import Blocking, Job, Node, Process, Thread, Wait
 from sunder.lockstep.supervisor.signals import find_group
 from sunder.lockstep.supervisor.tracee import Address, Long
+from sunder.models.disk.requests import DiskAnswer, DiskRequest
+from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
 from sunder.models.links import Quality, Train
 from sunder.models.wallclock import TRUE, Deviation
 from sunder.nemeses.base import Link
@@ -170,7 +171,7 @@ class Control:
 
     def empty_data(self, node: str) -> None:
         if self._nodes[node] in self._kernel.files.disks:
-            self.ask_disk(node, {"do": "put-back", "wiped": True})
+            self.ask_disk(node, DiskRequest("put-back", wiped=True))
         else:
             for entry in os.scandir(self._sandbox.find_data(node)):
                 shutil.rmtree(entry) if entry.is_dir(follow_symlinks=False) else os.unlink(entry)
@@ -358,18 +359,18 @@ class Control:
     def read_clock(self, node: str) -> Deviation:
         return self._nodes[node].clock.deviation
 
-    def ask_disk(self, node: str, request: dict[str, Any]) -> dict[str, Any]:
+    def ask_disk(self, node: str, request: DiskRequest) -> DiskAnswer:
         return self._kernel.files.disks[self._nodes[node]].answer(request)
 
-    def ask_failpoints(self, node: str, request: dict[str, Any]) -> dict[str, Any]:
+    def ask_failpoints(self, node: str, request: FailpointRequest) -> FailpointAnswer:
         own, watched = self._nodes[node], self._kernel.failpoints
-        if request["do"] == "attach":
+        if request.do == "attach":
             if own in watched:
-                watched[own].answer({"do": "leave"})
-            watched[own] = Failpoints(self._scheduler, own, request["directory"])
+                watched[own].answer(FailpointRequest("leave"))
+            watched[own] = Failpoints(self._scheduler, own, request.directory)
         if own not in watched:
-            return {"seen": {}}
-        return (watched.pop(own) if request["do"] == "leave" else watched[own]).answer(request)
+            return FailpointAnswer()
+        return (watched.pop(own) if request.do == "leave" else watched[own]).answer(request)
 
 
 def _describe_process(process: Process) -> ProcessInfo:

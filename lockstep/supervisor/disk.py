@@ -10,7 +10,6 @@ import stat
 from collections.abc import Callable, Generator, Iterable
 from contextlib import chdir, contextmanager
 from pathlib import Path
-from typing import Any
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
 from sunder.lockstep.supervisor.clock import SECOND
@@ -18,6 +17,7 @@ from sunder.lockstep.supervisor.scheduler import Blocking, Node, Scheduler, Wait
 from sunder.models.disk.control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control
 from sunder.models.disk.faults import Faults
 from sunder.models.disk.journal import File, Inode
+from sunder.models.disk.requests import DiskAnswer, DiskRequest
 from sunder.models.disk.tree import Folder, Tree, list_blocks
 
 
@@ -76,16 +76,15 @@ class Disk:
         self._repeat(self.tree.expire_writes, WRITES_EXPIRE_S)
         self._repeat(self.tree.expire_names, NAMES_EXPIRE_S)
 
-    def answer(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Handles the requests of sunder.harness.worlds.disks."""
-        with chdir(self._folder), self.changing(*(self._shadows if request["do"] != "probe" else ())):
+    def answer(self, request: DiskRequest) -> DiskAnswer:
+        with chdir(self._folder), self.changing(*(self._shadows if request.do != "probe" else ())):
             answer = self._control.answer(request)
-            if request["do"] == "rot" and request["unreadable"]:  # a mapping would still read the sector
-                answer["rotten"] = [
-                    each for each in answer["rotten"] if not self._is_mapped(each.rpartition(" sector ")[0])
+            if request.do == "rot" and request.unreadable:  # a mapping would still read the sector
+                answer.rotten = [
+                    each for each in answer.rotten if not self._is_mapped(each.rpartition(" sector ")[0])
                 ]
-        for damage in answer.pop("damage", ()):
-            self._scheduler.capture.note(self._scheduler.now_ns, self._node.name, f"the disk {damage}")
+        for loss in answer.losses:
+            self._scheduler.capture.note(self._scheduler.now_ns, self._node.name, f"the disk {loss}")
         return answer
 
     def notice_mapping(self, file: File, *, is_writable: bool) -> None:

@@ -1,12 +1,11 @@
 """Holds a thread at a function, a file operation or a log line.
 
-The requests, and the names of the failpoints, are those of the agent on real nodes (worlds/nodes/agents/failpoints).
+The requests, and the names of the failpoints, are the same as on real nodes (models/failpoints).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from typing import Any
 
 from sunder.history.capture import Event
 from sunder.lockstep.supervisor.processes import list_program
@@ -22,6 +21,7 @@ from sunder.lockstep.supervisor.scheduler import (
 from sunder.lockstep.supervisor.tracee import ARGUMENTS, NUMBER, RIP
 from sunder.models.failpoints import functions
 from sunder.models.failpoints.calls import ON_DESCRIPTOR, ON_PATH, match_any, name_call
+from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
 
 CALLS = {*ON_DESCRIPTOR, *ON_PATH}
 
@@ -43,22 +43,22 @@ class Failpoints:
         for process in list_program(node):
             self.notice_program(process)
 
-    def answer(self, request: dict[str, Any]) -> dict[str, Any]:
-        if request["do"] == "learn":
+    def answer(self, request: FailpointRequest) -> FailpointAnswer:
+        if request.do == "learn":
             self._watch(lambda failpoint: True)
-        elif request["do"] == "arm":
-            self._is_armed, self._hold_ns, self._freezes = True, request["hold_ns"], request["freeze"]
-            self._watch(match_any(request["failpoints"]))
-        elif request["do"] == "leave":
+        elif request.do == "arm":
+            self._is_armed, self._hold_ns, self._freezes = True, request.hold_ns, request.freeze
+            self._watch(match_any(request.failpoints))
+        elif request.do == "leave":
             self._leave()
         seen, self._seen = self._seen, {}
-        return {
-            "seen": seen,
-            "reached": self._reached,
-            "traced": bool(self._programs),
-            "held_ns": self._held_ns,
-            "ago_ns": self._scheduler.now_ns - self._reached_ns,
-        }
+        return FailpointAnswer(
+            seen=seen,
+            reached=self._reached,
+            traced=bool(self._programs),
+            held_ns=self._held_ns,
+            ago_ns=self._scheduler.now_ns - self._reached_ns,
+        )
 
     def notice_program(self, process: Process) -> None:
         self.notice_end(process)

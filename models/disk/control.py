@@ -1,12 +1,13 @@
-"""Handles the requests of sunder.harness.worlds.disks."""
+"""Handles the requests of requests.py on a folder of real files."""
 
 import ctypes
 import os
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
 from sunder.models.disk.faults import Faults
 from sunder.models.disk.journal import Draws
+from sunder.models.disk.requests import DiskAnswer, DiskRequest
 from sunder.models.disk.tree import Tree, digests
 
 MS_REMOUNT = 32
@@ -49,15 +50,15 @@ class FileSystem(Protocol):
 
 
 class Control:
-    """Handles requests. Every answer is a JSON object."""
+    """Handles requests."""
 
     def __init__(self, layer: FileSystem, state: Path) -> None:
         self._layer = layer
         self._copy = state / "snapshot"
 
-    def answer(self, request: dict[str, Any]) -> dict[str, Any]:
+    def answer(self, request: DiskRequest) -> DiskAnswer:
         layer, faults = self._layer, self._layer.faults
-        match request["do"]:
+        match request.do:
             case "probe":
                 pass
             case "release":
@@ -67,78 +68,78 @@ class Control:
                 layer.cut_power()
             case "lose-unsynced":
                 layer.release()
-                lost = layer.tree.power_loss(Draws(*request["seed"]), written_back=request["written_back"])
+                lost = layer.tree.power_loss(Draws(*request.seed), written_back=request.written_back)
                 layer.power_cut = False
                 counts = {"writes": lost.writes, "torn": lost.torn, "names": lost.names}
-                return self._probe() | {"lost": counts, "damage": lost.files[:DAMAGED_FILES_MAX]}
+                return DiskAnswer(lost=counts, losses=lost.files[:DAMAGED_FILES_MAX])
             case "fail-fsync":
                 faults.fsyncs_to_fail = 1
             case "slow-fsync":
-                faults.slow_ns = request["factor"] * SYNC_NS
+                faults.slow_ns = request.factor * SYNC_NS
             case "fill":
-                faults.room = Draws(*request["seed"]).below(ROOM_BYTES_MAX, "room")
+                faults.room = Draws(*request.seed).below(ROOM_BYTES_MAX, "room")
             case "mend":
                 return self._mend()
             case _:
                 answer = change_files(layer.tree, self._copy, request)
-                if request["do"] in ("rot", "damage"):
+                if request.do in ("rot", "damage"):
                     layer.invalidate()
                 return answer
         return self._probe()
 
-    def _mend(self) -> dict[str, Any]:
+    def _mend(self) -> DiskAnswer:
         """Ends all faults except a power cut. Only the requests `release` and `lose-unsynced` end a power cut."""
         hits = self._layer.faults.hits
         self._layer.faults = Faults()
         if not self._layer.power_cut:
             self._layer.release()
-        return self._probe() | {"fired": hits}
+        return DiskAnswer(fired=hits)
 
-    def _probe(self) -> dict[str, Any]:
+    def _probe(self) -> DiskAnswer:
         layer, faults = self._layer, self._layer.faults
-        return {
-            "unsynced": layer.tree.unsynced,
-            "at_risk": layer.tree.at_risk,
-            "failed": faults.failed,
-            "late": faults.late,
-            "refused": faults.refused,
-        }
+        return DiskAnswer(
+            unsynced=layer.tree.unsynced,
+            at_risk=layer.tree.at_risk,
+            failed=faults.failed,
+            late=faults.late,
+            refused=faults.refused,
+        )
 
 
-def change_files(tree: Tree, copy: Path, request: dict[str, Any], *, has_fuse: bool = True) -> dict[str, Any]:
+def change_files(tree: Tree, copy: Path, request: DiskRequest, *, has_fuse: bool = True) -> DiskAnswer:
     """Handles the requests that also work without FUSE. `copy` is the directory in which snapshots are stored."""
     size_file = copy.with_name("size")
-    match request["do"]:
+    match request.do:
         case "digests":
-            return {"files": digests(".")}
+            return DiskAnswer(files=digests("."))
         case "snapshot":
             tree.snapshot(copy)
             # Without FUSE, do not compare the copy with the files, because the node may change them while they are
             # copied.
-            return {"copied": not has_fuse or digests(str(copy)) == digests(".")}
+            return DiskAnswer(copied=not has_fuse or digests(str(copy)) == digests("."))
         case "put-back":
-            if request["wiped"] or copy.exists():
-                tree.put_back(None if request["wiped"] else copy)
-            return {}
+            if request.wiped or copy.exists():
+                tree.put_back(None if request.wiped else copy)
+            return DiskAnswer()
         case "damage":
-            draws = Draws(*request["seed"])
-            return {"damaged": tree.damage(request["files"], request["how"], copy, draws)}
+            draws = Draws(*request.seed)
+            return DiskAnswer(damaged=tree.damage(request.files, request.how, copy, draws))
         case "rot":
-            kind = {"unreadable" if has_fuse else "invert": request["unreadable"]}
-            return {"rotten": tree.rot(request["flips"], Draws(*request["seed"]), **kind)}
+            kind = {"unreadable" if has_fuse else "invert": request.unreadable}
+            return DiskAnswer(rotten=tree.rot(request.flips, Draws(*request.seed), **kind))
         case "probe":
-            return {"refused": int(os.statvfs(".").f_bavail == 0)}
+            return DiskAnswer(refused=int(os.statvfs(".").f_bavail == 0))
         case "fill":
             fill(size_file)
-            return {}
+            return DiskAnswer()
         case "mend":
             if size_file.exists():
                 if not resize(int(size_file.read_text())):
-                    return {"full": True}
+                    return DiskAnswer(full=True)
                 size_file.unlink()
-            return {}
+            return DiskAnswer()
         case unknown:
-            return {"problem": f"{unknown!r} needs FUSE"}
+            raise OSError(f"{unknown!r} needs FUSE")
 
 
 def resize(size: int) -> bool:

@@ -166,7 +166,9 @@ def control():
     class Relay(socketserver.StreamRequestHandler):
         def handle(self):
             name, arguments = json.loads(self.rfile.readline())
-            self.wfile.write(json.dumps(getattr(supervisor, name)(**arguments)).encode() + b"\n")
+            self.wfile.write(
+                json.dumps(getattr(supervisor, name)(**arguments), default=vars).encode() + b"\n"
+            )
 
     threading.Thread(
         target=socketserver.TCPServer(CONTROL, Relay).serve_forever, args=(999,), daemon=True

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import permutations
-from typing import Any
 from zlib import crc32
 
 from msgspec.structs import replace
@@ -20,6 +19,7 @@ from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.processes import SimProcess
 from sunder.harness.worlds.simulator.runtime import Machine
 from sunder.harness.worlds.simulator.trace import Trace
+from sunder.models.disk.requests import DiskAnswer, DiskRequest
 from sunder.models.draws import Draws, moment
 from sunder.models.links import Quality, Train
 from sunder.models.wallclock import Deviation
@@ -165,48 +165,49 @@ class FaultInjector:
 
     # Disks
 
-    async def _ask_disk(self, node: str, request: str, **details: Any) -> Probe:
-        """Handles the requests of sunder.harness.worlds.disks."""
+    async def _ask_disk(self, node: str, request: DiskRequest) -> DiskAnswer:
         machine, now_ns = self._machines[node], self._loop.now_ns
         platter = machine.platter
-        match request:
+        match request.do:
             case "digests":
                 files = sorted(platter.snapshot().items())
-                return {
-                    "files": {name: f"{len(content)} bytes, {crc32(content):08x}" for name, content in files}
-                }
+                return DiskAnswer(
+                    files={name: f"{len(content)} bytes, {crc32(content):08x}" for name, content in files}
+                )
             case "lose-unsynced":
                 # A power loss that loses nothing tests no more than a kill. So a single unsynced write never survives.
-                written_back = details["written_back"] and platter.count_unsynced() > 1
+                written_back = request.written_back and platter.count_unsynced() > 1
                 machine.lost_at_death = platter.power_loss(now_ns, written_back=written_back)
                 machine.booted_ns = now_ns
-                return {"lost": {"changes": machine.lost_at_death}}
+                return DiskAnswer(lost={"changes": machine.lost_at_death})
             case "snapshot":
                 machine.snapshot = platter.snapshot()
-                return {"copied": True}
+                return DiskAnswer(copied=True)
             case "put-back":
-                platter.put_back({} if details["wiped"] else machine.snapshot)
+                platter.put_back({} if request.wiped else machine.snapshot)
                 machine.damaged_ns = now_ns
             case "rot":
                 machine.damaged_ns = now_ns
-                return {"rotten": platter.rot(**details, now_ns=now_ns)}
+                return DiskAnswer(
+                    rotten=platter.rot(request.flips, unreadable=request.unreadable, now_ns=now_ns)
+                )
             case "fail-fsync":
                 platter.fsyncs_to_fail = 1
             case "slow-fsync":
-                platter.slowed_by = details["factor"]
+                platter.slowed_by = request.factor
             case "fill":
                 platter.full = True
             case "mend":
                 platter.full, platter.slowed_by, platter.fsyncs_to_fail = False, 1, 0
                 fired = platter.late + platter.failed + platter.refused
                 platter.late = platter.failed = platter.refused = 0
-                return {"fired": fired}
+                return DiskAnswer(fired=fired)
             case _:
                 pass  # `cut-power` does nothing here, because the node dies before its next sync completes
-        return {
-            "unsynced": platter.count_unsynced(),
-            "at_risk": platter.at_risk(),
-            "failed": platter.failed,
-            "late": platter.late,
-            "refused": platter.refused,
-        }
+        return DiskAnswer(
+            unsynced=platter.count_unsynced(),
+            at_risk=platter.at_risk(),
+            failed=platter.failed,
+            late=platter.late,
+            refused=platter.refused,
+        )

@@ -6,7 +6,6 @@ import time
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from itertools import count, permutations, product
-from typing import Any
 
 from sunder.harness.worlds.clocks import ClockFaults, ClockReading, ClockReport
 from sunder.harness.worlds.disks import DiskFaults
@@ -21,6 +20,8 @@ from sunder.harness.worlds.nodes.mechanisms.failpoints import Failpoints
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.history.cluster_state import Clock
 from sunder.lockstep import CONTROLLER
+from sunder.models.disk.requests import DiskAnswer, DiskRequest
+from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
 from sunder.models.links import Quality, Train
 from sunder.models.wallclock import Deviation
 from sunder.nemeses.base import Link
@@ -124,11 +125,8 @@ class SimulatedDisks(_Simulated, Disks):
             effect_ns_max=3_000_000_000,
         )
 
-    async def _ask(self, name: str, do: str, **details: Any) -> dict[str, Any]:
-        self._requests += 1
-        if do in ("lose-unsynced", "put-back"):  # the whole machine has stopped, and not only the database
-            await self.nodes[name].kill_background_commands()
-        return supervisor.ask_disk(name, {"do": do, "seed": [self.seed(), name, self._requests], **details})
+    async def _send(self, node: RunningNode, request: DiskRequest) -> DiskAnswer:
+        return supervisor.ask_disk(node.name, request)
 
 
 class SimulatedClientLinks(_Simulated, ClientLinks):
@@ -142,8 +140,8 @@ class SimulatedFailpoints(_Simulated, Failpoints):
     async def _start_agent(self, node: RunningNode) -> None:
         """Does nothing, because the supervisor follows all threads anyway."""
 
-    async def _ask(self, node: RunningNode, do: str, **details: object) -> dict[str, Any]:
-        return supervisor.ask_failpoints(node.name, {"do": do, **details})
+    async def _ask(self, node: RunningNode, request: FailpointRequest) -> FailpointAnswer:
+        return supervisor.ask_failpoints(node.name, request)
 
 
 MECHANISMS = (SimulatedLinks, SimulatedClocks, SimulatedDisks, SimulatedClientLinks, SimulatedFailpoints)

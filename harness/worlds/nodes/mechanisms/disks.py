@@ -5,8 +5,8 @@ Only some of these faults work on machines without FUSE.
 
 import json
 import shlex
+from dataclasses import asdict, replace
 from itertools import count
-from typing import Any
 
 import msgspec
 
@@ -20,6 +20,7 @@ from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import HOME
 from sunder.models.disk.journal import READ_BYTES, Draws
+from sunder.models.disk.requests import DiskAnswer, DiskRequest
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.fault import Evidence, tag_of
 from sunder.nemeses.process import PowerLoss
@@ -117,7 +118,7 @@ class Disks(Mechanism):
         again.
         """
         if self._has_fuse:
-            await self._ask(node.name, "probe")
+            await self._ask(node.name, DiskRequest("probe"))
 
     async def inject(self, fault: DiskFault) -> Evidence:
         hit = [self.nodes[name] for name in fault.nodes] if tag_of(fault) in WHOLE_DISK else []
@@ -134,7 +135,7 @@ class Disks(Mechanism):
     async def _explain_empty(self, nodes: list[RunningNode]) -> str:
         """Says that these nodes have stored nothing, or returns "". They may keep their data where no fault reaches it."""
         for node in nodes:
-            files = (await self._ask(node.name, "digests"))["files"]
+            files = (await self._ask(node.name, DiskRequest("digests"))).files
             if not all(each.startswith("0 bytes") for each in files.values()):
                 return ""
         return f"nothing was stored in {nodes[0].program.directory}" if nodes else ""
@@ -151,25 +152,26 @@ class Disks(Mechanism):
 
     async def _mount(self, node: RunningNode) -> None:
         await self._agents[node.name].start(node.program.directory)
-        await self._ask(node.name, "probe")
+        await self._ask(node.name, DiskRequest("probe"))
 
-    async def _ask(self, name: str, do: str, **details: Any) -> dict[str, Any]:
-        """Handles the requests of sunder.harness.worlds.disks. Raises NodeProblem if this fails.
-
-        Without FUSE, starts the program only for this request.
-        """
+    async def _ask(self, name: str, request: DiskRequest) -> DiskAnswer:
+        """Sends a request with its own seed to the disk of a node. Raises NodeProblem if this fails."""
         self._requests += 1
-        request = {"do": do, "seed": [self.seed(), name, self._requests], **details}
-        node, agent = self.nodes[name], self._agents[name]
-        if do in ("lose-unsynced", "put-back"):  # the whole machine has stopped, and not only the database
-            await node.kill_background_commands()
+        node, request = self.nodes[name], replace(request, seed=(self.seed(), name, self._requests))
+        if request.do in ("lose-unsynced", "put-back"):
+            await node.kill_background_commands()  # the whole machine has stopped, and not only the database
+        return await self._send(node, request)
+
+    async def _send(self, node: RunningNode, request: DiskRequest) -> DiskAnswer:
+        """Without FUSE, starts the agent only for this request."""
+        agent = self._agents[node.name]
         if not self._has_fuse:
-            words = shlex.join(["0", agent.folder, node.program.directory, json.dumps(request)])
+            words = shlex.join(["0", agent.folder, node.program.directory, json.dumps(asdict(request))])
             command = f"( cd {HOME} && python3 -S -m agents.disk {words} )"
-            return agent.read(await node.remote.check_output(command))
-        answer = await agent.ask(**request)
-        if do == "rot" and details["unreadable"]:
-            answer["rotten"] = [place for place in answer["rotten"] if await self._is_unreadable(node, place)]
+            return DiskAnswer(**agent.read(await node.remote.check_output(command)))
+        answer = DiskAnswer(**await agent.ask(**asdict(request)))
+        if request.do == "rot" and request.unreadable:
+            answer.rotten = [place for place in answer.rotten if await self._is_unreadable(node, place)]
         return answer
 
     async def _is_unreadable(self, node: RunningNode, place: str) -> bool:

@@ -6,7 +6,7 @@ import shlex
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from dataclasses import asdict, replace
 
 import msgspec
 
@@ -19,6 +19,7 @@ from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.models.draws import Draws
 from sunder.models.failpoints.calls import match_any
+from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
 from sunder.nemeses.failpoint import (
     Catalog,
     CrashAtFailpoint,
@@ -107,7 +108,7 @@ class Failpoints(Mechanism):
             return Evidence(False, MECHANISM, began_ns, self.now_ns(), before, {"problem": str(problem)})
         finally:
             with contextlib.suppress(NodeProblem):  # the program also leaves when its shell ends
-                await self._ask(node, "poll" if goes_on else "leave")
+                await self._ask(node, FailpointRequest("poll" if goes_on else "leave"))
 
     async def _inject_at(
         self,
@@ -125,21 +126,21 @@ class Failpoints(Mechanism):
             await self._learn(node, catalog)
         failpoints = [fault.failpoint] if fault.failpoint else self._choose(catalog, preferred)
         seen = await self._await_failpoint(node, fault, failpoints, catalog)
-        injected_ns = self.now_ns() - (seen["ago_ns"] if seen["reached"] else 0)
+        injected_ns = self.now_ns() - (seen.ago_ns if seen.reached else 0)
         after: dict[str, object] = {
             "armed": next(iter(failpoints), ""),
             CANDIDATES: failpoints[1 : 1 + CANDIDATES_MAX],
         }
-        if not seen["held_ns"]:
+        if not seen.held_ns:
             after["problem"] = _explain_miss(node.name, fault, seen, len(failpoints))
             return Evidence(False, MECHANISM, injected_ns, self.now_ns(), {}, after)
-        catalog.hits[seen["reached"]] += 1
+        catalog.hits[seen.reached] += 1
         after |= {
-            "failpoint": seen["reached"],
-            "held_ns": seen["held_ns"],
+            "failpoint": seen.reached,
+            "held_ns": seen.held_ns,
             "known_failpoints": len(catalog.seen),
         }
-        after[INJECTION] = describe_injection(msgspec.structs.replace(fault, failpoint=seen["reached"]))
+        after[INJECTION] = describe_injection(msgspec.structs.replace(fault, failpoint=seen.reached))
         if not isinstance(fault, CrashAtFailpoint):
             return Evidence(True, MECHANISM, injected_ns, self.now_ns(), {}, after)
         crashed = await crash()
@@ -157,7 +158,7 @@ class Failpoints(Mechanism):
             if node.start_order and not await node.start_order.await_launch(node):
                 raise Unsupported(f"{node.name} cannot start, because a service that it depends on is down")
         await self._start_agent(node)
-        await self._ask(node, "attach", roots=node.pids, directory=node.program.directory)
+        await self._ask(node, FailpointRequest("attach", roots=node.pids, directory=node.program.directory))
 
     def _choose(self, catalog: Catalog, preferred: Sequence[str]) -> list[str]:
         others = (
@@ -171,46 +172,47 @@ class Failpoints(Mechanism):
         if catalog.seen and catalog.samples >= SAMPLES_MIN and self._number % LEARNS_EVERY:
             return
         for _ in range(SAMPLES_MAX):
-            await self._ask(node, "learn")
+            await self._ask(node, FailpointRequest("learn"))
             await asyncio.sleep(SAMPLE_S)
-            catalog.add_sample((await self._ask(node, "poll"))["seen"])
+            catalog.add_sample((await self._ask(node, FailpointRequest("poll"))).seen)
             if catalog.seen:
                 return
 
     async def _learn_start(self, node: RunningNode) -> None:
         """Restarts a node, and learns the failpoints that it passes until it serves clients."""
         await self._attach(node, restarts=True)
-        await self._ask(node, "learn")
+        await self._ask(node, FailpointRequest("learn"))
         await node.answers(START_S)
-        self._catalogs[STARTING].add_sample((await self._ask(node, "leave"))["seen"])
+        self._catalogs[STARTING].add_sample((await self._ask(node, FailpointRequest("leave"))).seen)
 
     async def _await_failpoint(
         self, node: RunningNode, fault: FailpointFault, failpoints: Sequence[str], catalog: Catalog
-    ) -> dict[str, Any]:
+    ) -> FailpointAnswer:
         """Arms more and more failpoints, until a hold has ended or the wait is over. Returns the agent's last answer."""
         # A recovery passes most failpoints only once, so its failpoints are armed together.
         counts = ARMED_COUNTS[2:3] if catalog is self._catalogs[STARTING] else ARMED_COUNTS
-        hold = {"hold_ns": fault.hold_ns, "freeze": isinstance(fault, CrashAtFailpoint)}
+        arm = FailpointRequest("arm", hold_ns=fault.hold_ns, freeze=isinstance(fault, CrashAtFailpoint))
         passed: dict[str, str] = {}
-        seen: dict[str, Any] = {}
 
-        async def ask(do: str, **details: object) -> None:
-            seen.update(await self._ask(node, do, **details))
-            passed.update(seen["seen"])
-            if seen["reached"] and seen["traced"] and _is_lasting(fault):
-                seen["held_ns"] = max(1, seen["ago_ns"])
+        async def ask(request: FailpointRequest) -> FailpointAnswer:
+            answer = await self._ask(node, request)
+            passed.update(answer.seen)
+            if answer.reached and answer.traced and _is_lasting(fault):
+                answer.held_ns = max(1, answer.ago_ns)
+            return answer
 
+        seen = FailpointAnswer()
         for count in counts if failpoints else ():
             deadline = time.monotonic() + fault.wait_ns / 1e9 / len(counts)
-            await ask("arm", failpoints=failpoints[:count], **hold)
-            while seen["traced"] and not seen["held_ns"] and (seen["reached"] or time.monotonic() < deadline):
+            seen = await ask(replace(arm, failpoints=[*failpoints[:count]]))
+            while seen.traced and not seen.held_ns and (seen.reached or time.monotonic() < deadline):
                 await asyncio.sleep(POLL_S)
-                await ask("poll")
-            if seen["reached"] or not seen["traced"]:
+                seen = await ask(FailpointRequest("poll"))
+            if seen.reached or not seen.traced:
                 break
-        if not seen.get("held_ns"):
-            await ask("leave")
-            seen["held_ns"] = 0  # a hold may have ended just before, but the thread has gone on since then
+        if not seen.held_ns:
+            seen = await ask(FailpointRequest("leave"))
+            seen.held_ns = 0  # a hold may have ended just before, but the thread has gone on since then
         if not fault.failpoint:  # functions that did not run while learning still had their breakpoints
             catalog.add({name: owner for name, owner in passed.items() if name not in catalog.seen})
         return seen
@@ -218,18 +220,18 @@ class Failpoints(Mechanism):
     async def _start_agent(self, node: RunningNode) -> None:
         await self._agents[node.name].ensure_running()
 
-    async def _ask(self, node: RunningNode, do: str, **details: object) -> dict[str, Any]:
-        return await self._agents[node.name].ask(do=do, **details)
+    async def _ask(self, node: RunningNode, request: FailpointRequest) -> FailpointAnswer:
+        return FailpointAnswer(**await self._agents[node.name].ask(**asdict(request)))
 
 
 def _is_lasting(fault: FailpointFault) -> bool:
     return isinstance(fault, HoldAtFailpoint) and fault.lasting
 
 
-def _explain_miss(node: str, fault: FailpointFault, seen: dict[str, Any], known: int) -> str:
+def _explain_miss(node: str, fault: FailpointFault, seen: FailpointAnswer, known: int) -> str:
     wait = f"within {fault.wait_ns / 1e9:g} s"
-    if seen["reached"]:
-        return f"the hold {describe_place(seen['reached'])} ended early"
+    if seen.reached:
+        return f"the hold {describe_place(seen.reached)} ended early"
     if fault.failpoint:
         return f"{node} did not reach the failpoint `{fault.failpoint}` {wait}: correct its name, or increase `wait`"
     if known:

@@ -15,9 +15,13 @@ import resource
 import select
 import sys
 import time
+from dataclasses import asdict
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 from sunder.models.disk.control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control, change_files
+from sunder.models.disk.requests import DiskRequest
 from sunder.models.disk.tree import Tree
 
 from ..requests import Requests, attempt  # noqa: TID252  on nodes, the package has another name
@@ -48,11 +52,15 @@ def serve_files(directory: str, state: Path) -> None:
         if layer.device in ready and not layer.serve():
             break
         if requests.fd in ready:
-            requests.handle(control.answer)
+            requests.handle(lambda fields: asdict(control.answer(DiskRequest(**fields))))
         for expire, interval_s in intervals.items():
             if time.monotonic() - expired[expire] > interval_s and not layer.power_cut:
                 expired[expire] = time.monotonic()
                 expire()
+
+
+def answer_without_fuse(state: Path, fields: dict[str, Any]) -> dict[str, Any]:
+    return asdict(change_files(Tree(), state / "snapshot", DiskRequest(**fields), has_fuse=False))
 
 
 if __name__ == "__main__":
@@ -64,7 +72,6 @@ if __name__ == "__main__":
             os.getcwd()
         except FileNotFoundError:  # the node has replaced the directory with a link to files of the host
             sys.exit(f"{directory} is outside of the node")
-        copy = state / "snapshot"
-        print(json.dumps(attempt(lambda it: change_files(Tree(), copy, it, has_fuse=False), *request)))
+        print(json.dumps(attempt(partial(answer_without_fuse, state), *request)))
     else:
         serve_files(directory, state)

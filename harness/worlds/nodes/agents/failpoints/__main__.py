@@ -2,18 +2,7 @@
 
     python3 -m agents.failpoints SHELL FOLDER
 
-The program answers requests in FOLDER (see requests.py), until the process SHELL exits. The requests are:
-
-    attach   follows the processes `roots` and their descendants, whose data is in `directory`
-    learn    notes all failpoints that they pass
-    arm      holds the first thread that reaches one of `failpoints` for `hold_ns`. With `freeze`, it then pauses all
-             processes, so that the harness can kill them in this state
-    poll     changes nothing
-    leave    removes all breakpoints, and lets all threads go on
-
-Each answer has the failpoints that were `seen` since the last one, the failpoint that was `reached`, and whether any thread is
-still `traced`. `ago_ns` is the time since the failpoint was reached. `held_ns` is 0 until the hold has ended.
-
+The program answers each `FailpointRequest` in FOLDER (see requests.py), until the process SHELL exits.
 The program leaves by itself before it exits, and if the harness sends no request for LEASE_S.
 """
 
@@ -23,7 +12,9 @@ import select
 import signal
 import sys
 import time
-from typing import Any
+from dataclasses import asdict
+
+from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
 
 from ..clock import descendants  # noqa: TID252  on nodes, the package has another name
 from ..requests import Requests  # noqa: TID252
@@ -46,33 +37,33 @@ class Control:
         self._frozen: set[int] = set()
         self._asked_s = 0.0
 
-    def answer(self, request: dict[str, Any]) -> dict[str, Any]:
+    def answer(self, request: FailpointRequest) -> FailpointAnswer:
         self._asked_s = time.monotonic()
-        match request["do"]:
+        match request.do:
             case "attach":
                 self.leave()
                 if not self.tracer.is_idle:
                     raise OSError("a thread has not stopped since the last fault")
-                self.tracer, self._held_ns = Tracer(request["directory"]), 0
-                self.tracer.attach({pid for root in request["roots"] for pid in descendants(root)})
+                self.tracer, self._held_ns = Tracer(request.directory), 0
+                self.tracer.attach({pid for root in request.roots for pid in descendants(root)})
             case "learn":
                 self.tracer.learn()
             case "arm":
-                self._hold_ns, self._freezes = request["hold_ns"], request["freeze"]
-                self.tracer.arm(request["failpoints"])
+                self._hold_ns, self._freezes = request.hold_ns, request.freeze
+                self.tracer.arm(request.failpoints)
             case "leave":
                 self.leave()
-            case _:
+            case "poll":
                 pass
         tracer = self.tracer
         seen, tracer.seen = tracer.seen, {}
-        return {
-            "seen": seen,
-            "reached": tracer.reached,
-            "traced": not tracer.is_idle,
-            "held_ns": self._held_ns,
-            "ago_ns": time.monotonic_ns() - tracer.reached_ns,
-        }
+        return FailpointAnswer(
+            seen=seen,
+            reached=tracer.reached,
+            traced=not tracer.is_idle,
+            held_ns=self._held_ns,
+            ago_ns=time.monotonic_ns() - tracer.reached_ns,
+        )
 
     def step(self) -> None:
         tracer = self.tracer
@@ -123,7 +114,7 @@ def main() -> None:
     try:
         while os.path.exists(f"/proc/{shell}/exe") and not endings & signal.sigpending():
             if select.select([requests.fd], [], [], REST_S if control.tracer.is_idle else 0)[0]:
-                requests.handle(control.answer)
+                requests.handle(lambda fields: asdict(control.answer(FailpointRequest(**fields))))
             control.step()
     finally:
         control.leave()

@@ -1,0 +1,70 @@
+"""What sunder can ask the disk of a node, in every world."""
+
+from dataclasses import dataclass, field
+from typing import Literal
+
+Action = Literal[
+    "probe",  # changes nothing
+    "digests",  # computes the checksum of each file
+    "cut-power",  # makes all syncs wait until the next `release` or `lose-unsynced`
+    "release",  # makes the waiting syncs fail
+    "lose-unsynced",  # drops the unsynced writes
+    "snapshot",  # copies all files
+    "put-back",  # replaces all files with the copy
+    "damage",  # damages chosen files
+    "rot",  # damages files at random places
+    "fail-fsync",  # makes the next fsync fail
+    "slow-fsync",  # makes each fsync slower
+    "fill",  # fills the disk
+    "mend",  # ends `fail-fsync`, `slow-fsync` and `fill`
+]
+
+
+@dataclass(frozen=True)
+class DiskRequest:
+    """An action with its arguments."""
+
+    do: Action
+    seed: tuple[int | str, ...] = ()
+    """Decides all random choices."""
+    written_back: bool = False
+    """`lose-unsynced` drops only a random subset, as if the kernel had written a part of its page cache."""
+    wiped: bool = False
+    """`put-back` deletes all files instead."""
+    files: str = ""
+    how: str = ""
+    """`damage` damages the files that match the pattern `files` in this way. See `Tree.damage`."""
+    flips: int = 0
+    unreadable: bool = False
+    """`rot` flips so many bits, or makes their sectors unreadable."""
+    factor: int = 1
+    """After `slow-fsync`, each fsync takes this many times as long."""
+
+
+@dataclass
+class DiskAnswer:
+    """The result of a request. Each action fills only its own fields."""
+
+    unsynced: int = 0
+    at_risk: int = 0
+    """`probe` counts the unsynced writes, and those of them in files whose names are durable."""
+    failed: int = 0
+    late: int = 0
+    refused: int = 0
+    """`probe` counts the failed and the late syncs, and the refused appends."""
+    files: dict[str, str] = field(default_factory=dict[str, str])
+    """`digests` returns the size and the checksum of each file."""
+    lost: dict[str, int] = field(default_factory=dict[str, int])
+    """`lose-unsynced` counts the lost changes of each kind."""
+    losses: list[str] = field(default_factory=list[str])
+    """`lose-unsynced` says in words what has happened to some of the files."""
+    copied: bool = False
+    """Whether the copy of `snapshot` is complete."""
+    damaged: list[str] = field(default_factory=list[str])
+    """The paths that `damage` has hit."""
+    rotten: list[str] = field(default_factory=list[str])
+    """The places that `rot` has hit."""
+    fired: int | None = None
+    """`mend` returns how many operations the faults have affected, if they were counted."""
+    full: bool = False
+    """Whether the disk is still full after `mend`."""
