@@ -30,6 +30,7 @@ from sunder.harness.judging import resource_limits
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import inputs, refusals, replaying
+from sunder.harness.reproduce.ineffective import find_ineffective_faults, had_nothing_to_lose
 from sunder.harness.results import run_folder
 from sunder.history.limits import short
 from sunder.nemeses.pacing import reconnect_events
@@ -84,7 +85,7 @@ class Original(msgspec.Struct, frozen=True):
         return cls(
             result.fingerprints,
             unproved,
-            tuple(replaying.find_ineffective_faults(result)) if is_shrunk else None,
+            tuple(find_ineffective_faults(result)) if is_shrunk else None,
             tuple(each.checker for each in result.checks if each.fails and declared.get(each.checker)),
         )
 
@@ -133,11 +134,11 @@ class Original(msgspec.Struct, frozen=True):
 
     def _list_gaps(self, result: Result, judged: Collection[str]) -> Iterator[str]:
         """Yields the reasons why an attempt without a failure proves nothing."""
-        for fault, name in replaying.find_ineffective_faults(result).items():
+        for fault, name in find_ineffective_faults(result).items():
             if self.ineffective is not None and fault not in self.ineffective:
                 yield f"fault {fault}, a {name}, had no effect"
         for each in result.obligations:
-            if each.name == "fault:power" and replaying.had_nothing_to_lose(result):
+            if each.name == "fault:power" and had_nothing_to_lose(result):
                 continue
             was_open = self.unproved is None or each.name in self.unproved
             if each.status is Status.OPEN and (not was_open or each.name.partition(":")[0] in HEALTH):

@@ -23,7 +23,7 @@ def dump(source: Input, settings: Settings, moment: str) -> list[str]:
             "--core needs real processes that repeat exactly: give the folder of a run in lockstep"
         )
     test = build_test(
-        settings, None if replaying.is_repeatable(source, settings) else source.pace(settings.world)
+        settings, None if replaying.repeats_from_seed(source, settings) else source.pace(settings.world)
     )
     if node not in (nodes := (*test.nodes, *test.supporting_nodes)):
         raise UsageError(f"--core {moment} names none of {', '.join(nodes)}: write it like {nodes[0]}@2.5s")

@@ -64,6 +64,12 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
     folder: Path | None = None
     """The run folder that the schedule was read from, if any."""
     environment: dict[str, Any] = {}
+    """What the original run has recorded about its code, its inputs and its machine."""
+
+    @property
+    def was_scheduled(self) -> bool:
+        """Whether the original run has itself followed a schedule, as replays and shrunk runs do."""
+        return bool(self.environment.get("scheduled"))
 
     def failures(self) -> list[tuple[str, str, Any]]:
         """Returns the anomalies of the original run, worst first. Each one is a tuple of the checker, the kind and the
@@ -118,7 +124,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         whole = {o.index: o.parent for o in history.at(found.witness) if o.parent is not None}
         orders: dict[int, int] = {}
         beyond = 0
-        if self.environment.get("scheduled"):  # the schedule has the numbers of an earlier history
+        if self.was_scheduled:  # the schedule has the numbers of an earlier history
             played = pacing.match_schedule(self.schedule, history) or {}
             orders = {o.index: event.order for queue in played.values() for event, o in queue}
             beyond = max(orders.values(), default=-1) + 1
@@ -130,7 +136,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
 
     def pace(self, world: str) -> Schedule:
         """Returns the schedule for a run in this world. It stays as it is if the original run has played it there."""
-        if self.environment.get("scheduled") and world == self.settings.world:
+        if self.was_scheduled and world == self.settings.world:
             return self.schedule
         return find_world(world).pace(self.schedule, self.read_history)
 
@@ -289,7 +295,7 @@ def _read_run_folder(run: run_folder.SavedRun) -> Input:
     except UsageError as problem:
         raise _with_code(run, problem) from None
     journal, stretch = (None, None) if run.result is None else _read_original(history, run.result)
-    if file.is_file():
+    if file.is_file():  # only a run that has followed a schedule saves one
         schedule = schedules.load_schedule(file)
     else:
         schedule = (

@@ -13,7 +13,7 @@ from sunder.checkers.health.outages import kind_of
 from sunder.checkers.obligations import Status
 from sunder.checkers.registry import find_checker
 from sunder.harness.judging.result import Result
-from sunder.harness.reproduce.replaying import had_nothing_to_lose
+from sunder.harness.reproduce.ineffective import had_nothing_to_lose
 from sunder.history.history import NEVER, History, Operation
 from sunder.nemeses.schedule import select_scheduled_operations
 from sunder.workloads.keys import list_keys

@@ -1,37 +1,35 @@
-"""Replays a saved run. `sunder replay` and `sunder.replay` call `replay`, and comparisons of builds call `prepare`."""
+"""Replays a saved run: makes one or more attempts, and compares their failures with the original ones.
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+An attempt is an ordinary run of a `Test` that has a schedule. There is one exception. In lockstep, sunder's own work takes
+turns with the nodes, and following a schedule is other work than choosing the events. So only the seed repeats such a run
+exactly, and the first attempt runs from the seed. The simulator repeats exactly from the schedule too.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
 from math import inf
-from typing import Any
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.faults import faults_without_effect
 from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config import configuration, plugins
+from sunder.harness.config import configuration
 from sunder.harness.config.build import build_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
 from sunder.harness.judging import failure_names, resource_limits
 from sunder.harness.judging.result import Attempts, Result
-from sunder.harness.planted_bugs import apply
+from sunder.harness.reproduce.changes import note_changed_inputs, note_changes
+from sunder.harness.reproduce.ineffective import find_ineffective_faults
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.reseeding import branch
-from sunder.harness.results import environment as surroundings
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import Watch, run_in_folder
-from sunder.history.history import Operation
 from sunder.history.journal import read_journal
-from sunder.history.op import NEMESIS
-from sunder.nemeses.fault import FAMILY_OF
 from sunder.nemeses.schedule import Schedule
-
-CHANGES_MAX = 5
 
 
 def replay(
@@ -57,24 +55,7 @@ def replay(
     check_finished(source)
     note_changes(source.environment)
     attempt = prepare(source, settings, saves=saves, seconds_max=seconds_max, allowed=allowed, watch=watch)
-    changed: list[str] = []
-
-    def attempts() -> Iterator[Result]:
-        yield (first := attempt(0))
-        changed.extend(note_changed_inputs(source.environment, first))
-        yield from map(attempt, range(1, times))
-
-    result = _compare(source, attempts())
-    assert result.attempts is not None
-    if (
-        result.reproduced
-        and _is_exact(source, settings)
-        and not (result.attempts.is_identical or source.stretch or changed)
-    ):
-        screen.note(
-            "the verdict is the same, but the history differs: the code has changed since the run, or is not deterministic"
-        )
-    return result
+    return _compare(source, _make_attempts(source, settings, attempt, times))
 
 
 def prepare(
@@ -87,14 +68,20 @@ def prepare(
     watch: Watch = nullcontext,
 ) -> Callable[[int], Result]:
     """Returns a function that makes the attempt with a number. Attempt 0 has the original seed. See `replay` for the rest."""
-    limited = (allowed or resource_limits.ResourceLimits()).memory
-    with limited():
-        world, schedule = find_world(settings.world), source.pace(settings.world)
+    limit_memory = (allowed or resource_limits.ResourceLimits()).memory
+    world = find_world(settings.world)
+    with limit_memory():
+        paced = source.pace(settings.world)  # where events may take longer, each waits for those before it
 
-    def in_this_process(number: int) -> Result:
+    def attempt(number: int) -> Result:
+        schedule = world.repeat(paced, number)  # in simulated time, each number gets another seed
+        if not world.simulated:  # the nodes are real programs, as in lockstep and in containers
+            is_from_seed = number == 0 and repeats_from_seed(source, settings)
+            return _run(settings, None if is_from_seed else schedule, saves=saves, watch=watch)
+        # The simulator runs in this process, so a stranger's schedule must not take all its memory or time.
         try:
-            with limited(), resource_limits.at_most(seconds_max):
-                result = _run(settings, world.repeat(schedule, number), saves=False, watch=watch)
+            with limit_memory(), resource_limits.at_most(seconds_max):
+                result = _run(settings, schedule, saves=False, watch=watch)
         except resource_limits.TimeIsUp:
             raise UsageError(
                 f"{source.name} was stopped after {seconds_max:g} s, so it has no verdict: raise --time"
@@ -103,17 +90,22 @@ def prepare(
             raise MemoryError
         return result
 
-    def with_programs(number: int) -> Result:
-        # sunder's own work affects the timing of the programs, and choosing the events is a part of it. So an exact
-        # repetition must choose them again.
-        is_exact = number == 0 and is_repeatable(source, settings)
-        return _run(settings, None if is_exact else world.repeat(schedule, number), saves=saves, watch=watch)
+    return attempt
 
-    return in_this_process if world.simulated else with_programs
+
+def repeats_from_seed(source: Input, settings: Settings) -> bool:
+    """Whether the settings repeat the saved run exactly. They do not if that run has itself followed a schedule."""
+    return _is_exact(source, settings) and not source.was_scheduled
+
+
+def _is_exact(source: Input, settings: Settings) -> bool:
+    """Whether a replay should give the same history as the saved run."""
+    same_world = settings.world == source.settings.world
+    return bool(source.folder) and same_world and find_world(settings.world).deterministic
 
 
 def _run(settings: Settings, schedule: Schedule | None, *, saves: bool, watch: Watch) -> Result:
-    """Makes one attempt."""
+    """Makes one attempt. Both ways lead to `execution.run`, as any other run does."""
     test = build_test(settings, schedule)
     if not saves:
         with watch() as progress:
@@ -125,6 +117,32 @@ def _run(settings: Settings, schedule: Schedule | None, *, saves: bool, watch: W
     return result
 
 
+def _make_attempts(
+    source: Input, settings: Settings, attempt: Callable[[int], Result], times: int
+) -> Iterator[Result]:
+    """Yields the result of each attempt. Tells the user if the first one is not the exact copy that it should be."""
+    first = attempt(0)
+    has_other_inputs = note_changed_inputs(source.environment, first)
+    must_be_equal = _is_exact(source, settings) and source.journal is not None and not has_other_inputs
+    if must_be_equal and first.recorded.journal != source.journal and _reproduces(first, source.result):
+        screen.note(
+            "the verdict is the same, but the history differs: the code has changed since the run, or is not deterministic"
+        )
+    yield first
+    yield from map(attempt, range(1, times))
+
+
+def _reproduces(result: Result, original: Result | None) -> bool:
+    """Whether an attempt has the original verdict, and at least one of the original failures, if there were any.
+
+    Failures are equal if they have the same signature: the checker, and the kind of anomaly.
+    """
+    if original is None or result.verdict is not original.verdict:
+        return False
+    wanted = failure_names.signatures(original.checks)
+    return not wanted or bool(wanted & failure_names.signatures(result.checks))
+
+
 def _compare(source: Input, attempts: Iterable[Result]) -> Result:
     """Compares the attempts with the original run. Keeps only one of them in memory."""
     original = source.result
@@ -134,17 +152,15 @@ def _compare(source: Input, attempts: Iterable[Result]) -> Result:
     for result in attempts:
         times += 1
         ineffective |= find_ineffective_faults(result)
-        if original is None:
+        if original is None:  # a schedule file has no result, so the worst attempt counts
             chosen = min(result, chosen or result, key=lambda each: PRECEDENCE.index(each.verdict))
             if result.verdict is Valid.INVALID:
                 break
             continue
-        shown = failure_names.signatures(result.checks)
-        seen |= shown
+        seen |= failure_names.signatures(result.checks)
         is_identical |= times == 1 and result.recorded.journal == source.journal
-        # If the original run had anomalies, the replay must show at least one of them.
-        same = result.verdict is original.verdict and (not wanted or bool(wanted & shown))
-        if same or not matched:
+        same = _reproduces(result, original)
+        if same or not matched:  # keep the last attempt that reproduces, or else the last one
             chosen = result
         matched += same
     assert chosen is not None
@@ -158,43 +174,6 @@ def _compare(source: Input, attempts: Iterable[Result]) -> Result:
     return replace(chosen, attempts=summary)
 
 
-def find_ineffective_faults(result: Result) -> dict[int, str]:
-    """Returns the names of the faults without a measurable effect. Faults are numbered from 1 in order of time."""
-    own = (o for o in result.history.harness_operations if o.process == NEMESIS)
-    made = (o for o in own if o.f in FAMILY_OF and o.parent is None)
-    idle = faults_without_effect(result.history)
-    return {number: o.f for number, o in enumerate(made, 1) if o.index in idle and not _found_all_synced(o)}
-
-
-def had_nothing_to_lose(result: Result) -> bool:
-    """Whether power losses had no effect, and only because all data was synced."""
-    idle = [o for o in result.history.at(faults_without_effect(result.history)) if o.f == "power-loss"]
-    return bool(idle) and all(map(_found_all_synced, idle))
-
-
-def _found_all_synced(fault: Operation) -> bool:
-    """Whether a power loss has ended running nodes that had nothing to lose. That is what a mended fsync looks like."""
-    if fault.f != "power-loss" or fault.type != "ok":
-        return False
-    states = {"before": "running", "after": "dead"}
-    return all(
-        each == {"process": state, "unsynced": 0}
-        for when, state in states.items()
-        for each in fault.value[when].values()
-    )
-
-
-def _is_exact(source: Input, settings: Settings) -> bool:
-    """Whether a replay should give the same history as the saved run."""
-    same_world = settings.world == source.settings.world
-    return bool(source.folder) and same_world and find_world(settings.world).deterministic
-
-
-def is_repeatable(source: Input, settings: Settings) -> bool:
-    """Whether the settings are enough to repeat the saved run exactly, without its schedule."""
-    return _is_exact(source, settings) and not source.environment.get("scheduled")
-
-
 def check_finished(source: Input) -> None:
     """Raises UsageError for a run without a verdict."""
     if source.folder is None:
@@ -206,42 +185,6 @@ def check_finished(source: Input) -> None:
         raise UsageError(f"{source.name} did not finish: run it again with `{repeat}`")
 
 
-def note_changes(environment: Mapping[str, Any]) -> None:
-    """Prints a note if the code or the planted bug changed since the run."""
-    planted = apply.current()
-    then: Any = environment.get("planted_bug")
-    if planted is not None and then and then.get("digest") != planted.digest:
-        screen.note(
-            f"the planted bug {planted.planted_bug} was changed since this run, so results may differ"
-        )
-    recorded: dict[str, str] = environment.get("plugins", {})
-    for name, digest in plugins.hash_plugins().items():
-        if recorded.get(name, digest) != digest:
-            screen.note(f"{name} was changed since this run, so results may differ")
-    if (revision := environment.get("revision")) is not None and revision != (now := surroundings.revision()):
-        screen.note(
-            f"sunder was at revision {revision} for this run, and is at {now} now: results may differ"
-        )
-
-
-def note_changed_inputs(environment: Mapping[str, Any], result: Result) -> list[str]:
-    """Prints and returns the files that an attempt has read, and that differ from those of the original run.
-
-    Only some worlds know their inputs.
-    """
-    then: Any = environment.get("inputs") if type(environment.get("inputs")) is dict else {}
-    now: dict[str, str] = result.recorded.environment.get("inputs", {})
-    changed = [name for name, digest in now.items() if then.get(name, digest) != digest]
-    if then.keys() - now.keys():  # a file may have moved
-        changed += [name for name in now if name not in then]
-    if changed:
-        more = f" and {len(changed) - CHANGES_MAX} more" * (len(changed) > CHANGES_MAX)
-        is_same = result.recorded.trace == environment.get("trace")
-        effect = "but without any effect" if is_same else "so its seed may give another run"
-        screen.note(f"changed since the original run, {effect}: {', '.join(changed[:CHANGES_MAX])}{more}")
-    return changed
-
-
 # Replays that stop in the middle of the run
 
 
@@ -250,7 +193,7 @@ def prepare_branches(
 ) -> dict[int, Settings]:
     """Returns the settings for each seed that repeat a run up to this time, and then continue with this seed."""
     _check_moment(source, seconds)
-    if not is_repeatable(source, settings):
+    if not repeats_from_seed(source, settings):
         raise UsageError(
             f"{source.name} cannot continue with other seeds: give the folder of a run in a world that repeats exactly, "
             "and not that of a replay"

@@ -21,6 +21,7 @@ from sunder.harness.config.registry import find_world
 from sunder.harness.core import execution
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.reproduce import inputs, replaying
+from sunder.harness.reproduce.changes import note_changed_inputs
 from sunder.harness.worlds.lockstep.world import Lockstep
 from sunder.lockstep import BEGIN_NS, TRACE
 
@@ -46,14 +47,14 @@ def first_difference(run: Path, times: int, allowed: ResourceLimits, **own: Any)
         raise UsageError(f"{run} is no run in lockstep: give the folder of one")
     settings = inputs.settings_in(source, source.settings.world, own)
     test = build_test(
-        settings, None if replaying.is_repeatable(source, settings) else source.pace(settings.world)
+        settings, None if replaying.repeats_from_seed(source, settings) else source.pace(settings.world)
     )
     with scratch.folder("difference") as folder:
         first = next(iter(test.world.find_evidence(source.folder)), None)
         for number in range(max(1, times) + (first is None)):
             (repeated := folder / str(number)).mkdir()
             result = execution.run(test, folder=repeated, keeps_evidence=True)
-            replaying.note_changed_inputs(source.environment, result)
+            note_changed_inputs(source.environment, result)
             first = first or repeated / TRACE
             if lines := compare(first, repeated / TRACE):
                 for line in lines:

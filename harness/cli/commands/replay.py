@@ -67,24 +67,16 @@ def replay(
         sunder replay runs/latest
         sunder replay runs/latest --world docker --times 5
     """
-    if until is not None and (times > 1 or time is not None or as_json):
-        raise UsageError(
-            "--until does not repeat the whole run: leave out --times and --time, and also --json"
-        )
-    if core is not None and (until or times > 1 or as_json):
-        raise UsageError("--core repeats the run once: leave out --until, --times and --json")
-    if branches is not None and until is None:
-        raise UsageError("--branches needs the time from which to continue: add --until")
-    if until is not None and branches is None:
-        raise UsageError("--until needs the number of branches that continue from there: add --branches")
+    refuse_conflicts(times=times, time=time, until=until, branches=branches, core=core, as_json=as_json)
     source = inputs.read(path, allowed)
     replaying.check_finished(source)
     if dry_run:
         screen.lines(encode_schedule(source.schedule).decode().rstrip())
         return exits.VALID
     settings = inputs.settings_in(source, world or source.settings.world, own)
-    source = inputs.retune(source, own)
+    source = inputs.retune(source, own)  # the user's `--option` replaces the recorded one
     if settings.planted_bug is not None and apply.current() is None:
+        # A planted bug is a patch, so this whole command starts again with a patched copy of the store.
         return running.repeat_with_bug(settings.planted_bug)
     if core is not None:
         for command in cores.dump(source, settings, core):
@@ -148,3 +140,19 @@ def run_branches(branches: Mapping[int, Settings], runs: str) -> int:
                 screen.note(dict(next_commands(result.folder, done.job.settings))["replay"])
     screen.prose(f"{codes.count(exits.INVALID)} of {len(codes)} branches are invalid")
     return exits.worst(codes)
+
+
+def refuse_conflicts(
+    *, times: int, time: str | None, until: str | None, branches: str | None, core: str | None, as_json: bool
+) -> None:
+    """Raises UsageError if the options do not fit together."""
+    if until is not None and (times > 1 or time is not None or as_json):
+        raise UsageError(
+            "--until does not repeat the whole run: leave out --times and --time, and also --json"
+        )
+    if core is not None and (until or times > 1 or as_json):
+        raise UsageError("--core repeats the run once: leave out --until, --times and --json")
+    if branches is not None and until is None:
+        raise UsageError("--branches needs the time from which to continue: add --until")
+    if until is not None and branches is None:
+        raise UsageError("--until needs the number of branches that continue from there: add --branches")

@@ -30,11 +30,12 @@ SLOWER_EVERY = 6
 """After this many requests, the pauses of the steady flow grow by their first length."""
 PAUSE_NS_MAX = 500 * MS
 
+ANY_NODE = ""
+
 
 class Request(NamedTuple):
     due_ns: int
-    node: str = ""
-    """By default, any node."""
+    node: str = ANY_NODE
     ask: Ask | None = None
     """By default, the workload's next operation."""
 
@@ -46,14 +47,17 @@ class Bursts:
         self._session, self._operations, self._now_ns = session, operations, session.world.now_ns
         self.usual_gap_ns = int(SECOND / session.test.rate)
         """The mean time between requests at the rate of the test."""
-        self.last_read: Ask | None = None
+        self._last_read: Ask | None = None
         """The latest read, as a pattern for further ones."""
         self._requests = deque[Request]()
         self._has_own_load = session.database.client.load is not None
         self.flow(self.usual_gap_ns)
 
     def flow(self, gap_ns: int, avoided: Collection[str] = (), *, mix: Mix = "all") -> None:
-        """Sets the mean time between the requests outside of bursts. The first one comes after half of it."""
+        """Sets the mean time between the requests outside of bursts, and the nodes that get none of them.
+
+        The first request comes after half of this time. `NEVER` stops the flow.
+        """
         self._gap_ns, self._avoided, self._sent = max(1, gap_ns), avoided, 0
         self._mix: Mix = mix
         self._due_ns = NEVER if gap_ns == NEVER else self._now_ns() + gap_ns // 2
@@ -62,16 +66,24 @@ class Bursts:
         """Sends these requests beside the flow, each at its time."""
         self._requests, self._mix = deque(sorted(requests, key=lambda each: each.due_ns)), mix
 
+    def make_read(self, after: Op | None) -> Ask | None:
+        """Returns a copy of the latest read, if there was one. If possible, it reads the key of the write `after`."""
+        read, has_one_workload = self._last_read, len(parts_of(self._session.workload)) == 1
+        if read and read.key and after and after.key and has_one_workload:
+            return replace(read, key=after.key)
+        return read
+
     @property
     def has_requests(self) -> bool:
         """Whether a burst goes on."""
         return bool(self._requests)
 
     def op(self, ctx: Context) -> Step | None:
+        """Called by the interpreter. Returns a request that is due, or else when to ask again. Bursts come first."""
         while self._requests and self._requests[0].due_ns <= ctx.time:
             _, node, ask = self._requests.popleft()
             if found := self._send(
-                ctx, [node] if node else self._session.world.nodes, ask, spares=ask is None
+                ctx, [node] if node else self._session.world.nodes, ask, keeps_one_free=ask is None
             ):
                 return found, self
         if self._due_ns <= ctx.time:
@@ -82,17 +94,19 @@ class Bursts:
             # Further requests to a silent node would only use up its clients.
             if self._gap_ns > self.usual_gap_ns:
                 nodes = [node for node in nodes if not self._is_silent(node, ctx.time)]
-            if found := self._send(ctx, nodes, None, spares=not self._avoided):
+            if found := self._send(ctx, nodes, None, keeps_one_free=not self._avoided):
                 return found, self
         return Pending(min(self._due_ns, self._requests[0].due_ns if self._requests else NEVER)), self
 
-    def _send(self, ctx: Context, nodes: Collection[str], ask: Ask | None, *, spares: bool) -> Ask | None:
-        """Gives an operation to a free client of these nodes. If it `spares` one on each, that stays free for a question."""
+    def _send(
+        self, ctx: Context, nodes: Collection[str], ask: Ask | None, *, keeps_one_free: bool
+    ) -> Ask | None:
+        """Gives an operation to a free client of these nodes. The reads around a heal need one, so others keep it free."""
         names, clients, free = self._session.world.nodes, self._session.test.concurrency, 0
         for first in (at for at, name in enumerate(names) if name in nodes):
-            own = range(first, clients, len(names))
+            own = range(first, clients, len(names))  # clients are assigned to the nodes in turn
             idle = ctx.free & sum(map(bit, own))
-            free |= idle if idle.bit_count() > (spares and len(own) > 2) else 0
+            free |= idle if idle.bit_count() > (keeps_one_free and len(own) > 2) else 0
         if not free:
             return None
         if ask is None:
@@ -104,15 +118,15 @@ class Bursts:
     def _take_operation(self, ctx: Context) -> Ask | None:
         """Returns an operation for the present mix. It repeats or skips only reads, because later operations may need a write."""
         ask, mix = None, "all" if self._has_own_load else self._mix
-        if mix == "reads" and self.last_read:
-            return self.last_read
+        if mix == "reads" and self._last_read:
+            return self._last_read
         for _ in range(1 + SKIPS_MAX if mix == "writes" else 1):
             if (step := self._operations.op(ctx)) is None:
                 break
             wanted, self._operations = step
-            if isinstance(wanted, Pending) or (ask := wanted).thread is not None or not self.reads(ask):
+            if isinstance(wanted, Pending) or (ask := wanted).thread is not None or not self.is_read(ask):
                 break
-            self.last_read = ask
+            self._last_read = ask
         return ask
 
     def _is_silent(self, node: str, now_ns: int) -> bool:
@@ -121,5 +135,5 @@ class Bursts:
         running = self._session.recorder.list_running()
         return any(op.node == node and op.time > since_ns for op in running)
 
-    def reads(self, op: Ask | Op) -> bool:
+    def is_read(self, op: Ask | Op) -> bool:
         return any(part.reads_only(op) for part in parts_of(self._session.workload))

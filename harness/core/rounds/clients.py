@@ -21,7 +21,8 @@ GRACE_NS = 5 * SECOND
 class Clients:
     """Runs the interpreter for a while at a time. In between, open operations go on, and the clients stay connected.
 
-    A `lead` is a generator that decides how long that is. It may also ask for faults.
+    The interpreter asks a generator what to do next, gives each operation to a client and each step to the nemesis, and
+    records them. A `lead` is a generator that decides how long it runs. Clients "work" if they send `operations` meanwhile.
     """
 
     def __init__(self, session: Session) -> None:
@@ -56,7 +57,7 @@ class Clients:
         """Runs the lead without `operations`."""
         await self.interpreter.advance(lead)
 
-    async def inject(self, step: TimedFault) -> None:
+    async def hand_to_nemesis(self, step: TimedFault) -> None:
         """Hands the plan's next step to the nemesis at once, which takes it from the plan. Does not wait for its end."""
         await self.work(follow_schedule(Schedule(faults=(replace(step, time=0),))))
 
@@ -83,10 +84,11 @@ class Clients:
             plan.postpone(plan.remaining[0].time, self._now_ns() + TICK_NS)
         return watch.is_served()
 
-    def until_nemesis_is_idle(self) -> Generator:
-        """Returns a lead that ends when the last heal has completed, or when its time is over."""
+    async def await_nemesis(self, *, rest: bool) -> None:
+        """Returns when the last heal has completed, or when its time is over. Until then, the clients work or `rest`."""
         limit_ns = self._now_ns() + self.interpreter.nemesis_grace_ns + self._session.world.restart_ns
-        return wait_until(lambda _: not self.interpreter.is_nemesis_busy, limit_ns)
+        lead = wait_until(lambda _: not self.interpreter.is_nemesis_busy, limit_ns)
+        await (self.run_only(lead) if rest else self.work(lead))
 
 
 async def _wait(checks: Awaitable[T]) -> T:

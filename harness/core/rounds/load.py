@@ -34,11 +34,12 @@ class Load:
         self.stopped_ns = 0
         """When the clients last began to rest."""
         _, self._seed_until_seconds = next(session.seeds)
-        self._aiming: Any = None
+        self._leader_watch: Any = None
+        """The task that tracks the leader, so that faults can aim at it."""
 
     async def start(self) -> None:
         await self._nemesis.targets.update()
-        self._aiming = self._session.world.spawn(self._nemesis.targets.watch(), name="targets")
+        self._leader_watch = self._session.world.spawn(self._nemesis.targets.watch(), name="targets")
         await self.round.start()
 
     async def run_round(self) -> bool:
@@ -59,6 +60,7 @@ class Load:
             return self.end_early(f"the faults of round {round.number} did not end in time")
         await round.await_heals()
         self.stopped_ns = self._now_ns()
+        # A last round may have no `settle`. The end of the run examines it instead.
         must_settle = any(isinstance(step.fault, Settle) for step in self._nemesis.plan.remaining[:1])
         if must_settle and self._interpreter.is_nemesis_busy:
             return self.end_early(f"the last heal of round {round.number} did not complete")
@@ -92,7 +94,7 @@ class Load:
             self.round.end_plan()
         session.errors.extend(await self._interpreter.run())
         await self.round.finish()
-        self._aiming.cancel()
+        self._leader_watch.cancel()
         self.stopped_ns = self._now_ns()
         # Return to the run's first seed, which decides the operations after the heal. A replay has only this seed, and
         # must choose the same operations.

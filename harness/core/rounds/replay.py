@@ -17,7 +17,7 @@ class ReplayRound(Round):
         super().__init__(session, clients)
         assert self.test.schedule is not None
         self._schedule = self.test.schedule
-        self._ops = sorted(self._schedule.ops, key=_find_place)
+        self._ops = sorted(self._schedule.ops, key=_sort_key)
         """The operations that have not begun."""
 
     @property
@@ -28,24 +28,25 @@ class ReplayRound(Round):
         return True
 
     async def inject(self) -> bool:
-        """If the checks before this round took longer than in the original run, the whole round begins later."""
-        faults, end = self.plan.next_round
-        count = bisect_left(self._ops, _find_place(end), key=_find_place) if end else len(self._ops)
+        # The plan has the steps of the schedule. This round gets the operations that began before its `settle`.
+        steps, settle = self.plan.next_round
+        count = bisect_left(self._ops, _sort_key(settle), key=_sort_key) if settle else len(self._ops)
         ops, self._ops = self._ops[:count], self._ops[count:]
-        end_ns = end.time if end else self._schedule.end
+        end_ns = settle.time if settle else self._schedule.end
         if self.number > 1:
-            first_ns = min((each.time for each in (*ops[:1], *faults[:1])), default=end_ns)
-            self.plan.align(first_ns, max(first_ns, self.now_ns()))
-        part = replace(self._schedule, ops=tuple(ops), faults=tuple(faults), end=end_ns)
-        await self.clients.run_only(follow_schedule(part, lag_ns=self.plan.lag_ns))
+            # If the examination of the last round took longer than in the original run, this whole round begins later.
+            first_ns = min((each.time for each in (*ops[:1], *steps[:1])), default=end_ns)
+            self.plan.align(planned_ns=first_ns, run_ns=max(first_ns, self.now_ns()))
+        this_round = replace(self._schedule, ops=tuple(ops), faults=tuple(steps), end=end_ns)
+        await self.clients.run_only(follow_schedule(this_round, lag_ns=self.plan.lag_ns))
         return True
 
     async def await_heals(self) -> None:
-        await self.clients.run_only(self.clients.until_nemesis_is_idle())
+        await self.clients.await_nemesis(rest=True)
 
     def end_plan(self) -> None:
         """Faults behind the end of a schedule were cut off on purpose, so they are not recorded as left out."""
 
 
-def _find_place(event: TimedOp | TimedFault) -> tuple[int, int]:
+def _sort_key(event: TimedOp | TimedFault) -> tuple[int, int]:
     return event.time, event.order

@@ -15,7 +15,7 @@ from sunder.history.generator import Generator
 
 
 class Round(ABC):
-    """Runs the first half of every round of a run. Each round calls `await_service`, `inject` and `await_heals`."""
+    """One object runs the first half of all rounds of a run. For each, `Load` calls `await_service`, `inject` and `await_heals`."""
 
     def __init__(self, session: Session, clients: Clients) -> None:
         self.session, self.clients = session, clients
@@ -65,14 +65,14 @@ class Round(ABC):
         operations = shape_load(test.workload, options, test.database.client(), effects.list_active_families)
         return self.session.keys.retire_during(operations)
 
-    def find_limit_ns(self) -> int:
+    def find_deadline_ns(self) -> int:
         """Returns the time at which to give up on a round that begins now.
 
         A slow machine makes a round longer. But a fault that hangs must not hold up the run forever.
         """
-        test, (faults, end) = self.test, self.plan.next_round
-        if end is None:
+        test, (steps, settle) = self.test, self.plan.next_round
+        if settle is None:
             end_ns = test.time_ns + max(self.plan.lag_ns, self.now_ns())
         else:
-            end_ns = max(end.time + self.plan.lag_ns, self.now_ns())
-        return end_ns + GRACE_NS + (test.recovery_ns + self.session.world.restart_ns) * len(faults)
+            end_ns = max(settle.time + self.plan.lag_ns, self.now_ns())
+        return end_ns + GRACE_NS + (test.recovery_ns + self.session.world.restart_ns) * len(steps)

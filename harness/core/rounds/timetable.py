@@ -35,7 +35,7 @@ class TimetableRound(Round):
     def __init__(self, session: Session, clients: Clients) -> None:
         super().__init__(session, clients)
         self._pool: Pool | None = None
-        self._limit_ns: int | None = None
+        self._deadline_ns: int | None = None
         """The time limit of the round, while its faults are injected."""
 
     async def start(self) -> None:
@@ -57,29 +57,27 @@ class TimetableRound(Round):
         return await self.clients.await_service()
 
     async def inject(self) -> bool:
-        began_ns, (_, end) = self.now_ns(), self.plan.next_round
-        self._limit_ns = limit_ns = self.find_limit_ns()
-        await self.clients.run_only(self._make_lead(limit_ns))
-        self._limit_ns = None
-        if end is None and self.number == 1:  # the preparations must not shorten the load
+        began_ns, (_, settle) = self.now_ns(), self.plan.next_round
+        self._deadline_ns = deadline_ns = self.find_deadline_ns()
+        await self.clients.run_only(self._make_lead(deadline_ns))
+        self._deadline_ns = None
+        if settle is None and self.number == 1:  # the preparations must not shorten the load
             await self.clients.work_until(began_ns + self.test.time_ns)
-        return self.now_ns() < limit_ns
+        return self.now_ns() < deadline_ns
 
     async def await_heals(self) -> None:
         """An outage must end first too, or its length would be unknown."""
-        clients, (_, end) = self.clients, self.plan.next_round
-        if self._is_quiet:
-            await clients.run_only(clients.until_nemesis_is_idle())
-            return
-        await clients.work(clients.until_nemesis_is_idle())
-        if end is not None:
+        clients, (_, settle) = self.clients, self.plan.next_round
+        is_quiet = self._is_quiet
+        await clients.await_nemesis(rest=is_quiet)
+        if settle is not None and not is_quiet:
             await self._outlast_outage()
             await clients.work_until(self.now_ns() + TICK_NS)
 
     def reseed(self, seed: int) -> None:
         self.plan.replace_rest(plan_faults(self.test, seed, self.plan.now_ns))
-        if self._limit_ns is not None:
-            self.clients.interpreter.generator = self._make_lead(self._limit_ns)
+        if self._deadline_ns is not None:
+            self.clients.interpreter.generator = self._make_lead(self._deadline_ns)
 
     async def finish(self) -> None:
         if self._pool:
@@ -102,28 +100,28 @@ class TimetableRound(Round):
             return 1
         return min(max(1, FAILOVERS * failover_ns / test.interval_ns), test.world.pacing.stretch_max)
 
-    def _make_lead(self, limit_ns: int) -> Generator:
+    def _make_lead(self, deadline_ns: int) -> Generator:
         """Returns the remaining faults of the round, with the clients' operations beside them."""
-        test, (faults, end) = self.test, self.plan.next_round
+        test, (steps, settle) = self.test, self.plan.next_round
         keeps_gaps = test.world.pacing.keeps_gaps
         lateness_ns = (
             LATENESS_NS_MAX if test.script else min(LATENESS_NS_MAX, int(test.interval_ns * LATENESS_SHARE))
         )
         timetable = follow_schedule(
-            Schedule(faults=tuple(faults), end=end.time if end else test.time_ns),
+            Schedule(faults=tuple(steps), end=settle.time if settle else test.time_ns),
             lag_ns=self.plan.lag_ns,
             unhurried=keeps_gaps and test.script is None,
             lateness_max_ns=lateness_ns if keeps_gaps else NEVER,
         )
-        lead = time_limit(limit_ns - self.now_ns(), timetable)
+        lead = time_limit(deadline_ns - self.now_ns(), timetable)
         return lead if self._is_quiet else as_long_as(lead, self.clients.operations)
 
     @property
     def _is_quiet(self) -> bool:
         """Whether clients rest during the faults of this round. Then no outage could be measured."""
-        _, end = self.plan.next_round
+        _, settle = self.plan.next_round
         is_possible = not self.session.is_soak and self.test.outage_max_seconds is None
-        return is_possible and end is not None and end.fault == Settle(quiet=True)
+        return is_possible and settle is not None and settle.fault == Settle(quiet=True)
 
     async def _outlast_outage(self) -> None:
         """Lets clients work while they are not served. With a limit for outages, they must also see the last heal."""

@@ -1,0 +1,33 @@
+"""Finds the faults that had no effect in an attempt to repeat a run."""
+
+from sunder.checkers.health.faults import faults_without_effect
+from sunder.harness.judging.result import Result
+from sunder.history.history import Operation
+from sunder.history.op import NEMESIS
+from sunder.nemeses.fault import FAMILY_OF
+
+
+def find_ineffective_faults(result: Result) -> dict[int, str]:
+    """Returns the names of the faults without a measurable effect. Faults are numbered from 1 in order of time."""
+    own = (o for o in result.history.harness_operations if o.process == NEMESIS)
+    made = (o for o in own if o.f in FAMILY_OF and o.parent is None)
+    idle = faults_without_effect(result.history)
+    return {number: o.f for number, o in enumerate(made, 1) if o.index in idle and not _found_all_synced(o)}
+
+
+def had_nothing_to_lose(result: Result) -> bool:
+    """Whether power losses had no effect, and only because all data was synced."""
+    idle = [o for o in result.history.at(faults_without_effect(result.history)) if o.f == "power-loss"]
+    return bool(idle) and all(map(_found_all_synced, idle))
+
+
+def _found_all_synced(fault: Operation) -> bool:
+    """Whether a power loss has ended running nodes that had nothing to lose. That is what a mended fsync looks like."""
+    if fault.f != "power-loss" or fault.type != "ok":
+        return False
+    states = {"before": "running", "after": "dead"}
+    return all(
+        each == {"process": state, "unsynced": 0}
+        for when, state in states.items()
+        for each in fault.value[when].values()
+    )
