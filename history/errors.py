@@ -74,32 +74,37 @@ _PATTERNS: dict[ErrorClass, str] = {
     "client-killed": CLIENT_KILLED,
     "unchanged": f"{UNCHANGED}$",
     "quiet": f"^{QUIET_STREAM}$",
-    "bug": r"null ?pointer|nil pointer|index out of bounds|class cast|concurrent modification (exception|error)"
-    r"|function clause|assertion failed",
+    "bug": r"null ?pointer|nil pointer|index out of bounds|runtime error: index out of range|class cast"
+    r"|concurrent modification (exception|error)|function clause|assertion failed",
     "damage": r"no space left|enospc|space exceeded|disk (is )?full|disk quota|input/output error|\beio\b|corrupt"
     r"|(bad|wrong|invalid) (checksum|crc)|(checksum|crc)\w{0,9}( \w{1,9})? (mismatch|error|fail)"
-    r"|(invalid|malformed) payload"
+    r"|(invalid|malformed) payload|read.only file ?system|\berofs\b|disk i/o error|disk image is malformed"
     rf"|\bdata (is|was|has been) (gone|lost)|{_GRPC}data loss",
     # Only at the start, because a node may also pass on that another one refuses.
     "connection-refused": rf"^({NO_CONNECTION}.*)?(connection ?refused|econnrefused)",
     "no-connection": f"^{NO_CONNECTION}",
-    "conflict": r"^(?!.*connection).*(serializ(able|ation.?fail|e access)|conflict|contention|deadlock"
+    "conflict": r"^(?!.*connection).*((?<!json )(?<!not )serializ(able|ation.?fail|e access)|(?<!\bon )conflict|contention|deadlock"
     r"|another transaction|\blocked\b|\block.?(wait|time|not|is held|held)|(obtain|acquire|for) (a |the )?lock"
     r"|(transaction|txn).{0,200}(abort|roll(ed )?back|retry)|(abort|restart|retry)\w{0,3} (the )?transaction"
     rf"|{_GRPC}aborted\b)",
     "timeout": r"\btimed? ?out|etimedout|no answer|deadline|^abandoned\b",
-    "wrong-role": r"\bread.?only|\bstandby|\bfollower|\bmoved\b|\bredirect|\b(is|am|on) a (replica|secondary)\b"
-    r"|\b(not|use|ask) (the |a |writable )?(leader|primary|master)\b|\b(leader|primary|master) is (at |now )?\S{0,40}\d"
-    r"|\bnotleader|\b(only|must go to) the (leader|primary|master)\b",
+    "wrong-role": r"\bread.?only(?! \d+ (of|bytes))|\bstandby|\bfollower|\bmoved\b|\bredirect|\b(is|am|on) a (replica|secondary)\b"
+    r"|\b(not|use|ask) ((the|a) (\w+ ){0,2}|(writable|current|raft) )?(leader|primary|master)\b"
+    r"|\b(leader|primary|master) is (at |now )?\S{0,40}\d"
+    r"|\bnotleader|\b(only|go to) the (leader|primary|master)\b",
     "disconnected": r"\b(closed|cancell?ed|reset|ended|eof|disconnected|econnreset|epipe)\b|broken pipe|lost connection"
-    r"|connection (aborted|broke|los[st])|end of (file|stream|data|input)|line 1 column 1 \(char 0\)",
+    r"|connection (aborted|broke|los[st])|end of (file|stream|data|input)|line 1 column 1 \(char 0\)"
+    r"|gone away|incomplete read|unexpected close",
     "unavailable": r"unavailable|not available|unreachable|no route|\bconnect|\bsocket\b|no respon|not respond"
     r"|\b(leader|leadership|election|quorum|majority)\b|\bno (primary|master)\b|not enough (\w+ )?replicas"
     r"|\b(session|lease) (has |is )?expired|\b(starting|stopping|stopped|loading|recovering|overloaded|busy)\b"
-    r"|shut(ting)? ?down|in recovery|catching up|not (yet|ready)|try again|retry later|resource exhausted",
+    r"|shut(ting)? ?down|in recovery|catching up|not (yet|ready)|try again|retry later|resource exhausted"
+    r"|\b(is|stepped|stepping) down\b|\be(host|net)down|\bno (host|server|node|broker)s? available",
 }
 """The first pattern that matches decides. They see the text in lower case, with names split into their words."""
 
+_URL_PATH = re.compile(r"(://[^\s/]{1,300}|url: )/\S*")
+"""The path of a URL describes the request. Its words, such as `?timeout=2s`, say nothing about the error."""
 _WORD_BORDER = re.compile(r"_|(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
 _HTTP_STATUS = re.compile(
     r"(?:^|(?:status|code|http(?: error|/[\d.]{1,3})?|error(?=\W{1,3}5))\W{1,3})(\d{3})\b"
@@ -128,7 +133,7 @@ def classify_text(error: str) -> ErrorClass:
     >>> [classify_text(each) for each in ("NotLeaderError", "status 503", "503 NullPointerException", "status 500")]
     ['wrong-role', 'unavailable', 'bug', 'other']
     """
-    words = " ".join(_WORD_BORDER.sub(" ", error).lower().split())
+    words = " ".join(_WORD_BORDER.sub(" ", _URL_PATH.sub(r"\1", error)).lower().split())
     for error_class, pattern in _PATTERNS.items():
         if re.search(pattern, words):
             return error_class

@@ -109,11 +109,16 @@ class Ledger:
             )
         entry = max((each for each in self.counts if each.account == OPEN), key=self.counts.__getitem__)
         op, count = self.first[entry], self.counts[entry]
+        naming = (
+            "give its whole text to --known-error"
+            if entry.error_class in DEFECTS
+            else "name it with --known-error WORDS"
+        )
         advice = OF_CLIENT.get(
             entry.error_class,
             f"Its class is `{entry.error_class}`. If that is wrong, let the client classify it: with the method `classify`, "
             "or a program with the field `error_class` (`sunder docs error-classes`). Otherwise, read the logs of that "
-            "time. If a correct database may give this error without a fault, name it with --known-error WORDS",
+            f"time. If a correct database may give this error without a fault, {naming}",
         )
         return mark_unmet(
             OBLIGATION,
@@ -145,10 +150,13 @@ def is_too_general(words: str) -> bool:
 
 
 def is_known(header: Header, op: Operation) -> bool:
-    """A defect is known only if the user's words speak of a defect too."""
+    """Words that were meant for a milder error must hide no defect. So they must name one, or be its whole text."""
+    known = header.known_errors or ()
+    if op.error_class not in DEFECTS:
+        return any(words in op.error for words in known)
     return any(
-        words in op.error and (op.error_class not in DEFECTS or classify_text(words) in DEFECTS)
-        for words in header.known_errors or ()
+        (words in op.error and classify_text(words) in DEFECTS) or generalize(words) == generalize(op.error)
+        for words in known
     )
 
 
