@@ -39,6 +39,9 @@ FREQUENT_MAX = 4_000
 
 ERRORS_MAX = 10
 
+RIVALS_MAX = 1_000
+"""The winner of a race is searched among this many of the latest successes."""
+
 OUTCOMES_MAX = 200
 """Failures with different errors are kept apart, until this many operations stand for others."""
 
@@ -108,6 +111,9 @@ class HealthSample:
         """The operation that now stands for each kind, node and outcome."""
         self._served: dict[tuple[Any, str], Operation] = {}
         """The last success of each client and kind. Only a fault after it explains a failure."""
+        self._successes = deque[Operation](maxlen=RIVALS_MAX)
+        self._races: dict[Any, int] = {}
+        """For each key, the event at which a kept operation has last lost a race. Its rivals began before that."""
         self._since_index = self._until_ns = self._faults = self._wanted = self._errors = 0
         self._services = defaultdict[str, _Service](lambda: _Service(self._limit_ns))
         self._timeline = Timeline()
@@ -145,9 +151,10 @@ class HealthSample:
             client = process % self._clients if isinstance(process, int) else process
             outcome, served = done.type, None
             if outcome == "ok":
-                if (client, kind) not in self._served:
+                if (client, kind) not in self._served or index < self._races.get(invoke.key, 0):
                     kept[index] = op
                 self._served[client, kind] = op
+                self._successes.append(op)
             else:
                 served = self._served.get((client, kind))
                 error = generalize(op.error) if len(standing) < OUTCOMES_MAX else ""
@@ -165,6 +172,7 @@ class HealthSample:
             ):
                 kept[index], weights[index] = op, 1
                 kept |= {served.index: served} if served else {}
+                self._keep_rivals(op)
             else:
                 weights[first] += 1
             own = services[kind]
@@ -178,6 +186,12 @@ class HealthSample:
             own.wait(op, now_ns, client)
             if "harness_error" in done.meta and self._errors < ERRORS_MAX:
                 kept[index], self._errors = op, self._errors + 1
+
+    def _keep_rivals(self, op: Operation) -> None:
+        """If an operation has lost a race, keeps the successes beside it, because only they explain its failure."""
+        if op.type != "ok" and op.complete is not None and op.error_class == "lost-race":
+            self._kept |= {o.index: o for o in self._successes if o.key == op.key and o.end > op.index}
+            self._races[op.key] = op.complete.index
 
     def list_observations(self) -> list[Op]:
         """Returns all events of the nemesis and the probe, in no order."""

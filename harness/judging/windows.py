@@ -63,6 +63,9 @@ FAULTS_BEFORE, FAULTS_AFTER = 30, 100
 UNSETTLED_MAX = 3_000
 """The most keys that get final reads. If more are unsettled, the verdict is unknown."""
 
+UNSAMPLED_EVENTS_MAX = 100_000
+"""The checkers of health read a history of up to this many events whole. Of a longer one, they get a sample."""
+
 OF_DATA = frozenset({"replica", "hints", "homes", "quorums", "absent"})
 """The observations after the heal that checkers of data use."""
 
@@ -203,7 +206,11 @@ class WindowJudge:
             not_judged = "; ".join(filter(None, [verdict.not_judged, *earlier]))
             known[verdict.checker] = replace(verdict, not_judged=not_judged)
         others = [name for name in needed if CHECKERS[name].subject == "run"]
-        known |= {verdict.checker: verdict for verdict in check_all(sample, others)}
+        is_short = 0 < len(self._stream) <= UNSAMPLED_EVENTS_MAX
+        health = (
+            History(self._header, self._stream.read_again(0, len(self._stream) - 1)) if is_short else sample
+        )
+        known |= {verdict.checker: verdict for verdict in check_all(health, others)}
         found = [known[name] for name in needed if name in known]
         if failure or any(verdicts.list_failures(sample)):  # it matters when the witnesses were complete
             sample = self._illustrate(found)

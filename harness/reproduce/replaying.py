@@ -124,12 +124,19 @@ def _make_attempts(
     first = attempt(0)
     has_other_inputs = note_changed_inputs(source.environment, first)
     must_be_equal = _is_exact(source, settings) and source.journal is not None and not has_other_inputs
-    if must_be_equal and first.recorded.journal != source.journal and _reproduces(first, source.result):
+    if must_be_equal and not _is_identical(first, source) and _reproduces(first, source.result):
         screen.note(
             "the verdict is the same, but the history differs: the code has changed since the run, or is not deterministic"
         )
     yield first
     yield from map(attempt, range(1, times))
+
+
+def _is_identical(result: Result, source: Input) -> bool:
+    """Whether an attempt has the original history. One that was judged live is not in memory, so its trace decides."""
+    if source.journal is not None:
+        return result.recorded.journal == source.journal
+    return bool(result.recorded.trace) and result.recorded.trace == source.environment.get("trace")
 
 
 def _reproduces(result: Result, original: Result | None) -> bool:
@@ -158,7 +165,7 @@ def _compare(source: Input, attempts: Iterable[Result]) -> Result:
                 break
             continue
         seen |= failure_names.signatures(result.checks)
-        is_identical |= times == 1 and result.recorded.journal == source.journal
+        is_identical |= times == 1 and _is_identical(result, source)
         same = _reproduces(result, original)
         if same or not matched:  # keep the last attempt that reproduces, or else the last one
             chosen = result

@@ -1,15 +1,20 @@
 """Every failed operation is judged, explained by a fault that can cause it, or open. What never works again is broken."""
 
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from sunder.checkers.health.errors import Ledger, find_read_broken_by_maintenance
 from sunder.checkers.health.recovery import find_lasting_failures
 from sunder.checkers.scope import Scope
 from sunder.harness.judging.health_sample import HealthSample
+from sunder.harness.judging.windows import judge_windows
 from sunder.history.errors import CLIENT_EXITED, CLIENT_KILLED, UNCHANGED, UNREADABLE
 from sunder.history.history import History
+from sunder.history.journal import Journal
 from sunder.history.op import Header, Op
 
 NODES = ("n1", "n2", "n3")
@@ -17,7 +22,7 @@ HEADER = Header(
     nodes=NODES,
     keeps_books=True,
     has_quorums=False,
-    known_errors=("too many",),
+    known_errors=("too many", "Oom: 7 bytes are missing"),
     config={"concurrency": 3, "recovery_time": "10s"},
 )
 FORMED = {"writer": "n1", "saw": NODES}
@@ -97,6 +102,10 @@ SCENES = {
     "a class explains any text": ("kill", [KILL, RESTART, ask(3), ask(4, "E17", error_class="unavailable")]),
     "the class `other` is a class": ("open", [KILL, RESTART, ask(3), ask(4, "timeout", error_class="other")]),
     "a known error hides no classified damage": ("open", [ask(1, "too many pages", error_class="damage")]),
+    "the user knows the whole text of a damage": (
+        "known",
+        [ask(1, "Oom: 90 bytes are missing", error_class="damage")],
+    ),
     "a node passes on a refusal": ("kill", [KILL, ask(2, "no leader: Connection refused")]),
     "a node never takes a write": ("open", [ask(1, "status 500", "put", 1, "info")]),
     "a replica never takes a write": ("not yet served", [ask(1, "READONLY", "put", 1, "info")]),
@@ -262,6 +271,17 @@ def test_the_sample_of_a_long_run_gives_the_same_sums() -> None:
     assert Ledger(sample.excerpt()).sum_accounts() == Ledger(history).sum_accounts() == {"kill": 2, "open": 2}
 
 
+@pytest.mark.parametrize("rival_ends_first", [True, False])
+def test_the_sample_of_a_long_run_keeps_the_winner_of_a_race(rival_ends_first: bool) -> None:
+    calm = [ask(0.5, f="put", client=1) for _ in range(2_500)]
+    begin, end = ask(0.5, "outdated", "put", outcome="info", error_class="lost-race")
+    call, answer = calm[0]
+    race = [begin, call, answer, end] if rival_ends_first else [begin, call, end, answer]
+    sample = HealthSample(HEADER)
+    sample.add_operations(sorted(tell(*calm, race, *calm).client, key=lambda op: op.complete.index))
+    assert Ledger(sample.excerpt()).sum_accounts() == {"conflict": 1}
+
+
 def refuse(until: int, error: str = "read only", clients: int = 3) -> list[list[Op]]:
     return [ask(at, error, "put", at % clients) for at in range(3, until + 1)]
 
@@ -315,3 +335,17 @@ def test_only_what_certainly_never_works_again_is_broken(name: str) -> None:
 )
 def test_maintenance_may_delay_a_read_but_not_break_it(error: str, other: list[Op], is_found: bool) -> None:
     assert bool(find_read_broken_by_maintenance(tell(other, COMPACTED, ask(3, error)))) is is_found
+
+
+def test_a_short_run_in_windows_shows_a_key_that_never_recovers(tmp_path: Path) -> None:
+    """`--fail-fast` once made this run valid, because a sample has too few operations of each key."""
+    writes = [
+        ask(at, "denied" if key == "k1" and at > 1 else "", "put", at % 3, key=key)
+        for at in range(1, 20)
+        for key in ("k0", "k1")
+    ]
+    header = replace(HEADER, windows=True, obligations=("availability",), guarantees={"availability": True})
+    with closing(Journal(tmp_path / "history.jsonl.gz", header)) as journal:
+        journal.extend(tell(*writes, [replace(FINAL[0], time=20 * 10**9)]).events)
+    checks = judge_windows(journal.path).decision.checks
+    assert [each.kind for check in checks for each in check.anomalies] == ["never-recovered"]

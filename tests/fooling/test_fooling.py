@@ -18,9 +18,11 @@ import yaml
 from commands import ROOT, command, python
 from rows import FEATURES, ROWS, VARIANTS, Row, pairs, possible, rows
 
+from sunder.harness.judging import windows
 from sunder.harness.worlds.containers.engine import RUN_LABEL, open_engine
 from sunder.harness.worlds.containers.reap import reap_containers
 from sunder.history.journal import read_text
+from sunder.history.stream import find_windowed_header
 
 HERE = Path(__file__).parent
 HISTORIES = HERE / "histories"
@@ -133,13 +135,18 @@ def test_sunder_is_not_fooled_by_the_sample_of_this_commit(name: str, tmp_path: 
 
 
 @pytest.mark.parametrize("name", ROWS)
-def test_a_recorded_attempt_does_not_fool_sunder(name: str, tmp_path: Path) -> None:
+def test_a_recorded_attempt_does_not_fool_sunder(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     recorded, history = HISTORIES / f"{name}.xz", tmp_path / "history.jsonl"
     assert recorded.exists(), (
         f"record it: pytest -m nightly 'tests/fooling/test_fooling.py::test_sunder_is_not_fooled[{name}]'"
     )
     history.write_bytes(lzma.decompress(recorded.read_bytes()))
     assert_not_fooled(name, check(history))
+    if find_windowed_header(history):  # a soak must not be fooled either
+        monkeypatch.setattr(windows, "UNSAMPLED_EVENTS_MAX", 0)
+        assert_not_fooled(name, check(history))
 
 
 def test_every_recorded_history_belongs_to_a_row() -> None:

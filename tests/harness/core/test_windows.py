@@ -39,6 +39,11 @@ SIMULATED = "run --workload register --nemesis partition,kill --time 8s --seed 1
 
 
 @pytest.fixture(autouse=True)
+def sample_as_in_a_soak(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sunder.harness.judging.windows.UNSAMPLED_EVENTS_MAX", 0)
+
+
+@pytest.fixture(autouse=True)
 def _short_windows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(keys, "GENERATION_NS", 200_000_000)

@@ -299,7 +299,7 @@ def test_fail_fast_stops_at_the_first_anomaly_and_its_run_repeats(place: Path) -
     history = read_journal(place / "runs/latest/history.jsonl.gz")
     assert [*history.phases] == ["safety"] and history.last_ns < 10 * SECOND
     first = read_run(place)
-    sunder("replay runs/latest --plugin tiny_store.py", place)
+    assert "byte for byte" in sunder("replay runs/latest --plugin tiny_store.py", place)
     assert "replay" in str((place / "runs/latest").resolve()) and read_run(place) == first
 
 
