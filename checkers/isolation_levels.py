@@ -108,11 +108,11 @@ DEFAULT = Guarantee()
 
 
 def read_guarantee(history: History) -> Guarantee:
-    given = history.header.guarantees.get("transactions")
+    declared = history.header.guarantees.get("transactions")
     return (
-        Guarantee(given)
-        if given and isinstance(given, str)
-        else msgspec.convert(given if isinstance(given, dict) else {}, Guarantee)
+        Guarantee(declared)
+        if declared and isinstance(declared, str)
+        else msgspec.convert(declared if isinstance(declared, dict) else {}, Guarantee)
     )
 
 

@@ -96,10 +96,10 @@ class Modelled(Object):
 
     def outcomes(self, state: Hashable, f: str, argument: Hashable) -> list[tuple[Hashable, Hashable]]:
         """Asks the user's function for the possible new states, each with the result that the operation should return."""
-        given = self.states[state], f, self.values[argument]
-        asked = f"step({', '.join(map(repr, given))})"
+        inputs = self.states[state], f, self.values[argument]
+        asked = f"step({', '.join(map(repr, inputs))})"
         try:
-            answer = self._step(*deepcopy(given))  # the function may change its arguments
+            answer = self._step(*deepcopy(inputs))  # the function may change its arguments
         except (Undecidable, MemoryError):
             raise  # a limit of the checker, not a mistake in the user's function
         except Exception as problem:
@@ -173,9 +173,9 @@ def explain_model(of: Modelled, found: Result, calls: Sequence[Call]) -> Anomaly
     correct = {result: None for state in found.states for _, result in of.outcomes(state, f, argument)}
     shown = [repr(of.values[result]) for result in list(correct)[:RESULTS_SHOWN_MAX]]
     more = ["another correct result"] if len(correct) > RESULTS_SHOWN_MAX else []
-    given = "" if last.invoke.value is None else f" {last.invoke.value!r}"
+    argument_text = "" if last.invoke.value is None else f" {last.invoke.value!r}"
     message = (
-        f"Not linearizable: {f}{given}{'' if of.key is None else f' on {of.key}'} (event {last.index}) returned "
+        f"Not linearizable: {f}{argument_text}{'' if of.key is None else f' on {of.key}'} (event {last.index}) returned "
         f"{last.value!r}, but only {' or '.join([*shown, *more])} was possible"
     )
     steps: list[Step] = [(last, f"returned {last.value!r} instead of {' or '.join([*shown, *more])}")]

@@ -63,8 +63,8 @@ def read_level(checker: str, level: Any) -> Any:
     kind = CHECKERS[checker]
     consistent = {name: {"consistency": name} for name in kind.levels} if kind.levels[1:] else {}
     named: dict[str, Any] = {"linearizable": True, **consistent, **kind.other_levels}
-    given = kind.usual_level if level is None else level
-    parameters: Any = named.get(given, given) if isinstance(given, str) else given
+    chosen = kind.usual_level if level is None else level
+    parameters: Any = named.get(chosen, chosen) if isinstance(chosen, str) else chosen
     if parameters is False:
         raise ValueError(
             f'False would judge nothing; to leave it out, add `checks = sunder.Checks(waived={{"{checker}": REASON}})`'
@@ -77,7 +77,7 @@ def read_level(checker: str, level: Any) -> Any:
         return msgspec.to_builtins(msgspec.convert(parameters, kind.guarantee or Any))
     except msgspec.ValidationError:
         known = f"{list_level_names(checker)}, or the parameters of the checker {checker}"
-        raise ValueError(f"{given!r} is unknown; use {known} (see `sunder docs checkers`)") from None
+        raise ValueError(f"{chosen!r} is unknown; use {known} (see `sunder docs checkers`)") from None
 
 
 def list_level_names(checker: str) -> str:

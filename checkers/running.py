@@ -108,7 +108,9 @@ def _has_own_load(history: History) -> bool:
 def run_checker(name: str, history: History, around: Around = nullcontext) -> Verdict:
     """Returns the verdict of one checker. The verdict is 'unknown' if the checker cannot judge the history."""
     for read in (name, *CHECKERS[name].also_reads):
-        if (given := history.header.guarantees.get(read)) and (malformed := explain_malformed(read, given)):
+        if (declared := history.header.guarantees.get(read)) and (
+            malformed := explain_malformed(read, declared)
+        ):
             return conclude(history, name, undecided=malformed)
     try:
         with around(name), unwrapped_signals():

@@ -275,8 +275,8 @@ def is_guaranteed(history: History, checker: str) -> bool:
 
 def get_guarantee_options(history: History, checker: str) -> dict[str, Any]:
     """Returns the options of a guarantee, or an empty dict if there are none."""
-    given = history.header.guarantees.get(checker)
-    return cast("dict[str, Any]", given) if isinstance(given, dict) else {}
+    declared = history.header.guarantees.get(checker)
+    return cast("dict[str, Any]", declared) if isinstance(declared, dict) else {}
 
 
 WORD_MAX = 100

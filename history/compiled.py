@@ -189,8 +189,10 @@ def _cache_directory() -> Path | None:
     for file in sorted(file for pattern in KERNEL_SOURCES for file in top.glob(pattern)):
         code.update(file.name.encode() + file.read_bytes())
     home = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
-    given = os.environ.get("NUMBA_CACHE_DIR")
-    return prepare_folder(Path(given) if given else Path(home) / "sunder", f"kernels-{code.hexdigest()}")
+    configured = os.environ.get("NUMBA_CACHE_DIR")
+    return prepare_folder(
+        Path(configured) if configured else Path(home) / "sunder", f"kernels-{code.hexdigest()}"
+    )
 
 
 def prepare_folder(parent: Path, name: str) -> Path | None:

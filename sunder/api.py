@@ -104,20 +104,20 @@ def _by_name(options: Mapping[str, Any]) -> dict[str, Any]:
     from sunder.harness.config import plugins
     from sunder.harness.config.registry import database_of
 
-    def name(given: Any) -> Any:
-        if isinstance(given, list | tuple):
-            return tuple(map(name, cast("Sequence[Any]", given)))
-        return given if isinstance(given, str) else plugins.register(given, replaces=True)
+    def name(plugin: Any) -> Any:
+        if isinstance(plugin, list | tuple):
+            return tuple(map(name, cast("Sequence[Any]", plugin)))
+        return plugin if isinstance(plugin, str) else plugins.register(plugin, replaces=True)
 
     load_plugins()
-    given = dict(options)
-    if (client := given.pop("client", None)) is not None:
-        given["system"] = (
+    values = dict(options)
+    if (client := values.pop("client", None)) is not None:
+        values["system"] = (
             plugins.system_in(str(client), replaces=True)
             if isinstance(client, str | Path)
             else database_of(client)
         )
-    return {**given, **{key: name(given[key]) for key in PLUGGABLE.values() if key in given}}
+    return {**values, **{key: name(values[key]) for key in PLUGGABLE.values() if key in values}}
 
 
 def check(

@@ -62,8 +62,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     source = "--sunder-seeds"
     if written is None:
         marker = metafunc.definition.get_closest_marker("sunder_seeds")
-        given = [*marker.args, *marker.kwargs.values()] if marker else [1]
-        written, source = given[0] if len(given) == 1 else given, "the marker sunder_seeds"
+        arguments = [*marker.args, *marker.kwargs.values()] if marker else [1]
+        written, source = arguments[0] if len(arguments) == 1 else arguments, "the marker sunder_seeds"
     try:
         seeds = seeds_of(int(written) if str(written).isdecimal() else written, source)
     except sunder.UsageError as problem:

@@ -88,12 +88,12 @@ def write(size: int, wrong: int, unanswered: int, seed: int) -> History:
         if process not in waiting:
             f = random.choice(verbs)
             last += 1
-            given: Any = None
+            argument: Any = None
             if f == "cas":
-                given = [random.choice(held[-2:]), fresh()]
+                argument = [random.choice(held[-2:]), fresh()]
             elif f in ("put", "append"):
-                given = fresh()
-            waiting[process] = Op(process, "invoke", f, "x", given)
+                argument = fresh()
+            waiting[process] = Op(process, "invoke", f, "x", argument)
             events.append(waiting[process])
         elif process not in answers and chance(60):
             take_effect(process)

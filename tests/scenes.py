@@ -16,9 +16,9 @@ def scene(play: Callable[..., object] | str, **options: Any) -> Callable[[Scene]
 
     def decorate(test: Scene) -> Callable[..., None]:
         @wraps(test)
-        def run(**given: Any) -> None:
-            plays = given.pop(play) if isinstance(play, str) else play
-            plays(partial(test, **given), **options)
+        def run(**fixtures: Any) -> None:
+            plays = fixtures.pop(play) if isinstance(play, str) else play
+            plays(partial(test, **fixtures), **options)
 
         signature = inspect.signature(test)
         first, *others = signature.parameters.values()

@@ -330,8 +330,8 @@ def _single_value(size: int, wrong: int, seed: int) -> History:
             f = w.any(asked)
             last += 1
             new = w.any([1, 2, 3]) if again else last
-            given = [w.any(written[-3:]), new] if f == "cas" else new if f == "put" else None
-            waiting[process] = Op(process, "invoke", f, "x", given)
+            argument = [w.any(written[-3:]), new] if f == "cas" else new if f == "put" else None
+            waiting[process] = Op(process, "invoke", f, "x", argument)
             w.add(waiting[process])
         elif process not in answers and w.chance(60):
             take_effect(process)

@@ -31,10 +31,10 @@ SYNONYMS = {
 def declare_register(name: str, database: Declaration) -> dict[str, Any]:
     """Returns the guarantees of the workload with this name. Raises ValueError if its level is not valid."""
     siblings = database.keeps_siblings
-    given = database.levels.get(name, "eventual" if siblings else "linearizable")
-    if isinstance(given, dict | bool):
-        return {"linearizability": read_level("linearizability", given)}
-    levels, seconds_max = register_levels(given)
+    declared = database.levels.get(name, "eventual" if siblings else "linearizable")
+    if isinstance(declared, dict | bool):
+        return {"linearizability": read_level("linearizability", declared)}
+    levels, seconds_max = register_levels(declared)
     if siblings and (single := [level for level in ONE_VALUE if level in levels]):
         raise ValueError(
             f"a {single[0]} register has one value, but `write` takes a context, so the database keeps siblings: "

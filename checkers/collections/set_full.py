@@ -63,19 +63,19 @@ class SetFull(Checker):
     )
 
     def check(self, history: History) -> Verdict:
-        given = get_guarantee_options(history, self.name)
-        guarantee = msgspec.convert(given, SetGuarantee)
+        options = get_guarantee_options(history, self.name)
+        guarantee = msgspec.convert(options, SetGuarantee)
         counts, unread = SetCounts(), dict[Any, int]()
         found: list[Anomaly] = []
         lost: list[Any] = []
         unclear: list[str] = []
         stale = False
-        sure = None if given else history.run_kernels(_run_kernel)
+        sure = None if options else history.run_kernels(_run_kernel)
         scope = Scope.of_answers(history, "add", "read")
         if sure is not None:
             counts, unread = sure.counts, sure.unread
             history = history.part(sure.rows)
-        adds = _adds(history, guarantee, merged=bool(given))
+        adds = _adds(history, guarantee, merged=bool(options))
         for key, every in reads_by_key(history).items():
             reads = _without_duplicates(every) if guarantee.reads == "last" else every
             added = adds.get(key, {})

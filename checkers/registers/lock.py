@@ -183,7 +183,7 @@ def _tokens(key: Any, ops: list[Operation]) -> list[Anomaly]:
     ended = sorted(acquires, key=lambda op: op.end)
     highest: Operation | None = None
     done = 0
-    given: dict[int, Operation] = {}
+    grants: dict[int, Operation] = {}
     for op in acquires:
         while ended[done].end < op.index:
             if highest is None or ended[done].value > highest.value:
@@ -192,7 +192,7 @@ def _tokens(key: Any, ops: list[Operation]) -> list[Anomaly]:
         if highest is not None and op.value <= highest.value:
             message = f"the fencing token of {_name_lock(key)} did not increase: it was {highest.value}, and then {op.value}"
             steps = [(highest, f"got token {highest.value}"), (op, f"got token {op.value} later")]
-        elif (other := given.setdefault(op.value, op)) is not op:
+        elif (other := grants.setdefault(op.value, op)) is not op:
             message = f"two clients got the same fencing token {op.value} for {_name_lock(key)}"
             steps = [(other, f"got token {op.value}"), (op, f"got token {op.value} too")]
         else:

@@ -41,9 +41,9 @@ Source = Operation | None
 
 def order_of(history: History) -> str:
     """Returns the guarantee of `lost_writes`. If the header names none, the operations show which one fits."""
-    given = history.header.guarantees.get("lost_writes")
-    if given and isinstance(given, str):
-        return given
+    declared = history.header.guarantees.get("lost_writes")
+    if declared and isinstance(declared, str):
+        return declared
     if history.header.has_quorums or history.header.guarantees.get("siblings"):
         return "causal"
     return "causal" if any(op.invoke.meta.get("context") for op in history.select("put")) else IN_REAL_TIME

@@ -25,8 +25,8 @@ class Elasticsearch(sunder.Database):
             "index.number_of_shards": 1,
             "index.number_of_replicas": 2,
         }
-        given = " ".join(f"-Des.{name}={value}" for name, value in settings.items())
-        return f"exec java -Xmx256m {given} org.elasticsearch.bootstrap.Elasticsearch"
+        flags = " ".join(f"-Des.{name}={value}" for name, value in settings.items())
+        return f"exec java -Xmx256m {flags} org.elasticsearch.bootstrap.Elasticsearch"
 
     def formed(self, cluster):
         return cluster.connect().health()["number_of_nodes"] == len(cluster.nodes)

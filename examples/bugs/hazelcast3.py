@@ -30,8 +30,8 @@ class Hazelcast(sunder.Database):
             "merge.next.run.delay.seconds": 5,
             "phone.home.enabled": "false",
         }
-        given = " ".join(f"-Dhazelcast.{name}={value}" for name, value in settings.items())
-        return f"exec java {given} com.hazelcast.core.server.StartServer"
+        flags = " ".join(f"-Dhazelcast.{name}={value}" for name, value in settings.items())
+        return f"exec java {flags} com.hazelcast.core.server.StartServer"
 
     def files(self, node, nodes):
         return {

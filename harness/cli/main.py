@@ -74,8 +74,8 @@ class Commands(click.Group):
 CONTEXT = {"help_option_names": ["-h", "--help"], "max_content_width": 100}
 
 
-def _show_all(context: click.Context, _parameter: object, is_given: bool) -> None:
-    if is_given:
+def _show_all(context: click.Context, _parameter: object, is_set: bool) -> None:
+    if is_set:
         context.meta["all"] = True
         click.echo(context.get_help())
         context.exit()

@@ -176,11 +176,11 @@ def resolve(
     Flags have priority, followed by the environment, the file, the preset and the defaults. If a bug is planted
     without a preset, workload or nemesis, uses the preset that exposes this bug.
     """
-    given = merge_settings(read(variables(environment or {}), ENVIRONMENT), read(flags or {}))
-    rest = {k: v for k, v in (file or {}).items() if k == "options" or k.replace("-", "_") not in given}
-    chosen = merge_settings(read(rest, file_name), given)
+    overrides = merge_settings(read(variables(environment or {}), ENVIRONMENT), read(flags or {}))
+    rest = {k: v for k, v in (file or {}).items() if k == "options" or k.replace("-", "_") not in overrides}
+    chosen = merge_settings(read(rest, file_name), overrides)
     settings = settings_of(complete_settings(chosen))
-    if held := only_by_user(settings, given):
+    if held := only_by_user(settings, overrides):
         raise must_repeat(file_name, {key: list_options()[key].text(value) for key, value in held.items()})
     validate(settings)
     return settings
@@ -265,17 +265,19 @@ run.
 """
 
 
-def only_by_user(s: Settings, given: Mapping[str, Any] = MappingProxyType({})) -> dict[str, Any]:
+def only_by_user(s: Settings, overrides: Mapping[str, Any] = MappingProxyType({})) -> dict[str, Any]:
     """Returns the settings that only the user may choose, because they name a path, a host or code.
 
-    Leaves out settings with default values, and those in `given`, which the user has chosen.
+    Leaves out settings with default values, and those in `overrides`, which the user has chosen.
     """
     found = {o.key: v for o in list_options().values() if not o.by_file and (v := s.get(o)) != o.default}
-    known, chosen = options_of_system(s.system), dict(given.get("options", ()))
+    known, chosen = options_of_system(s.system), dict(overrides.get("options", ()))
     found["options"] = {
         name: v for name, v in s.options if name not in chosen and (known is None or not known[name].by_file)
     }
-    return {key: value for key, value in found.items() if value and (key == "options" or key not in given)}
+    return {
+        key: value for key, value in found.items() if value and (key == "options" or key not in overrides)
+    }
 
 
 def screen_settings(settings: Settings) -> Settings:

@@ -32,13 +32,13 @@ def find_project(
         return None
     if system is None and _FOR_ONE_TEST:
         plugins.forget(_FOR_ONE_TEST - {str(place.find_file())})
-    given = [Path(each) for each in (*plugins.list_plugins(), *named) if place.is_project_file(each)]
-    for path in reversed(given or [*filter(None, [place.find_file()])]):
+    explicit = [Path(each) for each in (*plugins.list_plugins(), *named) if place.is_project_file(each)]
+    for path in reversed(explicit or [*filter(None, [place.find_file()])]):
         if system not in (None, (project := read_project(path)).name):
             continue
-        if not (given or has_input):
+        if not (explicit or has_input):
             place.trust(path)
-        elif not (given or place.is_trusted(path)):
+        elif not (explicit or place.is_trusted(path)):
             raise UsageError(
                 f"{project} runs commands, and you have not used it on this machine yet: if you trust it, run `sunder try` "
                 f"once, or add --plugin {project}"

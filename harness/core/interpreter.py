@@ -514,7 +514,7 @@ def _mismatch(op: Op, made: object, types: tuple[str, ...]) -> str:
         return f"returned the type {made.type!r} and not {' or '.join(types)}"
     # `prepare` may return another operation. For example, a delete becomes a read if there is nothing to delete.
     for name in ("process",) if made.type == "invoke" else ("process", "f", "key"):
-        returned, given = getattr(made, name), getattr(op, name)
-        if returned != given:
-            return f"returned {name} {returned!r} and not {given!r}"
+        returned, invoked = getattr(made, name), getattr(op, name)
+        if returned != invoked:
+            return f"returned {name} {returned!r} and not {invoked!r}"
     return ""

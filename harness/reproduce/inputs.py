@@ -193,9 +193,9 @@ def of_schedule(content: Schedule | Mapping[str, Any], world: str | None = None)
 
 def retune(source: Input, own: Mapping[str, Any]) -> Input:
     """Writes the user's tuning options into the schedule, whose recorded ones would replace them otherwise."""
-    given = {"options": read_settings(own).get("options", ())}
-    settings = settings_from(configuration.merge_settings(configuration.values(source.settings), given))
-    known, names = options_of_system(settings.system) or {}, dict(given["options"])
+    overrides = {"options": read_settings(own).get("options", ())}
+    settings = settings_from(configuration.merge_settings(configuration.values(source.settings), overrides))
+    known, names = options_of_system(settings.system) or {}, dict(overrides["options"])
     written = configuration.written_options(settings, names)
     if not (tuning := {name: written[name] for name in names if name in known and known[name].is_tuning}):
         return source
@@ -211,7 +211,7 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
     if the schedule cannot be run, for example because it names an unknown node.
     """
     configuration.must_exist("world", world)
-    given = read_settings(own)
+    overrides = read_settings(own)
     held = dict(source.settings.withheld)
     of_worlds = {setting for each in WORLDS.values() for setting in world_settings(each)}
     unused = of_worlds - world_settings(WORLDS[world]).keys()
@@ -219,21 +219,21 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
     options = fitting(((name, None) for name in configuration.list_withheld_options(held)), system, world)
     if not options:
         unused.add("options")
-    if missing := {key: text for key, text in held.items() if key not in {*given, *unused}}:
+    if missing := {key: text for key, text in held.items() if key not in {*overrides, *unused}}:
         raise configuration.must_repeat(source.name, missing)
     for name, _ in options:
-        if name in known and name not in dict(given["options"]):
+        if name in known and name not in dict(overrides["options"]):
             raise UsageError(
                 f"{source.name} ran with the option {name}, so another database would be tested without it: "
                 f"add --option {name}=VALUE"
             )
     if system not in OWN_SYSTEMS:
         # Only now are all options known. One that the file has may need one that the user has added, such as a release.
-        added = {"options": fitting(given.get("options", ()), system, source.settings.world)}
+        added = {"options": fitting(overrides.get("options", ()), system, source.settings.world)}
         original = configuration.merge_settings(configuration.values(source.settings), added)
         configuration.validate(settings_from(original), elsewhere=True)
     settings = settings_from(
-        configuration.merge_settings(configuration.values(source.settings), {**given, "world": world})
+        configuration.merge_settings(configuration.values(source.settings), {**overrides, "world": world})
     )
     configuration.check_names(settings)
     configuration.check_world_settings(settings)

@@ -31,8 +31,8 @@ OPTIONAL = ("again", "planted_bug", "addresses")
 def project(result: Result, keys: Sequence[str], **more: Any) -> dict[str, Any]:
     """Returns one of the forms of a result. `more` has the values that only the caller knows."""
     checks = result.checks if keys is SAVED else {each.checker: each for each in result.checks}
-    given = {"format": FORMAT, "version": run_files.VERSION, "results": checks, **more}
-    values = {key: given[key] if key in given else getattr(result, key) for key in keys}
+    overrides = {"format": FORMAT, "version": run_files.VERSION, "results": checks, **more}
+    values = {key: overrides[key] if key in overrides else getattr(result, key) for key in keys}
     return {key: value for key, value in values.items() if value or key not in OPTIONAL}
 
 

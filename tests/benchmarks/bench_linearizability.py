@@ -55,8 +55,8 @@ def long_ones(operations: int) -> None:
         history = files.read_journal(journal(count, keys=1, clients=10, registers=True, **more))
         _ = history.columns
         verdict = Linearizability().check(history)
-        given = "".join(f", {number} {what}" for what, number in more.items())
-        what = f"{count} operations of one key{given}: {verdict.valid}"
+        details = "".join(f", {number} {what}" for what, number in more.items())
+        what = f"{count} operations of one key{details}: {verdict.valid}"
         measure(what, 7, lambda history=history: Linearizability().check(history))
 
 

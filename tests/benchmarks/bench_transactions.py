@@ -114,21 +114,24 @@ def main() -> None:
     parser.add_argument("operations", nargs="?", type=int, default=1_000_000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--workload", choices=("append", "wr", "register"), default="append")
-    given = parser.parse_args()
+    arguments = parser.parse_args()
     tools = {"sunder": ["sunder", "check"]}
     adya = shutil.which("adya", path=f"{os.environ['PATH']}:{Path.home()}/.cargo/bin")
-    if adya and given.workload != "register":
-        tools["adya"] = [adya, "check", "-m", "rw-register" if given.workload == "wr" else "list-append"]
+    if adya and arguments.workload != "register":
+        tools["adya"] = [adya, "check", "-m", "rw-register" if arguments.workload == "wr" else "list-append"]
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "history"
-        if given.workload == "register":
-            write_registers(path, given.operations)
+        if arguments.workload == "register":
+            write_registers(path, arguments.operations)
         else:
-            write_transactions(path, given.operations, registers=given.workload == "wr")
-        print(f"{given.operations:,} operations of {given.workload}, {path.stat().st_size / 1e6:.0f} MB")
+            write_transactions(path, arguments.operations, registers=arguments.workload == "wr")
+        print(
+            f"{arguments.operations:,} operations of {arguments.workload}, {path.stat().st_size / 1e6:.0f} MB"
+        )
         measure([*tools["sunder"], str(path)])  # compiles the kernels if needed
         rounds = [
-            {tool: measure([*words, str(path)]) for tool, words in tools.items()} for _ in range(given.rounds)
+            {tool: measure([*words, str(path)]) for tool, words in tools.items()}
+            for _ in range(arguments.rounds)
         ]
     for tool in tools:
         seconds, memory = zip(*(each[tool] for each in rounds), strict=True)

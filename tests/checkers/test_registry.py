@@ -178,12 +178,12 @@ def test_a_measurement_does_not_affect_the_verdict() -> None:
 
 def test_invalid_beats_a_harness_error_which_beats_unknown_which_beats_valid() -> None:
     empty = History(Header(), [])
-    given = [conclude(empty, "a", judged=True), conclude(empty, "b", undecided="no", judged=True)]
-    assert decide((), given).verdict is Valid.UNKNOWN
-    given.append(Verdict(checker="c", valid=Valid.HARNESS_ERROR))
-    assert decide((), given).verdict is Valid.HARNESS_ERROR
-    given.append(Verdict(checker="d", valid=Valid.INVALID))
-    assert decide((), given).verdict is Valid.INVALID
+    verdicts = [conclude(empty, "a", judged=True), conclude(empty, "b", undecided="no", judged=True)]
+    assert decide((), verdicts).verdict is Valid.UNKNOWN
+    verdicts.append(Verdict(checker="c", valid=Valid.HARNESS_ERROR))
+    assert decide((), verdicts).verdict is Valid.HARNESS_ERROR
+    verdicts.append(Verdict(checker="d", valid=Valid.INVALID))
+    assert decide((), verdicts).verdict is Valid.INVALID
 
 
 @pytest.mark.parametrize(

@@ -75,7 +75,7 @@ def bugs(
     for name in names:
         if entries and name not in known:
             raise refuse_unknown("bug", name, known)
-        given: dict[str, Any] = {"owner": owner, "known_until": until, "muted": mutes or None}
+        updates: dict[str, Any] = {"owner": owner, "known_until": until, "muted": mutes or None}
         entry = shown.get(name)
         for heir in entries:  # store inherited notes under the final id, before this decision changes them
             if (
@@ -86,12 +86,12 @@ def bugs(
                 decided[heir.bug.id] = replace(decided.pop(heir.note_id), conditions=heir.bug.conditions)
         if entry is not None and entry.shown and entry.bug.commit is None and (until or mutes):
             # With other options, the same effect may have another cause.
-            given["options"] = summary.options_of(entry.shown)
-            given["conditions"] = entry.bug.conditions
+            updates["options"] = summary.options_of(entry.shown)
+            updates["conditions"] = entry.bug.conditions
         if entry is not None and (until or mutes):
-            given["fingerprints"] = entry.kinds
+            updates["fingerprints"] = entry.kinds
         old = notes.Note() if clears else decided.get(name, notes.Note())
-        decided[name] = replace(old, **{key: value for key, value in given.items() if value is not None})
+        decided[name] = replace(old, **{key: value for key, value in updates.items() if value is not None})
         screen.out(f"{name}: {str(decided[name]) or 'nothing recorded'}")
     notes.write(notes_file, decided)
     return exits.VALID

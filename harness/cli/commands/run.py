@@ -122,15 +122,15 @@ def run(
         sunder run --seed 7 --world docker
     """
     if client is not None:
-        given, flags["system"] = flags["system"], plugins.system_in(client)
-        if given not in (None, flags["system"]):
+        requested, flags["system"] = flags["system"], plugins.system_in(client)
+        if requested not in (None, flags["system"]):
             raise UsageError(
-                f"{client} already chooses the database: leave out --system, or write `system = {given!r}` into that file"
+                f"{client} already chooses the database: leave out --system, or write `system = {requested!r}` into that file"
             )
     file = read_yaml(config) if config is not None else {}
     if flags["system"] or not helps:
-        given = {key: value for key, value in flags.items() if value is not None}
-        chosen = file | configuration.variables(os.environ) | given
+        overrides = {key: value for key, value in flags.items() if value is not None}
+        chosen = file | configuration.variables(os.environ) | overrides
         flags |= choose_system(
             chosen,
             has_input=bool(

@@ -137,8 +137,8 @@ def _place_files(project: ProjectFile, entries: Sequence[str]) -> dict[str, Path
 
 
 def _make_options(project: ProjectFile, base: type[Database]) -> Iterator[tuple[str, Any]]:
-    for name, given in project.content.options.items():
-        default, *others = given if isinstance(given, list) else [given]
+    for name, declared in project.content.options.items():
+        default, *others = declared if isinstance(declared, list) else [declared]
         with project.locating("options", name):
             if not re.fullmatch("[a-z][a-z0-9_]*", name):
                 raise UsageError(f"an option cannot be called {name!r}: use lower-case letters, digits and _")

@@ -134,11 +134,13 @@ class Client:
     def __init_subclass__(cls) -> None:
         if isinstance(listed := vars(cls).get("options"), dict):
             del cls.options
-            for name, given in cast("dict[str, Any]", listed).items():
+            for name, declared in cast("dict[str, Any]", listed).items():
                 values = (
-                    cast("Sequence[Any]", given) if given and isinstance(given, tuple | list) else (given,)
+                    cast("Sequence[Any]", declared)
+                    if declared and isinstance(declared, tuple | list)
+                    else (declared,)
                 )
-                setattr(cls, str(name), given if isinstance(given, Option) else option("", *values))
+                setattr(cls, str(name), declared if isinstance(declared, Option) else option("", *values))
         options = collect_options(cls)
         for name in ("definite", "indefinite"):
             if inspect.isclass(one := getattr(cls, name)):

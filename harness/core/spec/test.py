@@ -143,8 +143,8 @@ class Test:
             if not isinstance(getattr(self, name), list | tuple):
                 raise UsageError(f"{name} needs a list: write {name}=[...]")
         for name in ("database", "world", "workload", "faults", "checkers"):
-            given: Any = getattr(self, name)
-            for each in cast("Sequence[Any]", given) if isinstance(given, list | tuple) else (given,):
+            value: Any = getattr(self, name)
+            for each in cast("Sequence[Any]", value) if isinstance(value, list | tuple) else (value,):
                 if isinstance(each, str) or (isinstance(each, type) and name not in ("faults", "checkers")):
                     what = f"the text {each!r}" if isinstance(each, str) else f"the class {each.__name__}"
                     raise UsageError(f"{name} has {what}, but needs an object: see `help(sunder.Test)`")

@@ -98,13 +98,15 @@ def list_sources(client: type) -> list[Path | Mapping[Any, Any]]:
     """Returns the files and dicts of a client and of its base classes. A file lies beside the class that names it."""
     found: list[Path | Mapping[Any, Any]] = []
     for base in reversed(client.__mro__):
-        given: Any = vars(base).get("accepted") or {}
-        if isinstance(given, str | Path):
-            found.append(Path(getattr(sys.modules.get(base.__module__), "__file__", "")).parent / given)
-        elif isinstance(given, Mapping):
-            found.append(cast("Mapping[Any, Any]", given))
+        declared: Any = vars(base).get("accepted") or {}
+        if isinstance(declared, str | Path):
+            found.append(Path(getattr(sys.modules.get(base.__module__), "__file__", "")).parent / declared)
+        elif isinstance(declared, Mapping):
+            found.append(cast("Mapping[Any, Any]", declared))
         else:
-            raise UsageError(f"{base.__name__} has accepted = {given!r}: name a YAML file, or write a dict")
+            raise UsageError(
+                f"{base.__name__} has accepted = {declared!r}: name a YAML file, or write a dict"
+            )
     return found
 
 

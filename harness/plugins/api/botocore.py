@@ -77,9 +77,9 @@ def _make_method(name: str, members: Iterable[tuple[str, Any, bool]]) -> Callabl
 class _Hints:
     """Turns the shapes of one operation into type hints."""
 
-    def __init__(self, name: str, given: Mapping[str, Any], leave_out: str) -> None:
+    def __init__(self, name: str, hints: Mapping[str, Any], leave_out: str) -> None:
         self._name = name
-        self._given = given
+        self._hints = hints
         self._leave_out = leave_out
 
     def list_members(self, shape: Any, depth: int) -> Iterator[tuple[str, Any, bool]]:
@@ -87,7 +87,7 @@ class _Hints:
         if shape is None:  # the operation takes nothing
             return
         for member, inner in shape.members.items():
-            hint = self._given.get(f"{self._name}.{member}", self._given.get(member))
+            hint = self._hints.get(f"{self._name}.{member}", self._hints.get(member))
             if hint is None and self._leave_out and re.fullmatch(self._leave_out, member):
                 continue
             is_required = member in shape.required_members or hint == NAMESPACE

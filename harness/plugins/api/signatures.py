@@ -78,7 +78,7 @@ def _is_earlier(hint: Any) -> bool:
 @lru_cache(1024)
 def _list_parameters(method: Any) -> dict[str, inspect.Parameter]:
     """Returns the parameters of a marked method. The annotation of each one says where its arguments come from."""
-    given: Mapping[str, Any] = getattr(method, MARK).hints
+    overrides: Mapping[str, Any] = getattr(method, MARK).hints
     try:
         hints = get_type_hints(method, include_extras=True)
     except NameError as problem:
@@ -87,8 +87,8 @@ def _list_parameters(method: Any) -> dict[str, inspect.Parameter]:
     for each in [*inspect.signature(method).parameters.values()][1:]:
         if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD):
             continue
-        hint = given.get(each.name, hints.get(each.name, each.annotation))
-        if each.name not in given and each.name in BY_NAME and hint in (each.empty, str):
+        hint = overrides.get(each.name, hints.get(each.name, each.annotation))
+        if each.name not in overrides and each.name in BY_NAME and hint in (each.empty, str):
             hint = BY_NAME[each.name]
         if hint is each.empty and _is_required(each):
             raise UsageError(
@@ -96,7 +96,7 @@ def _list_parameters(method: Any) -> dict[str, inspect.Parameter]:
             )
         if hint is not each.empty:
             found[each.name] = each.replace(annotation=hint)
-    if unknown := sorted(given.keys() - found.keys()):
+    if unknown := sorted(overrides.keys() - found.keys()):
         raise UsageError(f"`{method.__name__}` has no parameter `{unknown[0]}`: correct `@sunder.operation`")
     return found
 

@@ -65,8 +65,8 @@ def edn(history: History, key: Any = None) -> Exported:
 
 def _registers(history: History, ops: list[Operation]) -> Exported:
     _only_registers(ops)
-    given: Any = history.header.guarantees.get("linearizability")
-    parameters = cast("dict[str, Any]", given) if isinstance(given, dict) else {}
+    declared: Any = history.header.guarantees.get("linearizability")
+    parameters = cast("dict[str, Any]", declared) if isinstance(declared, dict) else {}
     if parameters.get("nil_reads") == "anything":  # such a read says nothing, and the file cannot say so
         ops = [o for o in ops if o.f != "get" or o.type != "ok" or o.value]
     initial = parameters.get("initial")

@@ -88,8 +88,11 @@ def _move_to_simulator(
 ) -> tuple[Settings, Failing | str]:
     """Returns the simulator's settings, and a run there that fails in one of the `wanted` ways, or what happens instead."""
     # Leave out options that the simulator does not have, such as `upgrade_to`.
-    given = configuration.read(own).get("options", ())
-    here = {"runs": own.get("runs"), "options": dict(fitting(given, source.settings.system, Simulator.name))}
+    options = configuration.read(own).get("options", ())
+    here = {
+        "runs": own.get("runs"),
+        "options": dict(fitting(options, source.settings.system, Simulator.name)),
+    }
     settings, whole = inputs.settings_in(source, Simulator.name, here), inputs.retune(source, here).schedule
     kinds, message = [failure[:2] for failure in wanted], ""
     for number in range(SIMULATOR_SEEDS):

@@ -186,8 +186,8 @@ def _mark(method: Callable[..., Any], operation: Operation) -> Any:
             return method
         case "api":
             hints: dict[str, Any] = {
-                name: earlier(given.earlier, of=given.of) if isinstance(given, Earlier) else given
-                for name, given in operation.values.items()
+                name: earlier(hint.earlier, of=hint.of) if isinstance(hint, Earlier) else hint
+                for name, hint in operation.values.items()
             }
             return api_operation(
                 method,

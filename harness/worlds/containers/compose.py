@@ -129,7 +129,8 @@ def _split_replicas(project: Project) -> Project:
             container = one.pop("container_name", f"{project.name}-{name}-{number}")
             for key in {"networks"} & one.keys():
                 one[key] = {
-                    net: _add_aliases(given or {}, name, container) for net, given in one[key].items()
+                    net: _add_aliases(attachment or {}, name, container)
+                    for net, attachment in one[key].items()
                 }
             for key in {"depends_on"} & one.keys():
                 one[key] = {each: how for other, how in one[key].items() for each in names.get(other, ())}

@@ -147,8 +147,8 @@ class ComposeContainers(ForeignContainers):
 
     def _make_private_copy(self) -> Project:
         project = self._project
-        for name, given in project.volumes.items():
-            options = given.get("driver_opts", {})
+        for name, definition in project.volumes.items():
+            options = definition.get("driver_opts", {})
             # Other options lead to files outside of the engine, which belong to the user.
             self._add_volume(name, options if options.get("type") == "tmpfs" else {})
         services = {name: self._rewrite(name, each) for name, each in project.services.items()}
@@ -170,8 +170,8 @@ class ComposeContainers(ForeignContainers):
         if "networks" in own:
             # Without a fixed address, a container could get that of another one when both restart.
             own["networks"] = {
-                network: {**given, "ipv4_address": self._address(name, network)}
-                for network, given in own["networks"].items()
+                network: {**attachment, "ipv4_address": self._address(name, network)}
+                for network, attachment in own["networks"].items()
             }
         if self._gets_sdk_file(name):
             own["environment"] = {**own.get("environment", {}), SDK_OUTPUT: SDK_FILE}

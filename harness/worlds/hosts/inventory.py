@@ -128,10 +128,10 @@ def assign(hosts: tuple[Host, ...], nodes: Iterable[str], path: str) -> dict[str
 def _host(path: Path, number: int, entry: object, shared: Mapping[str, Any]) -> Host:
     own: object = {"address": entry} if isinstance(entry, str) else entry
     written = cast("dict[str, Any]", own) if isinstance(own, dict) else {}
-    given = {**shared, **written}
-    configured = _from_ssh_config(given.get("address"))
+    explicit = {**shared, **written}
+    configured = _from_ssh_config(explicit.get("address"))
     place = configured.pop("address", "")
-    host = decode({"address": "", **configured, **given}, Host, f"{path}, host {number}")
+    host = decode({"address": "", **configured, **explicit}, Host, f"{path}, host {number}")
     if place:
         host = msgspec.structs.replace(host, address=place, name=host.name or host.address)
     if not host.address:

@@ -86,17 +86,15 @@ def plan_service(service: Service, project: Project) -> Blueprint:
     )
 
 
-def _read_signal(given: str) -> str:
+def _read_signal(text: str) -> str:
     """
     >>> _read_signal("SIGINT"), _read_signal("quit"), _read_signal("10")
     ('INT', 'QUIT', 'USR1')
     """
     for each in Signals:
-        if given.upper() in (each.name, each.name[3:], str(each.value)):
+        if text.upper() in (each.name, each.name[3:], str(each.value)):
             return each.name[3:]
-    raise UsageError(
-        f"lockstep cannot send the stop signal {given}: set `stop_signal`, or use --world docker"
-    )
+    raise UsageError(f"lockstep cannot send the stop signal {text}: set `stop_signal`, or use --world docker")
 
 
 def _read_restart(service: Service) -> str:
@@ -129,12 +127,16 @@ def _list_texts(service: Service, project: Project) -> Iterator[tuple[str, bytes
     """Yields the path and the content of each config and secret."""
     for kind, folder in (("configs", "/"), ("secrets", "/run/secrets")):
         for used in service.get(kind, ()):
-            given = compose.unescape(getattr(project, kind)[used["source"]])
-            if not ("file" in given or "content" in given):
+            definition = compose.unescape(getattr(project, kind)[used["source"]])
+            if not ("file" in definition or "content" in definition):
                 raise UsageError(
                     f"lockstep needs a `file` or a `content` for {used['source']}: add one, or use --world docker"
                 )
-            content = Path(given["file"]).read_bytes() if "file" in given else given["content"].encode()
+            content = (
+                Path(definition["file"]).read_bytes()
+                if "file" in definition
+                else definition["content"].encode()
+            )
             yield str(Path(folder, used.get("target") or used["source"])), content
 
 

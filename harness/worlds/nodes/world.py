@@ -102,11 +102,11 @@ class RealWorld(World):
 
     def problems(self, test: Test) -> Iterator[str]:
         database, name = test.database, test.database.name
-        is_given = self.uses_images(database) or self.finds_running_nodes(database)
-        if isinstance(database, Simulated) and not (is_given or has_program(database)):
+        is_preinstalled = self.uses_images(database) or self.finds_running_nodes(database)
+        if isinstance(database, Simulated) and not (is_preinstalled or has_program(database)):
             yield f"{name} runs only in the simulator: leave out --world {self.name}, or choose another --system"
         for option in ("release", "upgrade_to", "arguments"):
-            if is_given and getattr(Releases.of(database), option):
+            if is_preinstalled and getattr(Releases.of(database), option):
                 yield f"{option} has no effect on nodes that come from an image or are already running: leave it out"
         for option in ("release", "upgrade_to"):
             if (folder := getattr(Releases.of(database), option)) and not Path(folder).is_dir():

@@ -102,8 +102,8 @@ def test_options_from_several_places_are_merged_by_name() -> None:
     ]
 
 
-def own_options(given: str, **content: Any) -> list[tuple[str, str, dict[str, Any]]]:
-    p = config.plan({"seeds": 1, **content}, name="campaign", source="campaign.yaml", options=given)
+def own_options(options: str, **content: Any) -> list[tuple[str, str, dict[str, Any]]]:
+    p = config.plan({"seeds": 1, **content}, name="campaign", source="campaign.yaml", options=options)
     return [(c.system, c.world, dict(c.options)) for c in p.configurations]
 
 
@@ -303,7 +303,9 @@ def test_a_frequent_bug_keeps_only_some_run_folders_if_seeds_repeat_its_runs(
     monkeypatch: pytest.MonkeyPatch, trace: str | None, kept: int
 ) -> None:
     run = Worker.run
-    monkeypatch.setattr(Worker, "run", lambda *given: msgspec.structs.replace(run(*given), trace=trace))
+    monkeypatch.setattr(
+        Worker, "run", lambda *arguments: msgspec.structs.replace(run(*arguments), trace=trace)
+    )
     monkeypatch.setattr(campaigns, "FOLDERS_MAX", 2)
     p = plan(seeds=[7, 107, 207, 307])
     run_campaign(p)

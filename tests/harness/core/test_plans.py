@@ -81,8 +81,8 @@ def test_a_replayed_schedule_gives_an_identical_history(scripted: Result) -> Non
 
 def test_a_printed_plan_can_be_read_back() -> None:
     drawn = faults_of(settings(), 5)
-    given = faults_of(settings(faults=fault_schedule.format_faults(drawn)), 6)
-    assert [(e.time, e.fault) for e in given] == [(e.time, e.fault) for e in drawn]
+    parsed = faults_of(settings(faults=fault_schedule.format_faults(drawn)), 6)
+    assert [(e.time, e.fault) for e in parsed] == [(e.time, e.fault) for e in drawn]
 
 
 WIPES = {"nemesis": "wipe,partition", "time": "30s", "nemesis_interval": "2s"}

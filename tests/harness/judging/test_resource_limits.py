@@ -135,16 +135,16 @@ def test_a_file_that_takes_too_long_to_read_is_unknown(
     assert result.return_value == 2
 
 
-@pytest.mark.parametrize("given", ["1", "4 apples", "-1GB", "100MB", "9e99"])
-def test_an_invalid_amount_of_memory_is_refused(given: str) -> None:
+@pytest.mark.parametrize("text", ["1", "4 apples", "-1GB", "100MB", "9e99"])
+def test_an_invalid_amount_of_memory_is_refused(text: str) -> None:
     with pytest.raises(UsageError, match="--memory"):
-        memory_bytes(given)
+        memory_bytes(text)
 
 
-@pytest.mark.parametrize("given", ["0", "-1s", "soon", "nan"])
-def test_an_invalid_duration_is_refused(given: str) -> None:
+@pytest.mark.parametrize("text", ["0", "-1s", "soon", "nan"])
+def test_an_invalid_duration_is_refused(text: str) -> None:
     with pytest.raises(UsageError, match="--time"):
-        positive_seconds("--time", given)
+        positive_seconds("--time", text)
 
 
 def test_most_of_the_free_memory_is_allowed() -> None:

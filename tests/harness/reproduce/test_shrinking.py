@@ -41,7 +41,7 @@ def test_an_emitted_test_accepts_faults_that_never_had_an_effect(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    content = given(["run", "--preset", "quiet", "--time", "1s", "--seed", "1"])
+    content = record_schedule(["run", "--preset", "quiet", "--time", "1s", "--seed", "1"])
     content["faults"] = [{"time": 10**9, "fault": {"fault": "fail-fsync", "nodes": ["n1"]}, "order": 9_000}]
     content["ops"] = []
     with pytest.raises(AssertionError, match=r"^fault 1, a fail-fsync, had no effect"):
@@ -52,7 +52,7 @@ def test_an_emitted_test_accepts_faults_that_never_had_an_effect(
     assert not replay_in_test(content).failures
 
 
-def given(command: list[str]) -> dict[str, Any]:
+def record_schedule(command: list[str]) -> dict[str, Any]:
     """Runs a command and returns the schedule of its run."""
     assert call(command) == 0
     return json.loads(schedule_text(Path("runs/latest")))

@@ -41,9 +41,9 @@ def registers(seed: int) -> list[Op]:
 
         if client not in open_:
             f, new = random.choice(fs), random.randint(low, 4)
-            given = {"read": None, "write": new, "cas": [random.randint(low, 4), new]}[f]
-            open_[client] = Op(client, "invoke", f, key, given)
-            events.append(Op(client, "invoke", f, value=value(given)))
+            argument = {"read": None, "write": new, "cas": [random.randint(low, 4), new]}[f]
+            open_[client] = Op(client, "invoke", f, key, argument)
+            events.append(Op(client, "invoke", f, value=value(argument)))
             continue
         asked = open_.pop(client)
         kind = random.choice(("ok", "ok", "ok", "fail", "info"))

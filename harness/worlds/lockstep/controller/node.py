@@ -60,11 +60,11 @@ class SimulatedNode(RunningNode):
     async def start_program(self) -> bool:
         if await self.state() != "dead":  # the node of an image has started with its machine
             return False
-        given, entrypoint = self.program.command, self._blueprint.entrypoint
+        declared, entrypoint = self.program.command, self._blueprint.entrypoint
         if entrypoint is None:
-            words = ["bash", "-c", given] if isinstance(given, str) else given
+            words = ["bash", "-c", declared] if isinstance(declared, str) else declared
         else:
-            own = shlex.split(given) if isinstance(given, str) else given
+            own = shlex.split(declared) if isinstance(declared, str) else declared
             words = [*entrypoint, *own] if own else self._blueprint.command.words
         engine.empty_temporary_folders(self.name, self._blueprint, self.program, has_data=self._has_data)
         command = self._make_command(words, self.launch_environment)

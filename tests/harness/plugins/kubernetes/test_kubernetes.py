@@ -97,8 +97,8 @@ def made(monkeypatch: pytest.MonkeyPatch, **more: str) -> tuple[NodesWorld, sund
         image = ""
 
     monkeypatch.setitem(DATABASES, "tiny", Pods)
-    given = {"system": "tiny", "kubernetes": NAME, "context": CONTEXT, "nemesis": "kill,pause,clock"}
-    settings = resolve({**given, **more})
+    defaults = {"system": "tiny", "kubernetes": NAME, "context": CONTEXT, "nemesis": "kill,pause,clock"}
+    settings = resolve({**defaults, **more})
     system = RunningCluster.open(build_test(settings))
     world = system.world
     assert isinstance(world, NodesWorld)

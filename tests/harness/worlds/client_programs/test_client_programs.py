@@ -298,9 +298,9 @@ def test_printed_commands_and_workers_get_the_same_program(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     shutil.copy(PROGRAM, "kv.py")
-    given = shlex.join(["env", "AT=a:1", sys.executable, "./kv.py"])
-    assert plugins.system_in(given) == "kv"
-    assert plugins.words("kv") == ["--client", given]
+    command = shlex.join(["env", "AT=a:1", sys.executable, "./kv.py"])
+    assert plugins.system_in(command) == "kv"
+    assert plugins.words("kv") == ["--client", command]
     assert [(name, len(digest)) for name, digest in plugins.hash_plugins().items()] == [("kv.py", 64)]
     monkeypatch.chdir("/")
     del DATABASES["kv"]
