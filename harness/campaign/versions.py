@@ -126,7 +126,9 @@ def on_commit(
     run: Path, build: Build, checkout: Checkout, commit: str, without: Sequence[str], search: Search
 ) -> Series:
     """Returns the series on a commit, without the commits in `without`. It continues saved attempts on the same code."""
-    name = f"commit {commit[:8]}" + f" without {', '.join(each[:8] for each in without)}" * bool(without)
+    name = f"commit {commit[:8]}"
+    if without:
+        name += f" without {', '.join(each[:8] for each in without)}"
 
     def make(numbers: Sequence[int]) -> Generator[Attempt]:
         try:

@@ -202,8 +202,8 @@ class WindowJudge:
         observations = _restrict(self._sample.list_observations(), _keys_in(latest))
         for verdict in check_all(Excerpt(self._header, [*observations, *latest]), names):
             is_partial = verdict.judged and len(self._windows.keys() - {NO_WINDOW}) > LAST_WINDOWS
-            earlier = [f"{verdict.checker} before the last windows"] * is_partial
-            not_judged = "; ".join(filter(None, [verdict.not_judged, *earlier]))
+            earlier = f"{verdict.checker} before the last windows" if is_partial else ""
+            not_judged = "; ".join(filter(None, [verdict.not_judged, earlier]))
             known[verdict.checker] = replace(verdict, not_judged=not_judged)
         others = [name for name in needed if CHECKERS[name].subject == "run"]
         is_short = 0 < len(self._stream) <= UNSAMPLED_EVENTS_MAX
@@ -408,8 +408,9 @@ class WindowJudge:
             return replace(worst, reason=worst.reason + others, evidence=worst.evidence | evidence)
         example = self._examples.get(checker) or run_checker(checker, History(self._header, ()))
         summary = f"no anomaly in {windows:,} windows, and in {self._reads_again:,} later reads of their keys"
-        across = [f"{checker} across the borders of windows"] * (CHECKERS[checker].spans_keys and windows > 1)
-        not_judged = "; ".join(filter(None, [example.not_judged, *across]))
+        is_partial = CHECKERS[checker].spans_keys and windows > 1
+        across = f"{checker} across the borders of windows" if is_partial else ""
+        not_judged = "; ".join(filter(None, [example.not_judged, across]))
         proofs = tuple(
             mark_met(name, summary, scope) for (own, name), scope in self._scopes.items() if own == checker
         )

@@ -65,7 +65,8 @@ async def prove_clients(cluster: RunningCluster) -> None:
     if formed is None or formed.unanswered or not are_wanted(cluster):
         return
     if formed.unreached or formed.missed:
-        raise refuse_set_up(formed.problem() + ". `sunder try` shows the nodes' logs" * bool(formed.missed))
+        advice = ". `sunder try` shows the nodes' logs" if formed.missed else ""
+        raise refuse_set_up(formed.problem() + advice)
     controls.add("replication", formed.saw if formed.saw[1:] else ())
     with controls.timing("clients", asyncio.get_running_loop().time):
         controls.add("clients", filter(None, [await _pass_value(cluster)]))

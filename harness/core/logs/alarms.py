@@ -245,7 +245,8 @@ class _Log:
                 if any(_announces(each.lines, report.text) for each in adjacent):
                     adjacent.clear()
                     continue
-                adjacent += [report] * _is_fatal(self._lines[number])
+                if _is_fatal(self._lines[number]):
+                    adjacent.append(report)
                 previous = report
                 if self._is_known(report):
                     end = self._find_next_alarm(report)

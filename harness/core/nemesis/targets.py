@@ -87,7 +87,9 @@ class Targets:
         """Returns the node that a fault or heal would hit most now, or "" if that is not known yet."""
         due = None if isinstance(fault, Disruption) else self._heals.get(fault)
         victim = find_victim(due[0] if due else fault)
-        return self.single[victim]() if victim in self.single else victim * (victim in self.world.nodes)
+        if victim in self.single:
+            return self.single[victim]()
+        return victim if victim in self.world.nodes else ""
 
     def _choose_nodes(self, target: str, known: str, named: Collection[str]) -> dict[str, tuple[str, ...]]:
         """Maps a target, such as the leader, to the nodes that it means now.
@@ -102,7 +104,8 @@ class Targets:
             # A node that the fault names too comes last. It may be the other side of a partition.
             others = sorted((each for each in mixed if each != node), key=lambda each: each in named)
             sizes = {"majority": len(mixed) // 2 + 1, "minority": max(1, (len(mixed) - 1) // 2), "one": 1}
-            chosen = (*[node] * (group[1] == "with"), *others)[: sizes[group[0]]]
+            candidates = [node, *others] if group[1] == "with" else others
+            chosen = tuple(candidates[: sizes[group[0]]])
             spare = [each for each in unnamed if each not in chosen]
             return {
                 target: chosen,

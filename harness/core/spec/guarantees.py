@@ -126,7 +126,8 @@ def of_nodes(database: Database, families: Sequence[str]) -> dict[str, Any]:
 def list_expected_exits(database: Database, families: Sequence[str]) -> tuple[ExpectedExit, ...]:
     """Returns the exits that a database expects under these faults, or under others that end a process in the same way."""
     alike = {*families, *(CRASH_AT_FAILPOINT.values() if "failpoint" in families else ())}
-    alike.update(["kill"] * ("new-address" in families))
+    if "new-address" in families:
+        alike.add("kill")
     return tuple(each for each in Tolerance.of(database).expected_exits if each.fault in alike)
 
 

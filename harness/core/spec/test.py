@@ -185,9 +185,12 @@ class Test:
             # A saved run may name nodes of a compose file that is not loaded yet. The script's own check reports wrong names.
             with suppress(UsageError):
                 written += self.script.plan(self.all_nodes, Draws(self.seed))
-        cuts_power = any(isinstance(each.fault, PowerLossAtFailpoint) for each in written)
-        moves = any(isinstance(each.fault, Restart) and each.fault.new_address for each in written)
-        return tuple(dict.fromkeys([*self.families, *["power"] * cuts_power, *["new-address"] * moves]))
+        families = [*self.families]
+        if any(isinstance(each.fault, PowerLossAtFailpoint) for each in written):
+            families.append("power")
+        if any(isinstance(each.fault, Restart) and each.fault.new_address for each in written):
+            families.append("new-address")
+        return tuple(dict.fromkeys(families))
 
     @property
     def checker_names(self) -> tuple[str, ...]:
