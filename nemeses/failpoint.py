@@ -165,7 +165,7 @@ class Catalog:
         self.seen: Counter[str] = Counter()
         """For each failpoint, the number of samples in which a thread has passed it."""
         self.hits: Counter[str] = Counter()
-        self._owners: dict[str, str] = {}
+        self._publishers: dict[str, str] = {}
 
     def add_sample(self, seen: Mapping[str, str]) -> None:
         """Adds the failpoints of a short time. `seen` maps each failpoint to the publisher of its code, or to ""."""
@@ -174,7 +174,7 @@ class Catalog:
 
     def add(self, seen: Mapping[str, str]) -> None:
         self.seen.update(seen.keys())
-        self._owners |= seen
+        self._publishers |= seen
 
     def choose(
         self, draw: Draw, number: int, usual: Collection[str] = (), preferred: Collection[str] = ()
@@ -190,10 +190,10 @@ class Catalog:
         kinds = sorted(shares)
         kinds.sort(key=lambda kind: -math.log(_draw_share(draw, "point-kind", number, kind)) / shares[kind])
         prefers_rare = draw("point-rare", number) % 2
-        own = {"", *(each for each, _ in Counter(filter(None, self._owners.values())).most_common(1))}
+        own = {"", *(each for each, _ in Counter(filter(None, self._publishers.values())).most_common(1))}
 
         def rank(name: str) -> tuple[int, float]:
-            weight = (1 if self._owners[name] in own else LIBRARY_WEIGHT) / (1 + self.hits[name])
+            weight = (1 if self._publishers[name] in own else LIBRARY_WEIGHT) / (1 + self.hits[name])
             weight *= (1 if name in usual else UNUSUAL_WEIGHT) * (
                 PREFERRED_WEIGHT if name in preferred else 1
             )

@@ -117,22 +117,27 @@ class Membership:
             case "leave":
                 if len(members) <= self._config.n:
                     raise NotNow(f"N={self._config.n} needs {self._config.n} members; add another node first")
-                owners = ring.owners_without(state.owners, node)
+                assignment = ring.reassign_for_leave(state.assignment, node)
             case "join":
                 self._check_new(state, node)
                 members[node] = self._address_of(node, address, members)
-                owners = ring.owners_with(state.owners, node)
+                assignment = ring.reassign_for_join(state.assignment, node)
             case "replace":
                 self._check_new(state, node)
                 if dead == own:
                     raise NotNow(f"{dead} is running; send the request to another node, or let {dead} leave")
                 del members[dead]
                 members[node] = self._address_of(node, address, members)
-                owners = ring.owners_replaced(state.owners, dead, node)
+                assignment = ring.reassign_for_replace(state.assignment, dead, node)
         replaced = (*state.replaced, dead) if dead else state.replaced
         ordered = {name: members[name] for name in sorted(members)}
         return State(
-            state.epoch + 1, state.owners, ordered, "joint", Change(kind, node, dead, owners), replaced
+            state.epoch + 1,
+            state.assignment,
+            ordered,
+            "joint",
+            Change(kind, node, dead, assignment),
+            replaced,
         )
 
     def begin(self, state: State) -> Future:
@@ -279,9 +284,9 @@ class Membership:
     def _adopt(self, state: State) -> Future | None:
         """Switches to `state` if it is newer than the current one. Returns a future that is set once the state is
         durable, or None if `state` is not newer."""
-        if len(state.owners) != self._ring.token_ranges:
+        if len(state.assignment) != self._ring.token_ranges:
             self._runtime.log(
-                f"ignored a ring with {len(state.owners)} token ranges: this node's `token_ranges` is {self._ring.token_ranges}"
+                f"ignored a ring with {len(state.assignment)} token ranges: this node's `token_ranges` is {self._ring.token_ranges}"
             )
             return None
         before = self._ring.state

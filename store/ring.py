@@ -5,8 +5,8 @@ et al. 2007, section 6.2, strategy 3). Walking the ring from the key's range yie
 list, with each node once. The first N nodes are its *home replicas*; the others are *fallback nodes*, used
 when a home replica is down.
 
-The owners and the members form a `State`. They change in several phases, and each phase has a new epoch
-(store/membership.py, docs/decisions/008-membership.md).
+The *assignment* names the owner of each range. Together with the members, it forms a `State`. The state changes in
+several phases, and each phase has a new epoch (store/membership.py, docs/decisions/008-membership.md).
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ ones. In `settling`, reads and writes go only to the new ones, and former home r
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):
-    """A membership change in progress, with the owners that the ranges will have afterwards."""
+    """A membership change in progress, with the assignment that follows it."""
 
     kind: Literal["join", "leave", "replace"]
     node: str
     """The node that joins or leaves. For `replace`, this is the new node."""
     dead: str
     """The lost node that `node` replaces. Used only if `kind` is `replace`."""
-    owners: tuple[str, ...]
+    assignment: tuple[str, ...]
 
 
 class State(msgspec.Struct, frozen=True, array_like=True):
-    """The members of the ring, the owners of the token ranges, and the membership change in progress, if any."""
+    """The members of the ring, the assignment of the token ranges, and the membership change in progress, if any."""
 
     epoch: int
-    owners: tuple[str, ...]
+    assignment: tuple[str, ...]
     """The owner of each token range, before the change in progress."""
     members: dict[str, str]
     """Maps each member to its address. A leaving node is included, a replaced one is not."""
@@ -52,8 +52,8 @@ class State(msgspec.Struct, frozen=True, array_like=True):
     ring has deleted."""
 
     @property
-    def owners_next(self) -> tuple[str, ...]:
-        return self.change.owners if self.change else self.owners
+    def next_assignment(self) -> tuple[str, ...]:
+        return self.change.assignment if self.change else self.assignment
 
     @property
     def leaver(self) -> str:
@@ -91,9 +91,9 @@ def is_sound(state: State) -> bool:
     return (
         0 <= state.epoch < EPOCH_MAX
         and (state.change is None) == (state.phase == "settled")
-        and set(state.owners) <= (members | {state.dead} if state.dead else members)
-        and set(state.owners_next) <= lasting
-        and len(state.owners_next) == len(state.owners)
+        and set(state.assignment) <= (members | {state.dead} if state.dead else members)
+        and set(state.next_assignment) <= lasting
+        and len(state.next_assignment) == len(state.assignment)
     )
 
 
@@ -106,26 +106,26 @@ def advance_state(state: State) -> State:
             return msgspec.structs.replace(state, epoch=state.epoch + 1, phase="settling")
         case "settling":
             members = {m: state.members[m] for m in sorted(state.lasting())}
-            return State(state.epoch + 1, state.owners_next, members, replaced=state.replaced)
+            return State(state.epoch + 1, state.next_assignment, members, replaced=state.replaced)
         case "settled":
             raise AssertionError("nothing is in progress")
 
 
-def first_owners(nodes: Iterable[str], token_ranges: int) -> tuple[str, ...]:
-    """Returns the initial owner of each token range. The initial owners depend only on the names of the nodes."""
+def assign_ranges(nodes: Iterable[str], token_ranges: int) -> tuple[str, ...]:
+    """Returns the initial owner of each token range. The result depends only on the names of the nodes."""
     names = sorted(nodes)
-    owners: list[str] = []
-    while len(owners) < token_ranges:
-        block = str(len(owners)).encode()
+    assignment: list[str] = []
+    while len(assignment) < token_ranges:
+        block = str(len(assignment)).encode()
         # Append all nodes, each time in a different order. So a node has many different neighbours, which share its
         # load if it fails.
-        owners += sorted(names, key=lambda n: blake2b(n.encode(), key=block, digest_size=8).digest())
-    return tuple(owners[:token_ranges])
+        assignment += sorted(names, key=lambda n: blake2b(n.encode(), key=block, digest_size=8).digest())
+    return tuple(assignment[:token_ranges])
 
 
-def owners_with(owners: tuple[str, ...], node: str) -> tuple[str, ...]:
-    """Returns the owners after `node` has joined. It takes ranges from the nodes that own the most."""
-    ranges = list(owners)
+def reassign_for_join(assignment: tuple[str, ...], node: str) -> tuple[str, ...]:
+    """Returns the assignment after `node` has joined. It takes ranges from the nodes that own the most."""
+    ranges = list(assignment)
     share = len(ranges) // (len(set(ranges)) + 1)
     for _ in range(share):
         loads = Counter(owner for owner in ranges if owner != node)
@@ -136,10 +136,10 @@ def owners_with(owners: tuple[str, ...], node: str) -> tuple[str, ...]:
     return tuple(ranges)
 
 
-def owners_without(owners: tuple[str, ...], node: str) -> tuple[str, ...]:
-    """Returns the owners after `node` has left. Its ranges go to the nodes that own the fewest."""
-    ranges = list(owners)
-    for i, owner in enumerate(owners):
+def reassign_for_leave(assignment: tuple[str, ...], node: str) -> tuple[str, ...]:
+    """Returns the assignment after `node` has left. Its ranges go to the nodes that own the fewest."""
+    ranges = list(assignment)
+    for i, owner in enumerate(assignment):
         if owner == node:
             loads = Counter(other for other in ranges if other != node)
             least = min(loads.values())
@@ -148,8 +148,8 @@ def owners_without(owners: tuple[str, ...], node: str) -> tuple[str, ...]:
     return tuple(ranges)
 
 
-def owners_replaced(owners: tuple[str, ...], dead: str, node: str) -> tuple[str, ...]:
-    return tuple(node if owner == dead else owner for owner in owners)
+def reassign_for_replace(assignment: tuple[str, ...], dead: str, node: str) -> tuple[str, ...]:
+    return tuple(node if owner == dead else owner for owner in assignment)
 
 
 def _distance(ranges: list[str], i: int, node: str) -> int:
@@ -180,7 +180,7 @@ class Ring:
         self.version = 0
         self.previous = 0
         """Version of the previous state. Other nodes may still use it."""
-        self._show(State(0, first_owners(members, token_ranges), members))
+        self._show(State(0, assign_ranges(members, token_ranges), members))
 
     def adopt(self, state: State) -> bool:
         """Adopts a state if it is newer than the current one. Returns whether it was newer."""
@@ -196,8 +196,8 @@ class Ring:
         self.nodes = tuple(sorted(state.members))
         """The current members."""
         stay = state.lasting()
-        old = _walks(state.owners, stay)
-        new = _walks(state.owners_next, stay) if state.change else old
+        old = _walks(state.assignment, stay)
+        new = _walks(state.next_assignment, stay) if state.change else old
         self._orders = old if state.phase == "joint" else new
         self._both = (old, new) if state.phase in ("joint", "moved") else None
 
@@ -238,12 +238,12 @@ class Ring:
         return ranges
 
 
-def _walks(owners: tuple[str, ...], others: Iterable[str]) -> tuple[tuple[str, ...], ...]:
+def _walks(assignment: tuple[str, ...], others: Iterable[str]) -> tuple[tuple[str, ...], ...]:
     """Returns the preference list of every range: its owner, then the owners of the next ranges.
 
     Nodes that own no range come last.
     """
-    q = len(owners)
+    q = len(assignment)
     ends = tuple(others)
-    twice = owners + owners
+    twice = assignment + assignment
     return tuple(tuple(dict.fromkeys([*twice[i : i + q], *ends])) for i in range(q))

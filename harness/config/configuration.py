@@ -75,10 +75,10 @@ def _collect_options(worlds: tuple[type[World], ...]) -> dict[str, Option]:
 
 def find_implied_world(chosen: Mapping[str, Any]) -> str | None:
     """Returns the world that declares one of the chosen settings as an option of its own."""
-    owners = (
+    worlds = (
         name for name, world in WORLDS.items() for o in list_own_options(world).values() if chosen.get(o.key)
     )
-    return next(owners, None)
+    return next(worlds, None)
 
 
 def must_exist(kind: str, name: str) -> None:

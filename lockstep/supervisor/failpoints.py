@@ -78,7 +78,7 @@ class Failpoints:
         program.code.remove_breakpoints([address])
         thread.registers[RIP] = address
         thread.save_registers()
-        if self._reach(function.name, function.owner):
+        if self._reach(function.name, function.publisher):
             thread.call = self._hold()
         return True
 

@@ -26,7 +26,7 @@ _INTERPRETER = re.compile(r"(python|ruby|perl|node|java|beam)[\d.]*(smp)?")
 
 class Function(NamedTuple):
     name: str
-    owner: str
+    publisher: str
     """Who has published a function in Go, such as `github.com/nats-io`. Empty for `main` and for other languages."""
     first_byte: int
 
@@ -55,14 +55,16 @@ def _read_elf(image: mmap.mmap) -> dict[int, Function]:
     if not named and symbols:
         is_go = ".go.buildinfo" in sections
         for address, symbol in _list_symbols(image, symbols[4], symbols[5], headers[symbols[6]][4]):
-            name, owner = shorten_go_name(symbol) if is_go else (demangle(symbol), "")
-            named.append((address, name, owner))
+            name, publisher = shorten_go_name(symbol) if is_go else (demangle(symbol), "")
+            named.append((address, name, publisher))
     found = (
-        (address - start + offset, name, owner)
-        for address, name, owner in named
+        (address - start + offset, name, publisher)
+        for address, name, publisher in named
         if name and start <= address < start + length
     )
-    return {at: Function(name, owner, image[at]) for at, name, owner in found if image[at] != BREAKPOINT}
+    return {
+        at: Function(name, publisher, image[at]) for at, name, publisher in found if image[at] != BREAKPOINT
+    }
 
 
 def _read_text(image: mmap.mmap, offset: int) -> str:
@@ -78,7 +80,7 @@ def _list_symbols(image: mmap.mmap, offset: int, size: int, names: int) -> Itera
 
 
 def _list_go_functions(image: mmap.mmap, table: int, text: int) -> Iterator[tuple[int, str, str]]:
-    """Yields the address, the name and the owner of each function. `text` is the address of the program's code."""
+    """Yields the address, the name and the publisher of each function. `text` is the address of the program's code."""
     release = GO_TABLES.get(image[table : table + 6])
     if release is None:
         return
@@ -95,7 +97,7 @@ def _list_go_functions(image: mmap.mmap, table: int, text: int) -> Iterator[tupl
 
 
 def shorten_go_name(symbol: str) -> tuple[str, str]:
-    """Returns the name of a function without its import path, and its owner. Both are empty for the standard library.
+    """Returns the name of a function without its import path, and its publisher. Both are empty for the standard library.
 
     >>> shorten_go_name("github.com/acme/db/wal.(*Log).sync"), shorten_go_name("net/http.Get")
     (('wal.Log.sync', 'github.com/acme'), ('', ''))
@@ -109,8 +111,8 @@ def shorten_go_name(symbol: str) -> tuple[str, str]:
         len(folders) > 1 and last[:1] == "v" and re.match(r"v\d+\.", last)
     ):  # the path ends with the version of the module
         last = folders[-1] + last[last.index(".") :]
-    owner = "/".join(folders[: 2 if folders and folders[0].startswith("git") else 1])
-    return last.replace("(*", "").replace(")", ""), owner
+    publisher = "/".join(folders[: 2 if folders and folders[0].startswith("git") else 1])
+    return last.replace("(*", "").replace(")", ""), publisher
 
 
 def demangle(symbol: str) -> str:

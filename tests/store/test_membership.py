@@ -166,16 +166,16 @@ async def test_a_replaced_node_cannot_return_under_its_name(c: Ringed) -> None:
     [
         {"epoch": 1 << 40},
         {"epoch": -1},
-        {"owners": ("nobody",) * 32},
+        {"assignment": ("nobody",) * 32},
         {"phase": "joint"},
         {"change": Change("join", "n6", "", ("n1",) * 32)},
         {"phase": "joint", "change": Change("join", "n6", "", ("n1",))},
         {"phase": "joint", "change": Change("leave", "n2", "", ("n2",) * 32)},
     ],
-    ids=["late", "early", "owners", "no change", "settled", "short", "leaver"],
+    ids=["late", "early", "assignment", "no change", "settled", "short", "leaver"],
 )
 def test_an_inconsistent_ring_is_not_adopted(change: dict[str, Any]) -> None:
-    state = State(1, ring.first_owners(MEMBERS, 32), dict.fromkeys(MEMBERS, ""))
+    state = State(1, ring.assign_ranges(MEMBERS, 32), dict.fromkeys(MEMBERS, ""))
 
     async def scene(c: Ringed) -> None:
         bad = RingState(ring.encode(msgspec.structs.replace(state, **change)))
@@ -202,9 +202,9 @@ async def test_a_write_in_the_joint_phase_needs_old_and_new_home_replicas(c: Rin
 @scene(play)
 async def test_a_hint_and_its_home_replica_count_as_one_copy_in_the_joint_phase(c: Ringed) -> None:
     now = Ring(MEMBERS, 32)
-    owners = ring.owners_with(now.state.owners, "n6")
+    assignment = ring.reassign_for_join(now.state.assignment, "n6")
     members: dict[str, str] = dict.fromkeys(WITH_SIX, "")
-    now.adopt(State(1, now.state.owners, members, "joint", Change("join", "n6", "", owners)))
+    now.adopt(State(1, now.state.assignment, members, "joint", Change("join", "n6", "", assignment)))
     groups = {f"k{i}": now.joint(now.range_of(b"b/k%d" % i), 3) for i in range(1_000)}
     key = next(k for k, g in groups.items() if g and {*g[0][:2]} < {*g[1]})
     first, second, third = groups[key][0]

@@ -14,12 +14,12 @@ from sunder.store.ring import (
     Ring,
     State,
     advance_state,
+    assign_ranges,
     decode,
     encode,
-    first_owners,
-    owners_replaced,
-    owners_with,
-    owners_without,
+    reassign_for_join,
+    reassign_for_leave,
+    reassign_for_replace,
 )
 
 FIVE = ["n1", "n2", "n3", "n4", "n5"]
@@ -55,22 +55,28 @@ CHANGES = st.lists(
 )
 
 
-def members_of(owners: tuple[str, ...]) -> list[str]:
-    return sorted(set(owners))
+def members_of(assignment: tuple[str, ...]) -> list[str]:
+    return sorted(set(assignment))
 
 
-def changed(owners: tuple[str, ...], kind: str, which: int, fresh: str) -> tuple[str, ...]:
-    members = members_of(owners)
+def changed(assignment: tuple[str, ...], kind: str, which: int, fresh: str) -> tuple[str, ...]:
+    members = members_of(assignment)
     chosen = members[which % len(members)]
     if kind == "join" or (kind == "leave" and len(members) <= 3):
-        return owners_with(owners, fresh)
-    return owners_without(owners, chosen) if kind == "leave" else owners_replaced(owners, chosen, fresh)
+        return reassign_for_join(assignment, fresh)
+    return (
+        reassign_for_leave(assignment, chosen)
+        if kind == "leave"
+        else reassign_for_replace(assignment, chosen, fresh)
+    )
 
 
-def walk(owners: tuple[str, ...], changes: list[tuple[str, int]]) -> Iterator[tuple[str, tuple[str, ...]]]:
+def walk(
+    assignment: tuple[str, ...], changes: list[tuple[str, int]]
+) -> Iterator[tuple[str, tuple[str, ...]]]:
     for number, (kind, which) in enumerate(changes):
-        owners = changed(owners, kind, which, f"m{number}")
-        yield kind, owners
+        assignment = changed(assignment, kind, which, f"m{number}")
+        yield kind, assignment
 
 
 @pytest.mark.slow
@@ -78,33 +84,33 @@ def walk(owners: tuple[str, ...], changes: list[tuple[str, int]]) -> Iterator[tu
 def test_changes_move_few_ranges_and_keep_the_loads_equal(
     changes: list[tuple[str, int]], token_ranges: int
 ) -> None:
-    owners = first_owners(FIVE, token_ranges)
-    for _, after in walk(owners, changes):
-        moved = [i for i in range(token_ranges) if owners[i] != after[i]]
-        came = set(after) - set(owners)
-        gone = set(owners) - set(after)
+    assignment = assign_ranges(FIVE, token_ranges)
+    for _, after in walk(assignment, changes):
+        moved = [i for i in range(token_ranges) if assignment[i] != after[i]]
+        came = set(after) - set(assignment)
+        gone = set(assignment) - set(after)
         # Ranges move only to the node that joined, or away from the one that left.
-        assert all(after[i] in came or owners[i] in gone for i in moved)
+        assert all(after[i] in came or assignment[i] in gone for i in moved)
         if came and not gone:
             assert len(moved) == token_ranges // len(set(after))
         loads = Counter(after).values()
         assert max(loads) - min(loads) <= 2
-        owners = after
+        assignment = after
 
 
 @given(CHANGES, st.sampled_from([3, 32]))
 def test_a_key_has_n_home_replicas_in_every_phase(changes: list[tuple[str, int]], token_ranges: int) -> None:
     ring = Ring(FIVE[:3] if token_ranges == 3 else FIVE, token_ranges)
-    for kind, after in walk(ring.state.owners, changes):
+    for kind, after in walk(ring.state.assignment, changes):
         before = ring.state
-        came, gone = set(after) - set(before.owners), set(before.owners) - set(after)
+        came, gone = set(after) - set(before.assignment), set(before.assignment) - set(after)
         members = dict.fromkeys(sorted({*before.members, *came} - (gone if kind == "replace" else set())), "")
         dead = next(iter(gone)) if kind == "replace" else ""
         node = next(iter(came or gone), "")
         if not node or len(members) - (kind == "leave") < 3:
             continue
         change = Change("leave" if gone and not came else kind, node, dead, after)  # type: ignore[arg-type]
-        state = State(before.epoch + 1, before.owners, members, "joint", change)
+        state = State(before.epoch + 1, before.assignment, members, "joint", change)
         while True:
             assert ring.adopt(state)
             for r in range(token_ranges):
@@ -123,10 +129,10 @@ def test_all_nodes_choose_the_same_one_of_two_simultaneous_changes() -> None:
     states = [
         State(
             1,
-            first.owners,
+            first.assignment,
             {**first.members, name: ""},
             "joint",
-            Change("join", name, "", owners_with(first.owners, name)),
+            Change("join", name, "", reassign_for_join(first.assignment, name)),
         )
         for name in ("n6", "n7")
     ]
@@ -142,7 +148,11 @@ def test_a_state_is_decoded_unchanged_and_older_ones_are_ignored() -> None:
     ring = Ring(FIVE, 32)
     before = ring.state
     joint = State(
-        1, before.owners, {**before.members, "n6": ""}, "joint", Change("join", "n6", "", before.owners)
+        1,
+        before.assignment,
+        {**before.members, "n6": ""},
+        "joint",
+        Change("join", "n6", "", before.assignment),
     )
     assert decode(encode(joint)) == joint
     assert ring.adopt(advance_state(joint))

@@ -192,8 +192,8 @@ class Database:
 def defines(thing: object, method: str) -> bool:
     """Whether a database or a part, or its class, has replaced the default of a method."""
     kind = thing if isinstance(thing, type) else type(thing)
-    owners = [each for each in kind.__mro__ if method in vars(each)]
-    return len(owners) > 1 or (thing is not kind and method in vars(thing))
+    defining_classes = [each for each in kind.__mro__ if method in vars(each)]
+    return len(defining_classes) > 1 or (thing is not kind and method in vars(thing))
 
 
 def has_program(database: Database | type[Database]) -> bool:

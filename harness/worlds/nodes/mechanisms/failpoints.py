@@ -214,7 +214,7 @@ class Failpoints(Mechanism):
             seen = await ask(FailpointRequest("leave"))
             seen.held_ns = 0  # a hold may have ended just before, but the thread has gone on since then
         if not fault.failpoint:  # functions that did not run while learning still had their breakpoints
-            catalog.add({name: owner for name, owner in passed.items() if name not in catalog.seen})
+            catalog.add({name: publisher for name, publisher in passed.items() if name not in catalog.seen})
         return seen
 
     async def _start_agent(self, node: RunningNode) -> None:

@@ -53,7 +53,7 @@ class Tracer:
 
     def __init__(self, directory: str) -> None:
         self.seen: dict[str, str] = {}
-        """The failpoints that threads have passed, each with the owner of its function."""
+        """The failpoints that threads have passed, each with the publisher of its function."""
         self.reached = ""
         """The armed failpoint at which a thread is held, or was held."""
         self.reached_ns = 0
@@ -237,7 +237,7 @@ class Tracer:
             return ""
         process.code.remove_breakpoints([address])
         LIBC.ptrace(POKEUSER, thread, RIP, address)
-        self.seen[function.name] = function.owner
+        self.seen[function.name] = function.publisher
         return function.name
 
     def _pass_call(self, thread: int, process: Process) -> str:
