@@ -107,7 +107,7 @@ class RegisterGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
 class SessionGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The options of the guarantee.
 
-    `n` is the number of home replicas of each key. Operations that do not set their own quorums use `r`, `w`, `pr` and
+    `n` is the number of primary replicas of each key. Operations that do not set their own quorums use `r`, `w`, `pr` and
     `pw`.
     """
 
@@ -117,9 +117,9 @@ class SessionGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     pr: Replicas = 1
     pw: Replicas = 1
     strict: bool = False
-    """Whether only home replicas answer, so that R and W mean the same as PR and PW."""
+    """Whether only primary replicas answer, so that R and W mean the same as PR and PW."""
     blocking: bool = True
-    """Whether a read copies its result to R home replicas before it returns."""
+    """Whether a read copies its result to R primary replicas before it returns."""
     regular: bool = False
     """Whether a read must show everything that any client wrote or read before. If false, it must show at least what
     its own session wrote or read before."""
@@ -127,7 +127,7 @@ class SessionGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The session guarantees that the system gives."""
 
     def reach(self, op: Operation) -> int:
-        """Returns the number of home replicas that certainly took part in an operation."""
+        """Returns the number of primary replicas that certainly took part in an operation."""
         asked = op.invoke.meta
         if op.f == "get":
             any_, primaries, r, pr = asked.get("r"), asked.get("pr"), self.r, self.pr

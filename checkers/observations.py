@@ -1,4 +1,4 @@
-"""Finds what was observed on each node after the heal: its data, its hints, and the home replicas of each key."""
+"""Finds what was observed on each node after the heal: its data, its hints, and the primary replicas of each key."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -12,7 +12,7 @@ from sunder.history.op import PROBE
 
 STAGES = ("quiet", "read")
 """The times at which nodes are observed. `quiet` is after recovery, but before any final read. `read` is after every
-key was read from all its home replicas."""
+key was read from all its primary replicas."""
 
 
 class Stage(msgspec.Struct, frozen=True):
@@ -23,11 +23,11 @@ class Stage(msgspec.Struct, frozen=True):
 
     @property
     def keys_with_hints(self) -> set[Any]:
-        """The keys for which a node kept a hint. Their newest values may not have reached all home replicas."""
+        """The keys for which a node kept a hint. Their newest values may not have reached all primary replicas."""
         return {key for probe in self.hints.values() for _, key, _ in probe.value}
 
     def holds(self, node: str, key: Any) -> list[Any]:
-        """Returns the ids that a node holds for a key as a home replica."""
+        """Returns the ids that a node holds for a key as a primary replica."""
         return list(self.replicas[node].value.get(key) or ())
 
     def has_tombstone(self, node: str, key: Any) -> bool:
@@ -42,8 +42,8 @@ def stage(history: History, name: str) -> Stage:
     )
 
 
-def find_home_replicas(history: History) -> dict[Any, list[str]]:
-    """Returns the home replicas of each key, as last observed."""
+def find_primaries(history: History) -> dict[Any, list[str]]:
+    """Returns the primary replicas of each key, as last observed."""
     seen = history.select_observations("homes")
     return dict(seen[-1].value) if seen else {}
 

@@ -81,7 +81,7 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
     rejoins: bool = False
     """Whether a node can leave the cluster, and join it again with an empty disk."""
     keys: tuple[str, ...] = ()
-    """Keys whose home replicas a partition may cut off. Only plans in rounds use them."""
+    """Keys whose primary replicas a partition may cut off. Only plans in rounds use them."""
     clients: int = 1
     """The number of clients, which are numbered from 0."""
     leader: bool = False
@@ -115,7 +115,7 @@ def scheme(
     Membership changes are not undone.
 
     If the plan is `in_rounds`, each burst begins when the one before it is healed, and most of them end with a Settle.
-    Crashes are then often short, and often come in stages or loops. Some partitions cut off the home replicas of a key.
+    Crashes are then often short, and often come in stages or loops. Some partitions cut off the primary replicas of a key.
     It lasts longer than its parts if a family would otherwise never be injected.
     """
     return plan_parts(Injections(families, scope, draw, in_rounds=in_rounds), windows, interval_ns)

@@ -1,6 +1,6 @@
 """Lists the nodes that a fault affects, and replaces targets such as `leader` with nodes.
 
-A fault can name a target instead of a node. For example, `primaries of k0` stands for the home replicas of the key
+A fault can name a target instead of a node. For example, `primaries of k0` stands for the primary replicas of the key
 `k0`. When the fault is due, the runner asks the system which nodes the target stands for (harness/core/nemesis/targets.py).
 """
 
@@ -33,7 +33,7 @@ _GROUP = re.compile(f"(minority|majority) (with|without) {LEADER}")
 
 
 def key_of(target: str) -> str:
-    """Returns the key whose home replicas are the target. Returns "" for other targets and for nodes.
+    """Returns the key whose primary replicas are the target. Returns "" for other targets and for nodes.
 
     >>> key_of("primaries of k0"), key_of("n1")
     ('k0', '')

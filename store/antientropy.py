@@ -1,4 +1,4 @@
-"""Anti-entropy: regularly compares this node's data with that of the other home replicas, and repairs differences.
+"""Anti-entropy: regularly compares this node's data with that of the other primary replicas, and repairs differences.
 
 There is one worker per peer. In each interval, it sends the peer the Merkle roots of all token ranges that both nodes
 store. Then it repairs the ranges whose roots differ (DeCandia et al. 2007, section 4.7; store/reconcile.py). When a peer

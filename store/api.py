@@ -368,15 +368,15 @@ class Api:
             ) from None
         if len(request.body) > node.config.value_bytes_max:
             raise Problem(413, f"a value may have at most {node.config.value_bytes_max} bytes")
-        if not forwarded and not place.is_home:
+        if not forwarded and not place.is_primary:
             outcome = await node.forwarding.forward(place, request, quorum)
             if isinstance(outcome, bytes):
                 return outcome
             quorum = outcome
-        if not place.is_home and not node.membership.stays:
+        if not place.is_primary and not node.membership.stays:
             raise Problem(503, "this node has left the ring and can't reach a home replica")
         if not deleted and not lww:
-            if not context and not place.is_home and node.hints.full(key):
+            if not context and not place.is_primary and node.hints.full(key):
                 raise Problem(
                     409, "too many siblings; read the key and write one value with the returned context"
                 )

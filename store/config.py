@@ -62,7 +62,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     r: Count = 2
     w: Count = 2
     pr: Natural = 0
-    """How many of the R answers must come from home replicas."""
+    """How many of the R answers must come from primary replicas."""
     pw: Natural = 0
     mode: Mode = "siblings"
     """`siblings` keeps all concurrent values. `lww` keeps only the value with the latest timestamp."""
@@ -96,7 +96,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Maximum number of tombstones in one removal request."""
 
     anti_entropy: bool = True
-    """Whether this node starts comparisons with other home replicas. It always answers comparisons that other nodes
+    """Whether this node starts comparisons with other primary replicas. It always answers comparisons that other nodes
     start."""
     anti_entropy_interval_ms: Count = 5_000
     anti_entropy_bytes_per_second: Annotated[Count, Knob(4 << 10, 16 << 20)] = 16 << 20

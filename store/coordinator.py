@@ -37,7 +37,7 @@ class QuorumFailed(Exception):
 
 class Quorum(msgspec.Struct, frozen=True):
     """How many answers a request needs. `responders` is R or W. `primaries` (pr or pw) is the number of answers that
-    must come from home replicas."""
+    must come from primary replicas."""
 
     responders: int
     primaries: int
@@ -73,18 +73,18 @@ class Place(msgspec.Struct, frozen=True):
     """Where a key is stored, and the policy of its bucket."""
 
     order: tuple[str, ...]
-    """The preference list: all nodes, home replicas first."""
-    homes: tuple[str, ...]
+    """The preference list: all nodes, primary replicas first."""
+    primaries: tuple[str, ...]
     fallbacks: tuple[str, ...]
-    is_home: bool
-    """Whether this node is a home replica."""
+    is_primary: bool
+    """Whether this node is a primary replica."""
     policy: Policy
     holders: tuple[str, ...]
-    """The nodes that must receive writes. While the token range moves, these are the old and the new home replicas."""
+    """The nodes that must receive writes. While the token range moves, these are the old and the new primary replicas."""
     holds: bool
     """Whether this node is one of the `holders`."""
     groups: tuple[tuple[str, ...], ...] = ()
-    """The old and the new home replicas. A write needs a quorum in each group. Empty unless the token range is moving."""
+    """The old and the new primary replicas. A write needs a quorum in each group. Empty unless the token range is moving."""
 
     @property
     def lww(self) -> bool:
@@ -114,13 +114,13 @@ class Coordinator:
         if place is None:
             ring, n, node = self.ring, self.config.n, self.config.node
             order = ring.order(token_range)
-            homes, holders = order[:n], ring.holders(token_range, n)
+            primaries, holders = order[:n], ring.holders(token_range, n)
             member = node in ring.state.members
             place = policy.places[token_range] = Place(
                 order=order,
-                homes=homes,
+                primaries=primaries,
                 fallbacks=tuple([other for other in order[n:] if other not in holders]),
-                is_home=member and node in homes,
+                is_primary=member and node in primaries,
                 policy=policy,
                 holders=holders,
                 holds=member and node in holders,
@@ -176,7 +176,7 @@ class Coordinator:
         # A fallback node forgets its counter for a key once it has delivered the hints. So it uses a new actor id for each write.
         actor = (
             self.epochs.actor(held.clock, versions.counters(context))
-            if place.is_home
+            if place.is_primary
             else self.epochs.fresh()
         )
         entries_max = self.config.clock_entries_max
@@ -225,7 +225,7 @@ class Coordinator:
     def read_held_record(self, key: bytes, place: Place) -> bytes:
         """Returns this node's answer to a read of the key. A fallback node includes its hints."""
         held = self.replica.load(key)
-        if place.is_home:
+        if place.is_primary:
             return held
         record = self.hints.record(key)
         if record is None:
@@ -238,7 +238,7 @@ class Coordinator:
         Reads wait for this future, so that a value can't be lost after a client has seen it.
         """
         own = self._log.get_pending_sync(key)
-        if place.is_home or self.hints.get_pending_sync(key) is None:
+        if place.is_primary or self.hints.get_pending_sync(key) is None:
             return own
         return self._log.settled
 
@@ -246,7 +246,7 @@ class Coordinator:
         self, op: str, quorum: Quorum, responders: int, primaries: int, reason: str = ""
     ) -> QuorumFailed:
         """Counts a failed request, and returns its error. `responders` is the number of nodes that answered, and
-        `primaries` is the number of home replicas among them."""
+        `primaries` is the number of primary replicas among them."""
         got, needed = responders, quorum.responders
         if got >= needed:
             got, needed = primaries, quorum.primaries

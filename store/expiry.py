@@ -2,7 +2,7 @@
 
 The node that coordinates a write sets the expiry time by its own wall clock. Each node that reads the value
 compares this time with its own wall clock. So if the clocks differ, the nodes hide the value at different times.
-The first home replica that is up writes the tombstone.
+The first primary replica that is up writes the tombstone.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ def select_live_versions(record: Record, clock: Clock) -> tuple[Version, ...]:
 
 
 def is_responsible(coordinator: Coordinator, key: bytes) -> bool:
-    """Returns whether this node is the first of the key's home replicas that are up."""
+    """Returns whether this node is the first of the key's primary replicas that are up."""
     up = coordinator.gossip.up
-    first = next((home for home in coordinator.place(key).homes if up(home)), "")
+    first = next((primary for primary in coordinator.place(key).primaries if up(primary)), "")
     return first == coordinator.config.node
 
 
@@ -37,7 +37,7 @@ async def bury(coordinator: Coordinator, key: bytes) -> None:
     place = coordinator.place(key)
     wall_ns = coordinator.runtime.clock.wall_ns()
     held = coordinator.replica.record(key)
-    if not place.is_home or versions.due(held, wall_ns) != versions.EXPIRED:
+    if not place.is_primary or versions.due(held, wall_ns) != versions.EXPIRED:
         return
     if place.lww:
         record = versions.expire_lww(held)

@@ -1,8 +1,8 @@
-"""Forwards a write to a home replica of its key, which then coordinates the write.
+"""Forwards a write to a primary replica of its key, which then coordinates the write.
 
-A write must not be applied twice. So it is never sent to a second home replica, because the first one may still carry
-it out after a timeout. To avoid such timeouts, a home replica that has been silent for a while is pinged first. If it
-does not answer the ping, the write goes to the next home replica.
+A write must not be applied twice. So it is never sent to a second primary replica, because the first one may still carry
+it out after a timeout. To avoid such timeouts, a primary replica that has been silent for a while is pinged first. If it
+does not answer the ping, the write goes to the next primary replica.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Forwarding:
-    """Forwards writes to home replicas (`forward`), and carries out the writes that other nodes forward to this
+    """Forwards writes to primary replicas (`forward`), and carries out the writes that other nodes forward to this
     one (`handle_message`)."""
 
     def __init__(self, node: Node) -> None:
@@ -31,18 +31,18 @@ class Forwarding:
         self._sloppy = node.coordinator.sloppy
         self._replica_timeout_ns = node.coordinator.replica_timeout_ns
         self._doubted: set[str] = set()
-        """Home replicas that did not answer a message. They are pinged before a write is forwarded to them."""
+        """Primary replicas that did not answer a message. They are pinged before a write is forwarded to them."""
 
     async def forward(self, place: Place, request: Request, quorum: Quorum) -> bytes | Quorum:
-        """Forwards a write to a home replica, and returns the response.
+        """Forwards a write to a primary replica, and returns the response.
 
-        If no home replica can be reached, the result depends on the kind of quorum. With sloppy quorums, the caller
+        If no primary replica can be reached, the result depends on the kind of quorum. With sloppy quorums, the caller
         must coordinate the write itself: returns `quorum`, with its timeout reduced to the remaining time. With strict
         quorums, the write is impossible: raises Problem.
         """
         mono_ns = self._runtime.clock.mono_ns
         deadline_ns = mono_ns() + quorum.timeout_ns
-        target = await self._reachable(place.homes, deadline_ns)
+        target = await self._reachable(place.primaries, deadline_ns)
         left_ns = max(deadline_ns - mono_ns(), 1)
         if target is None:
             if not self._sloppy:
@@ -58,31 +58,31 @@ class Forwarding:
         self._doubted.add(target)
         return encode_error(503, f"{target} did not answer in time; the write may still take effect", got=0)
 
-    async def _reachable(self, homes: tuple[str, ...], deadline_ns: int) -> str | None:
-        """Returns a home replica that has sent a message recently or answers a ping. Returns None if there is none."""
+    async def _reachable(self, primaries: tuple[str, ...], deadline_ns: int) -> str | None:
+        """Returns a primary replica that has sent a message recently or answers a ping. Returns None if there is none."""
         gossip = self._gossip
         suspects: list[str] = []
-        for home in homes:
-            if not gossip.up(home):
-                suspects.append(home)
+        for primary in primaries:
+            if not gossip.up(primary):
+                suspects.append(primary)
                 continue
             # Ping each node in `_doubted`, because it did not answer earlier. A message from such a node proves little:
             # the link may be broken only in the other direction.
-            if home not in self._doubted and gossip.silent_ns(home) < self._replica_timeout_ns:
-                return home
-            if await self._ping((home,), deadline_ns):
-                self._doubted.discard(home)
-                return home
-            self._doubted.add(home)
-            gossip.suspect(home)
+            if primary not in self._doubted and gossip.silent_ns(primary) < self._replica_timeout_ns:
+                return primary
+            if await self._ping((primary,), deadline_ns):
+                self._doubted.discard(primary)
+                return primary
+            self._doubted.add(primary)
+            gossip.suspect(primary)
         if self._sloppy or not suspects:
             return None
-        # With a strict quorum, fallback nodes can't help. So try the home replicas that seem down.
+        # With a strict quorum, fallback nodes can't help. So try the primary replicas that seem down.
         return await self._ping(tuple(suspects), deadline_ns)
 
-    async def _ping(self, homes: tuple[str, ...], deadline_ns: int) -> str | None:
+    async def _ping(self, primaries: tuple[str, ...], deadline_ns: int) -> str | None:
         left_ns = max(deadline_ns - self._runtime.clock.mono_ns(), 1)
-        return await ping(self._node, homes, min(self._replica_timeout_ns, left_ns))
+        return await ping(self._node, primaries, min(self._replica_timeout_ns, left_ns))
 
     def handle_message(self, src: str, message: Forward) -> None:
         """Carries out a write that `src` forwarded, and answers."""

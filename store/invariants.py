@@ -17,7 +17,7 @@ class Invariant(msgspec.Struct, frozen=True, gc=False):
 
 
 class Acknowledged(Invariant, frozen=True):
-    """A write has succeeded: W home replicas have stored the record, or other nodes have stored hints for them."""
+    """A write has succeeded: W primary replicas have stored the record, or other nodes have stored hints for them."""
 
     key: bytes
     record: Record
@@ -49,11 +49,11 @@ class HintDeleted(Invariant, frozen=True):
 
 
 class Fetched(Invariant, frozen=True):
-    """A node has fetched the token ranges for which it becomes a home replica, with every acknowledged write."""
+    """A node has fetched the token ranges for which it becomes a primary replica, with every acknowledged write."""
 
 
 class CopyDeleted(Invariant, frozen=True):
-    """A node has deleted a key, because it is no longer a home replica and the home replicas have the data."""
+    """A node has deleted a key, because it is no longer a primary replica and the primary replicas have the data."""
 
     key: bytes
 

@@ -1,16 +1,16 @@
 """Membership changes: nodes join, leave or are replaced while clients go on reading and writing.
 
-Theory of operation. A change moves token ranges to new home replicas. If the nodes switched to the new home replicas
-one by one, a write could reach only old home replicas and the next read only new ones. So a change has phases. The next
+Theory of operation. A change moves token ranges to new primary replicas. If the nodes switched to the new primary replicas
+one by one, a write could reach only old primary replicas and the next read only new ones. So a change has phases. The next
 phase begins only after every member has stored the current phase and finished its work. Two nodes are never more than
 one phase apart, and neighbouring phases are compatible:
 
     phase       a write needs a quorum of    a read asks    work in this phase
-    settled     the old home replicas        the old ones
-    joint       the old and the new ones     the old ones   new home replicas fetch their data
+    settled     the old primary replicas        the old ones
+    joint       the old and the new ones     the old ones   new primary replicas fetch their data
     moved       the old and the new ones     the new ones
-    settling    the new home replicas        the new ones   former home replicas hand over their data and delete it
-    settled     the new home replicas        the new ones
+    settling    the new primary replicas        the new ones   former primary replicas hand over their data and delete it
+    settled     the new primary replicas        the new ones
 
 There is no leader. Any node can begin the next phase once it sees that all members are done. If two changes start at
 once, the one with the larger version wins. The other one is abandoned in its first phase.
@@ -248,12 +248,12 @@ class Membership:
         self._send_seldom(src, RingState(ring.encode(self._ring.state)))
         return False
 
-    def keep_for_homes(self, key: bytes, record: bytes) -> Future:
-        """Stores a write as hints for the home replicas. Called if this node is no longer a home replica.
+    def keep_for_primaries(self, key: bytes, record: bytes) -> Future:
+        """Stores a write as hints for the primary replicas. Called if this node is no longer a primary replica.
 
         Returns a future that is set once the hints are durable.
         """
-        waiting = self.store_for_homes(key, record)
+        waiting = self.store_for_primaries(key, record)
 
         async def finish() -> None:
             for durable in waiting:
@@ -397,16 +397,16 @@ class Membership:
         """
         return target not in self._ring.state.members and target != self._config.node
 
-    def store_for_homes(self, key: bytes, record: bytes, since_ns: int | None = None) -> list[Future]:
-        """Stores a record for all current home replicas of its key: directly on this node if it is one of them, and as
+    def store_for_primaries(self, key: bytes, record: bytes, since_ns: int | None = None) -> list[Future]:
+        """Stores a record for all current primary replicas of its key: directly on this node if it is one of them, and as
         hints for the others."""
         waiting: list[Future] = []
-        for home in self._ring.holders(self._ring.range_of(key), self._config.n):
-            if home == self._config.node:
+        for primary in self._ring.holders(self._ring.range_of(key), self._config.n):
+            if primary == self._config.node:
                 durable = self._node.replica.join(key, record)
                 waiting += [durable] if durable is not None else []
-            elif not self.has_departed(home):
-                waiting.append(self._hints.store(home, key, record, since_ns))
+            elif not self.has_departed(primary):
+                waiting.append(self._hints.store(primary, key, record, since_ns))
         return waiting
 
     def view(self) -> dict[str, Any]:

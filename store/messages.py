@@ -44,7 +44,7 @@ class ExchangeAnswer(Answer, frozen=True):
 class Write(Question, frozen=True, tag=1):
     """Asks a replica to merge and store a record, and to answer once it is durable.
 
-    If `hint_for` names a home replica, the receiver stores the record as a hint for that node. `era` is the
+    If `hint_for` names a primary replica, the receiver stores the record as a hint for that node. `era` is the
     sender's era of the key's token range (store/eras.py).
     """
 
@@ -87,7 +87,7 @@ class Request(msgspec.Struct, frozen=True):
 
 
 class Forward(Question, frozen=True, tag=5):
-    """Passes a client's write on to a home replica."""
+    """Passes a client's write on to a primary replica."""
 
     request: Request
 

@@ -57,12 +57,12 @@ class Metrics(msgspec.Struct):
     quorum_failures: dict[tuple[str, str], int] = msgspec.field(default_factory=lambda: defaultdict(int))
     """The number of requests without a quorum, by (operation, reason)."""
 
-    forwards: Annotated[int, "Writes forwarded to a home replica."] = 0
+    forwards: Annotated[int, "Writes forwarded to a primary replica."] = 0
     read_repairs: Annotated[int, "Replicas updated by a read."] = 0
     clock_truncations: Annotated[int, "Writes that removed old entries from a vector clock."] = 0
     clock_entries_dropped: Annotated[int, "Entries removed from vector clocks by writes."] = 0
     hints_stored: Annotated[int, "Hints stored for other nodes."] = 0
-    hints_delivered: Annotated[int, "Hints delivered to their home replica."] = 0
+    hints_delivered: Annotated[int, "Hints delivered to their primary replica."] = 0
     replica_writes: Annotated[int, "Writes received as a replica."] = 0
     replica_reads: Annotated[int, "Reads answered as a replica."] = 0
     fsyncs: Annotated[int, "Fsyncs of the log."] = 0

@@ -167,7 +167,7 @@ class Node:
         if message.hint_for:
             durable = self.hints.store(message.hint_for, message.key, message.record)
         elif version and message.ring <= version and not self.coordinator.place(message.key).holds:
-            durable = self.membership.keep_for_homes(message.key, message.record)
+            durable = self.membership.keep_for_primaries(message.key, message.record)
         else:
             self.metrics.replica_writes += 1
             durable = self.replica.join(message.key, message.record)
@@ -233,7 +233,7 @@ class Node:
             "consistency_horizon_seconds": ("Maximum age of differences between replicas.", age),
             "anti_entropy_lag_seconds": ("Time since the last complete exchange with a peer.", lags),
             "merkle_tree_build_seconds": ("Duration of the latest Merkle tree build.", build),
-            "hinted_handoff_pending": ("Hints that wait for their home replica.", hints),
+            "hinted_handoff_pending": ("Hints that wait for their primary replica.", hints),
             "keys": ("Keys on this node, tombstones included.", len(self.replica)),
             "log_bytes": ("Size of the log.", self.log.size_bytes),
             "siblings": ("Largest number of siblings in a recent response.", self.metrics.siblings()),

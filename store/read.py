@@ -2,11 +2,11 @@
 
 Theory of operation:
 
-1. Ask the N home replicas. With a sloppy quorum, ask fallback nodes in place of home replicas that seem down. If a
+1. Ask the N primary replicas. With a sloppy quorum, ask fallback nodes in place of primary replicas that seem down. If a
    node doesn't answer within the replica timeout, ask all remaining nodes as well.
 2. Once R nodes have answered, merge their records. This is the result. An answer that the key doesn't exist counts only
-   if it comes from a home replica.
-3. Send the merged record to each node whose answer lacked something (read repair). A home replica stores it as
+   if it comes from a primary replica.
+3. Send the merged record to each node whose answer lacked something (read repair). A primary replica stores it as
    its own record, a fallback node as a hint.
 4. Answer the client. If `read_repair` is `blocking`, first wait until R nodes have stored the result. Otherwise, the
    next read could return an older value (CASSANDRA-14635).
@@ -42,7 +42,7 @@ class Read:
         self._holders: set[str] = set()
         """Nodes whose record includes everything in the result."""
         self._hinted: dict[str, str] = {}
-        """Maps a home replica to the fallback node that received a hint for it."""
+        """Maps a primary replica to the fallback node that received a hint for it."""
         self._repair_id = 0
         self._repairs = 0
         """The number of repairs that are not acknowledged yet. The request stays open until all are acknowledged."""
@@ -51,10 +51,12 @@ class Read:
         self._deadline_ns = c.runtime.clock.mono_ns() + quorum.timeout_ns
         self.future = c.runtime.future()
         """A future that completes with the encoded record. It fails with QuorumFailed if there is no quorum in time."""
-        # With `pr`, home replicas themselves must answer. So ask even home replicas that seem down.
-        asked = [home for home in place.homes if not c.sloppy or c.gossip.up(home) or quorum.primaries]
+        # With `pr`, primary replicas themselves must answer. So ask even primary replicas that seem down.
+        asked = [
+            primary for primary in place.primaries if not c.sloppy or c.gossip.up(primary) or quorum.primaries
+        ]
         rest = [node for node in place.order if node not in asked] if c.sloppy else []
-        missing = len(place.homes) - sum(1 for home in asked if c.gossip.up(home)) if rest else 0
+        missing = len(place.primaries) - sum(1 for primary in asked if c.gossip.up(primary)) if rest else 0
         self._rest = rest[missing:]
         self._asked = asked + rest[:missing]
         self._id = c.calls.open(self._on_answer, ReadDone, self._asked)
@@ -90,22 +92,22 @@ class Read:
             return
         quorum = self._quorum
         if len(self._find_informed_nodes()) >= quorum.responders and (
-            not quorum.primaries or self._primaries(self._answers) >= quorum.primaries
+            not quorum.primaries or self._count_primaries(self._answers) >= quorum.primaries
         ):
             self._merge()
 
     def _find_informed_nodes(self) -> Collection[str]:
         """Returns the nodes whose answers count towards R.
 
-        A fallback node without a hint cannot know whether the key exists. So as long as no node has found the key, only home
+        A fallback node without a hint cannot know whether the key exists. So as long as no node has found the key, only primary
         replicas count.
         """
         answers = self._answers
         return answers.keys() if any(answers.values()) else [n for n in answers if not self._is_fallback(n)]
 
-    def _primaries(self, nodes: Iterable[str]) -> int:
-        homes = self._place.homes
-        return sum(1 for node in nodes if node in homes)
+    def _count_primaries(self, nodes: Iterable[str]) -> int:
+        primaries = self._place.primaries
+        return sum(1 for node in nodes if node in primaries)
 
     def _merge(self) -> None:
         """Called when R nodes have answered. Merges their records, and repairs the nodes that are behind."""
@@ -125,7 +127,7 @@ class Read:
         self._close_if_idle()
 
     def _is_fallback(self, node: str) -> bool:
-        return node not in self._place.homes
+        return node not in self._place.primaries
 
     def _repair(self, node: str, record: bytes) -> None:
         """Sends the record to a node that is behind. Fallback nodes get it only if there would otherwise be fewer
@@ -133,7 +135,7 @@ class Read:
         c = self._c
         target = ""
         if self._is_fallback(node):
-            target = "" if self.future.done() else self._home_for_hint()
+            target = "" if self.future.done() else self._primary_for_hint()
             if not target:
                 return
             self._hinted[target] = node
@@ -146,16 +148,18 @@ class Read:
         durable = c.hints.store(target, self._key, record) if target else c.replica.join(self._key, record)
         when(durable, self._add_holder, node)
 
-    def _home_for_hint(self) -> str:
-        """Chooses a home replica for which a fallback node should store the result as a hint. Returns "" if no
+    def _primary_for_hint(self) -> str:
+        """Chooses a primary replica for which a fallback node should store the result as a hint. Returns "" if no
         hint is needed."""
-        homes = self._place.homes
+        primaries = self._place.primaries
         expected = {*self._holders, *self._hinted.values()}
         if not self._overdue:
-            expected.update(home for home in homes if home in self._answers)
+            expected.update(primary for primary in primaries if primary in self._answers)
         if len(expected) >= self._quorum.responders:
             return ""
-        return next((home for home in homes if home not in expected and home not in self._hinted), "")
+        return next(
+            (primary for primary in primaries if primary not in expected and primary not in self._hinted), ""
+        )
 
     def _on_repaired(self, src: str, _: WriteDone) -> None:
         self._repairs -= 1
@@ -173,7 +177,7 @@ class Read:
             not self.future.done()
             and self._result is not None
             and len(self._holders) >= quorum.responders
-            and self._primaries(self._holders) >= quorum.primaries
+            and self._count_primaries(self._holders) >= quorum.primaries
         ):
             self._finish(self._result)
 
@@ -219,7 +223,7 @@ class Read:
                 nodes, reason = self._find_informed_nodes(), ""
             else:
                 nodes, reason = self._holders, "repair"
-            failure = c.count_failure("get", self._quorum, len(nodes), self._primaries(nodes), reason)
+            failure = c.count_failure("get", self._quorum, len(nodes), self._count_primaries(nodes), reason)
             self.future.set_exception(failure)
             self._close()
             return

@@ -1,6 +1,6 @@
 """Removes old tombstones ("reaping") without bringing deleted keys back.
 
-A home replica asks *all* nodes to enter a new era of the token range (store/eras.py) and sends them its old
+A primary replica asks *all* nodes to enter a new era of the token range (store/eras.py) and sends them its old
 tombstones. Every node checks three conditions for each tombstone: the node has no other version of the key, no hint for
 the key, and no open request for the key. If all nodes confirm this, the tombstone is removed everywhere. From then on,
 messages from earlier eras are refused. If any node does not answer, nothing is removed. docs/decisions/009 has the
@@ -89,7 +89,7 @@ class Reaper:
         count = 0
         records = c.replica.ranges[token_range].records
         wall_ns = c.runtime.clock.wall_ns()
-        # The second and third home replicas wait two and three times as long, so that normally only the first one
+        # The second and third primary replicas wait two and three times as long, so that normally only the first one
         # removes tombstones.
         order = c.ring.order(token_range)[: c.config.n]
         turn = order.index(c.config.node) + 1 if c.config.node in order else 0

@@ -2,8 +2,8 @@
 
 Theory of operation. A key's hash selects one of Q equal token ranges, and every range has an owner (DeCandia
 et al. 2007, section 6.2, strategy 3). Walking the ring from the key's range yields the key's preference
-list, with each node once. The first N nodes are its *home replicas*; the others are *fallback nodes*, used
-when a home replica is down.
+list, with each node once. The first N nodes are its *primary replicas*; the others are *fallback nodes*, used
+when a primary replica is down.
 
 The *assignment* names the owner of each range. Together with the members, it forms a `State`. The state changes in
 several phases, and each phase has a new epoch (store/membership.py, docs/decisions/008-membership.md).
@@ -22,8 +22,8 @@ from xxhash import xxh3_64_intdigest
 
 Phase = Literal["settled", "joint", "moved", "settling"]
 """The phases of a membership change. `settled` means that no change is in progress. In `joint`, writes go to the old
-and the new home replicas, and reads go to the old ones. In `moved`, writes still go to both, but reads go to the new
-ones. In `settling`, reads and writes go only to the new ones, and former home replicas hand over their data."""
+and the new primary replicas, and reads go to the old ones. In `moved`, writes still go to both, but reads go to the new
+ones. In `settling`, reads and writes go only to the new ones, and former primary replicas hand over their data."""
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):
@@ -205,7 +205,7 @@ class Ring:
         return token(key) * self.token_ranges >> 64
 
     def order(self, token_range: int) -> tuple[str, ...]:
-        """Returns all nodes in order of preference. The first N are home replicas, and all others are fallback
+        """Returns all nodes in order of preference. The first N are primary replicas, and all others are fallback
         nodes."""
         return self._orders[token_range]
 
@@ -213,7 +213,7 @@ class Ring:
         return self._orders[self.range_of(key)]
 
     def joint(self, token_range: int, n: int) -> tuple[tuple[str, ...], ...]:
-        """Returns the old and the new home replicas while the range is moving, otherwise an empty tuple.
+        """Returns the old and the new primary replicas while the range is moving, otherwise an empty tuple.
 
         A write needs a quorum in each group.
         """
@@ -223,7 +223,7 @@ class Ring:
         return (old, new) if set(old) != set(new) else ()
 
     def holders(self, token_range: int, n: int) -> tuple[str, ...]:
-        """Returns the nodes that must store the range. While the range moves, these are the old and the new home replicas."""
+        """Returns the nodes that must store the range. While the range moves, these are the old and the new primary replicas."""
         groups = self.joint(token_range, n) or (self._orders[token_range][:n],)
         return tuple(dict.fromkeys(node for group in groups for node in group))
 

@@ -1,6 +1,6 @@
 """Moves data when the ring changes.
 
-New home replicas fetch their token ranges. Former home replicas hand over their token ranges and then delete
+New primary replicas fetch their token ranges. Former primary replicas hand over their token ranges and then delete
 them. Both use anti-entropy (store/exchange.py).
 """
 
@@ -29,9 +29,9 @@ class Transfer:
         """Whether this node has received requests from nodes that already have a newer ring."""
 
     async def fetch(self) -> str:
-        """Fetches the ranges for which this node becomes a home replica. Returns what the node is still waiting for, or "" if nothing.
+        """Fetches the ranges for which this node becomes a primary replica. Returns what the node is still waiting for, or "" if nothing.
 
-        Asks enough old home replicas to get every acknowledged write.
+        Asks enough old primary replicas to get every acknowledged write.
         """
         n, me = self._config.n, self._config.node
         ring = self._ring
@@ -40,7 +40,7 @@ class Transfer:
             groups = ring.joint(token_range, n)
             if not groups or me in groups[0] or me not in groups[1] or token_range in self.fetched:
                 continue
-            sources = [home for home in groups[0] if home != ring.state.dead]
+            sources = [primary for primary in groups[0] if primary != ring.state.dead]
             if not await self._reconcile_range(token_range, sources, min(n - self._w_min + 1, len(sources))):
                 return f"token range {token_range}, to be fetched from {', '.join(sources)}"
             if ring.version != version:
@@ -51,20 +51,20 @@ class Transfer:
         return ""
 
     async def hand_over(self) -> str:
-        """Sends the ranges that this node no longer owns to their home replicas, and deletes them here.
+        """Sends the ranges that this node no longer owns to their primary replicas, and deletes them here.
 
         Returns what the node is still waiting for, or "" if nothing.
         """
         n, me = self._config.n, self._config.node
         for token_range, kept in self._replica.ranges.items():
-            homes = self._ring.holders(token_range, n)
-            if me in homes or not kept.records:
+            primaries = self._ring.holders(token_range, n)
+            if me in primaries or not kept.records:
                 continue
-            if not await self._reconcile_range(token_range, homes, len(homes)):
-                return f"token range {token_range}, to be handed over to {', '.join(homes)}"
-            if self.ahead or self._ring.holders(token_range, n) != homes:
+            if not await self._reconcile_range(token_range, primaries, len(primaries)):
+                return f"token range {token_range}, to be handed over to {', '.join(primaries)}"
+            if self.ahead or self._ring.holders(token_range, n) != primaries:
                 return "a newer ring"
-            # Some records may have arrived since the exchange. They can be deleted too, because the home replica that
+            # Some records may have arrived since the exchange. They can be deleted too, because the primary replica that
             # sent them still has them.
             for key in list(kept.records):
                 self._drop(key)

@@ -2,16 +2,16 @@
 
 Theory of operation:
 
-1. Store the record here if this node is a home replica, and send it to the other home replicas.
-2. If a home replica seems down, or does not answer within the replica timeout, send the record to the next
+1. Store the record here if this node is a primary replica, and send it to the other primary replicas.
+2. If a primary replica seems down, or does not answer within the replica timeout, send the record to the next
    fallback node in the preference list. That node stores the record as a *hint* and delivers it later
    (store/hints.py). This is a sloppy quorum.
-3. Answer the client once W home replicas are served. A home replica is served once it has stored the record durably,
-   or a fallback node has stored a durable hint for it. `pw` counts only home replicas that confirmed it themselves.
-4. Continue after the answer, until the deadline. At the deadline, store a hint on this node for each home replica that
+3. Answer the client once W primary replicas are served. A primary replica is served once it has stored the record durably,
+   or a fallback node has stored a durable hint for it. `pw` counts only primary replicas that confirmed it themselves.
+4. Continue after the answer, until the deadline. At the deadline, store a hint on this node for each primary replica that
    is not served.
 
-While a token range moves, W and pw apply to the old and to the new home replicas separately. See DeCandia et
+While a token range moves, W and pw apply to the old and to the new primary replicas separately. See DeCandia et
 al. 2007, sections 4.5 and 4.6.
 """
 
@@ -47,22 +47,22 @@ class Write:
         self.ring = c.ring.version
         """The version of the ring that this write uses."""
         self._groups = place.groups
-        self._homes = place.holders
+        self._primaries = place.holders
         self._fallbacks: Iterator[str] = iter(place.fallbacks)
         self._skipped: list[str] = []
         """Fallback nodes that were not asked because they seemed down. They are tried last."""
         self._fallback_for: dict[str, str] = {}
-        """Maps each fallback node to the home replica for which it stores a hint."""
+        """Maps each fallback node to the primary replica for which it stores a hint."""
         self._own_hints: set[str] = set()
-        """Home replicas for which this node stores a hint because no fallback node is left."""
+        """Primary replicas for which this node stores a hint because no fallback node is left."""
         self._confirmed: set[str] = set()
         """Nodes that have durably stored the record, either for themselves or as a hint."""
         self._served: set[str] = set()
-        """Home replicas that count towards W. They have the record, or a fallback node has a hint for them."""
+        """Primary replicas that count towards W. They have the record, or a fallback node has a hint for them."""
         self._covered: set[str] = set()
-        """Home replicas that have the record, or that will get it through a durable hint."""
-        self._primaries = 0
-        """The number of home replicas in `_confirmed`."""
+        """Primary replicas that have the record, or that will get it through a durable hint."""
+        self._primaries_confirmed = 0
+        """The number of primary replicas in `_confirmed`."""
         self._deadline_ns = c.runtime.clock.mono_ns() + quorum.timeout_ns
         self.future = c.runtime.future()
         """A future that completes with None once the quorum is reached. It fails with QuorumFailed if there is no quorum
@@ -73,37 +73,43 @@ class Write:
         self._closed = False
         c.eras.begin(key)
         self._timer = c.runtime.call_later(min(c.replica_timeout_ns, quorum.timeout_ns), self._timed_out)
-        self._send_to_homes()
+        self._send_to_primaries()
         if place.holds:
             when(own, self._confirm, node, node)
 
-    def _send_to_homes(self) -> None:
-        """Sends the record to the home replicas, and to fallback nodes for those that seem down."""
+    def _send_to_primaries(self) -> None:
+        """Sends the record to the primary replicas, and to fallback nodes for those that seem down."""
         c, node = self._c, self._c.config.node
-        down = [home for home in self._homes if home != node and c.sloppy and not c.gossip.up(home)]
-        # With `pw`, home replicas themselves must confirm. So send the record even to home replicas that seem down.
+        down = [
+            primary
+            for primary in self._primaries
+            if primary != node and c.sloppy and not c.gossip.up(primary)
+        ]
+        # With `pw`, primary replicas themselves must confirm. So send the record even to primary replicas that seem down.
         direct = [
-            home for home in self._homes if home != node and (home not in down or self._quorum.primaries)
+            primary
+            for primary in self._primaries
+            if primary != node and (primary not in down or self._quorum.primaries)
         ]
         if direct:
             self._asked.update(direct)
             frame = c.eras.write(self._id, self._key, self._record, ring=self.ring)
-            for home in direct:
-                c.runtime.net.send(home, frame)
-        for home in down:
-            self._use_fallback(home)
+            for primary in direct:
+                c.runtime.net.send(primary, frame)
+        for primary in down:
+            self._use_fallback(primary)
 
     def _on_answer(self, src: str, message: WriteDone) -> None:
         self._confirm(src, self._fallback_for.get(src, src))
 
-    def _confirm(self, node: str, home: str) -> None:
-        """Called when `node` has durably stored the record, either for itself or as a hint for `home`."""
+    def _confirm(self, node: str, primary: str) -> None:
+        """Called when `node` has durably stored the record, either for itself or as a hint for `primary`."""
         confirmed = self._confirmed
         if node not in confirmed:
             confirmed.add(node)
-            self._primaries += node in self._homes
-        self._served.add(home)
-        self._covered.add(home)
+            self._primaries_confirmed += node in self._primaries
+        self._served.add(primary)
+        self._covered.add(primary)
         quorum = self._quorum
         if not self.future.done():
             responders, primaries = self._count()
@@ -114,22 +120,22 @@ class Write:
     def _count(self) -> tuple[int, int]:
         """Returns how many nodes count towards W, and how many towards pw.
 
-        While the range moves, counts the old and the new home replicas separately, and returns the lower counts.
+        While the range moves, counts the old and the new primary replicas separately, and returns the lower counts.
         """
         if not self._groups:
-            return len(self._served), self._primaries
+            return len(self._served), self._primaries_confirmed
         return (
-            min(sum(home in self._served for home in group) for group in self._groups),
-            min(sum(home in self._confirmed for home in group) for group in self._groups),
+            min(sum(primary in self._served for primary in group) for group in self._groups),
+            min(sum(primary in self._confirmed for primary in group) for group in self._groups),
         )
 
     def has_moved(self) -> bool:
         """Returns whether the nodes that store the key have changed since this write began."""
         place = self._c.place(self._key)
-        return (place.holders, place.groups) != (self._homes, self._groups)
+        return (place.holders, place.groups) != (self._primaries, self._groups)
 
     def _close_if_covered(self) -> None:
-        if len(self._covered) == len(self._homes) and self.future.done():
+        if len(self._covered) == len(self._primaries) and self.future.done():
             self._close()
 
     def _close(self) -> None:
@@ -139,47 +145,47 @@ class Write:
             self._c.calls.close(self._id)
             self._c.eras.end(self._key)
 
-    def _use_fallback(self, home: str) -> None:
-        """Stores a hint for `home` on the next fallback node, or on this node if it is a fallback node itself."""
+    def _use_fallback(self, primary: str) -> None:
+        """Stores a hint for `primary` on the next fallback node, or on this node if it is a fallback node itself."""
         c = self._c
         node = c.config.node
-        if node not in self._homes and node not in self._fallback_for:
-            self._fallback_for[node] = home
-            when(c.hints.store(home, self._key, self._record), self._confirm, node, home)
+        if node not in self._primaries and node not in self._fallback_for:
+            self._fallback_for[node] = primary
+            when(c.hints.store(primary, self._key, self._record), self._confirm, node, primary)
             return
         for fallback in self._fallbacks:
             if fallback == node:
                 continue
             if c.gossip.up(fallback):
-                self._send_hint(fallback, home)
+                self._send_hint(fallback, primary)
                 return
             self._skipped.append(fallback)
-        self._keep_hint(home)
-        # No further fallback node seems to be up. But a node that seems down may be up, so try `home` itself and one of
+        self._keep_hint(primary)
+        # No further fallback node seems to be up. But a node that seems down may be up, so try `primary` itself and one of
         # the skipped fallback nodes.
-        if home not in self._asked:
-            self._asked.add(home)
-            c.runtime.net.send(home, c.eras.write(self._id, self._key, self._record, ring=self.ring))
+        if primary not in self._asked:
+            self._asked.add(primary)
+            c.runtime.net.send(primary, c.eras.write(self._id, self._key, self._record, ring=self.ring))
         if self._skipped:
-            self._send_hint(self._skipped.pop(0), home)
+            self._send_hint(self._skipped.pop(0), primary)
 
-    def _send_hint(self, fallback: str, home: str) -> None:
-        self._fallback_for[fallback] = home
+    def _send_hint(self, fallback: str, primary: str) -> None:
+        self._fallback_for[fallback] = primary
         self._asked.add(fallback)
-        frame = self._c.eras.write(self._id, self._key, self._record, home, self.ring)
+        frame = self._c.eras.write(self._id, self._key, self._record, primary, self.ring)
         self._c.runtime.net.send(fallback, frame)
 
-    def _keep_hint(self, home: str) -> None:
+    def _keep_hint(self, primary: str) -> None:
         """Stores a hint on this node, as a last resort.
 
         The hint does not count towards W, because this node's own copy may already count.
         """
-        if home not in self._own_hints:
-            self._own_hints.add(home)
-            when(self._c.hints.store(home, self._key, self._record), self._kept_hint, home)
+        if primary not in self._own_hints:
+            self._own_hints.add(primary)
+            when(self._c.hints.store(primary, self._key, self._record), self._kept_hint, primary)
 
-    def _kept_hint(self, home: str) -> None:
-        self._covered.add(home)
+    def _kept_hint(self, primary: str) -> None:
+        self._covered.add(primary)
         self._close_if_covered()
 
     def _timed_out(self) -> None:
@@ -188,14 +194,14 @@ class Write:
         c = self._c
         now = c.runtime.clock.mono_ns()
         over = now >= self._deadline_ns
-        uncovered = [home for home in self._homes if home not in self._covered]
-        fallbacks = {home: fallback for fallback, home in self._fallback_for.items()}
-        for home in uncovered:
-            silent = fallbacks.get(home, home)
+        uncovered = [primary for primary in self._primaries if primary not in self._covered]
+        fallbacks = {primary: fallback for fallback, primary in self._fallback_for.items()}
+        for primary in uncovered:
+            silent = fallbacks.get(primary, primary)
             if silent != c.config.node:
                 c.gossip.suspect(silent)
             if c.sloppy:
-                (self._keep_hint if over else self._use_fallback)(home)
+                (self._keep_hint if over else self._use_fallback)(primary)
         if over and not self.future.done():
             self.future.set_exception(c.count_failure("put", self._quorum, *self._count()))
         if over or (self.future.done() and not c.sloppy):

@@ -86,7 +86,7 @@ class Cluster:
             return True
         return False
 
-    async def homes(self, key: str) -> list[str]:
+    async def primaries(self, key: str) -> list[str]:
         reply = await self.ask("n1", "GET", f"/admin/preference-list/b/{key}")
         return msgspec.json.decode(reply.body)["homes"]
 

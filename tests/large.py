@@ -168,7 +168,7 @@ def journal(
 
     def look(stage: str) -> None:
         for number, node in enumerate(NODES):
-            held = {names[k]: live[k] for k in range(keys) if number in _homes(k)}
+            held = {names[k]: live[k] for k in range(keys) if number in _primaries(k)}
             remark("invoke", "replica", None, node, stage=stage)
             remark("ok", "replica", held, node, stage=stage)
         for node in NODES:
@@ -179,7 +179,7 @@ def journal(
         remark("info", "phase", phase, process="nemesis")
     if not registers:
         remark("invoke", "homes", None, "n1")
-        remark("ok", "homes", {names[k]: [NODES[i] for i in _homes(k)] for k in range(keys)}, "n1")
+        remark("ok", "homes", {names[k]: [NODES[i] for i in _primaries(k)] for k in range(keys)}, "n1")
         look("quiet")
     for key in range(keys):
         now += 1_000
@@ -191,5 +191,5 @@ def journal(
     return b"\n".join(lines) + b"\n"
 
 
-def _homes(key: int) -> tuple[int, int, int]:
+def _primaries(key: int) -> tuple[int, int, int]:
     return (key % 5, (key + 1) % 5, (key + 2) % 5)

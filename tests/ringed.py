@@ -45,7 +45,7 @@ class Ringed(Scene):
             assert (await self.ask(via, "PUT", f"/kv/b/k{i}", b"v%d" % i)).status == 204
 
     async def unheld(self, count: int, nodes: tuple[str, ...], *, via: str = "n1") -> list[tuple[str, str]]:
-        """Returns the wrong copies as (key, node): a home replica that lacks the key, or another node that still has
+        """Returns the wrong copies as (key, node): a primary replica that lacks the key, or another node that still has
         it."""
         held = {
             node: msgspec.json.decode((await self.ask(node, "GET", "/admin/replica/b")).body)
@@ -54,8 +54,8 @@ class Ringed(Scene):
         wrong: list[tuple[str, str]] = []
         for i in range(count):
             reply = await self.ask(via, "GET", f"/admin/preference-list/b/k{i}")
-            homes = msgspec.json.decode(reply.body)["homes"]
-            wrong += [(f"k{i}", n) for n in nodes if (n in homes) != (f"k{i}" in held[n])]
+            primaries = msgspec.json.decode(reply.body)["homes"]
+            wrong += [(f"k{i}", n) for n in nodes if (n in primaries) != (f"k{i}" in held[n])]
         return wrong
 
 

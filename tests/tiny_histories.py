@@ -178,9 +178,9 @@ def _register(size: int, wrong: int, seed: int) -> History:
         w.add(Op("nemesis", "info", "phase", None, "heal"))
     if w.chance(40):
         w.both(Op("nemesis", "invoke", "restart", None, {}, meta={"heal": True}), "ok", {"verified": True})
-    homes = {key: list(NODES[:2]) for key in KEYS}
+    primaries = {key: list(NODES[:2]) for key in KEYS}
     if w.chance(90):
-        w.both(Op("probe", "invoke", "homes", node="n1"), "ok", homes)
+        w.both(Op("probe", "invoke", "homes", node="n1"), "ok", primaries)
     _take_snapshots(w, ids, shown, "quiet")
     for key in KEYS:
         for _ in range(2 if w.chance(10) else 1):

@@ -83,7 +83,7 @@ class Connection(Protocol):
     def node(self) -> str: ...
 
     async def get(self, key: str, *, r: int | None = None, pr: int | None = None) -> Siblings:
-        """Reads from `r` replicas. At least `pr` of them must be home replicas. None means the configured number."""
+        """Reads from `r` replicas. At least `pr` of them must be primary replicas. None means the configured number."""
         ...
 
     async def put(

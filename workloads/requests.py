@@ -38,7 +38,7 @@ def marks(siblings: Siblings) -> dict[str, Any]:
 
 
 async def get(connection: Connection, op: Op, n: int) -> tuple[Op, Read]:
-    """Performs the read `op` and returns its completion and result. Final reads ask all `n` home replicas. For other
+    """Performs the read `op` and returns its completion and result. Final reads ask all `n` primary replicas. For other
     reads, `meta.r` and `meta.pr` tell how many replicas to ask.
 
     An unanswered read ends as `fail`, because reads change nothing.

@@ -9,7 +9,7 @@ from sunder.workloads.workload import Options
 
 
 def _quorum(shape: int, any_: str, primaries: str, n: int) -> dict[str, Any]:
-    """Returns the quorum of a request: all home replicas, one of them, or the configured number."""
+    """Returns the quorum of a request: all primary replicas, one of them, or the configured number."""
     if shape < 6:
         return {}
     count = n if shape < 8 else 1

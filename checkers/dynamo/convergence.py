@@ -1,10 +1,10 @@
-"""Checks that after the heal all home replicas of a key agree, and that every hint reaches its target node.
+"""Checks that after the heal all primary replicas of a key agree, and that every hint reaches its target node.
 
 After recovery, each node must hold the values of all durable hints for it, or newer values.
 
 The guarantee has these options:
 
-- `after` says when the replicas must agree. With `full-read`, this is after every key was read from all its home
+- `after` says when the replicas must agree. With `full-read`, this is after every key was read from all its primary
   replicas. With `handoff` or `anti-entropy`, it is before the final reads, because these reads could repair replicas.
   With `delivery`, agreement is measured but not judged. With `replication`, all nodes that answer reads must return the
   same data at the end. Databases that do not show what their nodes store support only `replication`.
@@ -24,7 +24,7 @@ import msgspec
 from sunder.checkers.guarantees import ConvergenceGuarantee, guarantee_of
 from sunder.checkers.health.agreement import Measured, measure, measure_rounds, rounds, summarize
 from sunder.checkers.health.faults import evidence, seen_after
-from sunder.checkers.observations import Stage, find_home_replicas, stage
+from sunder.checkers.observations import Stage, find_primaries, stage
 from sunder.checkers.registers.version_graph import Expiry, Graph, version_graphs
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, ids, is_guaranteed
@@ -32,7 +32,7 @@ from sunder.history.history import History, Operation
 from sunder.history.op import READER
 
 AGREED_AT = {
-    "full-read": ("read", "after all home replicas were read"),
+    "full-read": ("read", "after all primary replicas were read"),
     "handoff": ("quiet", "after hinted handoff"),
     "anti-entropy": ("quiet", "after anti-entropy had time to repair them"),
 }
@@ -48,7 +48,7 @@ class KeyCounts(msgspec.Struct):
 
     keys: int = 0
     keys_diverged: int = 0
-    """The number of keys whose home replicas differ, including allowed differences."""
+    """The number of keys whose primary replicas differ, including allowed differences."""
 
 
 class ConvergenceCounts(KeyCounts):
@@ -264,28 +264,28 @@ def _values(answer: Operation) -> list[str]:
 def _diverged_keys(
     history: History, mechanism: str, counts: ConvergenceCounts, undecided: list[str]
 ) -> list[Anomaly]:
-    """Finds keys whose home replicas differ although they must agree.
+    """Finds keys whose primary replicas differ although they must agree.
 
     Keys with a pending hint are undecided, since the hint may still make their replicas agree.
     """
     name, since = AGREED_AT.get(mechanism, ("read", "after recovery"))
     when = "after the heal" if name == "quiet" else "after the final reads"
-    after, at_home = stage(history, name), find_home_replicas(history)
+    after, primaries = stage(history, name), find_primaries(history)
     graphs, expiry = version_graphs(history), history.once(Expiry)
     deleted = {
         node: frozenset(snapshot.meta.get("deleted") or ()) for node, snapshot in after.replicas.items()
     }
     pending = after.keys_with_hints
-    if not at_home:
-        undecided.append("the home replicas of the keys are unknown")
+    if not primaries:
+        undecided.append("the primary replicas of the keys are unknown")
     elif not after.replicas:
         undecided.append(f"no node was observed {when}")
     found: list[Anomaly] = []
-    for key, nodes in at_home.items():
+    for key, nodes in primaries.items():
         counts.keys += 1
         if unseen := [node for node in nodes if node not in after.replicas]:
             if after.replicas:
-                undecided.append(f"{', '.join(unseen)}, a home replica of {key}, was not observed {when}")
+                undecided.append(f"{', '.join(unseen)}, a primary replica of {key}, was not observed {when}")
             continue
         held = {node: (frozenset(after.holds(node, key)), key in deleted[node]) for node in nodes}
         graph = graphs.get(key)
@@ -297,10 +297,10 @@ def _diverged_keys(
         if mechanism == "handoff" and graph is not None and graph.truncated:
             continue  # the key's vector clock lost entries, so even correct replicas may differ for a while
         if key in pending:
-            undecided.append(f"the home replicas of {key} differ, but a hint for it is still pending")
+            undecided.append(f"the primary replicas of {key} differ, but a hint for it is still pending")
         elif mechanism == "full-read" and graph is not None and graph.final_tried and graph.final is None:
             undecided.append(
-                f"the home replicas of {key} differ, but the final reads that should repair them failed"
+                f"the primary replicas of {key} differ, but the final reads that should repair them failed"
             )
         else:
             found.append(_describe_divergence(key, held, after, graph, since))
@@ -387,7 +387,7 @@ def _growing(turns: list[tuple[Operation, ...]]) -> list[Operation]:
 def _describe_divergence(
     key: Any, held: dict[str, tuple[frozenset[Any], bool]], after: Stage, graph: Graph | None, since: str
 ) -> Anomaly:
-    """Describes home replicas that differ. `held` maps each node to the ids that it holds, and to whether it has a
+    """Describes primary replicas that differ. `held` maps each node to the ids that it holds, and to whether it has a
     tombstone.
     """
     one, first = next(iter(held.items()))
@@ -411,7 +411,7 @@ def _describe_divergence(
         steps += apart[:NAMED_MAX] or [(put, same) for _, put in puts[:1]]
         if graph.final is not None and since == AGREED_AT["full-read"][1]:
             context.append(
-                (graph.final, "read the key from all its home replicas; after this read, they must agree")
+                (graph.final, "read the key from all its primary replicas; after this read, they must agree")
             )
     message = f"Diverged replicas: copies of {key} still differ {since}: {'; '.join(differences)}"
     return anomaly("diverged", key, message, steps, context=context)

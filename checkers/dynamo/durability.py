@@ -3,7 +3,7 @@
 Copies are counted after hinted handoff, but before read repair can create more of them.
 
 A write is acknowledged once it has W copies, including hints on other nodes. Once all hints are delivered, at least W
-home replicas must hold the write or a newer value.
+primary replicas must hold the write or a newer value.
 """
 
 from typing import Any
@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.guarantees import DurabilityGuarantee, guarantee_of
-from sunder.checkers.observations import find_home_replicas, silent_hint_holders, stage
+from sunder.checkers.observations import find_primaries, silent_hint_holders, stage
 from sunder.checkers.registers.version_graph import version_graphs
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -45,7 +45,7 @@ class Durability(Checker):
     rank = ("too-few-copies",)
 
     def check(self, history: History) -> Verdict:
-        at_home, quiet = find_home_replicas(history), stage(history, "quiet")
+        primaries, quiet = find_primaries(history), stage(history, "quiet")
         waiting = quiet.keys_with_hints
         silent = bool(silent_hint_holders(history))
         asked = guarantee_of(history, self.name, DurabilityGuarantee)
@@ -56,7 +56,7 @@ class Durability(Checker):
             if not acknowledged or graph.expiring:
                 continue
             counts.acknowledged += len(acknowledged)
-            nodes = at_home.get(key) or []
+            nodes = primaries.get(key) or []
             if silent or key in waiting or not nodes or any(n not in quiet.replicas for n in nodes):
                 continue
             holds = {n: graph.shown_by(quiet.holds(n, key)) for n in nodes}
@@ -72,7 +72,7 @@ class Durability(Checker):
         if not counts.acknowledged:
             undecided = "no put of a lasting value was acknowledged, so none could be judged"
         elif not counts.judged:
-            undecided = "no acknowledged put could be judged, because some home replicas were not observed after handoff"
+            undecided = "no acknowledged put could be judged, because some primary replicas were not observed after handoff"
         scope = Scope.of_answers(history, "put").counting(counts.judged, "writes")
         return conclude(history, self, found, undecided, counts=counts, scope=scope)
 
@@ -84,11 +84,11 @@ def _copies_wanted(put: Operation, asked: DurabilityGuarantee) -> int:
 
 
 def _explain(history: History, put: Operation, has: dict[str, bool], wanted: int, measured: str) -> Anomaly:
-    """Describes a put with too few copies. `has` maps each home replica to whether it holds the value or a newer one."""
+    """Describes a put with too few copies. `has` maps each primary replica to whether it holds the value or a newer one."""
     quiet = stage(history, "quiet")
     id, have = put.invoke.value, [node for node in has if has[node]]
     verb = "have" if len(have) > 1 else "has"
-    where = f"only {', '.join(have)} still {verb} it" if have else "no home replica has it"
+    where = f"only {', '.join(have)} still {verb} it" if have else "no primary replica has it"
     message = f"Lost copy: `put {id}` to {put.key} (event {put.index}) was acknowledged with W={wanted}{measured}, but {where}"
     copies = "one copy" if wanted == 1 else f"{wanted} copies"
     steps: list[Step] = [

@@ -16,7 +16,7 @@ from sunder.history.history import History, Malformed, Operation
 MESSAGES = {
     "forgotten-data": "Forgotten data: {node} restarted without {what}, {why}",
     "unsafe-write": "Unsafe write: {node} acknowledged {what}, but {why}",
-    "incomplete-move": "Incomplete move: {node} became a home replica of the key without {what}",
+    "incomplete-move": "Incomplete move: {node} became a primary replica of the key without {what}",
     "early-deletion": "Early deletion: {node} deleted {what}, because the key had moved to other nodes, but {why}",
     "lost-hint": "Lost hint: {node} deleted its hint for {what}, but {why}",
     "early-removal": "Early removal: {node} removed a tombstone that had deleted {what}, but {why}",

@@ -260,15 +260,15 @@ def _compare_digests(history: History, begin: int) -> Iterator[Snapshot]:
 
 
 def _compare(digests: dict[str | None, Operation], history: History) -> Snapshot:
-    """Compares the digests of each token range. A home replica without a digest has no data in this range."""
-    homes = history.once(_homes_of_ranges)
+    """Compares the digests of each token range. A primary replica without a digest has no data in this range."""
+    primaries = history.once(_primaries_of_ranges)
     by_range: dict[str, dict[str | None, list[Operation]]] = {}
     for snapshot in digests.values():
         for span in snapshot.value:
             by_range.setdefault(span, {})
     for span, groups in by_range.items():
         for node, snapshot in digests.items():
-            if node in homes[span] if span in homes else span in snapshot.value:
+            if node in primaries[span] if span in primaries else span in snapshot.value:
                 groups.setdefault(snapshot.value.get(span), []).append(snapshot)
     differing = {
         span: sorted(groups.values(), key=len) for span, groups in by_range.items() if len(groups) > 1
@@ -281,7 +281,7 @@ def _compare(digests: dict[str | None, Operation], history: History) -> Snapshot
     return Snapshot(min(odd.invoke.time, usual.invoke.time), len(differing), what, (odd, usual), span)
 
 
-def _homes_of_ranges(history: History) -> dict[str, list[str]]:
+def _primaries_of_ranges(history: History) -> dict[str, list[str]]:
     return next(
         (snapshot.value for snapshot in reversed(history.select_observations("ranges"))),
         dict[str, list[str]](),

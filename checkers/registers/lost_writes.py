@@ -2,7 +2,7 @@
 
 At the end, the value of each acknowledged write must still be there, unless it was replaced or deleted.
 
-The final reads and the last observation of each replica show which values are left. If every home replica was
+The final reads and the last observation of each replica show which values are left. If every primary replica was
 observed after the last read, only the observations count. A write is lost only if no node shows it, so stale reads are
 allowed.
 
@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.guarantees import Losses
-from sunder.checkers.observations import STAGES, Stage, find_home_replicas, silent_hint_holders, stage
+from sunder.checkers.observations import STAGES, Stage, find_primaries, silent_hint_holders, stage
 from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.registers.overwrites import (
     UNORDERED,
@@ -201,7 +201,7 @@ class _FinalState:
         self.stages = [stage(history, name) for name in STAGES]
         # The last stage in which any node was observed.
         self.last = next((s for s in reversed(self.stages) if s.replicas or s.hints), Stage({}, {}))
-        self.homes = find_home_replicas(history)
+        self.primaries = find_primaries(history)
         hints = {node: snapshot for seen in self.stages for node, snapshot in seen.hints.items()}
         self.pending = {key for snapshot in hints.values() for _, key, _ in snapshot.value}
         self.unseen = silent_hint_holders(history)
@@ -209,9 +209,9 @@ class _FinalState:
 
     def snapshots(self, graph: Graph) -> Iterator[Reply]:
         """Returns the operations that show which values are left: the final reads, latest first, and then the last
-        observations of the nodes. Leaves out the reads if all home replicas were observed later."""
+        observations of the nodes. Leaves out the reads if all primary replicas were observed later."""
         last = max((read.end for read in graph.finals), default=-1)
-        seen = [self.last.replicas.get(node) for node in self.homes.get(graph.key, ())]
+        seen = [self.last.replicas.get(node) for node in self.primaries.get(graph.key, ())]
         if not seen or any(snapshot is None or snapshot.index < last for snapshot in seen):
             yield from reversed(graph.finals)
         for node, snapshot in self.last.replicas.items():
@@ -238,9 +238,9 @@ class _FinalState:
             return "a hint was still pending at the last observation"
         if self.unseen:
             return f"{', '.join(self.unseen)} never answered when asked for hints"
-        known = self.homes.get(key)
-        if not finals and (not known or any(home not in self.last.replicas for home in known)):
-            return "no final read succeeded, and not every home replica was observed"
+        known = self.primaries.get(key)
+        if not finals and (not known or any(primary not in self.last.replicas for primary in known)):
+            return "no final read succeeded, and not every primary replica was observed"
         return ""
 
     def final_operations(self, graph: Graph) -> list[Operation]:
@@ -248,7 +248,7 @@ class _FinalState:
         snapshots = [snapshot.op for snapshot in self.snapshots(graph)]
         if snapshots and snapshots[0].f == "get":
             return snapshots[:1]
-        return [snapshot for snapshot in snapshots if snapshot.node in self.homes.get(graph.key, ())]
+        return [snapshot for snapshot in snapshots if snapshot.node in self.primaries.get(graph.key, ())]
 
 
 def _final_nodes(history: History) -> set[str]:

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.observations import Stage, find_home_replicas, keys_with_hints, stage
+from sunder.checkers.observations import Stage, find_primaries, keys_with_hints, stage
 from sunder.checkers.registers.overwrites import order_of
 from sunder.checkers.registers.version_graph import Graph, version_graphs
 from sunder.checkers.scope import Scope
@@ -42,12 +42,12 @@ class Resurrection(Checker):
         # While a hint is pending, old values are allowed.
         owing = keys_with_hints(history)
         mode = history.once(order_of)
-        after, at_home = _after(history), find_home_replicas(history)
+        after, primaries = _after(history), find_primaries(history)
         counts = ResurrectionCounts()
         found: list[Anomaly] = []
         undecided: list[str] = []
         for graph in version_graphs(history).values():
-            covered = _find_replacing_writes(graph, mode, at_home.get(graph.key, ()))
+            covered = _find_replacing_writes(graph, mode, primaries.get(graph.key, ()))
             counts.covered += len(covered)
             counts.final_reads += graph.final is not None
             if covered and graph.final is None:
@@ -74,12 +74,12 @@ def _after(history: History) -> Stage:
     return stage(history, "read") if guarantee else Stage({}, {})
 
 
-def _find_replacing_writes(graph: Graph, mode: str, at_home: Sequence[str]) -> dict[Any, Operation]:
+def _find_replacing_writes(graph: Graph, mode: str, primaries: Sequence[str]) -> dict[Any, Operation]:
     """Returns for each id the acknowledged write that certainly replaced it.
 
     With last-write-wins, only deletes are certain to replace a value. If clocks may also differ (`lww-skewed`), a
     delete may get an earlier timestamp than the value, and replace nothing. So a delete counts only if it went to a
-    home replica that had already accepted the value.
+    primary replica that had already accepted the value.
     """
     if mode == "causal":
         return graph.replacing_writes
@@ -88,7 +88,7 @@ def _find_replacing_writes(graph: Graph, mode: str, at_home: Sequence[str]) -> d
         for v in graph.covers(delete):
             put = graph.puts[v]
             same = put.type == "ok" and put.end < delete.index and put.node == delete.node
-            if mode != "lww-skewed" or (same and put.node in at_home):
+            if mode != "lww-skewed" or (same and put.node in primaries):
                 found.setdefault(v, delete)
     return found
 
@@ -107,7 +107,7 @@ def _visible_again(graph: Graph, covered: dict[Any, Operation], after: Stage) ->
         for v in ids:
             write = covered.get(v)
             if write is not None and v not in found and write.end < op.index:
-                last = "the last read of the key; after this read, all home replicas must agree"
+                last = "the last read of the key; after this read, all primary replicas must agree"
                 more = [(graph.final, last)] if op.f != "get" and graph.final is not None else []
                 found[v] = old_value("resurrected", "Old value is back", graph, op, v, write, more)
     return list(found.values())

@@ -1,7 +1,7 @@
 """Checks the session guarantees: read your writes, monotonic reads, monotonic writes, writes follow reads.
 
 Each key is judged separately. A read must return the value that its session wrote or read before, or a newer one. This
-applies only if the read and the earlier operation used a common home replica. This file judges stores that keep
+applies only if the read and the earlier operation used a common primary replica. This file judges stores that keep
 siblings, and checkers/registers/register_sessions.py judges plain registers.
 
 Source: Terry et al., "Session guarantees for weakly consistent replicated data", 1994.
@@ -80,7 +80,7 @@ class SessionCounts(msgspec.Struct):
 class Owed(msgspec.Struct, frozen=True, gc=False):
     """A value that later reads must show, because the operation `source` wrote or returned it.
 
-    At least `reach` home replicas hold it.
+    At least `reach` primary replicas hold it.
     """
 
     id: Any
@@ -89,7 +89,7 @@ class Owed(msgspec.Struct, frozen=True, gc=False):
 
 
 Answer = tuple[Collection[Any], int, Operation]
-"""The ids that an operation wrote or returned, the number of home replicas that certainly hold them, and the operation."""
+"""The ids that an operation wrote or returned, the number of primary replicas that certainly hold them, and the operation."""
 
 
 class Sessions(Checker):
@@ -147,7 +147,7 @@ class Frontier:
         self._excused = graph.removals
         self.musts: dict[Any, Owed] = {}
         self._reach: dict[Any, int] = {}
-        """Maps each value to the highest number of home replicas that are known to hold it."""
+        """Maps each value to the highest number of primary replicas that are known to hold it."""
         self._reaches: set[int] = set()
 
     def add(self, answers: Iterable[Answer], now: int) -> None:
@@ -228,7 +228,7 @@ class _Judge:
         self._sessions: defaultdict[Process, _Session] = defaultdict(lambda: _Session(graph))
         self._all = Frontier(graph)
         self._reach_max = -1
-        """The highest number of home replicas that are known to hold the same value."""
+        """The highest number of primary replicas that are known to hold the same value."""
         self._owed: dict[Any, list[Owed]] = {}
         """Maps each put to the older values that its client knew and did not replace. A read that shows the put must
         also show these values."""
@@ -321,7 +321,7 @@ class _Judge:
     def _read(
         self, read: Operation, shown: Collection[Any], enough: int, began: Mapping[Any, Owed], reach_max: int
     ) -> None:
-        """If more than `enough` home replicas hold a value, the read has asked at least one of them."""
+        """If more than `enough` primary replicas hold a value, the read has asked at least one of them."""
         self._counts.reads += 1
         self._counts.reads_judged += 0 <= reach_max > enough
         lacking = self._find_lacking(read, shown, enough, began.values())

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Any, cast
 
-from sunder.checkers.observations import find_home_replicas
+from sunder.checkers.observations import find_primaries
 from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.transactions import transaction
 from sunder.checkers.verdict import Anomaly, ids, value_text
@@ -189,10 +189,10 @@ class WitnessText:
         self._quorums: dict[str, int] = next(
             (probe.value for probe in history.select_observations("quorums")), dict[str, int]()
         )
-        self.homes: list[str] = (
-            find_home_replicas(history).get(anomaly.key, []) if isinstance(anomaly.key, str) else []
+        self.primaries: list[str] = (
+            find_primaries(history).get(anomaly.key, []) if isinstance(anomaly.key, str) else []
         )
-        """The home replicas of the anomaly's key at the end of the run, if they are known."""
+        """The primary replicas of the anomaly's key at the end of the run, if they are known."""
         self._mine: dict[Any, set[Any]] = {}
         for op in self.operations:
             value = get_written_value(op)
@@ -240,15 +240,17 @@ class WitnessText:
         if not self._quorums or op.f not in ("get", "put", "delete"):
             return ""
         if op.invoke.meta.get("final"):
-            return " (from all home replicas)"
+            return " (from all primary replicas)"
         names = ("r", "pr") if op.f == "get" else ("w", "pw")
         asked = {name: op.invoke.meta.get(name, self._quorums.get(name)) for name in names}
         return f" ({', '.join(f'{name.upper()}={number}' for name, number in asked.items() if number)})"
 
-    def homes_text(self) -> str:
-        """Names the home replicas of the anomaly's key. Returns "" if they are unknown."""
+    def primaries_text(self) -> str:
+        """Names the primary replicas of the anomaly's key. Returns "" if they are unknown."""
         return (
-            f"home replicas of {self.anomaly.key} at the end: {', '.join(self.homes)}" if self.homes else ""
+            f"primary replicas of {self.anomaly.key} at the end: {', '.join(self.primaries)}"
+            if self.primaries
+            else ""
         )
 
     def result(self, op: Operation) -> str:
@@ -291,7 +293,7 @@ def witness_lines(anomaly: Anomaly, history: History, *, proof: bool = True) -> 
         lines.append(f"{index}  {time:>{widths[1]}}  {by:<{widths[2]}}  {what}".rstrip())
         lines += [f"{'':10}{text.why(op)}"] if text.why(op) else []
     lines += [f"{'':10}| {line}".rstrip() for line in anomaly.trace]
-    lines += filter(None, [text.homes_text()])
+    lines += filter(None, [text.primaries_text()])
     if not proof:
         return lines
     arrows = [f"{e.source:>6} -{e.name}-> {e.destination}" for e in anomaly.edges]

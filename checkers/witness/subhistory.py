@@ -58,8 +58,8 @@ class Source:
         return [e for e in remarks if e.process == NEMESIS and e.type == "info" and e.f == "phase"]
 
     @cached_property
-    def homes(self) -> Operation | None:
-        """Returns the last observation that names the home replicas of the keys."""
+    def primaries(self) -> Operation | None:
+        """Returns the last observation that names the primary replicas of the keys."""
         return next(iter(self.history.select_observations("homes")[-1:]), None)
 
     def key(self, key: Any) -> Key:
@@ -167,7 +167,12 @@ class Cut:
                 if any(op.invoke.meta.get("ttl_seconds") for op in here):
                     whole = self._source.history
                     events.append(Op(NEMESIS, "info", "log", time=whole.last_ns, index=len(whole)))
-                here = [*self._rewrite_operations(here), *self._at_home(here), *self._deletes, *self._faults]
+                here = [
+                    *self._rewrite_operations(here),
+                    *self._select_primaries(here),
+                    *self._deletes,
+                    *self._faults,
+                ]
             case "object":
                 here = self._object(here)
             case "counter":
@@ -252,21 +257,25 @@ class Cut:
             case _:
                 return complete
 
-    def _at_home(self, here: list[Operation]) -> list[Operation]:
-        """Returns a list with the observation that names the home replicas. The list is empty if the witness already
+    def _select_primaries(self, here: list[Operation]) -> list[Operation]:
+        """Returns a list with the observation that names the primary replicas. The list is empty if the witness already
         contains this observation.
 
         For the anomaly `diverged`, the observation names only the replicas that operations in `here` observed.
         """
-        homes = self._source.homes
-        if homes is None or homes.index in self._all or not self.keys:
+        primaries = self._source.primaries
+        if primaries is None or primaries.index in self._all or not self.keys:
             return []
-        assert homes.complete is not None, homes
-        known_homes: dict[Any, list[str]] = {k: v for k, v in homes.complete.value.items() if k in self.keys}
+        assert primaries.complete is not None, primaries
+        known_primaries: dict[Any, list[str]] = {
+            k: v for k, v in primaries.complete.value.items() if k in self.keys
+        }
         if self._kind == "diverged":
             seen = {op.node for op in here if op.f == "replica"}
-            known_homes = {k: [node for node in v if node in seen] for k, v in known_homes.items()}
-        return [Operation(homes.invoke, msgspec.structs.replace(homes.complete, value=known_homes))]
+            known_primaries = {k: [node for node in v if node in seen] for k, v in known_primaries.items()}
+        return [
+            Operation(primaries.invoke, msgspec.structs.replace(primaries.complete, value=known_primaries))
+        ]
 
     # Registers and other objects.
 

@@ -39,7 +39,7 @@ register-network:
   nemesis_interval: 1
 
 many-faults:
-  description: Seven kinds of faults in rounds, with crash loops and partitions around home replicas.
+  description: Seven kinds of faults in rounds, with crash loops and partitions around primary replicas.
   rounds: 0
   nemesis: partition,kill,stop,pause,clock,network,power
   time: 20
@@ -130,7 +130,7 @@ membership-split:
   spares: 2
 
 transfer-only:
-  description: After a membership change, the new home replicas get earlier writes only from the data transfer.
+  description: After a membership change, the new primary replicas get earlier writes only from the data transfer.
   nemesis: membership
   nemesis_interval: 1
   keys: 100
@@ -175,7 +175,7 @@ lww:
   options: {mode: lww}
 
 primaries:
-  description: Sloppy quorums with pr = pw = 2. Fallback nodes must not count as home replicas, or clients miss their own writes.
+  description: Sloppy quorums with pr = pw = 2. Fallback nodes must not count as primary replicas, or clients miss their own writes.
   workload: sessions
   options: {pr: 2, pw: 2}
 
@@ -207,7 +207,7 @@ every-copy:
   options: {w: 3, r: 1, sloppy: false, read_repair: "off", anti_entropy: false}
 
 hinted-copies:
-  description: W is 3, and hinted handoff is the only repair mechanism. Each home replica must have every acknowledged write, or a hint for it must exist.
+  description: W is 3, and hinted handoff is the only repair mechanism. Each primary replica must have every acknowledged write, or a hint for it must exist.
   nemesis: power,partition
   nemesis_interval: 0.6
   rate: 150

@@ -62,7 +62,7 @@ class Key:
         self.gets = [o for o in self.operations if o.f == "get" and o.type == "ok"]
         self.final = [o for o in self.gets if o.invoke.meta.get("final")]
         self.snapshots = [o for o in history.select_observations("replica") if o.value.get(key)]
-        self.homes: list[str] = history.select_observations("homes")[-1].value.get(key, [])
+        self.primaries: list[str] = history.select_observations("homes")[-1].value.get(key, [])
         deleted = [v for o in self.operations if o.f == "delete" and o.possible for v in context(o)]
         fleeting = [v for v, o in self.puts.items() if o.invoke.meta.get("ttl_seconds")]
         self.removable = self.below([*deleted, *fleeting])
@@ -185,12 +185,12 @@ def a_final_read_shows_what_was_covered(history: History) -> Iterator[Case]:
                     yield Case(changed(history, answered(o, [*o.value, v])), key.key, v)
 
 
-def one_home_lacks_a_value(history: History) -> Iterator[Case]:
+def one_primary_lacks_a_value(history: History) -> Iterator[Case]:
     after = history.header.guarantees["convergence"]["after"]
     stage = "read" if after == "full-read" else "quiet"
     for key in keys(history):
-        snapshots = [o for o in key.snapshots if o.meta.get("stage") == stage and o.node in key.homes]
-        for o in snapshots if len(key.homes) > 1 else ():
+        snapshots = [o for o in key.snapshots if o.meta.get("stage") == stage and o.node in key.primaries]
+        for o in snapshots if len(key.primaries) > 1 else ():
             v = o.value[key.key][0]
             if v not in key.removable:
                 yield Case(changed(history, key.without({v}, [o])), key.key)
@@ -216,10 +216,10 @@ def anti_entropy_goes_on_for_ever(history: History) -> Iterator[Case]:
         yield Case(changed(history, events), None)
 
 
-def too_few_homes_hold_it(history: History) -> Iterator[Case]:
+def too_few_primaries_hold_it(history: History) -> Iterator[Case]:
     w = history.header.guarantees["durability"]["w"]
     for key in keys(history):
-        snapshots = [o for o in key.snapshots if o.meta.get("stage") == "quiet" and o.node in key.homes]
+        snapshots = [o for o in key.snapshots if o.meta.get("stage") == "quiet" and o.node in key.primaries]
         for v in {v for o in snapshots for v in o.value[key.key]} - key.removable:
             holding = [o for o in snapshots if v in o.value[key.key]]
             if key.puts[v].type == "ok" and len(holding) >= w:
@@ -229,7 +229,7 @@ def too_few_homes_hold_it(history: History) -> Iterator[Case]:
 
 
 def overlap(history: History, one: Operation, two: Operation) -> bool:
-    """Whether the two requests must have reached a common home replica."""
+    """Whether the two requests must have reached a common primary replica."""
     guaranteed = history.header.guarantees["sessions"]
 
     def reach(o: Operation) -> int:
@@ -340,10 +340,10 @@ MUTATIONS = {
         Mutation("siblings", "false-concurrency", "register", a_read_shows_a_value_and_what_it_replaced, alone=False),
         Mutation("resurrection", "resurrected", "register", a_final_read_shows_what_was_covered),
         Mutation("resurrection", "resurrected", "deletes", a_final_read_shows_what_was_covered),
-        Mutation("convergence", "diverged", "register", one_home_lacks_a_value, alone=False),
+        Mutation("convergence", "diverged", "register", one_primary_lacks_a_value, alone=False),
         Mutation("convergence", "hint-lost", "register", a_hint_never_reached_its_target, alone=False),
         Mutation("convergence", "restless", "register", anti_entropy_goes_on_for_ever),
-        Mutation("durability", "too-few-copies", "register", too_few_homes_hold_it, alone=False),
+        Mutation("durability", "too-few-copies", "register", too_few_primaries_hold_it, alone=False),
         Mutation("sessions", "read-your-writes monotonic-reads", "sessions", a_client_does_not_read_its_own_write, alone=False),
         Mutation("sessions", "monotonic-reads read-your-writes", "sessions", a_client_reads_what_was_before_what_it_had_read, alone=False),
         Mutation("availability", "unavailable-after-heal", "register", nobody_can_read_a_key),

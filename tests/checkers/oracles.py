@@ -104,7 +104,7 @@ def _hints(history: History, stage: str) -> dict[str | None, Operation]:
     return {o.node: o for o in history.select_observations("hints", stage)}
 
 
-def _homes(history: History) -> dict[Any, list[str]]:
+def _primaries(history: History) -> dict[Any, list[str]]:
     seen = history.select_observations("homes")
     return seen[-1].value if seen else {}
 
@@ -127,8 +127,8 @@ def _doubt(history: History, key: Any) -> bool:
         return True
     if _asked_for_hints(history) - set(looks):
         return True
-    homes = _homes(history).get(key)
-    polled = bool(homes) and all(home in _last(history) for home in homes or ())
+    primaries = _primaries(history).get(key)
+    polled = bool(primaries) and all(primary in _last(history) for primary in primaries or ())
     return not _finals(history, key) and not polled
 
 
@@ -163,7 +163,7 @@ def lost_writes(history: History) -> Expected:
                 elif id not in puts or puts[id].index > o.end:
                     odd[id] = "phantom"
         found |= {(kind, key, id) for id, kind in odd.items()}
-        nodes = _homes(history).get(key) or []
+        nodes = _primaries(history).get(key) or []
         final_end = max((o.end for o, _ in _finals(history, key)), default=-1)
         seen_since = nodes and all(n in _last(history) and _last(history)[n].index > final_end for n in nodes)
         visible: set[Any] = set()
@@ -280,7 +280,7 @@ def resurrection(history: History) -> Expected:
                     for d in covering
                     if d.f == "delete"
                     and v in _context(puts, d)
-                    and (mode != "lww-skewed" or _same_home(history, key, puts[v], d))
+                    and (mode != "lww-skewed" or _same_primary(history, key, puts[v], d))
                 ]
             if not covering:
                 continue
@@ -293,22 +293,22 @@ def resurrection(history: History) -> Expected:
     return _expected(sure, not read or unread or not anything or sure != found)
 
 
-def _same_home(history: History, key: Any, put: Operation, delete: Operation) -> bool:
-    at_home = _homes(history).get(key, [])
-    return put.type == "ok" and put.end < delete.index and put.node == delete.node and put.node in at_home
+def _same_primary(history: History, key: Any, put: Operation, delete: Operation) -> bool:
+    primaries = _primaries(history).get(key, [])
+    return put.type == "ok" and put.end < delete.index and put.node == delete.node and put.node in primaries
 
 
 def durability(history: History) -> Expected:
     if _reused(history):
         return NOTHING_KNOWN
     asked = options(history, "durability")
-    quiet, hints, homes = _replicas(history, "quiet"), _hints(history, "quiet"), _homes(history)
+    quiet, hints, primaries = _replicas(history, "quiet"), _hints(history, "quiet"), _primaries(history)
     answered = set(hints) | set(_hints(history, "read"))
     found: Found = set()
     judged = False
     for key in _keys(history):
         puts = _puts(history, key)
-        nodes = homes.get(key, [])
+        nodes = primaries.get(key, [])
         if any(p.invoke.meta.get("ttl_seconds") for p in puts.values()):
             continue
         pending = any(k == key for look in hints.values() for _, k, _ in look.value)
@@ -357,7 +357,7 @@ def sessions(history: History) -> Expected:
         answers = [
             o for o in history.client if o.key == key and o.f in ("get", "put", "delete") and o.type == "ok"
         ]
-        # (id, number of home replicas that have it, process that saw this, event that showed it)
+        # (id, number of primary replicas that have it, process that saw this, event that showed it)
         events: list[tuple[Any, int, Any, int]] = []
         for o, shown in _replies(history, key):
             if o.f != "get" or agreed["blocking"]:
@@ -367,7 +367,7 @@ def sessions(history: History) -> Expected:
         def frontier(
             before: int, process: Any, puts: dict[Any, Operation] = puts, events: Any = events
         ) -> Any:
-            """Returns the ids that reads must show after this event, with the number of home replicas that have them.
+            """Returns the ids that reads must show after this event, with the number of primary replicas that have them.
             If `process` is None, the operations of all processes count.
             """
             reached: dict[Any, int] = {}
@@ -434,15 +434,15 @@ def convergence(history: History) -> Expected:
     lww = str(history.header.guarantees.get("lost_writes") or "").startswith("lww")
     found: Found = set()
     undecided = False
-    homes = _homes(history)
+    primaries = _primaries(history)
     after, quiet = _replicas(history, "read"), _replicas(history, "quiet")
     terms = guarantee.get("after", "full-read")
     if terms in ("full-read", "handoff", "anti-entropy"):
         name = "read" if terms == "full-read" else "quiet"
         after = after if terms == "full-read" else quiet
         waiting = {hint[1] for look in _hints(history, name).values() for hint in look.value}
-        undecided = not homes or not after
-        for key, nodes in homes.items():
+        undecided = not primaries or not after
+        for key, nodes in primaries.items():
             if any(node not in after for node in nodes):
                 undecided = True
                 continue

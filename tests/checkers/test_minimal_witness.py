@@ -221,8 +221,8 @@ def test_values_replaced_by_a_removed_write_stay_replaced() -> None:
     assert (first.invoke.value, read.value) == (1, [1])
 
 
-def test_a_value_on_a_node_that_is_no_home_replica_is_shown_by_its_observation() -> None:
-    """The home replica was observed after the final read. So the witness does not contain this read."""
+def test_a_value_on_a_node_that_is_no_primary_replica_is_shown_by_its_observation() -> None:
+    """The primary replica was observed after the final read. So the witness does not contain this read."""
     history = parse(
         """
         0 invoke put 1 key=x context=[]
@@ -230,8 +230,8 @@ def test_a_value_on_a_node_that_is_no_home_replica_is_shown_by_its_observation()
         0 invoke put 2 key=x context=[1]
         0 ok put key=x
         nemesis info phase "heal"
-        probe invoke homes
-        probe ok homes {"x":["n1"]}
+        probe invoke primaries
+        probe ok primaries {"x":["n1"]}
         reader invoke get key=x final=true
         reader ok get [1] key=x
         probe invoke replica node=n1 stage="read"

@@ -68,34 +68,34 @@ async def test_the_end_of_throttling_does_not_correct_a_clock(c: Cluster) -> Non
 
 @everywhere
 async def test_a_value_from_a_slow_clock_expires_early_on_other_nodes(c: Cluster) -> None:
-    (home, *others) = await c.homes("k")
-    assert (await c.world.inject(Skew({home: -HOUR}))).verified
-    await put(c, home, "k")
+    (primary, *others) = await c.primaries("k")
+    assert (await c.world.inject(Skew({primary: -HOUR}))).verified
+    await put(c, primary, "k")
     assert await status(c, others[0], "/kv/b/k") == 404
     reset = await c.world.inject(ResetClocks())
     before = offsets_ns(reset.before)
-    assert abs(before.pop(home) + HOUR) < SECOND
+    assert abs(before.pop(primary) + HOUR) < SECOND
     assert all(abs(off_ns) < SECOND for off_ns in before.values())
 
 
 @everywhere
 async def test_timers_continue_after_a_clock_jumps_back(c: Cluster) -> None:
-    homes = await c.homes("k")
-    away = next(node for node in NODES if node not in homes)
+    primaries = await c.primaries("k")
+    away = next(node for node in NODES if node not in primaries)
     assert (await c.world.inject(Skew(dict.fromkeys(NODES, -HOUR)))).verified
     assert (await c.ask(away, "PUT", "/kv/b/k", b"v")).status == 204
     assert (await c.ask(away, "GET", "/kv/b/k")).values == [b"v"]
-    await c.world.inject(Pause(tuple(homes)))
+    await c.world.inject(Pause(tuple(primaries)))
     # The clocks jumped backwards. Timeouts must expire nevertheless.
     assert await status(c, away, "/kv/b/k?pr=2&timeout_ms=500") == 503
-    await c.world.inject(Resume(tuple(homes)))
+    await c.world.inject(Resume(tuple(primaries)))
     assert (await c.world.inject(ResetClocks())).verified
 
 
 @pytest.mark.proves("skew")
 @everywhere
 async def test_a_hint_is_delivered_after_a_clock_jump(c: Cluster) -> None:
-    dead, alive, _ = await c.homes("k")
+    dead, alive, _ = await c.primaries("k")
     await c.world.inject(Kill((dead,)))
     assert (await c.ask(alive, "PUT", "/kv/b/k", b"v")).status == 204
     assert (await c.world.inject(Skew({node: -HOUR for node in NODES if node != dead}))).verified
@@ -152,12 +152,12 @@ async def test_a_strobe_changes_the_stores_time_repeatedly(c: Cluster) -> None:
 
 @everywhere
 async def test_a_clock_stays_wrong_after_a_restart(c: Cluster) -> None:
-    home = (await c.homes("k"))[0]
-    await put(c, home, "k")
-    await c.world.inject(Kill((home,)))
-    assert (await c.world.inject(Skew({home: HOUR}))).verified
-    assert (await c.world.inject(Restart((home,)))).verified
-    assert await status(c, home, "/kv/b/k") == 404
+    primary = (await c.primaries("k"))[0]
+    await put(c, primary, "k")
+    await c.world.inject(Kill((primary,)))
+    assert (await c.world.inject(Skew({primary: HOUR}))).verified
+    assert (await c.world.inject(Restart((primary,)))).verified
+    assert await status(c, primary, "/kv/b/k") == 404
 
 
 @everywhere

@@ -20,8 +20,8 @@ Play = Callable[[Callable[[Cluster], Awaitable[None]]], None]
 
 @pytest.mark.proves("kill", "restart")
 @everywhere
-async def test_hints_restore_the_writes_that_a_dead_home_replica_missed(c: Cluster) -> None:
-    dead, *alive = await c.homes("k")
+async def test_hints_restore_the_writes_that_a_dead_primary_replica_missed(c: Cluster) -> None:
+    dead, *alive = await c.primaries("k")
     killed = await c.world.inject(Kill((dead,)))
     assert killed.verified
     assert (killed.before, killed.after) == ({dead: "running"}, {dead: "dead, port refuses"})
@@ -36,21 +36,21 @@ async def test_hints_restore_the_writes_that_a_dead_home_replica_missed(c: Clust
 @pytest.mark.proves("partition", "heal-partition")
 @everywhere
 async def test_writes_on_both_sides_of_a_partition_become_siblings(c: Cluster) -> None:
-    homes = await c.homes("k")
-    fallbacks = [n for n in NODES if n not in homes]
-    cut = Partition("custom", tuple(sorted(partition.both_ways(homes, fallbacks))))
+    primaries = await c.primaries("k")
+    fallbacks = [n for n in NODES if n not in primaries]
+    cut = Partition("custom", tuple(sorted(partition.both_ways(primaries, fallbacks))))
     assert (await c.world.inject(cut)).verified
     await c.world.sleep(3 * SECOND)
     assert (await c.ask(fallbacks[0], "PUT", "/kv/b/k", b"far")).status == 204
-    assert (await c.ask(homes[0], "PUT", "/kv/b/k", b"near")).status == 204
+    assert (await c.ask(primaries[0], "PUT", "/kv/b/k", b"near")).status == 204
     # W=2, R=2, N=3 does not guarantee consistent reads with a sloppy quorum: each side sees only its own write.
     assert (await c.ask(fallbacks[1], "GET", "/kv/b/k")).values == [b"far"]
-    assert (await c.ask(homes[1], "GET", "/kv/b/k")).values == [b"near"]
+    assert (await c.ask(primaries[1], "GET", "/kv/b/k")).values == [b"near"]
     healed = await c.world.inject(HealPartition())
     assert healed.verified
     assert healed.fired
-    for home in homes:
-        await c.until(lambda home=home: c.held(home, "k"), [b"far", b"near"])
+    for primary in primaries:
+        await c.until(lambda primary=primary: c.held(primary, "k"), [b"far", b"near"])
 
 
 @pytest.mark.proves("pause", "resume")

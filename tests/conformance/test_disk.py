@@ -74,7 +74,7 @@ async def until_writing(c: Cluster, writes: Writes) -> None:
 
 
 async def held_somewhere(c: Cluster, key: str) -> bool:
-    for node in await c.homes(key):
+    for node in await c.primaries(key):
         if await c.held(node, key):
             return True
     return False
@@ -83,7 +83,7 @@ async def held_somewhere(c: Cluster, key: str) -> bool:
 @pytest.mark.proves("power-loss")
 @everywhere
 async def test_acknowledged_writes_survive_a_power_loss(c: Cluster) -> None:
-    homes = await c.homes("k")
+    primaries = await c.primaries("k")
     assert (await c.ask("n1", "PUT", "/kv/b/k?w=3", b"v")).status == 204
     writes = Writes(c)
     lost = verified = 0
@@ -100,8 +100,8 @@ async def test_acknowledged_writes_survive_a_power_loss(c: Cluster) -> None:
             break
     await writes.stop()
     assert verified and lost
-    for home in homes:
-        assert await c.held(home, "k") == [b"v"]
+    for primary in primaries:
+        assert await c.held(primary, "k") == [b"v"]
     for key in writes.whole:
         assert await held_somewhere(c, key), key
 
@@ -109,25 +109,25 @@ async def test_acknowledged_writes_survive_a_power_loss(c: Cluster) -> None:
 @pytest.mark.proves("fail-fsync")
 @everywhere
 async def test_a_node_ends_itself_after_a_failed_fsync_and_keeps_acknowledged_writes(c: Cluster) -> None:
-    homes = await c.homes("k")
+    primaries = await c.primaries("k")
     assert (await c.ask("n1", "PUT", "/kv/b/k?w=3", b"v")).status == 204
     writes = Writes(c)
-    failed = await c.world.inject(FailFsync((homes[0],)))
+    failed = await c.world.inject(FailFsync((primaries[0],)))
     assert failed.verified
 
     async def ended() -> bool:
         try:
-            await c.ask(homes[0], "GET", "/ping")
+            await c.ask(primaries[0], "GET", "/ping")
         except (Refused, Silence):
             return True
         return False
 
     await c.until(ended, True)
-    mended = await c.world.inject(MendDisk((homes[0],)))
+    mended = await c.world.inject(MendDisk((primaries[0],)))
     assert mended.verified
     assert mended.fired == 1
     await writes.stop()
-    assert await c.held(homes[0], "k") == [b"v"]
+    assert await c.held(primaries[0], "k") == [b"v"]
 
 
 @pytest.mark.proves("slow-fsync", "mend-disk")
@@ -167,8 +167,8 @@ async def test_disk_faults_without_an_affected_write_are_not_verified(c: Cluster
 @pytest.mark.proves("fill-disk", "mend-disk")
 @everywhere
 async def test_a_node_with_a_full_disk_recovers_after_the_repair(c: Cluster) -> None:
-    homes = await c.homes("k")
-    full, other, _ = homes
+    primaries = await c.primaries("k")
+    full, other, _ = primaries
     assert (await c.ask("n1", "PUT", "/kv/b/k?w=3", b"v")).status == 204
     writes = Writes(c)
     filled = await c.world.inject(FillDisk((full,)))
@@ -185,8 +185,8 @@ async def test_a_node_with_a_full_disk_recovers_after_the_repair(c: Cluster) -> 
 
 
 async def filled(c: Cluster, count: int, value: bytes) -> dict[str, list[str]]:
-    """Writes `count` keys to three replicas each. Returns the home replicas of each key."""
-    keys = {f"k{number}": await c.homes(f"k{number}") for number in range(count)}
+    """Writes `count` keys to three replicas each. Returns the primary replicas of each key."""
+    keys = {f"k{number}": await c.primaries(f"k{number}") for number in range(count)}
     for key in keys:
         assert (await c.ask("n1", "PUT", f"/kv/b/{key}?w=3", value)).status == 204
     return keys
@@ -198,7 +198,9 @@ ALONE = Partition("isolate", block_links("isolate", NODES, ("n1",)))
 
 async def lacking(c: Cluster, keys: dict[str, list[str]], value: bytes) -> list[str]:
     """The keys that n1 should hold but does not."""
-    return [key for key, homes in keys.items() if "n1" in homes and await c.held("n1", key) != [value]]
+    return [
+        key for key, primaries in keys.items() if "n1" in primaries and await c.held("n1", key) != [value]
+    ]
 
 
 async def until_all_held(c: Cluster, keys: dict[str, list[str]], value: bytes) -> None:
@@ -256,7 +258,7 @@ async def test_a_wiped_node_gets_its_data_back(c: Cluster) -> None:
     assert await c.gone("n1")
     assert (await c.world.inject(ALONE)).verified
     assert (await c.world.inject(Restart(("n1",)))).verified
-    assert await lacking(c, keys, b"v") == [key for key, homes in keys.items() if "n1" in homes] != []
+    assert await lacking(c, keys, b"v") == [key for key, primaries in keys.items() if "n1" in primaries] != []
     assert (await c.world.inject(HealPartition())).verified
     await until_all_held(c, keys, b"v")
 
@@ -274,6 +276,6 @@ async def test_a_rolled_back_node_gets_newer_data_back(c: Cluster) -> None:
     assert await c.gone("n1")
     assert (await c.world.inject(ALONE)).verified
     assert (await c.world.inject(Restart(("n1",)))).verified
-    assert await lacking(c, keys, b"v") == [key for key, homes in keys.items() if "n1" in homes] != []
+    assert await lacking(c, keys, b"v") == [key for key, primaries in keys.items() if "n1" in primaries] != []
     assert (await c.world.inject(HealPartition())).verified
     await until_all_held(c, keys, b"v")

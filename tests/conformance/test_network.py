@@ -28,12 +28,12 @@ PAIR: tuple[Link, ...] = (("n1", "n2"), ("n2", "n1"))
 
 
 async def quickest_ms(c: Cluster, node: str, key: str) -> float:
-    """Writes several times to all three home replicas, with this node as coordinator. Returns the time of the fastest
+    """Writes several times to all three primary replicas, with this node as coordinator. Returns the time of the fastest
     write."""
     took: list[int] = []
     for number in range(60):
         began_ns = c.world.now_ns()
-        # A node may reject writes while it believes that a home replica is dead.
+        # A node may reject writes while it believes that a primary replica is dead.
         if (await c.ask(node, "PUT", f"/kv/b/{key}?w=3&pw=3", b"%d" % number)).status == 204:
             took.append(c.world.now_ns() - began_ns)
         if len(took) == 6:
@@ -74,7 +74,7 @@ async def read(c: Cluster, node: str, key: str) -> set[bytes]:
 @pytest.mark.proves("impair", "restore-links")
 @everywhere
 async def test_a_slow_link_delays_only_one_direction(c: Cluster) -> None:
-    a, b, third = await c.homes("k")
+    a, b, third = await c.primaries("k")
     slow = await c.world.inject(Impair("slow", ((a, b),), delay_ms=300))
     assert slow.verified
     assert list(slow.after) == [f"{a}>{b}", "packets"]
@@ -120,12 +120,12 @@ async def test_each_kind_of_impairment_is_verified_and_the_store_works(c: Cluste
     # Reordering is not visible here, because TCP restores the order within a few milliseconds.
     if not fault.reorder_percent:
         await c.until(seen, True)
-    homes = await c.homes("k")
+    primaries = await c.primaries("k")
     for number in range(12):
         # A write may time out, so repeat it until it succeeds.
-        await c.until(lambda n=number: written(c, homes[n % 3], f"k{n}"), 204)
+        await c.until(lambda n=number: written(c, primaries[n % 3], f"k{n}"), 204)
     for number in range(12):
-        await c.until(lambda n=number: read(c, homes[n % 3], f"k{n}"), {b"v"})
+        await c.until(lambda n=number: read(c, primaries[n % 3], f"k{n}"), {b"v"})
     sound = await c.world.inject(RestoreLinks())
     assert sound.verified, sound
     hit = cast("dict[str, Any]", sound.after["hit"])
@@ -134,7 +134,7 @@ async def test_each_kind_of_impairment_is_verified_and_the_store_works(c: Cluste
 
 @everywhere
 async def test_an_impairment_replaces_the_previous_one(c: Cluster) -> None:
-    a, b, third = await c.homes("k")
+    a, b, third = await c.primaries("k")
     first = await c.world.inject(Impair("slow", ((a, b),), delay_ms=300))
     assert first.verified, first
     assert await quickest_ms(c, a, "k") >= 300
@@ -147,7 +147,7 @@ async def test_an_impairment_replaces_the_previous_one(c: Cluster) -> None:
 
 @everywhere
 async def test_a_partition_and_an_impairment_of_the_same_links_are_independent(c: Cluster) -> None:
-    a, b, third = await c.homes("k")
+    a, b, third = await c.primaries("k")
     cut = Partition("custom", ((a, b), (b, a)))
     assert (await c.world.inject(Impair("slow", ALL, delay_ms=100))).verified
     assert (await c.world.inject(cut)).verified
@@ -166,12 +166,12 @@ async def test_a_partition_and_an_impairment_of_the_same_links_are_independent(c
 @pytest.mark.proves("reset-connections")
 @everywhere
 async def test_connections_can_be_reset(c: Cluster) -> None:
-    home = (await c.homes("k"))[0]
+    primary = (await c.primaries("k"))[0]
 
     async def volley() -> set[int]:
-        """Simultaneous reads that need all home replicas. The key does not exist."""
+        """Simultaneous reads that need all primary replicas. The key does not exist."""
         begun = [
-            c.world.spawn(c.ask(home, "GET", "/kv/b/k?r=3&pr=3&timeout_ms=2000"), name="volley")
+            c.world.spawn(c.ask(primary, "GET", "/kv/b/k?r=3&pr=3&timeout_ms=2000"), name="volley")
             for _ in range(20)
         ]
         return {(await each).status for each in begun}

@@ -113,7 +113,7 @@ async def test_writes_continue_during_a_rolling_restart(c: Cluster) -> None:
 @pytest.mark.proves("kill", "restart")
 @everywhere
 async def test_a_node_keeps_acknowledged_writes_through_repeated_kills(c: Cluster) -> None:
-    node = (await c.homes("k"))[0]
+    node = (await c.primaries("k"))[0]
     context = ""
     for turn, step in enumerate(crash_loop((node,), 3, 0, 0)):
         assert (await c.world.inject(step.fault)).verified

@@ -34,13 +34,13 @@ async def test_all_values_survive_a_leave_a_join_and_a_replacement(c: Cluster) -
     four = [node for node in NODES if node != "n5"]
     await change(c, Leave("n5"))
     assert [await members(c, node) for node in four] == [four] * 4
-    assert "n5" not in {home for key in keys for home in await c.homes(key)}
+    assert "n5" not in {primary for key in keys for primary in await c.primaries(key)}
     await change(c, Join("n5"))
     assert await members(c, "n1") == list(NODES)
-    assert "n5" in {home for key in keys for home in await c.homes(key)}
+    assert "n5" in {primary for key in keys for primary in await c.primaries(key)}
     await change(c, Leave("n5"))
     await change(c, Replace("n4", "n5"))
     assert await members(c, "n1") == [node for node in NODES if node != "n4"]
     for key in keys:
-        for home in await c.homes(key):
-            await c.until(lambda home=home, key=key: c.held(home, key), [key.encode()])
+        for primary in await c.primaries(key):
+            await c.until(lambda primary=primary, key=key: c.held(primary, key), [key.encode()])

@@ -42,8 +42,8 @@ def test_all_faults_of_the_documented_schedule_have_an_effect(world: str, tmp_pa
     disruptions = [o for o in outcome.history.nemesis if not o.invoke.meta.get("heal")]
     assert [o.f for o in disruptions] == ["partition", "partition", "kill", "pause", "skew", *["stop"] * 5]
     assert all(evidence(o)["verified"] for o in disruptions)
-    homes = next(o.value for o in outcome.history.select_observations("homes") if o.type == "ok")
-    assert set(disruptions[2].invoke.value["nodes"]) == set(homes["cart0"])
+    primaries = next(o.value for o in outcome.history.select_observations("homes") if o.type == "ok")
+    assert set(disruptions[2].invoke.value["nodes"]) == set(primaries["cart0"])
 
 
 QUIESCED = """

@@ -75,7 +75,7 @@ def calm(recorded: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Pat
 
 
 @pytest.fixture
-def at_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+def workdir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """An empty working directory. Plugins that the test loads are removed afterwards."""
     known = [(registry, set(registry)) for _, registry in plugins.KINDS.values()]
     known += [(registry, set(registry)) for registry in (plugins.COMMANDS, plugins.FORMATS, plugins.DEFAULTS)]

@@ -304,7 +304,7 @@ def varied(seed: int, *families: str, time_s: int = 60) -> list[Action]:
     ]
 
 
-def test_only_plans_in_rounds_have_crash_loops_and_partitions_around_home_replicas() -> None:
+def test_only_plans_in_rounds_have_crash_loops_and_partitions_around_primary_replicas() -> None:
     loops = aimed = 0
     for seed in range(5):
         faults = varied(seed, "kill", "partition")

@@ -24,7 +24,7 @@ def patient_exchanges(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @scene(play, make=with_valve, reap_after_ms=300, reap_interval_ms=300, anti_entropy_interval_ms=3_600_000)
 async def test_a_replaced_node_does_not_bring_deleted_values_back(c: Ringed) -> None:
-    asker, _, old = await c.homes("k")
+    asker, _, old = await c.primaries("k")
     assert (await c.ask(asker, "PUT", "/kv/b/k?w=3", b"v")).status == 204
     await c.world.sleep(SECOND)
     others = tuple(node for node in ALL if node != old)

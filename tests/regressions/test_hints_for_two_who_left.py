@@ -22,4 +22,4 @@ async def test_hints_on_one_key_for_two_departed_nodes_are_passed_on(c: Ringed) 
     async def state() -> tuple[list[str], list[object]]:
         return c.holders("k"), [hint for node in ALL for hint in await c.hints(node)]
 
-    await c.until(state, (sorted(await c.homes("k")), []))
+    await c.until(state, (sorted(await c.primaries("k")), []))

@@ -16,8 +16,8 @@ from sunder.store.messages import RingProgress
 
 @scene(play, make=with_valve, reap_after_ms=300, reap_interval_ms=300)
 async def test_a_replaced_node_delivers_no_hints(c: Ringed) -> None:
-    away, writer, third = homes = await c.homes("k")
-    holder, other = (node for node in MEMBERS if node not in homes)
+    away, writer, third = primaries = await c.primaries("k")
+    holder, other = (node for node in MEMBERS if node not in primaries)
     await c.world.inject(Kill((away, other)))
     assert (await c.ask(writer, "PUT", "/kv/b/k", b"v")).status == 204
     await c.world.sleep(SECOND)

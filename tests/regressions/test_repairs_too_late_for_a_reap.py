@@ -27,7 +27,7 @@ ONLY_READ_REPAIR = {"read_repair": "async", "anti_entropy": False, "hinted_hando
 async def test_read_repair_works_while_tombstones_are_removed(c: Scene) -> None:
     ring = c.nodes["n1"].ring
     neighbour = next(f"j{i}" for i in range(10_000) if ring.range_of(b"b/j%d" % i) == ring.range_of(b"b/k"))
-    reader, other, behind = await c.homes("k")
+    reader, other, behind = await c.primaries("k")
     valve = c.valve(reader)
     valve.keeps = lambda dst, message: isinstance(message, Write) and dst == behind
     assert (await c.ask(reader, "PUT", "/kv/b/k", b"v")).status == 204

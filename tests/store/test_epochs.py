@@ -109,7 +109,7 @@ async def test_a_node_with_a_restored_disk_never_repeats_a_dot(c: Cluster) -> No
 
 @scene(play, clock_entries_max=1)
 async def test_an_actor_id_dropped_from_a_clock_is_not_used_again(c: Scene) -> None:
-    first, _, _ = await c.homes("k")
+    first, _, _ = await c.primaries("k")
     await c.ask(first, "PUT", "/kv/b/k?w=3", b"1")
     node = c.nodes[first]
     old = node.replica.record(b"b/k").clock

@@ -29,7 +29,7 @@ async def age(c: Cluster, node: str) -> float:
 
 async def hint(c: Cluster) -> tuple[str, str]:
     """Creates one hint. Returns (node that stores it, its target)."""
-    dead, *alive = await c.homes("k")
+    dead, *alive = await c.primaries("k")
     await c.world.inject(Kill((dead,)))
     assert (await c.ask(alive[0], "PUT", "/kv/b/k", b"v")).status == 204
     await c.world.sleep(SECOND)
@@ -78,14 +78,14 @@ async def test_after_a_power_loss_the_wall_clock_gives_the_age_of_a_hint(c: Clus
 async def test_a_hint_that_replaces_another_one_keeps_its_age(c: Scene) -> None:
     holder, dead = await hint(c)
     await c.world.sleep(20 * SECOND)
-    homes = await c.homes("k")
+    primaries = await c.primaries("k")
     # Pretend that `dead` has left, and that its hints go to `other`. `other` is down, so a hint remains.
-    other = next(home for home in homes if home not in (dead, holder))
+    other = next(primary for primary in primaries if primary not in (dead, holder))
     await c.world.inject(Kill((other,)))
     node = c.nodes[holder]
     node.membership.has_departed = lambda target: target == dead
 
-    node.membership.store_for_homes = lambda key, record, since_ns=None: [
+    node.membership.store_for_primaries = lambda key, record, since_ns=None: [
         node.hints.store(other, key, record, since_ns)
     ]
     await c.world.sleep(6 * SECOND)

@@ -35,8 +35,8 @@ def test_siblings_accepted_by_different_nodes_can_be_read_through_any_node(repai
     """Each node accepts only as many siblings as its limits allow. All siblings together exceed these limits."""
 
     async def scene(c: Cluster) -> None:
-        homes = await c.homes("k")
-        writers = homes if repair.get("hinted_handoff") is False else NODES
+        primaries = await c.primaries("k")
+        writers = primaries if repair.get("hinted_handoff") is False else NODES
         await c.world.inject(Partition("custom", tuple(permutations(NODES, 2))))
         await c.world.sleep(3 * SECOND)  # until each node considers all others down
         written: list[bytes] = []
@@ -50,8 +50,8 @@ def test_siblings_accepted_by_different_nodes_can_be_read_through_any_node(repai
             await c.world.sleep(3 * SECOND)
             for _ in range(3):
                 await c.ask("n1", "GET", "/kv/b/k?r=3")
-        for home in homes:
-            await c.until(partial(c.held, home, "k"), sorted(written), 30)
+        for primary in primaries:
+            await c.until(partial(c.held, primary, "k"), sorted(written), 30)
         for node in NODES:
             reply = await c.ask(node, "GET", "/kv/b/k")
             assert (reply.status, reply.values) == (300, sorted(written))
@@ -68,29 +68,29 @@ def test_siblings_accepted_by_different_nodes_can_be_read_through_any_node(repai
     [({"siblings_bytes_max": 4_000}, 1_000), ({"siblings_max": 5}, 20)],
     ids=["bytes", "count"],
 )
-def test_a_key_stops_growing_although_its_home_replicas_are_down_again_and_again(
+def test_a_key_stops_growing_although_its_primary_replicas_are_down_again_and_again(
     limits: dict[str, int], bytes_each: int
 ) -> None:
     async def scene(c: Cluster) -> None:
-        homes = await c.homes("k")
-        fallback = next(node for node in NODES if node not in homes)
+        primaries = await c.primaries("k")
+        fallback = next(node for node in NODES if node not in primaries)
         statuses: list[int] = []
         for _ in range(5):
-            await c.world.inject(Pause(tuple(homes)))
+            await c.world.inject(Pause(tuple(primaries)))
             await c.world.sleep(3 * SECOND)
             for _ in range(4):
                 statuses.append((await c.ask(fallback, "PUT", "/kv/b/k", b"x" * bytes_each)).status)
-            await c.world.inject(Resume(tuple(homes)))
+            await c.world.inject(Resume(tuple(primaries)))
             await c.world.sleep(5 * SECOND)
         assert set(statuses) == {204, 409}
         reply = await c.ask(fallback, "GET", "/kv/b/k")
         assert (reply.status, len(reply.values)) == (300, statuses.count(204))
         assert statuses.count(204) <= 12
-        # Clients that send a context can still write, even while the home replicas are down.
-        await c.world.inject(Pause(tuple(homes)))
+        # Clients that send a context can still write, even while the primary replicas are down.
+        await c.world.inject(Pause(tuple(primaries)))
         await c.world.sleep(3 * SECOND)
         assert (await c.ask(fallback, "PUT", "/kv/b/k", b"y", context=reply.context)).status == 204
-        await c.world.inject(Resume(tuple(homes)))
+        await c.world.inject(Resume(tuple(primaries)))
         await c.world.sleep(5 * SECOND)
         assert (await c.ask(fallback, "GET", "/kv/b/k")).body == b"y"
 

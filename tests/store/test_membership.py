@@ -25,9 +25,9 @@ async def test_a_joining_node_gets_exactly_its_token_ranges(c: Ringed) -> None:
     await c.settled(4, WITH_SIX)
     assert await c.unheld(60, ALL, via="n6") == []
     ring = await c.ring("n3")
-    homes = [set(h) for h in ring["ranges"].values()]
-    assert all(len(h) == 3 for h in homes)
-    assert sum("n6" in h for h in homes) >= 32 // 6
+    primaries = [set(h) for h in ring["ranges"].values()]
+    assert all(len(h) == 3 for h in primaries)
+    assert sum("n6" in h for h in primaries) >= 32 // 6
 
 
 def test_a_leaving_node_hands_over_its_data_and_reports_that_it_left() -> None:
@@ -131,8 +131,8 @@ async def test_no_node_can_leave_if_too_few_members_would_remain(c: Ringed) -> N
 
 
 @scene(play)
-async def test_a_new_home_replica_is_not_read_before_it_has_all_data(c: Ringed) -> None:
-    """While a node that must provide data is down, reads still use the old home replicas."""
+async def test_a_new_primary_replica_is_not_read_before_it_has_all_data(c: Ringed) -> None:
+    """While a node that must provide data is down, reads still use the old primary replicas."""
     await c.fill(40)
     cut = partition.both_ways(("n6",), tuple(n for n in MEMBERS if n != "n1"))
     # n6 can talk only to n1, so it receives no data from the others.
@@ -141,7 +141,7 @@ async def test_a_new_home_replica_is_not_read_before_it_has_all_data(c: Ringed) 
     for _ in range(16):
         await c.world.sleep(SECOND // 2)
         rings = [await c.ring(n) for n in MEMBERS]
-        assert all("n6" not in homes for ring in rings for homes in ring["ranges"].values())
+        assert all("n6" not in primaries for ring in rings for primaries in ring["ranges"].values())
     for i in range(40):
         assert (await c.ask(f"n{i % 5 + 1}", "GET", f"/kv/b/k{i}")).body == b"v%d" % i
     await c.world.inject(HealPartition())
@@ -189,7 +189,7 @@ def test_an_inconsistent_ring_is_not_adopted(change: dict[str, Any]) -> None:
 
 
 @scene(play)
-async def test_a_write_in_the_joint_phase_needs_old_and_new_home_replicas(c: Ringed) -> None:
+async def test_a_write_in_the_joint_phase_needs_old_and_new_primary_replicas(c: Ringed) -> None:
     assert await c.change("n1", "join", name="n6") == 202
     await c.phase("n1", "joint")
     before = (await c.ring("n1"))["ranges"]
@@ -200,7 +200,7 @@ async def test_a_write_in_the_joint_phase_needs_old_and_new_home_replicas(c: Rin
 
 
 @scene(play)
-async def test_a_hint_and_its_home_replica_count_as_one_copy_in_the_joint_phase(c: Ringed) -> None:
+async def test_a_hint_and_its_primary_replica_count_as_one_copy_in_the_joint_phase(c: Ringed) -> None:
     now = Ring(MEMBERS, 32)
     assignment = ring.reassign_for_join(now.state.assignment, "n6")
     members: dict[str, str] = dict.fromkeys(WITH_SIX, "")
@@ -227,8 +227,8 @@ async def test_a_hint_and_its_home_replica_count_as_one_copy_in_the_joint_phase(
 
 
 @scene(play, anti_entropy=False, read_repair="off")
-async def test_hints_for_a_replaced_node_reach_the_new_home_replicas(c: Ringed) -> None:
-    dead, *alive = await c.homes("k")
+async def test_hints_for_a_replaced_node_reach_the_new_primary_replicas(c: Ringed) -> None:
+    dead, *alive = await c.primaries("k")
     await c.world.inject(Kill((dead,)))
     assert (await c.ask(alive[0], "PUT", "/kv/b/k", b"v")).status == 204
     await c.world.sleep(SECOND)
@@ -346,12 +346,12 @@ async def test_a_node_outside_of_the_ring_forwards_requests_with_the_current_rin
 
 @scene(play, reap_after_ms=300, reap_interval_ms=300)
 async def test_a_replaced_node_does_not_bring_deleted_values_back(c: Ringed) -> None:
-    homes = await c.homes("k")
-    away, holder = homes[0], next(n for n in MEMBERS if n not in homes)
+    primaries = await c.primaries("k")
+    away, holder = primaries[0], next(n for n in MEMBERS if n not in primaries)
     # `holder` is a fallback node. It gets a hint for `away`, and is killed before it can deliver this hint.
-    others = tuple(n for n in MEMBERS if n not in (*homes, holder))
+    others = tuple(n for n in MEMBERS if n not in (*primaries, holder))
     await c.world.inject(Kill((away, *others)))
-    assert (await c.ask(homes[1], "PUT", "/kv/b/k", b"v")).status == 204
+    assert (await c.ask(primaries[1], "PUT", "/kv/b/k", b"v")).status == 204
     await c.world.sleep(SECOND)
     assert [h["target"] for h in await c.hints(holder)] == [away]
     await c.world.inject(Kill((holder,)))
@@ -359,8 +359,8 @@ async def test_a_replaced_node_does_not_bring_deleted_values_back(c: Ringed) -> 
     living = tuple(n for n in ALL if n != holder)
     assert await c.change(away, "replace", dead=holder, name="n6") == 202
     await c.settled(4, tuple(sorted({*MEMBERS, "n6"} - {holder})), *living)
-    read = await c.ask(homes[1], "GET", "/kv/b/k")
-    assert (await c.ask(homes[1], "DELETE", "/kv/b/k", context=read.context)).status == 204
+    read = await c.ask(primaries[1], "GET", "/kv/b/k")
+    assert (await c.ask(primaries[1], "DELETE", "/kv/b/k", context=read.context)).status == 204
 
     async def held() -> list[str]:
         return [n for n in living if (await c.ask(n, "GET", "/admin/replica/b/k")).status == 200]
@@ -370,4 +370,4 @@ async def test_a_replaced_node_does_not_bring_deleted_values_back(c: Ringed) -> 
     await c.world.sleep(10 * SECOND)
     assert await held() == []
     assert await c.hints(holder) == []
-    assert (await c.ask(homes[1], "GET", "/kv/b/k")).status == 404
+    assert (await c.ask(primaries[1], "GET", "/kv/b/k")).status == 404

@@ -210,7 +210,7 @@ async def test_counters_of_requests_and_exchanges_are_correct(c: Measured) -> No
 
 @scene(play)
 async def test_counters_of_hints_are_correct(c: Measured) -> None:
-    dead = (await c.homes("k0"))[0]
+    dead = (await c.primaries("k0"))[0]
     await c.world.inject(Kill((dead,)))
     alive = [node for node in NODES if node != dead]
     await c.world.sleep(4 * SECOND)  # until all other nodes consider it down
@@ -232,7 +232,7 @@ async def test_counters_of_hints_are_correct(c: Measured) -> None:
 
 @scene(play, sloppy=False, anti_entropy=False)
 async def test_a_read_repair_is_counted_for_each_updated_replica(c: Measured) -> None:
-    first, second, third = await c.homes("k")
+    first, second, third = await c.primaries("k")
     await c.world.inject(Kill((second, third)))
     await c.ask(first, "PUT", "/kv/b/k?w=1", b"v")
     await c.world.inject(Restart((second, third)))
@@ -246,16 +246,16 @@ async def test_a_read_repair_is_counted_for_each_updated_replica(c: Measured) ->
 
 @scene(play)
 async def test_the_metric_of_siblings_is_the_recent_maximum(c: Measured) -> None:
-    home = (await c.homes("k"))[0]
+    primary = (await c.primaries("k"))[0]
     for value in (b"a", b"b", b"c"):
-        await c.ask(home, "PUT", "/kv/b/k", value)
-    read = await c.ask(home, "GET", "/kv/b/k")
+        await c.ask(primary, "PUT", "/kv/b/k", value)
+    read = await c.ask(primary, "GET", "/kv/b/k")
     assert len(read.values) == 3
-    assert (await c.shown(home))["dynamo_siblings"] == 3
-    await c.ask(home, "PUT", "/kv/b/k", b"d", context=read.context)
+    assert (await c.shown(primary))["dynamo_siblings"] == 3
+    await c.ask(primary, "PUT", "/kv/b/k", b"d", context=read.context)
     await c.world.sleep(25 * SECOND)
-    await c.ask(home, "GET", "/kv/b/k")
-    assert (await c.shown(home))["dynamo_siblings"] == 1
+    await c.ask(primary, "GET", "/kv/b/k")
+    assert (await c.shown(primary))["dynamo_siblings"] == 1
 
 
 @scene(play)
@@ -282,16 +282,16 @@ async def test_the_page_of_a_node_among_five_has_about_fifty_series(c: Measured)
 
 @scene(play)
 async def test_damaged_records_on_the_disk_are_counted_at_the_next_start(c: Measured) -> None:
-    home = (await c.homes("k"))[0]
+    primary = (await c.primaries("k"))[0]
     for turn in range(60):
-        await c.ask(home, "PUT", f"/kv/b/k{turn}", b"%d" % turn)
+        await c.ask(primary, "PUT", f"/kv/b/k{turn}", b"%d" % turn)
     await c.world.sleep(15 * SECOND)
-    assert (await c.shown(home))["dynamo_bad_records_total"] == 0
-    await c.world.inject(Kill((home,)))
-    assert c.world.machines[home].platter.rot(3, unreadable=False)
-    await c.world.inject(Restart((home,)))
-    assert (await c.shown(home))["dynamo_bad_records_total"] in (1, 2, 3)
-    assert sum([(await c.shown(node))["dynamo_bad_records_total"] for node in NODES if node != home]) == 0
+    assert (await c.shown(primary))["dynamo_bad_records_total"] == 0
+    await c.world.inject(Kill((primary,)))
+    assert c.world.machines[primary].platter.rot(3, unreadable=False)
+    await c.world.inject(Restart((primary,)))
+    assert (await c.shown(primary))["dynamo_bad_records_total"] in (1, 2, 3)
+    assert sum([(await c.shown(node))["dynamo_bad_records_total"] for node in NODES if node != primary]) == 0
 
 
 @scene(play, anti_entropy=False)
@@ -312,13 +312,13 @@ async def test_the_build_time_of_a_tree_includes_its_pauses(c: Measured) -> None
 
 @scene(play)
 async def test_the_status_page_has_the_values_of_the_metrics(c: Measured) -> None:
-    homes = await c.homes("k")
-    await c.world.inject(Kill(tuple(homes[1:])))
+    primaries = await c.primaries("k")
+    await c.world.inject(Kill(tuple(primaries[1:])))
     for turn in range(8):
-        reply = await c.ask(homes[0], "PUT", "/kv/b/k?pw=2&timeout_ms=300", b"%d" % turn)
+        reply = await c.ask(primaries[0], "PUT", "/kv/b/k?pw=2&timeout_ms=300", b"%d" % turn)
         assert reply.status == 503
-    status: Any = msgspec.json.decode((await c.ask(homes[0], "GET", "/status")).body)
-    shown = await c.shown(homes[0])
+    status: Any = msgspec.json.decode((await c.ask(primaries[0], "GET", "/status")).body)
+    shown = await c.shown(primaries[0])
     seconds = c.world.now_ns() / 1e9  # the rate covers the whole time since the start
     assert status["quorum_failures_per_sec"] == pytest.approx(8 / seconds, rel=0.05)
     pending = [value for series, value in shown.items() if "hinted_handoff_pending" in series]
@@ -332,5 +332,5 @@ async def test_the_status_page_has_the_values_of_the_metrics(c: Measured) -> Non
     assert status["read_repairs"] == shown["dynamo_read_repairs_total"]
     assert status["counts"]["replica_writes"] == shown["dynamo_replica_writes_total"]
     await c.world.sleep(25 * SECOND)
-    status = msgspec.json.decode((await c.ask(homes[0], "GET", "/status")).body)
+    status = msgspec.json.decode((await c.ask(primaries[0], "GET", "/status")).body)
     assert status["quorum_failures_per_sec"] == 0

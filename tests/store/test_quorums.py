@@ -40,41 +40,41 @@ def test_only_expected_answers_of_asked_nodes_count() -> None:
 
 @scene(play)
 async def test_a_foreign_node_that_guesses_an_id_cannot_acknowledge_a_write(c: Scene) -> None:
-    homes = await c.homes("k")
-    stranger = next(n for n in NODES if n not in homes)
-    await c.world.inject(Pause(tuple(n for n in NODES if n not in (homes[0], stranger))))
-    first = c.nodes[homes[0]].calls.open(ignored, WriteDone, ())
+    primaries = await c.primaries("k")
+    stranger = next(n for n in NODES if n not in primaries)
+    await c.world.inject(Pause(tuple(n for n in NODES if n not in (primaries[0], stranger))))
+    first = c.nodes[primaries[0]].calls.open(ignored, WriteDone, ())
 
     async def forge() -> None:
         for _ in range(20):
             await c.world.sleep(SECOND // 100)
             for id in range(first, first + 10):
-                c.nodes[stranger].runtime.net.send(homes[0], messages.encode(WriteDone(id)))
+                c.nodes[stranger].runtime.net.send(primaries[0], messages.encode(WriteDone(id)))
 
     forging = c.world.spawn(forge(), name="forger")
-    reply = await c.ask(homes[0], "PUT", "/kv/b/k?timeout_ms=200", b"v")
+    reply = await c.ask(primaries[0], "PUT", "/kv/b/k?timeout_ms=200", b"v")
     await forging
     assert (reply.status, msgspec.json.decode(reply.body)["got"]) == (503, 1)
 
 
 @scene(play)
 async def test_r_nodes_have_the_result_of_a_read_even_if_a_fallback_node_was_empty(c: Scene) -> None:
-    homes = await c.homes("k")
-    fallbacks = [n for n in NODES if n not in homes]
-    await c.world.inject(Kill((homes[1], homes[2], *fallbacks)))
-    await c.ask(homes[0], "PUT", "/kv/b/k?w=1", b"v")
+    primaries = await c.primaries("k")
+    fallbacks = [n for n in NODES if n not in primaries]
+    await c.world.inject(Kill((primaries[1], primaries[2], *fallbacks)))
+    await c.ask(primaries[0], "PUT", "/kv/b/k?w=1", b"v")
     await c.world.sleep(4 * SECOND)
     await c.world.inject(Restart(tuple(fallbacks)))
     await c.world.sleep(2 * SECOND)
     assert [await c.held(n, "k") for n in fallbacks] == [[], []]
-    assert (await c.ask(homes[0], "GET", "/kv/b/k")).values == [b"v"]
+    assert (await c.ask(primaries[0], "GET", "/kv/b/k")).values == [b"v"]
     assert [b"v"] in [await c.held(n, "k") for n in fallbacks]
 
 
 @scene(play, make=with_valve)
 async def test_a_read_and_its_repair_share_one_time_limit(c: Scene) -> None:
-    homes = await c.homes("k")
-    first = homes[0]
+    primaries = await c.primaries("k")
+    first = primaries[0]
     # Neither writes nor repairs arrive.
     c.nodes[first].runtime.net.keeps = lambda _dst, message: isinstance(message, messages.Write)
     await c.ask(first, "PUT", "/kv/b/k?w=1", b"v")
@@ -86,31 +86,31 @@ async def test_a_read_and_its_repair_share_one_time_limit(c: Scene) -> None:
 
 
 @scene(play, make=with_valve)
-async def test_a_home_replica_and_its_fallback_node_count_as_one_copy(c: Scene) -> None:
-    homes = await c.homes("k")
-    await c.world.inject(Pause(tuple(homes[1:])))
+async def test_a_primary_replica_and_its_fallback_node_count_as_one_copy(c: Scene) -> None:
+    primaries = await c.primaries("k")
+    await c.world.inject(Pause(tuple(primaries[1:])))
 
     async def wake() -> None:
         await c.world.sleep(SECOND // 2)
-        await c.world.inject(Resume((homes[1],)))
+        await c.world.inject(Resume((primaries[1],)))
 
     def drops(_dst: str, message: messages.Message) -> bool:
-        return isinstance(message, messages.Write) and message.hint_for == homes[2]
+        return isinstance(message, messages.Write) and message.hint_for == primaries[2]
 
-    c.nodes[homes[0]].runtime.net.keeps = drops  # no fallback node is left for the third home replica
+    c.nodes[primaries[0]].runtime.net.keeps = drops  # no fallback node is left for the third primary replica
     waking = c.world.spawn(wake(), name="wake")
-    reply = await c.ask(homes[0], "PUT", "/kv/b/k?w=3", b"v")
+    reply = await c.ask(primaries[0], "PUT", "/kv/b/k?w=3", b"v")
     await waking
     # Three nodes have the value, but only two of them count towards W. The third has it as a hint for the second
-    # home replica.
+    # primary replica.
     assert (reply.status, msgspec.json.decode(reply.body)["got"]) == (503, 2)
 
 
 def test_a_sync_that_ends_after_the_deadline_has_no_effect() -> None:
     async def scene(c: Scene) -> None:
-        homes = await c.homes("k")
-        node = c.nodes[homes[0]]
-        await c.world.inject(Kill(tuple(n for n in NODES if n not in homes[:2])))
+        primaries = await c.primaries("k")
+        node = c.nodes[primaries[0]]
+        await c.world.inject(Kill(tuple(n for n in NODES if n not in primaries[:2])))
         syncing = node.runtime.future()
 
         def unsynced(*_: Any) -> Any:
@@ -118,7 +118,7 @@ def test_a_sync_that_ends_after_the_deadline_has_no_effect() -> None:
 
         coordinator: Any = node.coordinator
         coordinator.get_pending_sync = unsynced
-        assert (await c.ask(homes[0], "GET", "/kv/b/k")).status == 503
+        assert (await c.ask(primaries[0], "GET", "/kv/b/k")).status == 503
         syncing.set_result(None)
         await c.world.sleep(SECOND)
         assert len(node.calls) == 0
@@ -128,14 +128,14 @@ def test_a_sync_that_ends_after_the_deadline_has_no_effect() -> None:
 
 
 @scene(play)
-async def test_home_replicas_that_seem_down_are_asked_if_the_quorum_needs_them(c: Scene) -> None:
-    homes = await c.homes("k")
-    for home in homes[1:]:
-        c.nodes[homes[0]].gossip.suspect(home)
-    assert (await c.ask(homes[0], "PUT", "/kv/b/k?pw=3&w=3", b"v")).status == 204
-    for home in homes[1:]:
-        c.nodes[homes[0]].gossip.suspect(home)
-    assert (await c.ask(homes[0], "GET", "/kv/b/k?pr=3")).values == [b"v"]
+async def test_primary_replicas_that_seem_down_are_asked_if_the_quorum_needs_them(c: Scene) -> None:
+    primaries = await c.primaries("k")
+    for primary in primaries[1:]:
+        c.nodes[primaries[0]].gossip.suspect(primary)
+    assert (await c.ask(primaries[0], "PUT", "/kv/b/k?pw=3&w=3", b"v")).status == 204
+    for primary in primaries[1:]:
+        c.nodes[primaries[0]].gossip.suspect(primary)
+    assert (await c.ask(primaries[0], "GET", "/kv/b/k?pr=3")).values == [b"v"]
 
 
 @scene(
@@ -147,12 +147,12 @@ async def test_home_replicas_that_seem_down_are_asked_if_the_quorum_needs_them(c
     },
 )
 async def test_a_bucket_has_its_own_quorums_and_read_repair(c: Scene) -> None:
-    homes = await c.homes("k")
-    await c.world.inject(Pause(tuple(homes[1:])))
-    assert (await c.ask(homes[0], "PUT", "/kv/strict/k", b"v")).status == 503
-    assert (await c.ask(homes[0], "PUT", "/kv/loose/k", b"v")).status == 204
-    assert (await c.ask(homes[0], "PUT", "/kv/strict/k?pw=0&w=1", b"v")).status == 204
-    await c.world.inject(Resume(tuple(homes[1:])))
+    primaries = await c.primaries("k")
+    await c.world.inject(Pause(tuple(primaries[1:])))
+    assert (await c.ask(primaries[0], "PUT", "/kv/strict/k", b"v")).status == 503
+    assert (await c.ask(primaries[0], "PUT", "/kv/loose/k", b"v")).status == 204
+    assert (await c.ask(primaries[0], "PUT", "/kv/strict/k?pw=0&w=1", b"v")).status == 204
+    await c.world.inject(Resume(tuple(primaries[1:])))
     for bucket in ("clock", "loose"):
         await c.ask("n1", "PUT", f"/kv/{bucket}/k", b"one")
         await c.ask("n2", "PUT", f"/kv/{bucket}/k", b"two")
@@ -177,10 +177,10 @@ def test_a_bucket_with_a_quorum_above_n_is_an_invalid_configuration() -> None:
 
 @scene(play, siblings_max=3, siblings_warn=2)
 async def test_a_fallback_node_also_refuses_too_many_siblings(c: Scene) -> None:
-    homes = await c.homes("k")
-    await c.world.inject(Kill(tuple(homes)))
+    primaries = await c.primaries("k")
+    await c.world.inject(Kill(tuple(primaries)))
     await c.world.sleep(4 * SECOND)
-    fallback = next(n for n in NODES if n not in homes)
+    fallback = next(n for n in NODES if n not in primaries)
     for i in range(3):
         assert (await c.ask(fallback, "PUT", "/kv/b/k", b"%d" % i)).status == 204
     assert (await c.ask(fallback, "PUT", "/kv/b/k", b"more")).status == 409
@@ -188,10 +188,10 @@ async def test_a_fallback_node_also_refuses_too_many_siblings(c: Scene) -> None:
 
 @scene(play)
 async def test_a_fallback_node_knows_the_merged_record_of_its_hints(c: Scene) -> None:
-    homes = await c.homes("k")
-    await c.world.inject(Kill(tuple(homes)))
+    primaries = await c.primaries("k")
+    await c.world.inject(Kill(tuple(primaries)))
     await c.world.sleep(4 * SECOND)
-    fallback, other = (n for n in NODES if n not in homes)
+    fallback, other = (n for n in NODES if n not in primaries)
     context = ""
     for i in range(20):
         page = "/kv/b/k?returnbody=true"
@@ -200,11 +200,11 @@ async def test_a_fallback_node_knows_the_merged_record_of_its_hints(c: Scene) ->
     known = hints.record(b"b/k")
     assert known is not None
     assert [v.body for v in known.versions] == [b"19"]
-    hints.store(homes[0], b"b/k", versions.encode(versions.put(known, (), 7, 0, b"beside")))
+    hints.store(primaries[0], b"b/k", versions.encode(versions.put(known, (), 7, 0, b"beside")))
     known = hints.record(b"b/k")
     assert known is not None
     assert sorted(v.body for v in known.versions) == [b"19", b"beside"]
-    await c.world.inject(Restart(tuple(homes)))
+    await c.world.inject(Restart(tuple(primaries)))
     await c.until(lambda: c.hints(fallback), [])
     assert hints.record(b"b/k") is None
     assert sorted((await c.ask(other, "GET", "/kv/b/k")).values) == [b"19", b"beside"]
@@ -212,50 +212,50 @@ async def test_a_fallback_node_knows_the_merged_record_of_its_hints(c: Scene) ->
 
 @scene(play, clock_entries_max=2)
 async def test_dropped_clock_entries_are_counted(c: Scene) -> None:
-    home = (await c.homes("k"))[0]
+    primary = (await c.primaries("k"))[0]
     context = ""
     for i in range(4):
-        context = (await c.ask(home, "PUT", "/kv/b/k?returnbody=true", b"%d" % i, context=context)).context
-        await c.world.inject(Kill((home,)))
-        await c.world.inject(Restart((home,)))
-        page = (await c.ask(home, "GET", "/metrics")).body
+        context = (await c.ask(primary, "PUT", "/kv/b/k?returnbody=true", b"%d" % i, context=context)).context
+        await c.world.inject(Kill((primary,)))
+        await c.world.inject(Restart((primary,)))
+        page = (await c.ask(primary, "GET", "/metrics")).body
         assert b"dynamo_clock_truncations_total 0\n" in page
-    await c.ask(home, "PUT", "/kv/b/k", b"last", context=context)
-    page = (await c.ask(home, "GET", "/metrics")).body
+    await c.ask(primary, "PUT", "/kv/b/k", b"last", context=context)
+    page = (await c.ask(primary, "GET", "/metrics")).body
     assert b"dynamo_clock_truncations_total 1\n" in page
     assert b"dynamo_clock_entries_dropped_total 1\n" in page
 
 
 @scene(play, gossip_interval_ms=60_000, suspect_after_ms=200_000)
-async def test_a_write_avoids_a_home_replica_that_has_just_died(c: Scene) -> None:
-    homes = await c.homes("k")
-    outsider = next(n for n in NODES if n not in homes)
+async def test_a_write_avoids_a_primary_replica_that_has_just_died(c: Scene) -> None:
+    primaries = await c.primaries("k")
+    outsider = next(n for n in NODES if n not in primaries)
     await c.world.sleep(SECOND)
-    await c.world.inject(Kill((homes[0],)))
+    await c.world.inject(Kill((primaries[0],)))
     await c.world.sleep(SECOND // 2)
-    assert c.nodes[outsider].gossip.up(homes[0])
+    assert c.nodes[outsider].gossip.up(primaries[0])
     assert (await c.ask(outsider, "PUT", "/kv/b/k", b"v")).status == 204
 
 
 @scene(play, gossip_interval_ms=50)
-async def test_a_write_avoids_a_home_replica_that_receives_nothing(c: Scene) -> None:
-    homes = await c.homes("k")
-    outsider = next(n for n in NODES if n not in homes)
+async def test_a_write_avoids_a_primary_replica_that_receives_nothing(c: Scene) -> None:
+    primaries = await c.primaries("k")
+    outsider = next(n for n in NODES if n not in primaries)
     await c.world.sleep(SECOND)
-    await c.world.inject(Partition("custom", ((outsider, homes[0]),)))
+    await c.world.inject(Partition("custom", ((outsider, primaries[0]),)))
     statuses = [(await c.ask(outsider, "PUT", "/kv/b/k", b"%d" % i)).status for i in range(3)]
     # The first write may or may not have taken effect.
     assert statuses == [503, 204, 204]
 
 
 @scene(play, sloppy=False, gossip_interval_ms=60_000)
-async def test_a_strict_quorum_tries_home_replicas_that_seem_down(c: Scene) -> None:
-    homes = await c.homes("k")
-    outsider = next(n for n in NODES if n not in homes)
-    for home in homes:
-        c.nodes[outsider].gossip.suspect(home)
+async def test_a_strict_quorum_tries_primary_replicas_that_seem_down(c: Scene) -> None:
+    primaries = await c.primaries("k")
+    outsider = next(n for n in NODES if n not in primaries)
+    for primary in primaries:
+        c.nodes[outsider].gossip.suspect(primary)
     assert (await c.ask(outsider, "PUT", "/kv/b/k", b"v")).status == 204
-    await c.world.inject(Kill(tuple(homes)))
+    await c.world.inject(Kill(tuple(primaries)))
     began_ns = c.world.now_ns()
     assert (await c.ask(outsider, "PUT", "/kv/b/k", b"v")).status == 503
     assert c.world.now_ns() - began_ns < SECOND * 11 // 10
@@ -264,10 +264,10 @@ async def test_a_strict_quorum_tries_home_replicas_that_seem_down(c: Scene) -> N
 @pytest.mark.parametrize("dead", [0, 1, 2])
 @scene(play, sloppy=False)
 async def test_a_client_reads_its_own_write_under_a_strict_quorum(c: Scene, dead: int) -> None:
-    homes = await c.homes("k")
-    coordinator = homes[1 if dead == 0 else 0]
+    primaries = await c.primaries("k")
+    coordinator = primaries[1 if dead == 0 else 0]
     assert (await c.ask(coordinator, "PUT", "/kv/b/k", b"v")).status == 204
-    await c.world.inject(Kill((homes[dead],)))
+    await c.world.inject(Kill((primaries[dead],)))
     for node in NODES:
-        if node != homes[dead]:
+        if node != primaries[dead]:
             assert (await c.ask(node, "GET", "/kv/b/k")).values == [b"v"]

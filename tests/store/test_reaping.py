@@ -39,14 +39,14 @@ async def metric(c: Cluster, node: str, name: str) -> float:
 async def test_a_deleted_key_disappears_everywhere_and_has_no_context(c: Cluster) -> None:
     await c.ask("n1", "PUT", "/kv/b/k", b"v")
     await c.delete("n2", "k")
-    homes = await c.homes("k")
-    assert await holders(c, "k") == sorted(homes)
+    primaries = await c.primaries("k")
+    assert await holders(c, "k") == sorted(primaries)
     await c.world.sleep(4 * SECOND)
     assert await holders(c, "k") == []
     read = await c.ask("n3", "GET", "/kv/b/k")
     assert read.status == 404
     assert "x-causal-context" not in read.headers
-    assert [await metric(c, home, "dynamo_reaped_total") for home in homes] == [1, 1, 1]
+    assert [await metric(c, primary, "dynamo_reaped_total") for primary in primaries] == [1, 1, 1]
 
 
 @scene(play)
@@ -61,19 +61,19 @@ async def test_a_removed_key_stays_removed_after_a_power_loss(c: Cluster) -> Non
 
 @scene(play)
 async def test_no_tombstone_is_removed_while_any_node_is_away(c: Cluster) -> None:
-    homes = await c.homes("k")
-    away = next(n for n in NODES if n not in homes)
-    await c.ask(homes[0], "PUT", "/kv/b/k", b"v")
-    await c.delete(homes[0], "k")
+    primaries = await c.primaries("k")
+    away = next(n for n in NODES if n not in primaries)
+    await c.ask(primaries[0], "PUT", "/kv/b/k", b"v")
+    await c.delete(primaries[0], "k")
     await c.world.inject(Kill((away,)))
     await c.world.sleep(6 * SECOND)
-    assert sorted(await holders(c, "k", homes)) == sorted(homes)
-    assert await metric(c, homes[0], "dynamo_reap_stalled_seconds") > 0
-    assert await metric(c, homes[0], "dynamo_tombstones") == 1
+    assert sorted(await holders(c, "k", primaries)) == sorted(primaries)
+    assert await metric(c, primaries[0], "dynamo_reap_stalled_seconds") > 0
+    assert await metric(c, primaries[0], "dynamo_tombstones") == 1
     await c.world.inject(Restart((away,)))
     await c.world.sleep(6 * SECOND)
     assert await holders(c, "k") == []
-    assert await metric(c, homes[0], "dynamo_reap_stalled_seconds") == 0
+    assert await metric(c, primaries[0], "dynamo_reap_stalled_seconds") == 0
 
 
 @scene(play)
@@ -84,8 +84,8 @@ async def test_an_expired_value_is_hidden_then_replaced_and_then_removed(c: Clus
     gone = await c.ask("n3", "GET", "/kv/b/k")
     assert gone.status == 404
     await c.world.sleep(SECOND)
-    for home in await c.homes("k"):
-        page = await c.ask(home, "GET", "/admin/replica/b/k")
+    for primary in await c.primaries("k"):
+        page = await c.ask(primary, "GET", "/admin/replica/b/k")
         held = msgspec.json.decode(page.body)
         assert (held["values"], held["tombstones"]) == ([], 1)
     await c.world.sleep(4 * SECOND)
@@ -94,30 +94,30 @@ async def test_an_expired_value_is_hidden_then_replaced_and_then_removed(c: Clus
 
 @scene(play)
 async def test_other_siblings_survive_an_expired_one(c: Cluster) -> None:
-    home = (await c.homes("k"))[0]
-    await c.ask(home, "PUT", "/kv/b/k", b"stays")
-    await c.ask(home, "PUT", "/kv/b/k?ttl_seconds=1", b"goes")
+    primary = (await c.primaries("k"))[0]
+    await c.ask(primary, "PUT", "/kv/b/k", b"stays")
+    await c.ask(primary, "PUT", "/kv/b/k?ttl_seconds=1", b"goes")
     assert (await c.ask("n2", "GET", "/kv/b/k")).values == [b"goes", b"stays"]
     await c.world.sleep(SECOND)
     assert (await c.ask("n2", "GET", "/kv/b/k")).values == [b"stays"]
     await c.world.sleep(3 * SECOND)
-    for node in await c.homes("k"):
+    for node in await c.primaries("k"):
         assert await c.held(node, "k") == [b"stays"]
 
 
 @scene(play)
 async def test_an_old_context_after_a_removal_never_repeats_a_dot(c: Cluster) -> None:
-    home, other, _ = await c.homes("k")
-    old = (await c.ask(home, "PUT", "/kv/b/k?returnbody=true", b"1")).context
-    newer = (await c.ask(home, "PUT", "/kv/b/k?returnbody=true", b"2", context=old)).context
-    assert (await c.ask(home, "DELETE", "/kv/b/k", context=newer)).status == 204
+    primary, other, _ = await c.primaries("k")
+    old = (await c.ask(primary, "PUT", "/kv/b/k?returnbody=true", b"1")).context
+    newer = (await c.ask(primary, "PUT", "/kv/b/k?returnbody=true", b"2", context=old)).context
+    assert (await c.ask(primary, "DELETE", "/kv/b/k", context=newer)).status == 204
     await c.world.sleep(4 * SECOND)
     assert await holders(c, "k") == []
-    # The old context contains an outdated counter of the home replica's actor id.
+    # The old context contains an outdated counter of the primary replica's actor id.
     await c.ask(other, "PUT", "/kv/b/k", b"3", context=old)
-    await c.ask(home, "PUT", "/kv/b/k", b"4")
-    await c.ask(home, "PUT", "/kv/b/k", b"5", context=newer)
-    assert (await c.ask(home, "GET", "/kv/b/k")).values == [b"3", b"4", b"5"]
+    await c.ask(primary, "PUT", "/kv/b/k", b"4")
+    await c.ask(primary, "PUT", "/kv/b/k", b"5", context=newer)
+    assert (await c.ask(primary, "GET", "/kv/b/k")).values == [b"3", b"4", b"5"]
 
 
 @scene(play, mode="lww")
@@ -135,7 +135,7 @@ async def test_no_tombstone_is_removed_during_a_join(c: ringed.Ringed) -> None:
     await c.fill(20)
     assert await c.change("n1", "join", name="n6") == 202
     await c.phase("n1", "joint")
-    away = (await c.homes("k1"))[0]
+    away = (await c.primaries("k1"))[0]
     await c.world.inject(Kill((away,)))  # the membership change can't continue without this node
     via = "n1" if away != "n1" else "n2"
     await c.delete(via, "k0")
@@ -170,10 +170,10 @@ async def test_a_request_can_override_the_time_to_live_of_its_bucket(c: Cluster)
 
 @scene(play)
 async def test_nodes_hide_an_expired_value_by_their_own_clocks(c: Cluster) -> None:
-    homes = await c.homes("k")
-    ahead = next(n for n in NODES if n not in homes)
+    primaries = await c.primaries("k")
+    ahead = next(n for n in NODES if n not in primaries)
     await c.world.inject(Skew({ahead: 60 * SECOND}))
-    await c.ask(homes[0], "PUT", "/kv/b/k?ttl_seconds=30", b"v")
+    await c.ask(primaries[0], "PUT", "/kv/b/k?ttl_seconds=30", b"v")
     for node in NODES:
         assert (await c.ask(node, "GET", "/kv/b/k")).status == (404 if node == ahead else 200)
 

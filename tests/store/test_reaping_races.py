@@ -44,10 +44,10 @@ async def ask(c: Races, src: str, dst: str, question: ReapAsk) -> tuple[int, Seq
 
 @scene(play)
 async def test_a_write_sent_before_a_removal_is_refused(c: Races) -> None:
-    a, b, last = await c.homes("k")
+    a, b, last = await c.primaries("k")
     valve = c.valve(a)
     valve.keeps = writes(last)
-    # Another node has a hint for the third home replica, which therefore receives the value later.
+    # Another node has a hint for the third primary replica, which therefore receives the value later.
     await c.ask(a, "PUT", "/kv/b/k", b"v")
     valve.keeps = lambda _dst, _message: False
     await c.world.sleep(2 * SECOND)
@@ -62,19 +62,19 @@ async def test_a_write_sent_before_a_removal_is_refused(c: Races) -> None:
 
 @scene(play, sloppy=False)
 async def test_a_removal_waits_for_a_read_that_has_seen_the_value(c: Races) -> None:
-    a, b, last = await c.homes("k")
+    a, b, last = await c.primaries("k")
     reader = next(n for n in NODES if n not in (a, b, last))
     c.valve(a).keeps = writes(last)
     await c.ask(a, "PUT", "/kv/b/k", b"v")
-    c.valve(a).kept.clear()  # the third home replica never receives the value
+    c.valve(a).kept.clear()  # the third primary replica never receives the value
     c.valve(a).let_go()
-    for home in (a, b):
-        c.valve(home).keeps = lambda dst, message: isinstance(message, ReadDone) and dst == reader
+    for primary in (a, b):
+        c.valve(primary).keeps = lambda dst, message: isinstance(message, ReadDone) and dst == reader
     reading = c.world.spawn(c.ask(reader, "GET", "/kv/b/k?timeout_ms=20000"), name="reading")
     await c.world.sleep(SECOND // 10)
     await c.world.spawn(c.delete(last, "k"), name="deleting")
     await c.world.sleep(4 * SECOND)
-    # The reader knows that the third home replica lacks the key. When the value arrives, the reader will
+    # The reader knows that the third primary replica lacks the key. When the value arrives, the reader will
     # start a repair.
     assert c.holders("k") == sorted((a, b, last))
     assert c.valve(a).let_go() + c.valve(b).let_go() >= 2
@@ -85,7 +85,7 @@ async def test_a_removal_waits_for_a_read_that_has_seen_the_value(c: Races) -> N
 
 @scene(play)
 async def test_a_hint_that_arrives_before_the_removal_is_refused(c: Races) -> None:
-    a, b, last = await c.homes("k")
+    a, b, last = await c.primaries("k")
     fallbacks = [n for n in NODES if n not in (a, b, last)]
     await c.world.inject(Kill((last,)))
     await c.world.sleep(4 * SECOND)
@@ -111,7 +111,7 @@ async def test_a_hint_that_arrives_before_the_removal_is_refused(c: Races) -> No
 
 @scene(play)
 async def test_a_removal_waits_for_the_delivery_of_a_hint(c: Races) -> None:
-    a, b, last = await c.homes("k")
+    a, b, last = await c.primaries("k")
     keeper = next(n for n in NODES if n not in (a, b, last))
     await c.ask(a, "PUT", "/kv/b/k", b"v")
     old = c.nodes[a].replica.load(b"b/k")
@@ -131,7 +131,7 @@ async def test_a_write_overtaken_by_the_removal_of_another_key_is_sent_again(c: 
     ring = c.nodes["n1"].ring
     here = ring.range_of(b"b/k")
     neighbour = next(f"j{i}" for i in range(10_000) if ring.range_of(b"b/j%d" % i) == here)
-    a, b, last = await c.homes("k")
+    a, b, last = await c.primaries("k")
     await c.ask(a, "PUT", f"/kv/b/{neighbour}", b"v")
     await c.delete(b, neighbour)
     c.valve(a).keeps = writes(b, last)
@@ -146,8 +146,8 @@ async def test_a_write_overtaken_by_the_removal_of_another_key_is_sent_again(c: 
 
 
 @scene(play)
-async def test_a_home_replica_that_missed_a_removal_proposes_it_later(c: Races) -> None:
-    a, b, last = await c.homes("k")
+async def test_a_primary_replica_that_missed_a_removal_proposes_it_later(c: Races) -> None:
+    a, b, last = await c.primaries("k")
     await c.ask(a, "PUT", "/kv/b/k", b"v")
     await c.delete(b, "k")
     for node in NODES:
@@ -159,7 +159,7 @@ async def test_a_home_replica_that_missed_a_removal_proposes_it_later(c: Races) 
 
 @scene(play)
 async def test_a_late_removal_does_not_affect_newer_writes(c: Races) -> None:
-    a, b, last = await c.homes("k")
+    a, b, last = await c.primaries("k")
     await c.ask(a, "PUT", "/kv/b/k", b"v")
     await c.delete(b, "k")
     c.valve(a).keeps = lambda dst, message: isinstance(message, Reap) and dst == last
@@ -174,7 +174,7 @@ async def test_a_late_removal_does_not_affect_newer_writes(c: Races) -> None:
 
 @scene(play, reap_after_ms=3_600_000)
 async def test_a_node_in_a_later_era_or_ring_does_not_agree(c: Races) -> None:
-    a, b, last = await c.homes("k")
+    a, b, last = await c.primaries("k")
     await c.ask(a, "PUT", "/kv/b/k", b"v")
     await c.delete(b, "k")
     here = c.nodes[a].ring.range_of(b"b/k")
@@ -190,7 +190,7 @@ async def test_a_node_in_a_later_era_or_ring_does_not_agree(c: Races) -> None:
 
 @scene(play, reap_after_ms=3_600_000)
 async def test_a_node_does_not_agree_during_a_change_of_the_ring(c: Races) -> None:
-    a, b, _ = await c.homes("k")
+    a, b, _ = await c.primaries("k")
     await c.ask(a, "PUT", "/kv/b/k", b"v")
     await c.delete(a, "k")
     here = c.nodes[a].ring.range_of(b"b/k")
@@ -206,7 +206,7 @@ async def test_a_node_does_not_agree_during_a_change_of_the_ring(c: Races) -> No
 
 @scene(play, reap_after_ms=3_600_000)
 async def test_a_node_that_answered_a_read_of_a_later_era_does_not_agree(c: Races) -> None:
-    a, b, _ = await c.homes("k")
+    a, b, _ = await c.primaries("k")
     here = c.nodes[a].ring.range_of(b"b/k")
     # The node that sends this `Read` may already have agreed to remove the tombstone. So the receiver must enter
     # its era.
@@ -217,7 +217,7 @@ async def test_a_node_that_answered_a_read_of_a_later_era_does_not_agree(c: Race
 
 def test_a_node_that_never_entered_the_era_removes_nothing() -> None:
     async def scene(c: Races) -> None:
-        a, b, _ = await c.homes("k")
+        a, b, _ = await c.primaries("k")
         await c.ask(a, "PUT", "/kv/b/k", b"v")
         await c.delete(a, "k")
         record = c.nodes[b].replica.load(b"b/k")

@@ -41,8 +41,8 @@ def test_the_ring_does_not_depend_on_the_order_of_nodes() -> None:
 
 def test_keys_spread_over_the_nodes() -> None:
     ring = Ring(FIVE, 64)
-    homes = Counter(n for i in range(5_000) for n in ring.preference(b"b/%d" % i)[:3])
-    assert max(homes.values()) < 1.5 * min(homes.values())
+    primaries = Counter(n for i in range(5_000) for n in ring.preference(b"b/%d" % i)[:3])
+    assert max(primaries.values()) < 1.5 * min(primaries.values())
 
 
 def test_neighbours_differ_between_token_ranges() -> None:
@@ -99,7 +99,9 @@ def test_changes_move_few_ranges_and_keep_the_loads_equal(
 
 
 @given(CHANGES, st.sampled_from([3, 32]))
-def test_a_key_has_n_home_replicas_in_every_phase(changes: list[tuple[str, int]], token_ranges: int) -> None:
+def test_a_key_has_n_primary_replicas_in_every_phase(
+    changes: list[tuple[str, int]], token_ranges: int
+) -> None:
     ring = Ring(FIVE[:3] if token_ranges == 3 else FIVE, token_ranges)
     for kind, after in walk(ring.state.assignment, changes):
         before = ring.state

@@ -22,17 +22,17 @@ async def test_a_value_can_be_read_through_any_node(c: Cluster) -> None:
 
 @pytest.mark.parametrize("fault", [Pause, Kill])
 @pytest.mark.parametrize("mode", ["siblings", "lww"])
-def test_a_stored_key_is_never_reported_missing_while_its_home_replicas_are_down(
+def test_a_stored_key_is_never_reported_missing_while_its_primary_replicas_are_down(
     fault: type[Pause | Kill], mode: str
 ) -> None:
     async def scene(c: Cluster) -> None:
-        homes = await c.homes("k")
-        others = [node for node in NODES if node not in homes]
+        primaries = await c.primaries("k")
+        others = [node for node in NODES if node not in primaries]
         await c.ask(others[0], "PUT", "/kv/b/k", b"v")
-        await c.world.inject(fault(tuple(homes)))
+        await c.world.inject(fault(tuple(primaries)))
         for node in others:
             assert (await c.ask(node, "GET", "/kv/b/k?timeout_ms=2000")).status == 503
-        # The home replicas are down, so only hints contain this value.
+        # The primary replicas are down, so only hints contain this value.
         await c.ask(others[0], "PUT", "/kv/b/k", b"w")
         for node in others:
             assert (await c.ask(node, "GET", "/kv/b/k")).body == b"w"
@@ -41,10 +41,10 @@ def test_a_stored_key_is_never_reported_missing_while_its_home_replicas_are_down
 
 
 @scene(play)
-async def test_a_key_is_missing_only_if_r_home_replicas_say_so(c: Cluster) -> None:
-    homes = await c.homes("k")
-    others = [node for node in NODES if node not in homes]
-    for down, status in zip(homes, (404, 503, 503), strict=True):
+async def test_a_key_is_missing_only_if_r_primary_replicas_say_so(c: Cluster) -> None:
+    primaries = await c.primaries("k")
+    others = [node for node in NODES if node not in primaries]
+    for down, status in zip(primaries, (404, 503, 503), strict=True):
         await c.world.inject(Pause((down,)))
         assert (await c.ask(others[0], "GET", "/kv/b/k?timeout_ms=2000")).status == status
 
@@ -72,8 +72,8 @@ async def test_the_context_of_a_deleted_key_lets_the_next_write_replace_its_tomb
 
 
 @scene(play)
-async def test_a_write_for_a_dead_home_replica_is_stored_as_a_hint_and_delivered(c: Cluster) -> None:
-    dead, *alive = await c.homes("k")
+async def test_a_write_for_a_dead_primary_replica_is_stored_as_a_hint_and_delivered(c: Cluster) -> None:
+    dead, *alive = await c.primaries("k")
     await c.world.inject(Kill((dead,)))
     assert (await c.ask(alive[0], "PUT", "/kv/b/k", b"v")).status == 204
     await c.world.sleep(2 * SECOND)
@@ -88,7 +88,7 @@ async def test_a_write_for_a_dead_home_replica_is_stored_as_a_hint_and_delivered
 
 @scene(play)
 async def test_a_hint_survives_a_power_loss(c: Cluster) -> None:
-    dead, *alive = await c.homes("k")
+    dead, *alive = await c.primaries("k")
     await c.world.inject(Kill((dead,)))
     await c.ask(alive[0], "PUT", "/kv/b/k", b"v")
     await c.world.sleep(2 * SECOND)
@@ -101,7 +101,7 @@ async def test_a_hint_survives_a_power_loss(c: Cluster) -> None:
 
 @scene(play)
 async def test_without_fallback_nodes_the_coordinator_stores_a_hint_that_does_not_count(c: Cluster) -> None:
-    first, second, third = await c.homes("k")
+    first, second, third = await c.primaries("k")
     others = tuple(n for n in NODES if n not in (first, second, third))
     await c.world.inject(Kill((second, third, *others)))
     reply = await c.ask(first, "PUT", "/kv/b/k", b"v")
@@ -113,9 +113,9 @@ async def test_without_fallback_nodes_the_coordinator_stores_a_hint_that_does_no
 
 @scene(play)
 async def test_a_fallback_node_uses_a_new_actor_id_for_every_write(c: Cluster) -> None:
-    homes = await c.homes("k")
-    fallbacks = [n for n in NODES if n not in homes]
-    await c.world.inject(Partition("custom", tuple(sorted(partition.both_ways(homes, fallbacks)))))
+    primaries = await c.primaries("k")
+    fallbacks = [n for n in NODES if n not in primaries]
+    await c.world.inject(Partition("custom", tuple(sorted(partition.both_ways(primaries, fallbacks)))))
     await c.world.sleep(4 * SECOND)
     for i in range(3):
         assert (await c.ask(fallbacks[0], "PUT", "/kv/b/k", b"%d" % i)).status == 204
@@ -126,57 +126,57 @@ async def test_a_fallback_node_uses_a_new_actor_id_for_every_write(c: Cluster) -
 
 @scene(play, sloppy=False)
 async def test_a_strict_quorum_refuses_a_write_that_a_sloppy_one_accepts(c: Cluster) -> None:
-    homes = await c.homes("k")
-    await c.world.inject(Kill((homes[0], homes[1])))
+    primaries = await c.primaries("k")
+    await c.world.inject(Kill((primaries[0], primaries[1])))
     await c.world.sleep(4 * SECOND)
-    reply = await c.ask(homes[2], "PUT", "/kv/b/k", b"v")
+    reply = await c.ask(primaries[2], "PUT", "/kv/b/k", b"v")
     assert reply.status == 503
     assert msgspec.json.decode(reply.body)["needed"] == 2
 
 
 @scene(play)
 async def test_fallback_nodes_do_not_count_towards_pw(c: Cluster) -> None:
-    homes = await c.homes("k")
-    await c.world.inject(Pause((homes[0], homes[1])))
-    assert (await c.ask(homes[2], "PUT", "/kv/b/k?pw=2", b"v")).status == 503
-    assert (await c.ask(homes[2], "PUT", "/kv/b/k", b"w")).status == 204
-    assert (await c.ask(homes[2], "GET", "/kv/b/k?pr=2")).status == 503
+    primaries = await c.primaries("k")
+    await c.world.inject(Pause((primaries[0], primaries[1])))
+    assert (await c.ask(primaries[2], "PUT", "/kv/b/k?pw=2", b"v")).status == 503
+    assert (await c.ask(primaries[2], "PUT", "/kv/b/k", b"w")).status == 204
+    assert (await c.ask(primaries[2], "GET", "/kv/b/k?pr=2")).status == 503
 
 
 @scene(play, hinted_handoff=False, anti_entropy=False)
 async def test_a_read_repairs_an_outdated_replica_before_it_answers(c: Cluster) -> None:
-    homes = await c.homes("k")
-    await c.world.inject(Kill((homes[0],)))
-    await c.ask(homes[1], "PUT", "/kv/b/k", b"v")
-    await c.world.inject(Restart((homes[0],)))
+    primaries = await c.primaries("k")
+    await c.world.inject(Kill((primaries[0],)))
+    await c.ask(primaries[1], "PUT", "/kv/b/k", b"v")
+    await c.world.inject(Restart((primaries[0],)))
     await c.world.sleep(3 * SECOND)
-    assert await c.held(homes[0], "k") == []
-    assert (await c.ask(homes[1], "GET", "/kv/b/k?r=3&pr=3")).values == [b"v"]
-    assert await c.held(homes[0], "k") == [b"v"]
+    assert await c.held(primaries[0], "k") == []
+    assert (await c.ask(primaries[1], "GET", "/kv/b/k?r=3&pr=3")).values == [b"v"]
+    assert await c.held(primaries[0], "k") == [b"v"]
 
 
 @scene(play)
 async def test_a_paused_coordinator_finishes_its_write_when_it_resumes(c: Cluster) -> None:
-    homes = await c.homes("k")
-    outsider = next(n for n in NODES if n not in homes)
-    await c.world.inject(Pause((homes[0],)))
+    primaries = await c.primaries("k")
+    outsider = next(n for n in NODES if n not in primaries)
+    await c.world.inject(Pause((primaries[0],)))
     reply = await c.ask(outsider, "PUT", "/kv/b/k", b"v")
     assert reply.status == 503
-    await c.world.inject(Resume((homes[0],)))
+    await c.world.inject(Resume((primaries[0],)))
     await c.world.sleep(3 * SECOND)
     assert (await c.ask(outsider, "GET", "/kv/b/k")).values == [b"v"]
 
 
 @scene(play)
 async def test_a_restarted_node_never_repeats_a_dot(c: Cluster) -> None:
-    home = (await c.homes("k"))[0]
+    primary = (await c.primaries("k"))[0]
     clocks: set[tuple[str, int]] = set()
     for i in range(3):
-        await c.ask(home, "PUT", "/kv/b/k", b"%d" % i)
-        await c.world.inject(PowerLoss((home,)))
-        await c.world.inject(Restart((home,)))
+        await c.ask(primary, "PUT", "/kv/b/k", b"%d" % i)
+        await c.world.inject(PowerLoss((primary,)))
+        await c.world.inject(Restart((primary,)))
         await c.world.sleep(SECOND)
-    reply = await c.ask(home, "GET", "/admin/replica/b/k")
+    reply = await c.ask(primary, "GET", "/admin/replica/b/k")
     clocks = {(actor, counter) for actor, counter in msgspec.json.decode(reply.body)["clock"]}
     assert len(clocks) == 3
     assert (await c.ask("n1", "GET", "/kv/b/k?r=3")).values == [b"0", b"1", b"2"]
@@ -184,15 +184,15 @@ async def test_a_restarted_node_never_repeats_a_dot(c: Cluster) -> None:
 
 @scene(play, mode="lww")
 async def test_the_latest_timestamp_wins_in_an_lww_bucket_even_if_the_clock_is_wrong(c: Cluster) -> None:
-    homes = await c.homes("k")
-    await c.world.inject(Skew({homes[0]: 60 * SECOND}))
-    others = [n for n in NODES if n != homes[0]]
-    await c.world.inject(Partition("custom", tuple(sorted(partition.both_ways(homes[:1], others)))))
-    await c.ask(homes[0], "PUT", "/kv/b/k?w=1", b"ahead")
-    await c.ask(homes[1], "PUT", "/kv/b/k?w=1", b"later")
+    primaries = await c.primaries("k")
+    await c.world.inject(Skew({primaries[0]: 60 * SECOND}))
+    others = [n for n in NODES if n != primaries[0]]
+    await c.world.inject(Partition("custom", tuple(sorted(partition.both_ways(primaries[:1], others)))))
+    await c.ask(primaries[0], "PUT", "/kv/b/k?w=1", b"ahead")
+    await c.ask(primaries[1], "PUT", "/kv/b/k?w=1", b"later")
     await c.world.inject(HealPartition())
     await c.world.sleep(8 * SECOND)
-    assert (await c.ask(homes[1], "GET", "/kv/b/k?r=3")).values == [b"ahead"]
+    assert (await c.ask(primaries[1], "GET", "/kv/b/k?r=3")).values == [b"ahead"]
 
 
 @pytest.mark.parametrize(
@@ -259,8 +259,8 @@ async def test_expired_and_deleted_values_give_different_errors(c: Cluster) -> N
 @scene(play)
 async def test_the_status_page_works_before_the_first_request_for_metrics(c: Cluster) -> None:
     await c.ask("n1", "PUT", "/kv/b/k", b"x" * 1_000)
-    home = (await c.homes("k"))[0]
-    status = msgspec.json.decode((await c.ask(home, "GET", "/status")).body)
+    primary = (await c.primaries("k"))[0]
+    status = msgspec.json.decode((await c.ask(primary, "GET", "/status")).body)
     assert status["log_bytes"] > 1_000
     assert 0 < status["counts"]["fsyncs"] <= status["counts"]["fsync_records"]
 
@@ -294,33 +294,33 @@ async def test_contexts_are_ignored_in_an_lww_bucket(c: Cluster) -> None:
 @scene(play, value_bytes_max=100, siblings_max=4, siblings_warn=3)
 async def test_too_large_values_and_too_many_siblings_are_refused(c: Cluster) -> None:
     assert (await c.ask("n1", "PUT", "/kv/b/k", bytes(101))).status == 413
-    home = (await c.homes("k"))[0]
+    primary = (await c.primaries("k"))[0]
     for i in range(4):
-        assert (await c.ask(home, "PUT", "/kv/b/k", b"%d" % i)).status == 204
-    assert (await c.ask(home, "PUT", "/kv/b/k", b"more")).status == 409
-    read = await c.ask(home, "GET", "/kv/b/k")
+        assert (await c.ask(primary, "PUT", "/kv/b/k", b"%d" % i)).status == 204
+    assert (await c.ask(primary, "PUT", "/kv/b/k", b"more")).status == 409
+    read = await c.ask(primary, "GET", "/kv/b/k")
     assert len(read.values) == 4
-    assert (await c.ask(home, "PUT", "/kv/b/k", b"one", context=read.context)).status == 204
-    assert (await c.ask(home, "GET", "/kv/b/k")).values == [b"one"]
+    assert (await c.ask(primary, "PUT", "/kv/b/k", b"one", context=read.context)).status == 204
+    assert (await c.ask(primary, "GET", "/kv/b/k")).values == [b"one"]
 
 
 @scene(play, clock_entries_max=2)
 async def test_clients_see_if_a_clock_has_lost_entries(c: Cluster) -> None:
-    home = (await c.homes("k"))[0]
+    primary = (await c.primaries("k"))[0]
     context = ""
     for i in range(3):
-        reply = await c.ask(home, "PUT", "/kv/b/k?returnbody=true", b"%d" % i, context=context)
+        reply = await c.ask(primary, "PUT", "/kv/b/k?returnbody=true", b"%d" % i, context=context)
         context = reply.context
-        await c.world.inject(Kill((home,)))
-        await c.world.inject(Restart((home,)))
-    reply = await c.ask(home, "GET", "/kv/b/k")
+        await c.world.inject(Kill((primary,)))
+        await c.world.inject(Restart((primary,)))
+    reply = await c.ask(primary, "GET", "/kv/b/k")
     assert reply.headers.get("x-clock-truncated") == "true"
     assert reply.values == [b"2"]
 
 
 @scene(play)
 async def test_status_and_metrics_show_pending_hints(c: Cluster) -> None:
-    dead, *alive = await c.homes("k")
+    dead, *alive = await c.primaries("k")
     await c.world.inject(Kill((dead,)))
     await c.ask(alive[0], "PUT", "/kv/b/k", b"v")
     await c.world.sleep(2 * SECOND)

@@ -168,10 +168,10 @@ def test_writes_continue_while_a_node_is_dead_and_hints_bring_them_to_it(tmp_pat
             _await_view(ring, name, of="d", up=False)
         assert {ring.put("abc"[i % 3], f"k{i}", b"x").status for i in range(30)} == {204}
         preference = "/admin/preference-list/b/"
-        homes = {
+        primaries = {
             f"k{i}": json.loads(ring.ask("a", "GET", f"{preference}k{i}").body)["homes"] for i in range(30)
         }
-        missed = [key for key in homes if "d" in homes[key]]
+        missed = [key for key in primaries if "d" in primaries[key]]
         assert missed
         ring.start("d")
         for name in "abc":

@@ -46,7 +46,7 @@ class Watched(Node):
 
 
 class Truth:
-    """Tracks the writes that one home replica has and another one lacks, and how long each of them has been missing.
+    """Tracks the writes that one primary replica has and another one lacks, and how long each of them has been missing.
 
     A write is identified by its dot. Its age starts when it is first seen missing, so it is never too high.
     Writes known only to nodes that don't answer, or lost with a wiped disk, are excluded: no node could
@@ -66,21 +66,21 @@ class Truth:
         seen: set[tuple[bytes, Dot, str, str]] = set()
         for name in KEYS:
             key = b"b/" + name.encode()
-            homes = next(iter(self._standing.values())).coordinator.place(key).homes
-            known = {home: self._standing[home].replica.load(key) for home in homes}
-            clocks = {home: self._dots_of(key, encoded) for home, encoded in known.items()}
+            primaries = next(iter(self._standing.values())).coordinator.place(key).primaries
+            known = {primary: self._standing[primary].replica.load(key) for primary in primaries}
+            clocks = {primary: self._dots_of(key, encoded) for primary, encoded in known.items()}
             for node in NODES:
                 for target, hinted, encoded in self._standing[node].hints.pending():
-                    if hinted == key and target in homes and node in answering:
+                    if hinted == key and target in primaries and node in answering:
                         for dot in self._live(encoded):
                             if not self._covers(clocks[target], dot):
                                 seen.add((key, dot, target, node))
             for dot in self._dots.get(key, set()):
-                for lacking in homes:
+                for lacking in primaries:
                     if not self._covers(clocks[lacking], dot):
                         seen.update(
                             (key, dot, lacking, holder)
-                            for holder in homes
+                            for holder in primaries
                             if self._covers(clocks[holder], dot)
                         )
         self._since = {d: self._since.get(d, now_ns) for d in seen}

@@ -140,7 +140,7 @@ def test_a_session_uses_the_requested_contexts_and_quorums() -> None:
     assert [o.invoke.meta.get("context") for o in history.operations] == [None, None, [1], [], [2]]
 
 
-def test_a_final_read_asks_all_home_replicas() -> None:
+def test_a_final_read_asks_all_primary_replicas() -> None:
     connection = Scripted(Siblings())
     perform(WORKLOADS["register"], connection, Op(0, "invoke", "get", "k", meta={"final": True}))
     assert connection.asked == [("get", "k", 3, 3)]

@@ -66,7 +66,7 @@ class DynamoClient(Client):
     ) -> Siblings | None:
         return await self._change("DELETE", key, b"", context, _query(w=w, pw=pw))
 
-    # The workload `api`. Majorities of the home replicas overlap, so a read sees every write that has ended. A read may
+    # The workload `api`. Majorities of the primary replicas overlap, so a read sees every write that has ended. A read may
     # see only a part of the writes that go on, so it is never part of a burst.
 
     accepted: ClassVar = {

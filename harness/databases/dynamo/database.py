@@ -132,7 +132,7 @@ class DynamoChecks(Checks):
         return guaranteed
 
     def _convergence(self) -> dict[str, Any]:
-        """Returns the guarantee for the checker `convergence`: when all home replicas of a key must agree."""
+        """Returns the guarantee for the checker `convergence`: when all primary replicas of a key must agree."""
         o, test, families = self.database.settings, self.database.test, set(self.database.test.families)
         guaranteed: dict[str, Any] = {
             "after": self._converges_after(),
@@ -159,7 +159,7 @@ class DynamoChecks(Checks):
         return guaranteed
 
     def _converges_after(self) -> str:
-        """Returns the mechanism that makes the home replicas of a key agree.
+        """Returns the mechanism that makes the primary replicas of a key agree.
 
         Without anti-entropy, the replicas agree after a read of the key, or after the delivery of hints.
         """
@@ -186,7 +186,7 @@ class DynamoChecks(Checks):
         }
 
     def _quorums_overlap(self) -> bool:
-        """Whether every read reaches a home replica with the latest acknowledged write."""
+        """Whether every read reaches a primary replica with the latest acknowledged write."""
         o = self.database.settings
         strict = not (o.sloppy and o.hinted_handoff)
         read, write = (max(o.pr, o.r), max(o.pw, o.w)) if strict else (o.pr, o.pw)

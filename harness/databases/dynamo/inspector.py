@@ -37,7 +37,7 @@ class DynamoInspector(Inspector):
         self._probes = self._open_probes(PROBE)
         self._aiming, self._comparing = self._open_probes(AIM), self._open_probes(AIM)
         self._ranges: dict[str, list[str]] = {}
-        """The home replicas of each token range, when the digests were last compared."""
+        """The primary replicas of each token range, when the digests were last compared."""
 
     def _open_probes(self, caller: str) -> dict[str, Probe]:
         return {node: Probe(self._world.transport(node, client=caller), node) for node in self._world.nodes}
@@ -56,13 +56,13 @@ class DynamoInspector(Inspector):
     async def find_replicas(self, keys: Sequence[str]) -> Mapping[str, Sequence[str]] | None:
         for probe in self._aiming.values():
             try:
-                return await probe.homes([*keys])
+                return await probe.primaries([*keys])
             except (Refused, Silence):
                 continue
         return None
 
     async def await_repairs(self, limit_ns: int) -> dict[str, object]:
-        """Waits until all earlier acknowledged writes have reached their home replicas, but at most for `limit_ns`.
+        """Waits until all earlier acknowledged writes have reached their primary replicas, but at most for `limit_ns`.
 
         Returns the nodes that may still have old hints, and the token ranges that may still differ.
 
@@ -133,7 +133,8 @@ class DynamoInspector(Inspector):
         meta = {"stage": stage} if stage else {}
         invocation = Op(PROBE, "invoke", f, None, node=probe.node, meta=meta)
         try:
-            method = getattr(probe, f)
+            # Histories record the primaries under their former name.
+            method: Any = probe.primaries if f == "homes" else getattr(probe, f)
             answer: Any = await (method() if keys is None else method(keys))
         except (Refused, Silence) as problem:
             self.recorder.invoke(invocation)
@@ -161,7 +162,7 @@ class DynamoInspector(Inspector):
         return all([await self._ask(self._probes[node], "hints", stage=stage) == [] for node in self._probes])
 
     async def _find_differing_ranges(self) -> set[str] | None:
-        """Returns the token ranges whose home replicas have different digests. Returns None if a node does not answer."""
+        """Returns the token ranges whose primary replicas have different digests. Returns None if a node does not answer."""
         try:
             ranges = self._ranges = await next(iter(self._probes.values())).ranges()
         except (Refused, Silence):
@@ -173,4 +174,6 @@ class DynamoInspector(Inspector):
 
 
 def _select_differing(ranges: Mapping[str, Sequence[str]], digests: Mapping[str, Any]) -> set[str]:
-    return {r for r, homes in ranges.items() if len({digests[home].get(r) for home in homes}) > 1}
+    return {
+        r for r, primaries in ranges.items() if len({digests[primary].get(r) for primary in primaries}) > 1
+    }

@@ -131,13 +131,13 @@ class RingOperator:
 def _describe_rings(rings: dict[str, Ring]) -> dict[str, object]:
     """Returns the parts of each node's ring that are recorded as evidence.
 
-    `homes` is the number of token ranges of which the node is a home replica.
+    `homes` is the number of token ranges of which the node is a primary replica.
     """
     return {
         node: {
             "epoch": ring["epoch"],
             "phase": ring["phase"],
-            "homes": sum(node in homes for homes in ring["ranges"].values()),
+            "homes": sum(node in primaries for primaries in ring["ranges"].values()),
             **({"waiting": ring["waiting"]} if ring.get("waiting") else {}),
         }
         for node, ring in sorted(rings.items())

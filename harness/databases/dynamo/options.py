@@ -20,19 +20,19 @@ class DynamoOptions(msgspec.Struct, frozen=True, kw_only=True):
     n: Annotated[int, Help("replicas of each key", low=1)] = 3
     r: Annotated[int, Help("nodes that must answer a read", low=1)] = 2
     w: Annotated[int, Help("nodes that must acknowledge a write", low=1)] = 2
-    pr: Annotated[int, Help("home replicas that must answer a read")] = 0
-    pw: Annotated[int, Help("home replicas that must acknowledge a write")] = 0
+    pr: Annotated[int, Help("primary replicas that must answer a read")] = 0
+    pw: Annotated[int, Help("primary replicas that must acknowledge a write")] = 0
     mode: Annotated[Mode, Help("concurrent writes: siblings (keep all) or lww (the last writer wins)")] = (
         "siblings"
     )
-    sloppy: Annotated[bool, Help("fallback nodes answer for home replicas that are down")] = True
+    sloppy: Annotated[bool, Help("fallback nodes answer for primary replicas that are down")] = True
     hinted_handoff: Annotated[
-        bool, Help("fallback nodes keep writes for home replicas that are down, and deliver them later")
+        bool, Help("fallback nodes keep writes for primary replicas that are down, and deliver them later")
     ] = True
     read_repair: Annotated[
         ReadRepair, Help("repair after a read: blocking, async (in the background) or off")
     ] = "blocking"
-    anti_entropy: Annotated[bool, Help("home replicas compare hash trees and repair differences")] = True
+    anti_entropy: Annotated[bool, Help("primary replicas compare hash trees and repair differences")] = True
     anti_entropy_interval_seconds: Annotated[float, Help("time between two comparisons", low=0.001)] = 2.0
     anti_entropy_rebuild_seconds: Annotated[
         float, Help("time between checks of the whole disk for damaged data", low=0.001)

@@ -56,11 +56,11 @@ class Probe:
         return (await self._page("/admin/anti-entropy"))["keys_sent"]
 
     async def ranges(self) -> dict[str, list[str]]:
-        """Returns the home replicas of each token range, according to this node."""
+        """Returns the primary replicas of each token range, according to this node."""
         return (await self._page("/admin/ring"))["ranges"]
 
-    async def homes(self, keys: list[str]) -> dict[str, list[str]]:
-        """Returns the home replicas of each key, according to this node."""
+    async def primaries(self, keys: list[str]) -> dict[str, list[str]]:
+        """Returns the primary replicas of each key, according to this node."""
         return {
             key: (await self._page(f"/admin/preference-list/{BUCKET}/{quote(key, safe='')}"))["homes"]
             for key in keys

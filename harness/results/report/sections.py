@@ -111,8 +111,8 @@ def _prove(number: int, anomaly: Anomaly, run: RunData, when: str = "") -> Itera
             aria_label="Picture of the witness",
         )
         yield el("p", CYCLE, class_="hint") if cycle else _legend(anomaly)
-        if teller.homes:
-            yield el("p", f"The {teller.homes_text()}.", class_="hint")
+        if teller.primaries:
+            yield el("p", f"The {teller.primaries_text()}.", class_="hint")
         if anomaly.unproven:
             yield el(
                 "p",

@@ -26,7 +26,7 @@ def test_a_slow_run_gets_one_hint(
     assert capsys.readouterr().err.count("passes slowly") == hints
 
 
-@pytest.mark.usefixtures("at_home")
+@pytest.mark.usefixtures("workdir")
 def test_a_run_that_kept_its_size_is_not_called_shrunk(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

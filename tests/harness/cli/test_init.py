@@ -28,7 +28,7 @@ WORKFLOW = ".github/workflows/sunder.yml"
     ],
 )
 def test_it_guesses_from_the_files_of_the_repository(
-    at_home: Path, present: str, key: str, value: object
+    workdir: Path, present: str, key: str, value: object
 ) -> None:
     Path(present).touch()
     printed(["init"])
@@ -36,14 +36,14 @@ def test_it_guesses_from_the_files_of_the_repository(
     assert "line 5: `port` still has a TODO" in refused(["run"])
 
 
-def test_it_overwrites_nothing(at_home: Path) -> None:
+def test_it_overwrites_nothing(workdir: Path) -> None:
     Path("sunder_client.py").write_text("mine")
     assert "kept     sunder_client.py" in printed(["init"]).out
     assert "sunder.yaml exists already" in refused(["init"])
     assert Path("sunder_client.py").read_text() == "mine"
 
 
-def test_the_client_does_not_confirm_a_write_that_a_redirect_has_dropped(at_home: Path) -> None:
+def test_the_client_does_not_confirm_a_write_that_a_redirect_has_dropped(workdir: Path) -> None:
     class Follower(SimpleHTTPRequestHandler):
         def do_PUT(self) -> None:
             self.rfile.read(1)
@@ -68,7 +68,7 @@ def test_the_client_does_not_confirm_a_write_that_a_redirect_has_dropped(at_home
         ("python", "sunder_client.py", "/{key}", "/kv/{key}"),
     ],
 )
-def test_the_files_test_a_database(at_home: Path, language: str, client: str, old: str, new: str) -> None:
+def test_the_files_test_a_database(workdir: Path, language: str, client: str, old: str, new: str) -> None:
     shutil.copytree(EXAMPLE / "server", "server")
     shutil.copy(EXAMPLE / "go.mod", ".")
     printed(["init", "--language", language])
@@ -76,5 +76,5 @@ def test_the_files_test_a_database(at_home: Path, language: str, client: str, ol
     text = Path("sunder.yaml").read_text().replace("port: TODO", "port: 8000").replace("TODO", "server")
     Path("sunder.yaml").write_text(re.sub("--id.*", "$DATA $PEERS", text))
     Path(client).write_text(Path(client).read_text().replace(old, new))
-    done = python("-m", "sunder", "try", at=at_home)
+    done = python("-m", "sunder", "try", at=workdir)
     assert "ready  sunder run\n" in done.stdout, done.stdout + done.stderr

@@ -72,8 +72,8 @@ def test_generated_files_pass_the_linter(kind: str, tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout
 
 
-def test_a_plugin_workload_can_run_and_be_repeated(at_home: Path) -> None:
-    written("workload", at_home)
+def test_a_plugin_workload_can_run_and_be_repeated(workdir: Path) -> None:
+    written("workload", workdir)
     words = ["--plugin", "own_workload.py", "--workload", "own-workload", *QUICK]
     outcome = json.loads(printed(["run", *words, "--json"]).out)
     assert outcome["command"].startswith("sunder run --plugin own_workload.py --workload own-workload ")
@@ -85,9 +85,9 @@ OWN = ("lost_writes", "siblings", "convergence", "availability", "logs")
 
 
 def test_a_run_with_an_unknown_workload_is_refused_with_a_remedy(
-    at_home: Path, monkeypatch: pytest.MonkeyPatch
+    workdir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    written("workload", at_home)
+    written("workload", workdir)
     assert call(["run", "--plugin", "own_workload.py", "--workload", "own-workload", *QUICK]) == 0
     monkeypatch.setenv(plugins.VARIABLE, "")
     del WORKLOADS["own-workload"]
@@ -98,15 +98,15 @@ def test_a_run_with_an_unknown_workload_is_refused_with_a_remedy(
     assert "the workload own-workload is unknown" in printed(["check", "runs/latest"], 2).err
 
 
-def test_the_failure_of_a_plugin_is_not_blamed_on_sunder(at_home: Path) -> None:
-    file = written("workload", at_home)
+def test_the_failure_of_a_plugin_is_not_blamed_on_sunder(workdir: Path) -> None:
+    file = written("workload", workdir)
     file.write_text(file.read_text().replace('return [f"note{i}"', 'return [][0] + [f"note{i}"'))
     words = ["run", "--plugin", "own_workload.py", "--workload", "own-workload", *QUICK, "--dry-run"]
     assert printed(words, 255).err.endswith(f"sunder: the plugin {file} failed: see the traceback above\n")
 
 
-def test_a_plugin_checker_judges_runs_and_saved_histories(at_home: Path) -> None:
-    written("checker", at_home)
+def test_a_plugin_checker_judges_runs_and_saved_histories(workdir: Path) -> None:
+    written("checker", workdir)
     own = ("--plugin", "own_checker.py")
     told = printed(["run", *own, "--workload", "register", "--checkers", "own-checker", *QUICK]).out
     assert "(own-checker, availability, logs, crashes, faults), but the user has waived lost_writes" in told
@@ -114,8 +114,8 @@ def test_a_plugin_checker_judges_runs_and_saved_histories(at_home: Path) -> None
     assert json.loads(told)["results"]["own-checker"]["judged"] is True
 
 
-def test_a_plugin_system_has_a_name(at_home: Path) -> None:
-    written("system", at_home)
+def test_a_plugin_system_has_a_name(workdir: Path) -> None:
+    written("system", workdir)
     own = ("run", "--plugin", "own_system.py", "--system", "own-system")
     told = printed([*own, "--nemesis", "kill", "--time", "9s", "--seed", "1", "--dry-run"]).out
     assert "fault: kill" in told
@@ -176,8 +176,8 @@ def test_a_saved_run_cannot_put_a_command_or_an_image_into_a_suggestion() -> Non
     )
 
 
-def test_the_command_that_repeats_a_run_uses_the_flag_client(at_home: Path) -> None:
-    written("system", at_home)
+def test_the_command_that_repeats_a_run_uses_the_flag_client(workdir: Path) -> None:
+    written("system", workdir)
     own = plugins.system_in("own_system.py")
     chosen = configuration.resolve({"system": own, "nemesis": "kill", "seed": 7})
     command = "sunder run --client own_system.py --nemesis kill --seed 7"
@@ -187,9 +187,9 @@ def test_the_command_that_repeats_a_run_uses_the_flag_client(at_home: Path) -> N
 
 
 @pytest.mark.docker
-def test_a_smoke_test_names_the_workloads_and_the_next_command(at_home: Path) -> None:
+def test_a_smoke_test_names_the_workloads_and_the_next_command(workdir: Path) -> None:
     node_image()
-    written("system", at_home)
+    written("system", workdir)
     said = printed(["try", "own_system.py", "--nodes", "1"]).out
     assert "register: read, write " in said
     assert "sunder run --client own_system.py --nodes 1" in said
@@ -249,16 +249,16 @@ def test_existing_files_are_not_overwritten(tmp_path: Path) -> None:
     ],
 )
 def test_a_mistake_in_a_plugin_is_reported_in_one_sentence(
-    kind: str, right: str, wrong: str, told: str, at_home: Path
+    kind: str, right: str, wrong: str, told: str, workdir: Path
 ) -> None:
-    file = written(kind, at_home)
+    file = written(kind, workdir)
     text = file.read_text()
     assert text.count(right) == 1, right
     file.write_text(text.replace(right, wrong))
     known = [set(registry) for _, registry in plugins.KINDS.values()]
     with pytest.raises(UsageError) as problem:
         plugins.load(str(file))
-    assert told in str(problem.value).replace(f"{at_home}/", "")
+    assert told in str(problem.value).replace(f"{workdir}/", "")
     assert [set(registry) for _, registry in plugins.KINDS.values()] == known, (
         "a refused plugin left something behind"
     )
@@ -300,12 +300,12 @@ def test_reading_a_run_never_loads_a_plugin_that_its_folder_names(tmp_path: Path
 
 
 def test_a_system_named_like_a_database_whose_driver_is_missing_is_refused(
-    at_home: Path, monkeypatch: pytest.MonkeyPatch
+    workdir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "kazoo.client", None)
     monkeypatch.delitem(sys.modules, "sunder.harness.databases.zookeeper", raising=False)
     monkeypatch.setitem(DATABASES.data, "zookeeper", Database)
-    (at_home / "own_keeper.py").write_text(
+    (workdir / "own_keeper.py").write_text(
         "import sunder\nclass Keeper(sunder.Database):\n    name = 'zookeeper'\n"
         "    class client(sunder.Client):\n        def read(self, key): ...\n        def write(self, key, value): ...\n"
     )

@@ -74,16 +74,16 @@ defaults: {world: lockstep, nemesis: maintenance, time: 3s, rate: 20, concurrenc
 
 
 @pytest.fixture
-def file(at_home: Path) -> Path:
+def file(workdir: Path) -> Path:
     for name, text in {
         "sunder.yaml": PROJECT,
         "server.py": SERVER,
         "client.py": CLIENT,
         "node.conf": "I am $NODE",
     }.items():
-        (at_home / name).write_text(text)
-    trust(at_home / "sunder.yaml")
-    return at_home / "sunder.yaml"
+        (workdir / name).write_text(text)
+    trust(workdir / "sunder.yaml")
+    return workdir / "sunder.yaml"
 
 
 def commit() -> None:
@@ -421,9 +421,9 @@ services:
 
 
 @pytest.mark.docker
-def test_the_nodes_of_a_compose_file_get_options_and_lose_power(at_home: Path) -> None:
-    shutil.copytree(ROOT / "examples/go-store", at_home, dirs_exist_ok=True)
-    disk = at_home / "server/disk.go"
+def test_the_nodes_of_a_compose_file_get_options_and_lose_power(workdir: Path) -> None:
+    shutil.copytree(ROOT / "examples/go-store", workdir, dirs_exist_ok=True)
+    disk = workdir / "server/disk.go"
     disk.write_text(disk.read_text().replace("must(disk.file.Sync())", ""))
     Path("Dockerfile").write_text("FROM scratch\nCOPY bin/kv /kv\nWORKDIR /data")
     Path("compose.yaml").write_text(COMPOSE)
@@ -433,7 +433,7 @@ def test_the_nodes_of_a_compose_file_get_options_and_lose_power(at_home: Path) -
     losses = [{"at": f"{n / 2}s", "fault": "power-loss", "nodes": "all", "for": "0.1s"} for n in range(1, 6)]
     told = sunder(
         f"run --world lockstep --time 3s --concurrency 2 --seed 1 --faults {json.dumps(losses, separators=(',', ':'))}",
-        at_home,
+        workdir,
         1,
     )
     assert "INVALID  linearizability" in told
@@ -447,8 +447,8 @@ def test_the_nodes_of_a_compose_file_get_options_and_lose_power(at_home: Path) -
     ["compose: compose.yaml", "image: sunder-test-kv, command: [/kv, $FOLDER, $PEERS]"],
     ids=["compose", "image"],
 )
-def test_an_image_and_a_compose_file_run_in_both_worlds(at_home: Path, nodes: str, world: str) -> None:
-    shutil.copytree(ROOT / "examples/go-store", at_home, dirs_exist_ok=True)
+def test_an_image_and_a_compose_file_run_in_both_worlds(workdir: Path, nodes: str, world: str) -> None:
+    shutil.copytree(ROOT / "examples/go-store", workdir, dirs_exist_ok=True)
     Path("Dockerfile").write_text("FROM scratch\nCOPY bin/kv /kv\nWORKDIR /data")
     Path("compose.yaml").write_text(COMPOSE)
     Path("sunder.yaml").write_text(
@@ -456,5 +456,5 @@ def test_an_image_and_a_compose_file_run_in_both_worlds(at_home: Path, nodes: st
         f"{nodes}, options: {{folder: /data}}}}"
     )
     assert "VALID" in sunder(
-        f"run --world {world} --nemesis kill --dense --time 8s --concurrency 3 --seed 1", at_home
+        f"run --world {world} --nemesis kill --dense --time 8s --concurrency 3 --seed 1", workdir
     )

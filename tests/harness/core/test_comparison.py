@@ -193,12 +193,12 @@ def test_the_convergence_time_of_the_built_in_store_is_measured_and_limited() ->
     assert "Slow convergence" in run(f"{time.differed_seconds / 2}s").message
 
 
-def test_a_witness_of_the_built_in_store_shows_quorums_and_home_replicas() -> None:
+def test_a_witness_of_the_built_in_store_shows_quorums_and_primary_replicas() -> None:
     history = sunder.run(workload="register", time="1s", seed=1, nemesis="none", options={"w": 3}).history
     put = next(history.select("put"))
     lines = witness_lines(Anomaly(kind="a", key=put.key, message="", witness=(put.index,)), history)
     assert f"to {put.key} (W=3) -> ok" in lines[0]
-    assert re.fullmatch(rf"home replicas of {put.key} at the end: n\d, n\d, n\d", lines[1])
+    assert re.fullmatch(rf"primary replicas of {put.key} at the end: n\d, n\d, n\d", lines[1])
 
 
 class Riak(sunder.Client):

@@ -171,8 +171,8 @@ class Client(sunder.Client):
 
 
 @pytest.fixture
-def client(at_home: Path) -> Path:
-    file = at_home / "small.py"
+def client(workdir: Path) -> Path:
+    file = workdir / "small.py"
     file.write_text(CLIENT)
     return file
 

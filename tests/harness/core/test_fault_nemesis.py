@@ -1,4 +1,4 @@
-"""The nemesis finds the home replicas that a fault is aimed at, and refuses to destroy too many copies."""
+"""The nemesis finds the primary replicas that a fault is aimed at, and refuses to destroy too many copies."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ async def test_a_fault_aimed_at_a_key_is_recorded_with_its_nodes_and_healed_ther
     asked, hit = await done(nemesis, Kill((K,)))
     assert (asked.f, asked.value.nodes, asked.meta["family"]) == ("kill", ("n1", "n3"), "kill")
     assert hit.value.verified
-    targets.replicas[K] = ("n2",)  # the home replicas change before the heal
+    targets.replicas[K] = ("n2",)  # the primary replicas change before the heal
     asked, healed = await done(nemesis, Restart((K,)))
     assert (asked.f, asked.value.nodes) == ("restart", ("n1", "n3"))
     assert healed.value.verified
@@ -91,7 +91,7 @@ async def test_overlapping_faults_aimed_at_one_key_heal_their_own_nodes(w: SimWo
     targets.replicas[K] = ("n2",)
     await done(nemesis, Kill((K,)))
     del targets.replicas[K]
-    await done(nemesis, Kill((K,)))  # the home replicas of K are unknown
+    await done(nemesis, Kill((K,)))  # the primary replicas of K are unknown
     healed = [(await done(nemesis, Restart((K,))))[0] for _ in range(3)]
     assert [getattr(op.value, "nodes", None) for op in healed] == [("n1",), ("n2",), (K,)]
 

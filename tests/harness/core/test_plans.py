@@ -65,10 +65,10 @@ def test_the_schedule_in_the_docs_injects_its_faults(scripted: Result) -> None:
     assert planned == [o.f for o in scripted.history.nemesis if o.index < scripted.history.phases["heal"]]
 
 
-def test_home_replicas_are_resolved_when_the_fault_is_injected(scripted: Result) -> None:
-    homes = next(o.value for o in scripted.history.select_observations("homes") if o.type == "ok")
+def test_primary_replicas_are_resolved_when_the_fault_is_injected(scripted: Result) -> None:
+    primaries = next(o.value for o in scripted.history.select_observations("homes") if o.type == "ok")
     killed = made(scripted, "kill")[0]
-    assert killed.invoke.value["nodes"] == homes["cart0"]
+    assert killed.invoke.value["nodes"] == primaries["cart0"]
     assert killed.complete is not None
     assert killed.complete.value["verified"]
 

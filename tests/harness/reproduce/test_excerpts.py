@@ -39,7 +39,7 @@ nemesis ok settle
 """
 
 
-def test_an_excerpt_moves_the_replaced_leader_and_its_reader_to_the_first_leader(at_home: Path) -> None:
+def test_an_excerpt_moves_the_replaced_leader_and_its_reader_to_the_first_leader(workdir: Path) -> None:
     history = parse(REPLACED_LEADER, Header(nodes=("n1", "n2", "n3"), config={"concurrency": 6}))
     system = plugins.system_in(shutil.copy(STORE, "own_leader.py"))
     settings = Settings(
@@ -58,7 +58,7 @@ def test_an_excerpt_moves_the_replaced_leader_and_its_reader_to_the_first_leader
 
 
 @pytest.mark.nightly
-def test_a_stale_read_of_the_second_leader_shrinks_to_one_partition(at_home: Path) -> None:
+def test_a_stale_read_of_the_second_leader_shrinks_to_one_partition(workdir: Path) -> None:
     """The store has no disk, so its file has the row of the tutorial for that."""
     shutil.copy(STORE, "leader.py")
     [in_memory] = re.findall("`(tolerance: .excluded.*?)`", (ROOT / "docs/start/tutorial.md").read_text())
@@ -67,13 +67,13 @@ def test_a_stale_read_of_the_second_leader_shrinks_to_one_partition(at_home: Pat
         f"command: {Path(sys.executable).resolve()} -S leader.py $NODE\n{in_memory}\n"
         "defaults: {world: lockstep, nemesis: partition, time: 6s, rate: 30, concurrency: 6, keys: 1}"
     )
-    assert (tried := python("-m", "sunder", "try", at=at_home)).returncode == 0, tried.stdout + tried.stderr
+    assert (tried := python("-m", "sunder", "try", at=workdir)).returncode == 0, tried.stdout + tried.stderr
     faults = [
         {"at": "0.5s", "fault": "pause", "nodes": "leader", "for": "2s"},
         {"at": "3.5s", "fault": "partition", "shape": "isolate", "nodes": "leader", "for": "2s"},
     ]
-    found = python("-m", "sunder", "run", "--seed", "1", "--faults", json.dumps(faults), at=at_home)
+    found = python("-m", "sunder", "run", "--seed", "1", "--faults", json.dumps(faults), at=workdir)
     assert "Stale read" in found.stdout and "(n2 is cut off" in found.stdout, found.stdout + found.stderr
     assert "weaken `guarantees`" in found.stdout and "none of the final reads" not in found.stdout
-    shrunk = python("-m", "sunder", "shrink", "runs/latest", at=at_home).stdout
+    shrunk = python("-m", "sunder", "shrink", "runs/latest", at=workdir).stdout
     assert re.search("SHRUNK .* to [34] operations", shrunk) and "via n1  get of" in shrunk, shrunk

@@ -118,7 +118,7 @@ class Read(Checker):
 '''
 
 
-def test_options_of_the_command_line_count_in_the_simulator(at_home: Path) -> None:
+def test_options_of_the_command_line_count_in_the_simulator(workdir: Path) -> None:
     Path("own_read.py").write_text(CONDEMNS)
     asked = "--preset register --nemesis none --time 1s --seed 1 --checkers read"
     assert call(["run", "--plugin", "own_read.py", *asked.split()]) == 1
@@ -127,7 +127,7 @@ def test_options_of_the_command_line_count_in_the_simulator(at_home: Path) -> No
 
 
 def test_an_interrupt_before_the_first_confirmed_step_is_reported(
-    at_home: Path, monkeypatch: pytest.MonkeyPatch
+    workdir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Path("own_read.py").write_text(CONDEMNS)
     asked = "--preset register --nemesis none --time 1s --seed 1 --checkers read"

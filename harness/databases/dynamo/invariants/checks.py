@@ -16,7 +16,7 @@ import msgspec
 
 from sunder.harness.databases.dynamo.invariants.copies import (
     Copies,
-    find_home_replicas,
+    find_primaries,
     missing,
     payloads,
     setting,
@@ -68,8 +68,8 @@ class Written(msgspec.Struct, frozen=True):
     """The nodes that had been replaced before this write."""
     ring: int
     """The version of the coordinator's ring."""
-    at_home: bool
-    """Whether W home replicas had the write themselves, without hints."""
+    is_on_primaries: bool
+    """Whether W primary replicas had the write themselves, without hints."""
     seen_ns: dict[str, int]
     """When a check first saw the write on each node."""
 
@@ -136,7 +136,7 @@ class Invariants:
     # Requests
 
     def _check_write(self, name: str, write: invariants.Acknowledged) -> None:
-        """At least PW home replicas have the write themselves. At least W have it, or another node keeps a durable hint
+        """At least PW primary replicas have the write themselves. At least W have it, or another node keeps a durable hint
         for them.
         """
         self._succeeded += 1
@@ -144,20 +144,24 @@ class Invariants:
         query = write.request.query
         w, pw = (int(query.get(quorum) or setting(node, key, quorum)) for quorum in ("w", "pw"))
         value = [v for v in record.versions if not v.deleted and v.body == write.request.body]
-        at_home, seen_ns = True, dict[str, int]()
-        for group in find_home_replicas(node, key):
+        is_on_primaries, seen_ns = True, dict[str, int]()
+        for group in find_primaries(node, key):
             have: list[str] = []
-            for home in self._copies.put_synced_first(group, key):
-                if len(have) < max(w, pw) and self._copies.has(home, key, record):
-                    have.append(home)
-                    seen_ns[home] = self._now_ns()
+            for primary in self._copies.put_synced_first(group, key):
+                if len(have) < max(w, pw) and self._copies.has(primary, key, record):
+                    have.append(primary)
+                    seen_ns[primary] = self._now_ns()
             if len(have) < pw and not node.ring.version and not self._is_excused(name):
                 self._report_broken("unsafe-write", name, key, value, f"{_only(have)} (PW={pw})")
             if len(have) >= w:
                 continue
-            at_home = False
-            hints = {home: self._copies.hinting(home, key, record) for home in group if home not in have}
-            served = [*have, *(home for home, nodes in hints.items() if nodes)]
+            is_on_primaries = False
+            hints = {
+                primary: self._copies.hinting(primary, key, record)
+                for primary in group
+                if primary not in have
+            }
+            served = [*have, *(primary for primary, nodes in hints.items() if nodes)]
             # Several hints on one node count as one copy, because a single fault can destroy them.
             copies = {*have, *(node for nodes in hints.values() for node in nodes)}
             if min(len(served), len(copies)) < w and not self._is_excused(name):
@@ -165,7 +169,15 @@ class Invariants:
         later = [each for each in self._written.get(key, ()) if missing(node, key, record, each.record)]
         self._written[key] = [
             *later,
-            Written(record, w, self._now_ns(), node.ring.state.replaced, node.ring.version, at_home, seen_ns),
+            Written(
+                record,
+                w,
+                self._now_ns(),
+                node.ring.state.replaced,
+                node.ring.version,
+                is_on_primaries,
+                seen_ns,
+            ),
         ]
 
     def _check_read(self, name: str, read: invariants.Answered) -> None:
@@ -198,7 +210,7 @@ class Invariants:
         if node.ring.version or 3 * config.replica_timeout_ms > timeout_ms:
             return
         reached = self._reachability.find_reachable(name, timeout_ms * 1_000_000)
-        at_home = [home for home in find_home_replicas(node, key)[0] if home in reached]
+        reached_primaries = [primary for primary in find_primaries(node, key)[0] if primary in reached]
         quorums = (
             int(query.get(each) or setting(node, key, each))
             for each in (("r", "pr") if reads else ("w", "pw"))
@@ -207,8 +219,10 @@ class Invariants:
         # Fallback nodes without a copy cannot know whether the key exists. So they count for reads only if some node in
         # reach had a copy all the time.
         known = self._has_held(reached, key, self._now_ns() - timeout_ms * 1_000_000)
-        counted = reached if config.sloppy and config.hinted_handoff and (known or not reads) else at_home
-        if len(counted) < any_ or len(at_home) < primaries:
+        counted = (
+            reached if config.sloppy and config.hinted_handoff and (known or not reads) else reached_primaries
+        )
+        if len(counted) < any_ or len(reached_primaries) < primaries:
             return
         self._needless += 1
         allowed = NEEDLESS_MAX + self._succeeded // SUCCESSES_PER_FAILURE
@@ -232,7 +246,7 @@ class Invariants:
 
     def _hint_deleted(self, name: str, hint: invariants.HintDeleted) -> None:
         """The hint's target has the value or a newer one, or another hint for the target still exists. If the target is
-        no longer a home replica, the same is true for each current home replica instead.
+        no longer a primary replica, the same is true for each current primary replica instead.
         """
         target, key, record = hint.target, hint.key, versions.decode(hint.record)
         self._deleted_ns[key] = self._now_ns()
@@ -243,13 +257,16 @@ class Invariants:
         without = target
         for view in self._nodes.values():
             members = view.ring.state.members
-            current = {home for group in find_home_replicas(view, key) for home in group if home in members}
+            current = {
+                primary for group in find_primaries(view, key) for primary in group if primary in members
+            }
             if target in current:
                 continue
             unserved = [
-                home
-                for home in sorted(current)
-                if not self._copies.has(home, key, record) and not self._copies.hinting(home, key, record)
+                primary
+                for primary in sorted(current)
+                if not self._copies.has(primary, key, record)
+                and not self._copies.hinting(primary, key, record)
             ]
             if not unserved:
                 return
@@ -261,13 +278,17 @@ class Invariants:
             self._report_broken("lost-hint", name, key, lost or record.versions, f"{without} {why}")
 
     def _check_fetch(self, name: str) -> None:
-        """A new home replica has each write that W old home replicas had before the membership change."""
+        """A new primary replica has each write that W old primary replicas had before the membership change."""
         node = self._nodes[name]
         for key, writes in self._written.items() if not self._is_excused(name) else ():
-            old, new = (*find_home_replicas(node, key), ())[:2]
+            old, new = (*find_primaries(node, key), ())[:2]
             for written in writes if name in new and name not in old else ():
                 lost = missing(node, key, node.replica.record(key), written.record)
-                before = written.at_home and written.w >= node.config.w and written.ring < node.ring.version
+                before = (
+                    written.is_on_primaries
+                    and written.w >= node.config.w
+                    and written.ring < node.ring.version
+                )
                 if lost and before and self._lasts(written, node):
                     self._report_broken("incomplete-move", name, key, lost, "")
 
@@ -317,7 +338,7 @@ class Invariants:
             self._report_broken("cut-clock", name, clock.key, record.versions, why)
 
     def _horizons_shown(self) -> None:
-        """No difference between a node and another home replica is older than the node's consistency horizon."""
+        """No difference between a node and another primary replica is older than the node's consistency horizon."""
         too_low = self._horizons.too_low([*islice(self._written, KEYS_MAX)], self._now_ns())
         for name, difference, why in islice(too_low, 1):
             self._report_broken("low-horizon", name, difference.key, [difference.value], why)

@@ -49,14 +49,14 @@ class Copies:
                 yield name
         yield from later
 
-    def hinting(self, home: str, key: bytes, record: Record) -> list[str]:
-        """Returns the nodes that keep this record or a newer one as a durable hint for `home`."""
+    def hinting(self, primary: str, key: bytes, record: Record) -> list[str]:
+        """Returns the nodes that keep this record or a newer one as a durable hint for `primary`."""
         return [
             name
             for name, node in self.nodes.items()
             if node.hints.holds(key) and not node.hints.frozen
             for target, of, hint in node.hints.pending()
-            if of == key and target == home and not missing(node, key, versions.decode(hint), record)
+            if of == key and target == primary and not missing(node, key, versions.decode(hint), record)
             # The key and the record are next to each other in the log, as in `pack_payload`.
             if is_on_disk(self._machines[name].platter, pack_payload(b"", key, hint))
         ]
@@ -99,10 +99,10 @@ def setting(node: Node, key: bytes, name: str) -> Any:
     return getattr(node.config, name) if own is None else own
 
 
-def find_home_replicas(node: Node, key: bytes) -> tuple[tuple[str, ...], ...]:
-    """Returns the home replicas of a key, as this node knows them.
+def find_primaries(node: Node, key: bytes) -> tuple[tuple[str, ...], ...]:
+    """Returns the primary replicas of a key, as this node knows them.
 
-    While the token range moves, there are two groups: the old and the new home replicas.
+    While the token range moves, there are two groups: the old and the new primary replicas.
     """
     ring, n = node.ring, node.config.n
     token_range = ring.range_of(key)

@@ -20,7 +20,7 @@ EVENTS: dict[type[invariants.Invariant], str] = {
     invariants.Answered: "a successful read",
     invariants.Failed: "a request without a quorum",
     invariants.HintDeleted: "a delivered hint",
-    invariants.Fetched: "a new home replica",
+    invariants.Fetched: "a new primary replica",
     invariants.CopyDeleted: "a key that moved to another node",
     invariants.TombstoneRemoved: "a removed tombstone",
     invariants.ClockShortened: "a shortened clock",

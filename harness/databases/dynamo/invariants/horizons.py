@@ -1,7 +1,7 @@
 """Compares the consistency horizon that each simulated node reports with the true age of differences between replicas.
 
-A node's horizon claims that it agrees with all other home replicas on every write that is older than the horizon
-(store/horizon.py). So if one home replica has had a value for longer than that, the other one must have it too. The age
+A node's horizon claims that it agrees with all other primary replicas on every write that is older than the horizon
+(store/horizon.py). So if one primary replica has had a value for longer than that, the other one must have it too. The age
 of a difference counts from the first poll that saw it, so it is never too high.
 """
 
@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import permutations
 from typing import NamedTuple
 
-from sunder.harness.databases.dynamo.invariants.copies import find_home_replicas, missing
+from sunder.harness.databases.dynamo.invariants.copies import find_primaries, missing
 from sunder.harness.worlds.simulator.runtime import Machine
 from sunder.store.node import Node
 from sunder.store.versions import Version
@@ -21,7 +21,7 @@ KEYS_MAX = 16
 
 
 class Difference(NamedTuple):
-    """A value that the home replica `holder` has stored durably, and `lacking` has not."""
+    """A value that the primary replica `holder` has stored durably, and `lacking` has not."""
 
     key: bytes
     value: Version
@@ -30,7 +30,7 @@ class Difference(NamedTuple):
 
 
 class Horizons:
-    """Watches the differences between the home replicas of some keys."""
+    """Watches the differences between the primary replicas of some keys."""
 
     def __init__(self, machines: Mapping[str, Machine], nodes: Mapping[str, Node]) -> None:
         self._machines = machines
@@ -81,7 +81,7 @@ class Horizons:
                     yield name, each, why
 
     def _differences(self, key: bytes) -> Iterator[Difference]:
-        groups = find_home_replicas(next(iter(self._nodes.values())), key)
+        groups = find_primaries(next(iter(self._nodes.values())), key)
         nodes = {name: self._nodes[name] for name in groups[0] if name in self._nodes}
         if len(groups) > 1 or len({node.replica.load(key) for node in nodes.values()}) < 2:
             return

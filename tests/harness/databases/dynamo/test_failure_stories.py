@@ -36,7 +36,7 @@ def test_every_story_is_valid(name: str) -> None:
 @pytest.mark.parametrize(
     ("name", "planted_bug", "checker"),
     [
-        ("home-replica-failure", "never-unsuspect", "convergence"),
+        ("primary-replica-failure", "never-unsuspect", "convergence"),
         ("stale-rejoin", "lww-wall-clock", "lost_writes"),
         ("hot-key", "lww-wall-clock", "set_full"),
     ],

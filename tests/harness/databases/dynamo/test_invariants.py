@@ -54,28 +54,28 @@ async def answer(s: Scene) -> None:
 
 
 async def delete_a_hint(s: Scene) -> None:
-    invariant(s, invariants.HintDeleted((await s.homes("x"))[0], KEY, versions.encode(NOWHERE)))
+    invariant(s, invariants.HintDeleted((await s.primaries("x"))[0], KEY, versions.encode(NOWHERE)))
 
 
-async def become_a_home_replica_without_the_data(s: Scene) -> None:
-    homes = await s.homes("x")
-    node = s.nodes[homes[0]]
-    node.ring.adopt(node.membership.propose("leave", homes[0]))
+async def become_a_primary_replica_without_the_data(s: Scene) -> None:
+    primaries = await s.primaries("x")
+    node = s.nodes[primaries[0]]
+    node.ring.adopt(node.membership.propose("leave", primaries[0]))
     for name, new in s.nodes.items():
         new.ring.adopt(node.ring.state)
-        if name not in homes:
+        if name not in primaries:
             invariant(s, invariants.Fetched(), name)
 
 
 async def delete_the_last_copy(s: Scene) -> None:
-    homes = await s.homes("x")
-    for home in homes:
-        s.nodes[home].replica.drop(KEY)
-    invariant(s, invariants.CopyDeleted(KEY), homes[0])
+    primaries = await s.primaries("x")
+    for primary in primaries:
+        s.nodes[primary].replica.drop(KEY)
+    invariant(s, invariants.CopyDeleted(KEY), primaries[0])
 
 
 async def remove_a_tombstone(s: Scene) -> None:
-    record = s.nodes[(await s.homes("x"))[0]].replica.record(KEY)
+    record = s.nodes[(await s.primaries("x"))[0]].replica.record(KEY)
     invariant(s, invariants.TombstoneRemoved(KEY, versions.encode(Record(record.clock))))
 
 
@@ -92,10 +92,10 @@ async def overlook_damage(s: Scene) -> None:
 
 
 async def lose_the_disk_without_a_fault(s: Scene) -> None:
-    home = (await s.homes("x"))[0]
-    await s.world.inject(Kill((home,)))
-    s.world.machines[home].platter.put_back({})
-    await s.world.inject(Restart((home,)))
+    primary = (await s.primaries("x"))[0]
+    await s.world.inject(Kill((primary,)))
+    s.world.machines[primary].platter.put_back({})
+    await s.world.inject(Restart((primary,)))
 
 
 async def fail_without_need(s: Scene) -> None:
@@ -109,7 +109,7 @@ async def fail_without_need(s: Scene) -> None:
         (acknowledge, "unsafe-write"),
         (answer, "unrepaired-read"),
         (delete_a_hint, "lost-hint"),
-        (become_a_home_replica_without_the_data, "incomplete-move"),
+        (become_a_primary_replica_without_the_data, "incomplete-move"),
         (delete_the_last_copy, "early-deletion"),
         (remove_a_tombstone, "early-removal"),
         (shorten_a_clock, "cut-clock"),
@@ -142,16 +142,16 @@ def test_invariants_about_copies_are_not_judged_after_a_disk_was_destroyed() -> 
 
 def test_hints_restarts_and_deletes_break_no_invariant() -> None:
     async def use(s: Scene) -> None:
-        homes = await s.homes("x")
-        others = tuple(node for node in s.nodes if node != homes[0])
-        links = {link for other in others for link in ((homes[0], other), (other, homes[0]))}
+        primaries = await s.primaries("x")
+        others = tuple(node for node in s.nodes if node != primaries[0])
+        links = {link for other in others for link in ((primaries[0], other), (other, primaries[0]))}
         await s.world.inject(Partition("isolate", tuple(sorted(links)), "drop"))
-        assert (await s.ask(homes[1], "PUT", "/kv/b/x", b'{"id":6}')).status == 204
-        await s.world.inject(Kill((homes[2],)))
-        await s.world.inject(Restart((homes[2],)))
+        assert (await s.ask(primaries[1], "PUT", "/kv/b/x", b'{"id":6}')).status == 204
+        await s.world.inject(Kill((primaries[2],)))
+        await s.world.inject(Restart((primaries[2],)))
         await s.world.inject(HealPartition())
         await s.world.sleep(RECENTLY_NS)
-        await s.delete(homes[0], "x")
+        await s.delete(primaries[0], "x")
         await s.world.sleep(RECENTLY_NS)
 
     assert reported(use, reap_after_ms=300, reap_interval_ms=100) == []
@@ -159,9 +159,9 @@ def test_hints_restarts_and_deletes_break_no_invariant() -> None:
 
 def test_a_value_that_is_only_not_synced_is_not_called_missing() -> None:
     async def delete_hint_early(s: Scene) -> None:
-        home, record = s.nodes["n1"].coordinator.place(KEY).homes[0], versions.encode(NOWHERE)
-        s.nodes[home].replica.join(KEY, record)
-        invariant(s, invariants.HintDeleted(home, KEY, record))
+        primary, record = s.nodes["n1"].coordinator.place(KEY).primaries[0], versions.encode(NOWHERE)
+        s.nodes[primary].replica.join(KEY, record)
+        invariant(s, invariants.HintDeleted(primary, KEY, record))
 
     [broken] = reported(delete_hint_early)
     assert broken.why.endswith("has not synced it to its disk yet")
@@ -170,7 +170,7 @@ def test_a_value_that_is_only_not_synced_is_not_called_missing() -> None:
 @pytest.mark.parametrize(("again_ns", "kinds"), [(0, []), (2_000_000_000, ["needless-failures"])])
 def test_a_read_may_fail_if_the_only_copy_in_reach_has_just_arrived(again_ns: int, kinds: list[str]) -> None:
     async def deliver_late(s: Scene) -> None:
-        late, *others = await s.homes("y")
+        late, *others = await s.primaries("y")
         links = {link for a in others for b in s.nodes.keys() - others for link in ((a, b), (b, a))}
         await s.world.inject(Partition("halves", tuple(sorted(links)), "drop"))
         assert (await s.ask(others[0], "PUT", "/kv/b/y", b'{"id":6}')).status == 204

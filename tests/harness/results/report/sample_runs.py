@@ -300,7 +300,7 @@ def lost_write(h: History, key: str = "k1", skip: int = 3) -> Anomaly:
             "acknowledged, so it had to stay",
             f"its context does not contain {lost.value}, so it did not replace this value",
             "the last read that might have seen it",
-            f"the final read of all home replicas did not return {lost.value}",
+            f"the final read of all primary replicas did not return {lost.value}",
         ),
         edges=(
             Edge(lost.index, before.index, "superseded"),

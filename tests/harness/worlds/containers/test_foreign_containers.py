@@ -289,10 +289,10 @@ def client_file(folder: Path) -> Path:
     return file
 
 
-def test_a_compose_project_is_tried_and_judged(at_home: Path) -> None:
+def test_a_compose_project_is_tried_and_judged(workdir: Path) -> None:
     """The verdict must be `invalid`: the nodes don't replicate, so some reads return old values."""
-    (at_home / "compose.yaml").write_text(f"services: {{db: {{image: {IMAGE}, deploy: {{replicas: 2}}}}}}\n")
-    file, project = str(client_file(at_home)), ("--compose", "compose.yaml")
+    (workdir / "compose.yaml").write_text(f"services: {{db: {{image: {IMAGE}, deploy: {{replicas: 2}}}}}}\n")
+    file, project = str(client_file(workdir)), ("--compose", "compose.yaml")
     told = printed(["try", file, *project], 1).out
     assert "wrong  register: `read` of a key that was never written returned 0" in told
     words = ["--nemesis", "none", "--time", "2s", "--keys", "1", "--seed", "1"]
