@@ -99,12 +99,12 @@ class Cluster:
     async def hints(self, node: str) -> list[dict[str, Any]]:
         return msgspec.json.decode((await self.ask(node, "GET", "/admin/hints")).body)
 
-    async def until(self, look: Callable[[], Awaitable[Any]], expected: Any, seconds: int = 20) -> None:
-        """Calls `look` until it returns `expected`. Fails if this takes longer than `seconds`."""
-        seen = await look()
+    async def until(self, poll: Callable[[], Awaitable[Any]], expected: Any, seconds: int = 20) -> None:
+        """Calls `poll` until it returns `expected`. Fails if this takes longer than `seconds`."""
+        seen = await poll()
         for _ in range(seconds * 4):
             if seen == expected:
                 return
             await self.world.sleep(SECOND // 4)
-            seen = await look()
+            seen = await poll()
         assert seen == expected

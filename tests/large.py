@@ -166,7 +166,7 @@ def journal(
         kept = {name: v for name, v in op.items() if v is not None and (v or name != "meta")}
         append(encode({**kept, "time": now, "index": len(lines) - 1}))
 
-    def look(stage: str) -> None:
+    def observe(stage: str) -> None:
         for number, node in enumerate(NODES):
             held = {names[k]: live[k] for k in range(keys) if number in _primaries(k)}
             remark("invoke", "replica", None, node, stage=stage)
@@ -180,14 +180,14 @@ def journal(
     if not registers:
         remark("invoke", "homes", None, "n1")
         remark("ok", "homes", {names[k]: [NODES[i] for i in _primaries(k)] for k in range(keys)}, "n1")
-        look("quiet")
+        observe("quiet")
     for key in range(keys):
         now += 1_000
         line("reader", "invoke", "get", names[key], b"", "n1", b'"final":true,"r":3')
         shown = b',"value":[' + ",".join(map(str, live[key])).encode() + b"]"
         line("reader", "ok", "get", names[key], shown, "n1", b'"final":true,"r":3')
     if not registers:
-        look("read")
+        observe("read")
     return b"\n".join(lines) + b"\n"
 
 

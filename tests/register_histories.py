@@ -98,9 +98,9 @@ def write(size: int, wrong: int, unanswered: int, seed: int) -> History:
         elif process not in answers and chance(60):
             take_effect(process)
         else:
-            slip = chance(wrong)
+            is_wrong = chance(wrong)
             silent = chance(unanswered)
-            if process not in answers and not slip and (not silent or chance(50)):
+            if process not in answers and not is_wrong and (not silent or chance(50)):
                 take_effect(process)
             op = waiting.pop(process)
             answer = answers.pop(process, None)
@@ -108,12 +108,12 @@ def write(size: int, wrong: int, unanswered: int, seed: int) -> History:
                 events.append(op.complete_as("info"))
                 named[client] = clients + last
             elif op.f == "get":
-                shown = random.choice([*held, answer]) if slip else answer
+                shown = random.choice([*held, answer]) if is_wrong else answer
                 events.append(op.complete_as("ok", [] if shown is None else [shown]))
             else:
                 done = answer if op.f == "cas" else True
                 events.append(
-                    op.complete_as("ok" if bool(done) != (slip and op.f == "cas") else "fail", op.value)
+                    op.complete_as("ok" if bool(done) != (is_wrong and op.f == "cas") else "fail", op.value)
                 )
     return History(Header(guarantees={"linearizability": terms}), events)
 

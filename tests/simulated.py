@@ -50,10 +50,10 @@ class Scene(Cluster):
     async def reaped(self, key: str, seconds: int = 6, left: Sequence[str] = ()) -> None:
         """Waits until only the nodes in `left` have a record of the key."""
 
-        async def look() -> list[str]:
+        async def poll() -> list[str]:
             return self.holders(key)
 
-        await self.until(look, [*left], seconds)
+        await self.until(poll, [*left], seconds)
 
     def play(self: S, scene: Callable[[S], Awaitable[None]]) -> dict[str, str]:
         """Starts the nodes, runs the scene and stops the nodes. Returns their logs."""

@@ -68,7 +68,7 @@ class Writer:
     def chance(self, percent: int) -> bool:
         return self.random.randrange(100) < percent
 
-    def slip(self) -> bool:
+    def deviates(self) -> bool:
         return self.chance(self.wrong)
 
     def any(self, values: Any) -> Any:
@@ -116,7 +116,7 @@ def _register(size: int, wrong: int, seed: int) -> History:
     def shown(key: str) -> list[Any]:
         """Returns the values that a read should return. Sometimes returns wrong ones instead."""
         right = [v for v in ids[key] if v not in covered]
-        if not w.slip():
+        if not w.deviates():
             return right
         match w.any(["one less", "rolled back", "anything"]):
             case "one less":
@@ -137,7 +137,7 @@ def _register(size: int, wrong: int, seed: int) -> History:
                 kind = "fail"
             value = shown(op.key) if op.f == "get" and kind == "ok" else op.value
             meta: dict[str, Any] = {}
-            if kind == "fail" and op.f == "put" and op.value in ids[op.key] and not w.slip():
+            if kind == "fail" and op.f == "put" and op.value in ids[op.key] and not w.deviates():
                 ids[op.key].remove(op.value)
             if kind == "ok" and w.chance(1):
                 meta["truncated"] = True
@@ -153,7 +153,7 @@ def _register(size: int, wrong: int, seed: int) -> History:
             new += 1
             value = new
             live = [v for v in ids[key] if v not in covered]
-            context = live if w.chance(50) else w.some(ids[key] + ([new + 1] if w.slip() else []))
+            context = live if w.chance(50) else w.some(ids[key] + ([new + 1] if w.deviates() else []))
             meta = {"context": list(dict.fromkeys(context))}
             contexts[new] = context
             if w.chance(80):
@@ -162,7 +162,7 @@ def _register(size: int, wrong: int, seed: int) -> History:
                 ids[key].append(new)
                 if w.chance(10):
                     meta["ttl_seconds"] = w.any([0.001, 0.02, 100])
-                if reused and ids[key] and w.slip():
+                if reused and ids[key] and w.deviates():
                     value = w.any(ids[key])
         if quorums and w.chance(50):
             names = ("r", "pr") if f == "get" else ("w", "pw")
@@ -186,16 +186,16 @@ def _register(size: int, wrong: int, seed: int) -> History:
         for _ in range(2 if w.chance(10) else 1):
             if w.chance(30 if early else 95):
                 op = Op("reader", "invoke", "get", key, meta={"final": True})
-                ok = not (w.slip() and w.chance(30))
+                ok = not (w.deviates() and w.chance(30))
                 w.both(op, "ok" if ok else "fail", shown(key) if ok else None)
     if w.chance(20):
         op = Op("nemesis", "invoke", "settle-ring", None, {}, meta={"heal": True})
-        w.both(op, "ok", {"verified": not w.slip()})
+        w.both(op, "ok", {"verified": not w.deviates()})
     _take_snapshots(w, ids, shown, "read")
     sent = dict.fromkeys(NODES, 3)
     for _ in range(w.any([0, 2, 3, 4])):
         for node in NODES:
-            sent[node] += w.slip()
+            sent[node] += w.deviates()
             w.both(
                 Op("probe", "invoke", "exchanged", node=node, meta={"stage": "rest"}),
                 "ok",
@@ -223,14 +223,14 @@ def _take_snapshots(
     for f in order:
         for node in NODES:
             op = Op("probe", "invoke", f, node=node, meta={"stage": stage})
-            if w.slip() and w.chance(15):
+            if w.deviates() and w.chance(15):
                 w.both(op, "fail")
             elif f == "hints":
                 pending = [[NODES[0], "x", ids["x"][-1:]]] if ids["x"] and w.chance(w.wrong // 3) else []
                 w.both(op, "ok", pending, stage=stage)
             else:
-                held = {key: shown(key) if w.slip() else right[key] for key in KEYS}
-                deleted = [key for key in KEYS if w.slip() and w.chance(30)]
+                held = {key: shown(key) if w.deviates() else right[key] for key in KEYS}
+                deleted = [key for key in KEYS if w.deviates() and w.chance(30)]
                 w.both(op, "ok", held, stage=stage, **({"deleted": deleted} if deleted else {}))
 
 
@@ -250,7 +250,7 @@ def _elements(size: int, wrong: int, seed: int) -> History:
 
     def shown(key: str) -> list[int]:
         right = [v for v in there[key] if v not in removed]
-        return w.some(there[key] + right + ([99] if w.chance(5) else [])) if w.slip() else right
+        return w.some(there[key] + right + ([99] if w.chance(5) else [])) if w.deviates() else right
 
     phases = w.chance(60)
     for step in range(size + 3):
@@ -268,7 +268,7 @@ def _elements(size: int, wrong: int, seed: int) -> History:
                     removed.add(op.value)
                 w.add(op.complete_as(kind, op.value, observed=observed))
             else:
-                if kind == "fail" and not w.slip():
+                if kind == "fail" and not w.deviates():
                     there[op.key].remove(op.value) if op.f == "add" else None
                 w.add(op.complete_as(kind, op.value))
             continue
@@ -290,7 +290,7 @@ def _elements(size: int, wrong: int, seed: int) -> History:
         for _ in range(2 if w.chance(10) else 1):
             if w.chance(30 if early else 95):
                 op = Op("reader", "invoke", "read", key, meta={"final": True} if w.chance(90) else {})
-                ok = not (w.slip() and w.chance(30))
+                ok = not (w.deviates() and w.chance(30))
                 w.both(op, "ok" if ok else "fail", shown(key) if ok else None)
     return History(Header(nodes=NODES), w.events)
 
@@ -336,20 +336,20 @@ def _single_value(size: int, wrong: int, seed: int) -> History:
         elif process not in answers and w.chance(60):
             take_effect(process)
         else:
-            slip = w.slip()
-            if process not in answers and not slip and w.chance(70):
+            is_wrong = w.deviates()
+            if process not in answers and not is_wrong and w.chance(70):
                 take_effect(process)
             op = waiting.pop(process)
             answer = answers.pop(process, None)
             unknown = w.chance(15)
             if op.f == "get":
-                shown = w.any([*written, *written, 77]) if slip else answer
-                shown = [shown, 9] if slip and w.chance(10) else [] if shown is None else [shown]
+                shown = w.any([*written, *written, 77]) if is_wrong else answer
+                shown = [shown, 9] if is_wrong and w.chance(10) else [] if shown is None else [shown]
                 w.add(op.complete_as("fail") if unknown else op.complete_as("ok", shown))
             else:
                 done = answer if op.f == "cas" else True
-                kind = "info" if unknown else "ok" if done or slip else "fail"
-                w.add(op.complete_as("fail" if slip and w.chance(20) else kind, op.value))
+                kind = "info" if unknown else "ok" if done or is_wrong else "fail"
+                w.add(op.complete_as("fail" if is_wrong and w.chance(20) else kind, op.value))
     return History(Header(nodes=NODES), w.events)
 
 
@@ -362,8 +362,8 @@ def _faults(size: int, wrong: int, seed: int) -> History:
     for _ in range(size):
         f = w.any(FAMILIES)
         blocked = [["n1", "n2"], ["n2", "n1"]][: w.any([1, 2])]
-        asked = {"blocked": blocked} if f == "partition" and not (w.slip() and w.chance(20)) else {}
-        meta: dict[str, Any] = {"family": f if not w.slip() else w.any([None, "disk"])}
+        asked = {"blocked": blocked} if f == "partition" and not (w.deviates() and w.chance(20)) else {}
+        meta: dict[str, Any] = {"family": f if not w.deviates() else w.any([None, "disk"])}
         if w.chance(30):
             meta["heal"] = True
         fault = Op("nemesis", "invoke", f, None, asked, meta=meta)
@@ -377,7 +377,7 @@ def _faults(size: int, wrong: int, seed: int) -> History:
         match w.any(["told"] * 7 + ["refused", "silent", "odd"]):
             case "told":
                 seen = {"before": 1, "after": w.any([1, 2]), "fired": w.any([0, 1, None])}
-                w.both(fault, "ok", {"verified": not w.slip(), **seen})
+                w.both(fault, "ok", {"verified": not w.deviates(), **seen})
             case "refused":
                 w.add(fault)
                 w.add(msgspec.structs.replace(fault, type=w.any(["fail", "info"]), error="no such node"))
@@ -386,11 +386,11 @@ def _faults(size: int, wrong: int, seed: int) -> History:
             case _:
                 w.both(fault, "ok", w.any([None, 7, "verified", []]))
         if w.chance(50):
-            lost = [f"{a}>{b}" for a, b in blocked if not w.slip()]
+            lost = [f"{a}>{b}" for a, b in blocked if not w.deviates()]
             seen = w.any([{"lost": lost}] * 4 + [{"unseen": lost}, {"lost": 7}])
-            when = {"when": w.any(["after"] * 4 + ["before"]), "fault": at if not w.slip() else None}
+            when = {"when": w.any(["after"] * 4 + ["before"]), "fault": at if not w.deviates() else None}
             w.both(Op("probe", "invoke", "cluster-state", meta=when), "ok", seen)
-        if w.slip() and w.chance(10):
+        if w.deviates() and w.chance(10):
             w.add(Op("nemesis", "info", "left-out", None, {"fault": f, "at_ns": w.any([None, 10**9])}))
     config = {"faults": "a schedule"} if w.chance(40) else {}
     return History(Header(nodes=NODES, families=wanted, config=config), w.events)

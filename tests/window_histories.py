@@ -128,14 +128,14 @@ class Run:
             return op.complete_as("fail", op.value, error="refused")
         if op.f == "txn":
             steps = [
-                (f, key, [*self.look(key)] if f == "r" else self.add(key, value))
+                (f, key, [*self.read_state(key)] if f == "r" else self.add(key, value))
                 for f, key, value in op.value
             ]
             return op.complete_as("ok", steps)
         if op.value is not None:
             self.add(op.key, op.value[1] if op.f == "cas" else op.value)
             return op.complete_as("ok", op.value)
-        state = self.look(op.key)
+        state = self.read_state(op.key)
         return op.complete_as(
             "ok", {"set": [*state], "counter": sum(state)}.get(self.workload, [*state[-1:]])
         )
@@ -145,7 +145,7 @@ class Run:
             self.states[key].append((*self.states[key][-1], value))
         return value
 
-    def look(self, key: str) -> tuple[int, ...]:
+    def read_state(self, key: str) -> tuple[int, ...]:
         if self.random.random() < self.wrong / 10:
             return (*self.states[key][-1], 10**6)
         return (

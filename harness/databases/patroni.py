@@ -77,7 +77,7 @@ class Patroni(sunder.Database):
     synchronous_mode = sunder.option("each commit waits for a replica", True)
     shared_buffers_mb = sunder.option("memory for pages", 32, varies=(1,))
     max_wal_mb = sunder.option("size of the log at which a checkpoint begins", 1024, varies=(32,))
-    autovacuum_ms = sunder.option("time between two looks for dead rows", 60_000, varies=(1000,))
+    autovacuum_ms = sunder.option("time between two checks for dead rows", 60_000, varies=(1000,))
 
     def command(self, node, nodes):
         peers = ",".join(f"{each.name}=http://{each.address}:2380" for each in nodes)

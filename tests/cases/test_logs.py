@@ -18,14 +18,14 @@ from sunder.history.journal import read_journal
 
 pytestmark = pytest.mark.docker
 
-NIGHT = pytest.mark.nightly
-WORLDS = [pytest.param(each, marks=NIGHT) for each in ("docker", "lockstep")]
+NIGHTLY = pytest.mark.nightly
+WORLDS = [pytest.param(each, marks=NIGHTLY) for each in ("docker", "lockstep")]
 
 COMMON = "--compose compose.yaml --seed 1 --nemesis none --recovery-time 5s --concurrency 3"
 RUN = f"run --client kv.py {COMMON} --time 2s"
 
 
-@NIGHT
+@NIGHTLY
 @pytest.mark.parametrize(("log", "verdict"), [("alarm", "invalid"), ("healthy", "valid")])
 def test_a_process_of_erlang_may_die_only_of_a_lost_peer(tmp_path: Path, log: str, verdict: str) -> None:
     result = copy_case(tmp_path, "erlang-process-dies").judge(RUN.replace("kv.py", "client.py"), LOG=log)
@@ -90,7 +90,7 @@ def test_an_assertion_is_found_in_the_file_that_the_compose_file_names(tmp_path:
     assert controls["logs"] == controls["assertions"] == ["db1"]
 
 
-@NIGHT
+@NIGHTLY
 def test_an_assertion_is_found_although_a_health_check_empties_its_file(tmp_path: Path) -> None:
     result = copy_case(tmp_path, "health-check-empties-sdk-file").judge(
         f"run --client client.py {COMMON} --time 5s"

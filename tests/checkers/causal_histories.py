@@ -32,11 +32,11 @@ def _replicas(size: int, wrong: int, seed: int) -> History:
     def catch_up(process: int) -> None:
         """Lets a replica receive the writes of the log up to a random position. Sometimes makes a mistake, such as
         receiving only a single write."""
-        if w.slip() and w.chance(30):
+        if w.deviates() and w.chance(30):
             other = w.any([0, 1, 2, 3])
             taken[process], held[process] = set(taken[other]), dict(held[other])
             return
-        if w.slip() and log:
+        if w.deviates() and log:
             take(process, w.any(range(len(log))))
             return
         for i in range(w.random.randint(0, len(log))):
@@ -62,11 +62,11 @@ def _replicas(size: int, wrong: int, seed: int) -> History:
         if op.f == "get":
             catch_up(process)
             value = held[process].get(op.key)
-            if w.slip():
+            if w.deviates():
                 old = [v for key, v in log if key == op.key] or [None]
                 value = w.any([None, 99, new + 1, w.any(log)[1]]) if log and w.chance(20) else w.any(old)
             shown = [] if value is None else [value]
-            if w.slip() and w.chance(4):
+            if w.deviates() and w.chance(4):
                 shown = [*shown, 98]
             w.add(op.complete_as(kind, shown if kind == "ok" else None))
         else:
@@ -75,7 +75,7 @@ def _replicas(size: int, wrong: int, seed: int) -> History:
                     take(process, i)
                     if log[i] == (op.key, op.value if op.f == "put" else None):
                         break
-            w.add(op.complete_as("fail" if w.slip() and w.chance(20) else kind, op.value))
+            w.add(op.complete_as("fail" if w.deviates() and w.chance(20) else kind, op.value))
             if kind == "info" and w.chance(80):
                 # After an operation without an answer, the client usually continues as a new process.
                 taken[process] = set()
@@ -101,7 +101,7 @@ def _counter(size: int, wrong: int, seed: int) -> History:
             waiting[process] = Op(process, "invoke", f, w.any(["x", None]), value, meta=meta)
             w.add(waiting[process])
         elif op.f == "read":
-            value = sums.get(op.key, 0) + (w.any([1, -1, 3, 50]) if w.slip() else 0)
+            value = sums.get(op.key, 0) + (w.any([1, -1, 3, 50]) if w.deviates() else 0)
             w.add(op.complete_as("ok", None if odd and w.chance(20) else value))
         else:
             kind: Any = w.any(["ok"] * 8 + ["info", "info", "fail"])
@@ -126,9 +126,9 @@ def _logs(size: int, wrong: int, seed: int) -> History:
     }
     for _ in range(w.any([1, 1, 1, 2, 0])):
         said: dict[str, Any] = {}
-        for node in NODES if not (w.slip() and w.chance(30)) else NODES[1:]:
+        for node in NODES if not (w.deviates() and w.chance(30)) else NODES[1:]:
             said[node] = []
-            for line in range(w.random.randint(0, 3) if w.slip() or w.chance(10) else 0):
+            for line in range(w.random.randint(0, 3) if w.deviates() or w.chance(10) else 0):
                 kind = w.any(["disk"] * 4 + list(words)) if w.chance(60) else "disk"
                 match: dict[str, Any] = {"line": line, "kind": kind, "text": w.any(words[kind])}
                 if w.chance(60):

@@ -122,10 +122,10 @@ def _asked_for_hints(history: History) -> set[str | None]:
 
 
 def _doubt(history: History, key: Any) -> bool:
-    looks = {**_hints(history, "quiet"), **_hints(history, "read")}
-    if any(k == key for o in looks.values() for _, k, _ in o.value):
+    observations = {**_hints(history, "quiet"), **_hints(history, "read")}
+    if any(k == key for o in observations.values() for _, k, _ in o.value):
         return True
-    if _asked_for_hints(history) - set(looks):
+    if _asked_for_hints(history) - set(observations):
         return True
     primaries = _primaries(history).get(key)
     polled = bool(primaries) and all(primary in _last(history) for primary in primaries or ())
@@ -245,8 +245,10 @@ def siblings(history: History) -> Expected:
 
 def _owed(history: History, key: Any) -> bool:
     """Whether a hint for the key was still pending after the recovery. Its delivery may replace values that reads returned."""
-    looks = [look for stage in ("quiet", "read") for look in _hints(history, stage).values()]
-    return any(k == key for look in looks for _, k, _ in look.value)
+    observations = [
+        observation for stage in ("quiet", "read") for observation in _hints(history, stage).values()
+    ]
+    return any(k == key for observation in observations for _, k, _ in observation.value)
 
 
 def _covering(history: History, key: Any, puts: dict[Any, Operation], v: Any) -> list[Operation]:
@@ -266,10 +268,10 @@ def resurrection(history: History) -> Expected:
     anything = False
     for key in _keys(history):
         puts = _puts(history, key)
-        looks = _finals(history, key)
-        if looks and agreed:
-            last = looks[-1][0].index
-            looks = looks + [
+        observations = _finals(history, key)
+        if observations and agreed:
+            last = observations[-1][0].index
+            observations = observations + [
                 (o, o.value.get(key, [])) for o in _replicas(history, "read").values() if o.index > last
             ]
         for v in puts:
@@ -286,7 +288,7 @@ def resurrection(history: History) -> Expected:
                 continue
             anything = True
             unread = unread or not _finals(history, key)
-            back = any(v in ids and w.end < o.index for o, ids in looks for w in covering)
+            back = any(v in ids and w.end < o.index for o, ids in observations for w in covering)
             if back and not _truncated(history, key):
                 found.add(("resurrected", key, v))
     sure = {f for f in found if not _owed(history, f[1])}
@@ -311,7 +313,7 @@ def durability(history: History) -> Expected:
         nodes = primaries.get(key, [])
         if any(p.invoke.meta.get("ttl_seconds") for p in puts.values()):
             continue
-        pending = any(k == key for look in hints.values() for _, k, _ in look.value)
+        pending = any(k == key for observation in hints.values() for _, k, _ in observation.value)
         if _asked_for_hints(history) - answered or pending or not nodes or any(n not in quiet for n in nodes):
             continue
         for id, put in puts.items():
@@ -440,7 +442,7 @@ def convergence(history: History) -> Expected:
     if terms in ("full-read", "handoff", "anti-entropy"):
         name = "read" if terms == "full-read" else "quiet"
         after = after if terms == "full-read" else quiet
-        waiting = {hint[1] for look in _hints(history, name).values() for hint in look.value}
+        waiting = {hint[1] for observation in _hints(history, name).values() for hint in observation.value}
         undecided = not primaries or not after
         for key, nodes in primaries.items():
             if any(node not in after for node in nodes):
@@ -473,9 +475,9 @@ def convergence(history: History) -> Expected:
     if guarantee.get("one_ring") and settled and not settled[-1].value["verified"]:
         found.add(("ring-unsettled", None, None))
     if guarantee.get("comes_to_rest"):
-        looks = history.select_observations("exchanged", "rest")
-        nodes = {o.node for o in looks}
-        own = [[o.value for o in looks if o.node == node] for node in nodes]
+        observations = history.select_observations("exchanged", "rest")
+        nodes = {o.node for o in observations}
+        own = [[o.value for o in observations if o.node == node] for node in nodes]
         sent = [sum(turn) for turn in zip(*own, strict=False)]
         if len(sent) > 2 and sent == sorted(set(sent)):
             found.add(("restless", None, None))
@@ -495,11 +497,11 @@ def _digests_differ(history: History, seconds: float) -> bool:
         or history.events[end].time - history.events[begin].time < seconds * 1_000_000_000
     ):
         return False
-    looks = [o for o in history.select_observations("digest") if begin < o.index < end]
+    observations = [o for o in history.select_observations("digest") if begin < o.index < end]
     nodes = {o.node for o in history.select_observations("digest")}
     split = False
-    for count in range(1, len(looks) + 1):
-        latest = {o.node: o.value for o in looks[:count]}
+    for count in range(1, len(observations) + 1):
+        latest = {o.node: o.value for o in observations[:count]}
         seen = [(name, digest) for value in latest.values() for name, digest in value.items()]
         split = len(set(seen)) > len({name for name, _ in seen})
         if not split and latest.keys() == nodes:
@@ -534,10 +536,10 @@ def _fate(
 
     if target not in quiet:
         return "undecided"
-    look = quiet[target]
+    observation = quiet[target]
     puts = _puts(history, key)
-    held = set(look.value.get(key, []))
-    tombstone = key in (look.meta.get("deleted") or [])
+    held = set(observation.value.get(key, []))
+    tombstone = key in (observation.meta.get("deleted") or [])
     if id in _anc(puts, held) or (lww and (held or tombstone)):
         return "delivered"
     expired = _expired(history, puts)
@@ -556,7 +558,7 @@ def _fate(
         off += [e.time for e in history.events if e.f == "phase" and e.value == "heal"][-1:]
         waited_ns = end.invoke.time - max(off, default=0)
         return "undelivered" if bound_seconds is not None and waited_ns > bound_seconds * 1e9 else "undecided"
-    if any(h not in ends or ends[h].index > look.index for h in holders):
+    if any(h not in ends or ends[h].index > observation.index for h in holders):
         return "undecided"
     return "hint-lost"
 
@@ -767,14 +769,14 @@ def _bit(history: History, disruption: Operation) -> bool:
     told = disruption.value if disruption.type == "ok" else None
     if not isinstance(told, dict) or told.get("verified") is not True:  # pyright: ignore[reportUnknownMemberType]  whatever a world answered
         return False
-    looks = [
+    observations = [
         o.value
         for o in history.select_observations("cluster-state")
         if o.meta.get("when") == "after" and o.meta.get("fault") == disruption.index
     ]
-    if disruption.f != "partition" or not looks or isinstance(looks[-1].get("lost"), int):
+    if disruption.f != "partition" or not observations or isinstance(observations[-1].get("lost"), int):
         return True
-    silent = [*looks[-1].get("lost", []), *looks[-1].get("unseen", [])]
+    silent = [*observations[-1].get("lost", []), *observations[-1].get("unseen", [])]
     return all(f"{a}>{b}" in silent for a, b in disruption.invoke.value.get("blocked", []))
 
 
@@ -1054,11 +1056,11 @@ def _gone(history: History, key: Any, puts: dict[Any, Operation], read: Operatio
 
 
 def logs(history: History) -> Expected:
-    looks = history.select_observations("logs")
-    if not looks:
+    observations = history.select_observations("logs")
+    if not observations:
         return NOTHING_KNOWN
     found: Found = set()
-    for node, matches in looks[-1].value.items():
+    for node, matches in observations[-1].value.items():
         for match in matches:
             # These histories have no heals, so each fault lasts until the end. Only a full disk lacks space.
             causes = ["fill-disk"]
@@ -1076,4 +1078,4 @@ def logs(history: History) -> Expected:
             if match["kind"] != "disk" or not excuses:
                 words = "".join(" " if c.isdigit() else c for c in match["text"]).split()
                 found.add((match["kind"], None, (node, *words, match.get("where"))))
-    return _expected(found, bool(set(history.header.nodes) - set(looks[-1].value)))
+    return _expected(found, bool(set(history.header.nodes) - set(observations[-1].value)))

@@ -98,9 +98,9 @@ def a_later_clock(history: History, draw: Random) -> History:
     Does nothing if nodes were observed before the first repair. In this case, times must count from the beginning of
     the run.
     """
-    looks = [e.index for e in history.events if e.process == PROBE]
+    probes = [e.index for e in history.events if e.process == PROBE]
     healed = [o.complete.index for o in history.nemesis if o.complete] + [*history.phases.values()]
-    if looks and min(healed, default=len(history.events)) > min(looks):
+    if probes and min(healed, default=len(history.events)) > min(probes):
         return history
     later_ns = draw.choice([-(10**15), 10**15, 1])
     return remade(history, lambda e: msgspec.structs.replace(e, time=e.time + later_ns))

@@ -52,7 +52,7 @@ def evaluated(calls: str, healthy: str = "true", node: str = "n1") -> str:
 
 ANSWERED = evaluated('{"answers":9,"last":"answered"}')
 RAISED = '{"answers":2,"errors":7,"last":"raised","error":"TypeError"}'
-SLIPPED = evaluated('{"answers":9,"errors":1,"last":"answered","slips":[[60000000000,"KeyError"]]}')
+UNREADABLE = evaluated('{"answers":9,"errors":1,"last":"answered","slips":[[60000000000,"KeyError"]]}')
 KILL = 'nemesis invoke kill {"nodes":["n2"]} family=kill\nnemesis ok kill {"verified":true}\n'
 RESTART = (
     'nemesis invoke restart {"nodes":["n2"]} family=kill heal=true\nnemesis ok restart {"verified":true}\n'
@@ -75,9 +75,9 @@ RESTART = (
             False,
             "no node answered `past` at the end",
         ),
-        (KILL + SLIPPED, True, "evaluated 9 times"),
+        (KILL + UNREADABLE, True, "evaluated 9 times"),
         (
-            KILL + RESTART + SLIPPED,
+            KILL + RESTART + UNREADABLE,
             False,
             "`past` raised KeyError on n1 at 60 s, although no fault was active",
         ),

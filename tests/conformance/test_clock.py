@@ -139,11 +139,11 @@ async def test_a_slow_clock_falls_behind(c: Cluster) -> None:
 async def test_a_strobe_changes_the_stores_time_repeatedly(c: Cluster) -> None:
     assert (await c.world.inject(Strobe(NODES, HOUR, 400 * MS))).verified
     seen: set[int] = set()
-    for look in range(100):
+    for attempt in range(100):
         # If the clock jumps between the write and the read, the value has expired.
-        await put(c, "n1", f"k{look}")
+        await put(c, "n1", f"k{attempt}")
         await c.world.sleep(37 * MS)
-        seen.add(await status(c, "n1", f"/kv/b/k{look}"))
+        seen.add(await status(c, "n1", f"/kv/b/k{attempt}"))
         if seen == {200, 404}:
             break
     assert seen == {200, 404}

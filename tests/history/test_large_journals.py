@@ -141,18 +141,18 @@ class Scribe:
         self.random = Random(seed)
         self.odd = odd
 
-    def slip(self) -> bool:
+    def deviates(self) -> bool:
         return self.random.randrange(100) < self.odd
 
     def id(self) -> Any:
         return (
             self.random.choice(ODD)
-            if self.slip()
+            if self.deviates()
             else self.random.choice([0, 7, 42, 2**62, -5, None, 10**18])
         )
 
     def ids(self) -> Any:
-        if self.slip():
+        if self.deviates():
             return self.random.choice([*ODD, None])
         return [self.id() for _ in range(self.random.randrange(4))]
 
@@ -160,7 +160,7 @@ class Scribe:
         meta: dict[str, Any] = {}
         for name in self.random.sample(SPOKEN, self.random.choice([0, 0, 1, 2, 4])):
             match name:
-                case _ if self.slip():
+                case _ if self.deviates():
                     meta[name] = self.random.choice([*ODD, None])
                 case "context":
                     meta[name] = self.ids()
@@ -181,7 +181,7 @@ class Scribe:
             process = self.random.choice([0, 1, 12, -4, "reader", "é", NEMESIS, PROBE])
             stack = waiting.setdefault(process, [])
             index, time = len(events), len(events) * self.random.choice([0, 1, 10**6])
-            if self.slip():
+            if self.deviates():
                 time = self.random.choice([-1, 2**63 - 2, 2**63 - 1, 2**64])
             node = self.random.choice([None, "n1", "n2", "nœud"])
             if stack and self.random.random() < 0.5:
@@ -204,8 +204,8 @@ class Scribe:
                 )
                 continue
             f = self.random.choice(NAMES)
-            key = self.random.choice(ODD_KEYS) if self.slip() else self.random.choice(KEYS)
-            if self.slip() or self.random.random() < 0.05:
+            key = self.random.choice(ODD_KEYS) if self.deviates() else self.random.choice(KEYS)
+            if self.deviates() or self.random.random() < 0.05:
                 kind = "info" if self.random.random() < 0.9 else "ok"
                 if not (stack and stack[-1].f == f):
                     events.append(Op(process, kind, f, key, self.ids(), node=node, time=time, index=index))
@@ -309,9 +309,9 @@ def test_a_file_truncated_while_judging_raises_an_error_and_no_signal(tmp_path: 
     path.write_bytes(large_journal(1_000, keys=7))
     history = large(path)
     os.truncate(path, 1_000)
-    for look in (lambda: history.events[-1], lambda: list(history.events), lambda: check_all(history)):
+    for access in (lambda: history.events[-1], lambda: list(history.events), lambda: check_all(history)):
         with pytest.raises(Shortened, match="was truncated while it was being read"):
-            look()
+            access()
 
 
 def test_a_file_truncated_while_reading_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -343,12 +343,12 @@ def test_events_of_a_large_file_are_decoded_on_access(tmp_path: Path) -> None:
 
 
 def test_equal_hints_of_several_observations_are_stored_once() -> None:
-    look = [
+    observation = [
         Op(PROBE, "invoke", "hints", node="n1"),
         Op(PROBE, "ok", "hints", value=[["n2", "x", [1, 2]]], node="n1"),
     ]
     first, second = large(
-        bytes_of([msgspec.structs.replace(op, index=i) for i, op in enumerate(2 * look)])
+        bytes_of([msgspec.structs.replace(op, index=i) for i, op in enumerate(2 * observation)])
     ).observations
     assert first.value == second.value == [["n2", "x", [1, 2]]]
     assert first.value[0] is second.value[0]

@@ -35,9 +35,9 @@ class Growing(NodeProcesses):
     def change(self, via: str, kind: str, **body: str) -> int:
         return self.ask(via, "POST", f"/admin/{kind}", msgspec.json.encode(body)).status
 
-    def until(self, look: Callable[[], object], expected: object) -> None:
+    def until(self, poll: Callable[[], object], expected: object) -> None:
         patience = time.monotonic() + START_SECONDS_MAX
-        while (seen := look()) != expected:
+        while (seen := poll()) != expected:
             assert time.monotonic() < patience, f"{seen}; {self.log('a')}\n{self.log('d')}"
             time.sleep(0.05)
 
@@ -55,8 +55,8 @@ def test_an_unconfigured_node_joins_and_another_one_leaves_without_losses(tmp_pa
         # A request to add a node is refused if the node's name or address is wrong.
         assert ring.change("b", "join", name="d", address=ring.everybody["a"]) == 409
         for name, at in (("d", free_ports(1)[0]), ("g", ring.peer_ports["d"])):
-            slip = msgspec.json.encode({"name": name, "address": f"127.0.0.1:{at}"})
-            reply = ring.ask("b", "POST", "/admin/join", slip)
+            body = msgspec.json.encode({"name": name, "address": f"127.0.0.1:{at}"})
+            reply = ring.ask("b", "POST", "/admin/join", body)
             assert reply.status == 503
             assert f"no answer from {name} at 127.0.0.1:{at}; start {name} first" in str(reply.body)
         assert ring.members("b") == ("settled", ("a", "b", "c"))

@@ -142,7 +142,7 @@ class Run:
             ]
             while world.now_ns() < self.calm_from_ns + CALM_NS:
                 await world.sleep(POLL_NS)
-                await self._look()
+                await self._probe()
             for disruption in disruptions:
                 await disruption  # raises an error if the fault had no effect
         finally:
@@ -188,7 +188,7 @@ class Run:
             platter.put_back(snapshot)
         await self.world.inject(Restart((node,)))
 
-    async def _look(self) -> None:
+    async def _probe(self) -> None:
         world = self.world
         pages = {node: await world.scrape(node) for node in NODES}
         said = {

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from sunder.harness.worlds.nodes.running import NodesWorld
 
 WAITS_S = (0, 0.05, 0.2, 0.5, 1, 2, 4)
-"""The pauses before the looks for a control. Some loggers write only every few seconds."""
+"""The pauses before the polls for a control. Some loggers write only every few seconds."""
 
 STREAMS = {"1": "standard output", "2": "standard error"}
 

@@ -15,7 +15,7 @@ FINISH_S = 2.0
 """How long a cancelled command may continue. Closing its shell at once would end the faults that need this shell."""
 
 LOOP = rb"""exec 2>&1
-while read -r marker size && LC_ALL=C read -rN "$size" command; do eval "$command"; printf '\n%s %d\n' $marker $?; done
+while read -r delimiter size && LC_ALL=C read -rN "$size" command; do eval "$command"; printf '\n%s %d\n' $delimiter $?; done
 """
 """Makes bash read each command in one piece. Normally, it reads its input byte by byte, which is slow. With `LC_ALL=C`,
 `read -N` counts bytes, not characters.
@@ -128,17 +128,17 @@ class Remote:
     async def _ask(self, command: str, content: bytes = b"") -> Reply:
         assert self._streams is not None
         reader, writer = self._streams
-        marker = secrets.token_hex(16)
+        delimiter = secrets.token_hex(16)
         if content:
             # Discard input that the command does not read. Otherwise, the shell would execute this input.
             rest = "status=$?; cat >/dev/null; exit $status"
             command = f"head -c {len(content)} | {{ ( {command}\n); {rest}; }}"
         else:
             command = f"{{ {command}\n}} </dev/null"
-        # A random marker shows where the output ends.
+        # A random delimiter shows where the output ends.
         sent = command.encode()
-        writer.write(b"%b %d\n%b" % (marker.encode(), len(sent), sent) + content)
-        end = b"\n%b " % marker.encode()
+        writer.write(b"%b %d\n%b" % (delimiter.encode(), len(sent), sent) + content)
+        end = b"\n%b " % delimiter.encode()
         printed = bytearray()
         while (found := printed.rfind(end)) < 0 or not printed.endswith(b"\n"):
             printed += await self._read(reader)

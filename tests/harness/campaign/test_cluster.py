@@ -128,14 +128,14 @@ def test_batches_share_an_idle_process_until_it_ends(alone: Path, monkeypatch: p
 
 
 class ReplacedWorker:
-    """A Dask client whose only worker is replaced after the first look. So the replay on this worker never ends."""
+    """A Dask client whose only worker is replaced after the first poll. So the replay on this worker never ends."""
 
     status = "running"
-    looks = 0
+    polls = 0
 
     def nthreads(self) -> dict[str, int]:
-        self.looks += 1
-        return {"lost" if self.looks == 1 else "new": 1}
+        self.polls += 1
+        return {"lost" if self.polls == 1 else "new": 1}
 
     def run(self, function: Callable[[], Any], *, workers: list[str], on_error: str) -> dict[str, Any]:
         return {worker: function() for worker in workers}

@@ -283,9 +283,9 @@ def test_an_assertion_counts_although_its_location_has_a_null() -> None:
 
 def test_the_history_ends_with_the_errors_of_the_logs() -> None:
     outcome = run_settings(resolve({"preset": "handoff-only", "seed": 1, "time": 5}))
-    [look] = outcome.history.select_observations("logs")
-    assert look.end == len(outcome.history) - 1
-    assert look.value == {node: [] for node in outcome.history.header.nodes}
+    [observation] = outcome.history.select_observations("logs")
+    assert observation.end == len(outcome.history) - 1
+    assert observation.value == {node: [] for node in outcome.history.header.nodes}
     [judged] = [v for v in outcome.checks if v.checker == "logs"]
     assert (judged.valid, judged.judged) == ("valid", True)
 

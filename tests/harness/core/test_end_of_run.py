@@ -105,7 +105,7 @@ def test_the_recovery_waits_for_every_node_that_can_come_back(
     run = session(world, Uncompared)
     world.run(recover(run, None))
     assert world.now_ns() / SECOND == pytest.approx(waited_s, abs=1)
-    assert [look.value for look in recorded(run).select_observations("absent")] == [{"n2": reason}] * away
+    assert [each.value for each in recorded(run).select_observations("absent")] == [{"n2": reason}] * away
 
 
 def test_the_recovery_does_not_wait_if_all_nodes_have_exited() -> None:
@@ -120,7 +120,7 @@ def test_the_recovery_does_not_wait_if_all_nodes_have_exited() -> None:
     run = session(Crashed(0), Unformed)
     run.world.run(recover(run, None))
     assert run.world.now_ns() < 5 * SECOND
-    assert [look.value for look in recorded(run).select_observations("absent")] == [
+    assert [each.value for each in recorded(run).select_observations("absent")] == [
         dict.fromkeys(run.world.nodes, EXITED)
     ]
 

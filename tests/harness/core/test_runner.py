@@ -111,8 +111,8 @@ def test_every_kind_of_operation_is_tried_after_the_heal(workload: str) -> None:
 
 
 def test_hints_are_read_before_replicas(result: Result) -> None:
-    looks = [o for o in result.history.observations if o.meta.get("stage") == "quiet"]
-    assert [o.f for o in looks] == ["hints"] * 5 + ["replica"] * 5
+    observations = [o for o in result.history.observations if o.meta.get("stage") == "quiet"]
+    assert [o.f for o in observations] == ["hints"] * 5 + ["replica"] * 5
 
 
 @pytest.mark.slow
@@ -140,18 +140,18 @@ def test_the_faults_of_a_run_are_those_that_a_dry_run_prints(result: Result) -> 
 
 def test_the_cluster_state_is_recorded_around_every_fault_and_regularly() -> None:
     history = run(nemesis="partition").history
-    looks = history.select_observations("cluster-state")
+    observations = history.select_observations("cluster-state")
     for fault in (op for op in history.nemesis if op.f != "settle"):
-        *before, after = [o for o in looks if o.meta.get("fault") == fault.index]
+        *before, after = [o for o in observations if o.meta.get("fault") == fault.index]
         assert [o.meta["when"] for o in before] == ["before"] * len(before)
         assert after.meta["when"] == "after"
         assert fault.complete is not None
         assert all(fault.index < o.index < fault.complete.index for o in (*before, after))
-        last = max(o.invoke.time for o in looks if o.index < after.index)
+        last = max(o.invoke.time for o in observations if o.index < after.index)
         assert fault.invoke.time - last <= RECENT_NS
         cut = {f"{a}>{b}" for a, b in fault.invoke.value.get("blocked", [])}
         assert set(after.value.get("lost", ())) == cut
-    assert len([o for o in looks if o.meta["when"] == "now"]) >= 3
+    assert len([o for o in observations if o.meta["when"] == "now"]) >= 3
 
 
 def test_recording_the_cluster_state_does_not_change_a_simulated_run(monkeypatch: pytest.MonkeyPatch) -> None:

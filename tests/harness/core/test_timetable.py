@@ -168,12 +168,12 @@ def test_a_look_that_a_step_has_disturbed_is_repeated() -> None:
             return ClusterState(silent=(str(began_ns // MS),))
 
     history = play(Slow(after={"restart": 1.2}), BOTH)
-    [look] = [
-        look
-        for look in history.select_observations("cluster-state")
-        if look.meta.get("fault") == history.nemesis[2].index
+    [observation] = [
+        observation
+        for observation in history.select_observations("cluster-state")
+        if observation.meta.get("fault") == history.nemesis[2].index
     ]
-    assert look.value["silent"] == ["3400"]
+    assert observation.value["silent"] == ["3400"]
 
 
 def test_rounds_grow_with_the_measured_failover_and_keep_their_faults() -> None:

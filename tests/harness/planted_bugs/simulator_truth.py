@@ -48,11 +48,11 @@ def compared(settings: Settings) -> tuple[Result, Truth]:
     assert settings.seed is not None
     if settings.system != "dynamo":  # `lost_writes` judges only the built-in store
         return run_settings(settings), Truth(acknowledged=0, lost=[], told=[], undecided=[])
-    looks: list[dict[bytes, set[int]]] = []
+    snapshots: list[dict[bytes, set[int]]] = []
     stop = SimWorld.stop
 
     async def look_and_stop(world: SimWorld) -> None:
-        looks.append(_left(world))
+        snapshots.append(_left(world))
         await stop(world)
 
     with (
@@ -60,8 +60,8 @@ def compared(settings: Settings) -> tuple[Result, Truth]:
         mock.patch.object(verdict, "ANOMALIES_MAX", 10**9),
     ):
         outcome = run_settings(settings)
-        assert looks, outcome.message
-        [left] = looks
+        assert snapshots, outcome.message
+        [left] = snapshots
         [found] = [each for each in outcome.checks if each.checker == "lost_writes"]
     lines = [msgspec.json.decode(line) for line in outcome.recorded.journal.splitlines()[1:]]
     acknowledged, lost, keys = _lost(lines, left, skewed="clock" in settings.nemesis)

@@ -119,12 +119,12 @@ def test_the_files_for_ci_are_red_before_the_search_begins(
 ) -> None:
     seen: list[str] = []
 
-    def look(*_: object) -> None:
+    def trace_bugs(*_: object) -> None:
         seen.extend(
             file.read_text() for name in ("junit.xml", "summary.md") for file in tmp_path.glob(f"*/{name}")
         )
 
-    monkeypatch.setattr("sunder.harness.campaign.conclusion.trace_bugs", look)
+    monkeypatch.setattr("sunder.harness.campaign.conclusion.trace_bugs", trace_bugs)
     (file := tmp_path / "campaign.yaml").write_text(
         "seeds: 1\nshrink: false\ndefaults: {workload: cart, nemesis: none, time: 1s, keys: 1, nodes: 3}"
     )
@@ -223,7 +223,7 @@ def test_an_attempt_must_prove_what_the_failing_run_has_proved(failure: Path) ->
 
 @pytest.mark.parametrize("share", [0.2, 0.5])
 def test_equal_builds_rarely_seem_to_differ_at_any_of_the_looks(share: float) -> None:
-    """Follows the probability of each pair of counts through the first looks, which may use their part of the risk."""
+    """Follows the probability of each pair of counts through the first interim analyses, which may use their part of the risk."""
     undecided, checkpoints = {(0, 0): 1.0}, CHECKPOINTS[:4]
     for done, times in pairwise((0, *checkpoints)):
         for _ in range(2):  # each side in turn

@@ -8,7 +8,7 @@ from sunder.harness.results.report.charts import metrics
 HALF = 500_000_000
 
 
-def looks(node: str, *pages: dict[str, float] | None) -> list[Sample]:
+def samples_of(node: str, *pages: dict[str, float] | None) -> list[Sample]:
     """One sample every half second; None if the node did not answer."""
     return [Sample(i * HALF, node, page) for i, page in enumerate(pages)]
 
@@ -19,7 +19,9 @@ def values(samples: list[Sample], title: str) -> list[float | None]:
 
 def test_the_horizon_of_a_run_is_the_largest_horizon_of_its_nodes() -> None:
     h = "dynamo_consistency_horizon_seconds"
-    (chart,) = metrics.charts([*looks("a", {h: 1}, {h: 5}, None), *looks("b", {h: 2}, {h: 3}, None)])
+    (chart,) = metrics.charts(
+        [*samples_of("a", {h: 1}, {h: 5}, None), *samples_of("b", {h: 2}, {h: 3}, None)]
+    )
     assert (chart.title, chart.values) == ("Consistency horizon", [2, 5, None])
     assert chart.at_us == [0, 500_000, 1_000_000]
 
@@ -31,13 +33,13 @@ def test_hints_of_all_nodes_are_added_up_and_no_series_means_no_hints() -> None:
             'dynamo_hinted_handoff_pending{target="y"}': 1,
         }
 
-    samples = [*looks("a", {"m": 1}, pending(4), None), *looks("b", {"m": 1}, pending(2), None)]
+    samples = [*samples_of("a", {"m": 1}, pending(4), None), *samples_of("b", {"m": 1}, pending(2), None)]
     assert values(samples, "Hints pending") == [0, 8, None]
 
 
 def test_only_the_slowest_requests_count() -> None:
     page = {f'dynamo_request_seconds{{op="put",quantile="{q}"}}': float(q) for q in ("0.5", "0.99", "0.999")}
-    assert values(looks("a", page), "Slowest 1 % of requests") == [0.99]
+    assert values(samples_of("a", page), "Slowest 1 % of requests") == [0.99]
 
 
 def test_the_rate_of_a_restarted_counter_is_never_negative() -> None:
@@ -47,15 +49,15 @@ def test_the_rate_of_a_restarted_counter_is_never_negative() -> None:
             'dynamo_quorum_failures_total{op="put",reason="primaries"}': 0,
         }
 
-    samples = looks("a", failed(0), failed(3), failed(2), None, failed(8), failed(8))
+    samples = samples_of("a", failed(0), failed(3), failed(2), None, failed(8), failed(8))
     assert values(samples, "Quorum failures") == [None, 6, 4, None, None, 0]
 
 
 def test_metrics_that_were_always_zero_have_no_chart() -> None:
     still = {"dynamo_consistency_horizon_seconds": 0.0, "dynamo_read_repairs_total": 3.0}
-    assert metrics.charts(looks("a", still, still)) == []
+    assert metrics.charts(samples_of("a", still, still)) == []
     assert metrics.charts([]) == []
 
 
 def test_metrics_of_other_systems_are_not_drawn() -> None:
-    assert metrics.charts(looks("a", None, {"etcd_server_has_leader": 1})) == []
+    assert metrics.charts(samples_of("a", None, {"etcd_server_has_leader": 1})) == []

@@ -209,7 +209,7 @@ def test_a_broken_shell_is_opened_again_and_does_not_affect_the_node(
     run(play())
 
 
-def test_the_output_of_a_command_cannot_contain_its_end_marker(world: NodesWorld, run: Run[Any]) -> None:
+def test_the_output_of_a_command_cannot_contain_its_delimiter(world: NodesWorld, run: Run[Any]) -> None:
     async def play() -> None:
         shell = inside(world, "n1").remote
         reply = await shell.run(

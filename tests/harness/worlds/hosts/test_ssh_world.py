@@ -129,8 +129,8 @@ def eventually_nothing(hosts: Hosts, index: int, script: str = OURS) -> None:
 
 
 def test_after_a_run_the_hosts_are_clean_and_the_logs_are_local(tidy: Hosts, tmp_path: Path) -> None:
-    look = f"ls -A /opt /run /var/lib /var/log | grep -v -e xtables.lock -e motd -e '^mount$'; cat /proc/mounts; {OURS}"
-    before = tidy.inside(0, look)
+    probe = f"ls -A /opt /run /var/lib /var/log | grep -v -e xtables.lock -e motd -e '^mount$'; cat /proc/mounts; {OURS}"
+    before = tidy.inside(0, probe)
     world = over_ssh(("n1", "n2"), tidy.lent(), tmp_path, code=stub_store(tmp_path), families=FAMILIES)
 
     async def scene() -> None:
@@ -139,7 +139,7 @@ def test_after_a_run_the_hosts_are_clean_and_the_logs_are_local(tidy: Hosts, tmp
         assert (await world.inject(Pause(("n1",)))).verified
 
     play(world, scene)
-    assert tidy.inside(0, look) == before
+    assert tidy.inside(0, probe) == before
     assert world.logs()["n1"].startswith("up\n")
 
 
@@ -250,9 +250,9 @@ def test_other_rules_processes_and_mounts_are_not_touched(tidy: Hosts, tmp_path:
         f"rm -rf /var/cache/sunder; {TABLES}; $tables -N OTHERS; $tables -I INPUT -j OTHERS; "
         "mkdir -p /mnt/other; mount -t tmpfs other /mnt/other; setsid sleep 3600 >/dev/null 2>&1 &",
     )
-    look = f"{TABLES}; $tables -S | grep OTHERS; grep -c other /proc/mounts; pgrep -c sleep"
+    probe = f"{TABLES}; $tables -S | grep OTHERS; grep -c other /proc/mounts; pgrep -c sleep"
     try:
-        before = tidy.inside(0, look)
+        before = tidy.inside(0, probe)
         assert before.splitlines()[-2:] == ["1", "1"]
         world = over_ssh(("n1", "n2", "n3"), tidy.lent(), tmp_path)
 
@@ -260,7 +260,7 @@ def test_other_rules_processes_and_mounts_are_not_touched(tidy: Hosts, tmp_path:
             assert tidy.inside(0, "ls /var/cache/sunder/*/msgspec/__init__.py")
 
         play(world, scene)
-        assert tidy.inside(0, look) == before
+        assert tidy.inside(0, probe) == before
     finally:
         tidy.inside(
             0,

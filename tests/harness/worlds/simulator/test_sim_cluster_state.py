@@ -40,7 +40,7 @@ def test_an_impaired_link_is_slow_or_lossy_until_it_is_repaired() -> None:
     assert after(Impair("slow", links, delay_ms=80), RestoreLinks()) == ClusterState()
 
 
-def traced(*, looks: bool) -> str | None:
+def traced(*, probes: bool) -> str | None:
     """The trace of a world, with or without regular calls of `cluster_state`."""
     w = world()
 
@@ -49,7 +49,7 @@ def traced(*, looks: bool) -> str | None:
         await w.inject(Impair("all", (("n2", "n1"), ("n2", "n3")), delay_ms=5, jitter_ms=5, loss_percent=20))
         for _ in range(50):
             await w.sleep(10 * MS)
-            if looks:
+            if probes:
                 await w.cluster_state()
 
     play(w, scene)
@@ -57,4 +57,4 @@ def traced(*, looks: bool) -> str | None:
 
 
 def test_reading_the_cluster_state_leaves_no_trace() -> None:
-    assert traced(looks=True) == traced(looks=False)
+    assert traced(probes=True) == traced(probes=False)
