@@ -54,9 +54,9 @@ class Gossip:
         """Starts gossiping. At first, all peers count as up."""
         self._heard_ns = dict.fromkeys(self._peers, self._mono_ns())
         self.begin(generation)
-        self._runtime.spawn(self._rounds(), name="gossip")
+        self._runtime.spawn(self._run_periodically(), name="gossip")
 
-    async def _rounds(self) -> None:
+    async def _run_periodically(self) -> None:
         while True:
             await self._runtime.sleep(
                 vary_interval(self._interval_ns, self._runtime.draw("gossip-jitter", self._round))

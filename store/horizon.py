@@ -102,9 +102,9 @@ class Horizon:
 
     def start(self) -> None:
         """Starts the regular updates."""
-        self._runtime.spawn(self._rounds(), name="horizon")
+        self._runtime.spawn(self._run_periodically(), name="horizon")
 
-    async def _rounds(self) -> None:
+    async def _run_periodically(self) -> None:
         clock = self._runtime.clock
         while True:
             await self._runtime.sleep(self._interval_ns)

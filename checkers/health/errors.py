@@ -265,9 +265,9 @@ def find_losers(history: History) -> set[int]:
     """Returns the events of the operations that have lost a race for their key."""
     writes = (*PLAIN_WRITES, "cas")
     # A write that was refused for certain has lost to another write. But even a read can interrupt a round of Paxos.
-    rounds = [op for op in history.client if op.f in (*writes, *PLAIN_READS)]
-    interrupted = (op for op in rounds if op.type != "fail" or op.f in PLAIN_READS)
-    return _find_lost_races(op for op in rounds if op.f in writes) | _find_lost_races(interrupted)
+    contenders = [op for op in history.client if op.f in (*writes, *PLAIN_READS)]
+    interrupted = (op for op in contenders if op.type != "fail" or op.f in PLAIN_READS)
+    return _find_lost_races(op for op in contenders if op.f in writes) | _find_lost_races(interrupted)
 
 
 def _find_lost_races(rivals: Iterable[Operation]) -> set[int]:

@@ -191,24 +191,24 @@ WORDS_MAX = 20_000
 TEXT_MAX = 160
 
 
-class Lanes(msgspec.Struct, frozen=True):
-    """The lanes of the operations chart, one for each worker. `of` maps each process to the number of its lane."""
+class Swimlanes(msgspec.Struct, frozen=True):
+    """The swimlanes of the operations chart, one for each worker. `of` maps each process to the number of its swimlane."""
 
     of: dict[Process, int]
     names: tuple[str, ...]
 
 
-def lanes(rows: ClientOperations, *, is_part: bool = False) -> Lanes:
-    """Assigns a lane to each process.
+def swimlanes(rows: ClientOperations, *, is_part: bool = False) -> Swimlanes:
+    """Assigns a swimlane to each process.
 
     An operation with an unknown outcome ends its process, and the worker continues under a new, higher process number.
-    The new process gets the lane of the old one. In a part of a run, that operation may be missing, so any ended lane is reused.
-    sunder's own readers would need dozens of lanes. So all auditors share one, and so do the final readers of each node.
+    The new process gets the swimlane of the old one. In a part of a run, that operation may be missing, so any ended swimlane is reused.
+    sunder's own readers would need dozens of swimlanes. So all auditors share one, and so do the final readers of each node.
     """
     of: dict[Process, int] = {}
     holds: list[list[Process]] = []
     unknown = {*rows.last[rows.type >= INFO].tolist()}
-    # The free lanes, sorted, as (history line after which the lane is free, lane).
+    # The free swimlanes, sorted, as (history line after which the swimlane is free, swimlane).
     idle: list[tuple[int, int]] = []
     shared: dict[str, int] = {}
     for process, first, last in sorted(first_and_last(rows), key=lambda b: (isinstance(b[0], str), b[0])):
@@ -219,25 +219,25 @@ def lanes(rows: ClientOperations, *, is_part: bool = False) -> Lanes:
             of[process] = shared[group]
             continue
         if isinstance(process, int) and (before := bisect_left(idle, (first, 0))):
-            _, lane = idle.pop(before - 1)
+            _, swimlane = idle.pop(before - 1)
         else:
-            lane = len(holds)
+            swimlane = len(holds)
             holds.append([])
-        holds[lane].append(process)
-        of[process] = lane
+        holds[swimlane].append(process)
+        of[process] = swimlane
         if is_part or last in unknown:
-            insort(idle, (last, lane))
-    return Lanes(of, tuple(map(_lane_name, holds)))
+            insort(idle, (last, swimlane))
+    return Swimlanes(of, tuple(map(_swimlane_name, holds)))
 
 
 def _name_group(process: Process) -> str:
-    """Returns the name of the lane that a reader of sunder shares with others, or "" for any other process."""
+    """Returns the name of the swimlane that a reader of sunder shares with others, or "" for any other process."""
     if is_auditor(process):
         return "auditors"
     return process.partition("/")[0] if isinstance(process, str) and process.startswith(READER) else ""
 
 
-def _lane_name(processes: list[Process]) -> str:
+def _swimlane_name(processes: list[Process]) -> str:
     name = f"client {processes[0]}" if isinstance(processes[0], int) else processes[0]
     return name if len(processes) == 1 else f"{name} {ELLIPSIS}"
 
@@ -254,8 +254,8 @@ def pack_operations(
     In a large run, only operations in the `windows` (in nanoseconds) or on the `keys` keep their arguments and results.
     If the rows are a part that was selected from a long run, all keep them.
     """
-    places = lanes(rows, is_part=is_part)
-    lane_of = np.fromiter((places.of.get(p, 0) for p in rows.process.names), np.int64)[rows.process.codes]
+    places = swimlanes(rows, is_part=is_part)
+    swimlane_of = np.fromiter((places.of.get(p, 0) for p in rows.process.names), np.int64)[rows.process.codes]
     words: dict[str, list[str | None]] = {}
     coded: dict[str, Ints] = {}
     for name, column in {"f": rows.f, "key": rows.key, "error": rows.error, "node": rows.node}.items():
@@ -269,9 +269,9 @@ def pack_operations(
     return {
         "count": len(rows),
         "processes": rows.process.names,
-        "lanes": places.names,
+        "swimlanes": places.names,
         "words": words,
-        "lane": lane_of.tolist(),
+        "swimlane": swimlane_of.tolist(),
         **{name: codes.tolist() for name, codes in coded.items()},
         "type": rows.type.tolist(),
         "process": rows.process.codes.tolist(),

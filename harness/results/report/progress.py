@@ -8,12 +8,12 @@ from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import heading, picture
 from sunder.harness.results.wording import duration
 
-TOP, LANE, GAP = 24, 36, 10
-"""Where the first member's lane begins, the height of a lane, and the space between two."""
+TOP, SWIMLANE, GAP = 24, 36, 10
+"""Where the first member's swimlane begins, the height of a swimlane, and the space between two."""
 
 
 def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
-    """Draws a lane for each member, with a line for its position, and a bar for each time that it had to catch up."""
+    """Draws a swimlane for each member, with a line for its position, and a bar for each time that it had to catch up."""
     every = [each for own in progress.values() for each in own]
     end = max(0.001, *(each.at_seconds + _find_seconds(each) for each in every))
     positions = [at for each in every for at in (each.first, each.last) if at is not None]
@@ -22,9 +22,9 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
     def x(seconds: float) -> float:
         return round(LEFT + (RIGHT - LEFT) * seconds / end, 1)
 
-    def draw_lane(top: int, node: str, own: Sequence[Catchup]) -> Markup:
+    def draw_swimlane(top: int, node: str, own: Sequence[Catchup]) -> Markup:
         points = [
-            (x(seconds), round(top + LANE - LANE * (position - lowest) / max(1, highest - lowest), 1))
+            (x(seconds), round(top + SWIMLANE - SWIMLANE * (position - lowest) / max(1, highest - lowest), 1))
             for each in own
             for seconds, position in (
                 (each.at_seconds, each.first),
@@ -34,16 +34,16 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
         ]
         steps = "".join(f"H{right}V{height}" for right, height in points)
         return join(
-            el("text", node, x=LEFT - 6, y=top + LANE // 2 + 4, text_anchor="end"),
+            el("text", node, x=LEFT - 6, y=top + SWIMLANE // 2 + 4, text_anchor="end"),
             *(draw_bar(top, node, each) for each in own),
-            el("path", d=f"M{LEFT} {top + LANE}H{RIGHT}", class_="axis"),
+            el("path", d=f"M{LEFT} {top + SWIMLANE}H{RIGHT}", class_="axis"),
             el("path", d=f"M{points[0][0]} {points[0][1]}{steps}", class_="position") if points else None,
         )
 
     def draw_bar(top: int, node: str, each: Catchup) -> Markup:
         width = max(1 if each.seconds == 0 else 3, round(x(_find_seconds(each)) - LEFT, 1))
         kind = "late" if each.seconds is None else "behind" if each.seconds else "upper"
-        shape = el("path", d=f"M{x(each.at_seconds)} {top}h{width}v{LANE}h-{width}Z", class_=kind)
+        shape = el("path", d=f"M{x(each.at_seconds)} {top}h{width}v{SWIMLANE}h-{width}Z", class_=kind)
         return el("g", el("title", f"At {_text(each.at_seconds)}, {node} {_describe(each)}"), shape)
 
     node, slowest = max(
@@ -52,7 +52,7 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
     )
     said = "no member was seen behind" if slowest.seconds == 0 else f"at worst, {node} {_describe(slowest)}"
     line = f"; line: its last known position ({lowest:,} to {highest:,})" if positions else ""
-    bottom = TOP + (LANE + GAP) * len(progress)
+    bottom = TOP + (SWIMLANE + GAP) * len(progress)
     return join(
         heading("Progress of the members", said),
         picture(
@@ -60,7 +60,7 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
             bottom + 14,
             "The progress of each member",
             el("text", f"dark while the member was behind{line}", x=LEFT, y=12),
-            *(draw_lane(TOP + (LANE + GAP) * at, *each) for at, each in enumerate(progress.items())),
+            *(draw_swimlane(TOP + (SWIMLANE + GAP) * at, *each) for at, each in enumerate(progress.items())),
             el("text", "0", x=LEFT, y=bottom + 8),
             el("text", _text(end), x=RIGHT, y=bottom + 8, text_anchor="end"),
             kind="agreement",

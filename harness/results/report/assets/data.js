@@ -7,7 +7,7 @@ async function readRun(text) {
   const run = await inflate(text);
   const n = run.count;
   for (const name of ["type", "depth"]) run[name] = Uint8Array.from(run[name]);
-  for (const name of ["lane", "f", "error"]) run[name] = Uint16Array.from(run[name]);
+  for (const name of ["swimlane", "f", "error"]) run[name] = Uint16Array.from(run[name]);
   for (const name of ["key", "node"]) run[name] = Uint32Array.from(run[name]);
   const processes = run.process, gaps = run.start, lines = run.line;
   run.process = (i) => run.processes[processes[i]];

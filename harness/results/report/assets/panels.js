@@ -218,9 +218,9 @@ function faultsPanel(run) {
       if (to < pen.from || fault.from > pen.to) continue;
       const effects = Object.entries(fault.effects);
       for (const [name, effect] of effects.length ? effects : [["other", fault.label]]) {
-        const lane = Math.max(0, tracks.indexOf(trackOf[fault.family]));
+        const trackIndex = Math.max(0, tracks.indexOf(trackOf[fault.family]));
         const x = Math.max(0, pen.x(fault.from));
-        found.push({ fault, effect, x, width: Math.max(fault.instant ? 5 : 2, Math.min(pen.width, pen.x(to)) - x), y: rows.indexOf(name) * rowHeight + 4 + lane * track });
+        found.push({ fault, effect, x, width: Math.max(fault.instant ? 5 : 2, Math.min(pen.width, pen.x(to)) - x), y: rows.indexOf(name) * rowHeight + 4 + trackIndex * track });
       }
     }
     return found;
@@ -351,28 +351,28 @@ function witnessPanel(run) {
 function operationsPanel(run) {
   const panel = {
     name: "operations",
-    summary: () => `${run.lanes.length} lanes, ${run.coarse ? `${run.count} operations` : countsOf(run)}`,
+    summary: () => `${run.swimlanes.length} swimlanes, ${run.coarse ? `${run.count} operations` : countsOf(run)}`,
     title: run.coarse ? "Operations by client, around anomalies" : "Operations by client",
     single: true,
     legend: [["ok", "ok"], ["read", "ok (read)"], ["fail", "fail: did not happen"], ["info", "info: outcome unknown"]],
-    // Only processes with operations that pass the filters have a lane.
+    // Only processes with operations that pass the filters have a swimlane.
     arrange() {
       const used = new Set();
-      for (let i = 0; i < run.count; i++) if (!run.hidden[i]) used.add(run.lane[i]);
-      panel.lanes = [...used].sort((a, b) => a - b);
-      // If there are very many lanes, several share a row.
-      panel.share = Math.max(1, Math.ceil(panel.lanes.length / ROWS_MAX));
-      panel.rows = Math.ceil(panel.lanes.length / panel.share);
-      panel.rowOf = new Int32Array(run.lanes.length).fill(-1);
-      panel.lanes.forEach((lane, at) => { panel.rowOf[lane] = Math.floor(at / panel.share); });
+      for (let i = 0; i < run.count; i++) if (!run.hidden[i]) used.add(run.swimlane[i]);
+      panel.swimlanes = [...used].sort((a, b) => a - b);
+      // If there are very many swimlanes, several share a row.
+      panel.share = Math.max(1, Math.ceil(panel.swimlanes.length / ROWS_MAX));
+      panel.rows = Math.ceil(panel.swimlanes.length / panel.share);
+      panel.rowOf = new Int32Array(run.swimlanes.length).fill(-1);
+      panel.swimlanes.forEach((swimlane, at) => { panel.rowOf[swimlane] = Math.floor(at / panel.share); });
     },
-    laneHeight: () => Math.max(5, Math.min(run.nested ? 24 : 18, Math.floor(900 / Math.max(1, panel.rows)))),
-    height: () => Math.max(1, panel.rows) * panel.laneHeight() + 6,
+    swimlaneHeight: () => Math.max(5, Math.min(run.nested ? 24 : 18, Math.floor(900 / Math.max(1, panel.rows)))),
+    height: () => Math.max(1, panel.rows) * panel.swimlaneHeight() + 6,
     draw(pen, stack) {
-      const high = panel.laneHeight();
+      const high = panel.swimlaneHeight();
       const every = Math.ceil(12 / high);
       for (let row = 0; row < panel.rows; row++) {
-        const named = run.lanes[panel.lanes[row * panel.share]];
+        const named = run.swimlanes[panel.swimlanes[row * panel.share]];
         if (row % every === 0) pen.label(panel.share > 1 ? `${named}, ${panel.share} a row` : named, row * high + high / 2);
         pen.g.fillStyle = pen.theme.line;
         if (high >= 9) pen.g.fillRect(pen.left, row * high + high - 0.5, pen.right - pen.left, 0.5);
@@ -391,7 +391,7 @@ function operationsPanel(run) {
     drawDense(pen, a, b, high) {
       const { g, theme } = pen;
       const each = 3, columns = Math.ceil((pen.right - pen.left) / each), cells = panel.rows * columns;
-      const first = (i) => panel.rowOf[run.lane[i]] * columns;
+      const first = (i) => panel.rowOf[run.swimlane[i]] * columns;
       const { counts, sum, most } = tally(run, [a, b], pen, columns, cells, (i, c) => (run.hidden[i] ? -1 : first(i) + c));
       const worst = new Uint8Array(cells);
       const per = columns / (pen.to - pen.from);
@@ -455,7 +455,7 @@ function operationsPanel(run) {
       pen.g.font = `10px ${pen.theme.mono}`;
       for (let i = b - 1; i >= a; i--) {
         if (run.depth[i] || run.end[i] < pen.from || run.hidden[i]) continue;
-        const [x, y, width, height] = panel.box(pen, i, high), row = panel.rowOf[run.lane[i]];
+        const [x, y, width, height] = panel.box(pen, i, high), row = panel.rowOf[run.swimlane[i]];
         if (width <= 56 && x >= pen.left) {
           const words = labelOperation(run, i), from = x + Math.max(width, 2) + 7;
           if (from + pen.g.measureText(words).width < next[row] - 6) {
@@ -469,7 +469,7 @@ function operationsPanel(run) {
     // The store requests of an operation are drawn below it.
     box(pen, i, high) {
       const x = pen.x(run.start[i]), width = (run.end[i] - run.start[i]) * pen.scale;
-      const top = panel.rowOf[run.lane[i]] * high;
+      const top = panel.rowOf[run.swimlane[i]] * high;
       if (!run.nested) return [x, top + 2, width, high - 4];
       return run.depth[i] ? [x, top + high * 0.62, width, high * 0.3] : [x, top + 2, width, high * 0.52];
     },
@@ -520,7 +520,7 @@ function operationsPanel(run) {
     },
 
     describe(pen, x, y) {
-      const high = panel.laneHeight();
+      const high = panel.swimlaneHeight();
       const row = Math.floor(y / high);
       if (row >= panel.rows) return null;
       const from = pen.us(x - 4), to = pen.us(x + 4), at = pen.us(x);
@@ -528,14 +528,14 @@ function operationsPanel(run) {
       if (panel.dense) {
         const counts = [0, 0, 0];
         for (let i = a; i < b; i++) {
-          if (panel.rowOf[run.lane[i]] === row && !run.depth[i] && !run.hidden[i] && run.end[i] >= from) counts[Math.min(INFO, run.type[i])]++;
+          if (panel.rowOf[run.swimlane[i]] === row && !run.depth[i] && !run.hidden[i] && run.end[i] >= from) counts[Math.min(INFO, run.type[i])]++;
         }
         const sum = counts[0] + counts[1] + counts[2];
         return sum ? { text: `${sum} operations around ${seconds(at, to - from)} s\n${outcomes(...counts)}\nzoom in to see each` } : null;
       }
       let best = -1, distance = Infinity;
       for (let i = a; i < b; i++) {
-        if (panel.rowOf[run.lane[i]] !== row || run.end[i] < from || run.hidden[i]) continue;
+        if (panel.rowOf[run.swimlane[i]] !== row || run.end[i] < from || run.hidden[i]) continue;
         const [left, top, width, height] = panel.box(pen, i, high);
         const away = Math.max(0, left - x, x - left - width) + 2 * Math.max(0, top - y, y - top - height);
         if (away <= distance) { distance = away; best = i; }

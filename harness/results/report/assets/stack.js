@@ -288,7 +288,7 @@ class Stack {
     this.select(-1, chosen);
   }
 
-  // Selects the next or previous operation of the same lane. If no operation is selected, searches all lanes.
+  // Selects the next or previous operation of the same swimlane. If no operation is selected, searches all swimlanes.
   step(direction) {
     const { run } = this;
     if (!run.count) return;
@@ -297,8 +297,8 @@ class Stack {
       i = firstAtLeast(run.start, this.view[0]) - (direction > 0 ? 1 : 0);
       do i += direction; while (i >= 0 && i < run.count && run.hidden[i]);
     } else {
-      const lane = run.lane[i];
-      do i += direction; while (i >= 0 && i < run.count && (run.lane[i] !== lane || run.hidden[i]));
+      const swimlane = run.swimlane[i];
+      do i += direction; while (i >= 0 && i < run.count && (run.swimlane[i] !== swimlane || run.hidden[i]));
     }
     if (i < 0 || i >= run.count) return;
     this.reveal(run.start[i]);

@@ -67,17 +67,17 @@ def _find_period_ns(samples: Sequence[Sample]) -> int:
 def charts(samples: Sequence[Sample]) -> list[Chart]:
     """Returns a chart for each metric that was ever above zero."""
     period_ns = _find_period_ns(samples)
-    rounds: dict[int, dict[str, Mapping[str, float]]] = {}
+    periods: dict[int, dict[str, Mapping[str, float]]] = {}
     for sample in sorted(samples, key=lambda sample: sample.time):
-        answered = rounds.setdefault(sample.time // period_ns, {})
+        answered = periods.setdefault(sample.time // period_ns, {})
         if sample.values is not None:
             answered[sample.node] = sample.values
-    at_us = [number * period_ns // 1_000 for number in rounds]
+    at_us = [number * period_ns // 1_000 for number in periods]
     names = {name for sample in samples for name in sample.values or ()}
     found: list[Chart] = []
     for metric in METRICS:
         series = [name for name in names if re.match(metric.series, name)]
-        values = [*_values(metric, series, rounds.values(), period_ns)]
+        values = [*_values(metric, series, periods.values(), period_ns)]
         if any(values):
             title, unit, limit = metric.title, metric.unit, metric.limit
             found.append(Chart(title=title, unit=unit, at_us=at_us, values=values, limit=limit))
@@ -85,10 +85,10 @@ def charts(samples: Sequence[Sample]) -> list[Chart]:
 
 
 def _values(
-    metric: _Metric, series: Sequence[str], rounds: Iterable[Nodes], period_ns: int
+    metric: _Metric, series: Sequence[str], periods: Iterable[Nodes], period_ns: int
 ) -> Iterator[float | None]:
     before: dict[str, float] = {}
-    for answered in rounds:
+    for answered in periods:
         now = {
             node: metric.combine([0.0, *(page.get(name, 0.0) for name in series)])
             for node, page in answered.items()

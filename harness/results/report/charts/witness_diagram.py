@@ -1,7 +1,7 @@
 """Draws the witness of an anomaly as a diagram.
 
-Each client and node has a lane with its operations. Arrows show how the operations depend on each other. Faults that
-were active at that time are above the lanes.
+Each client and node has a swimlane with its operations. Arrows show how the operations depend on each other. Faults that
+were active at that time are above the swimlanes.
 """
 
 from collections import Counter
@@ -24,9 +24,9 @@ from sunder.history.history import NEVER, Operation
 from sunder.history.op import NEMESIS, PROBE
 
 GUTTER = 118
-"""The width of the column with the lane names. All sizes in this file are in pixels."""
-BAR, LANE, FAULT = 28, 50, 18
-"""The heights of a bar, of a lane, and of a row with faults."""
+"""The width of the column with the swimlane names. All sizes in this file are in pixels."""
+BAR, SWIMLANE, FAULT = 28, 50, 18
+"""The heights of a bar, of a swimlane, and of a row with faults."""
 STEP, WIDTH = 50, 1_150
 """The minimum distance between two events, and the minimum width of the diagram."""
 CHARACTER = 6.7
@@ -72,15 +72,25 @@ def draw_witness(
     last = max(o.index if o.end == NEVER else o.end for o in ops)
     active = [f for f in faults if f.injected and f.start <= last and f.end >= min(o.index for o in ops)]
     families = [family for family in FAMILIES if any(f.family == family for f in active)]
-    lanes = [*dict.fromkeys(_lane(o) for o in sorted(ops, key=lambda o: (o.process == PROBE, o.index)))]
+    swimlanes = [
+        *dict.fromkeys(_swimlane(o) for o in sorted(ops, key=lambda o: (o.process == PROBE, o.index)))
+    ]
     top = 12 + FAULT * len(families)
-    middles = {lane: top + LANE * (i + 0.5) for i, lane in enumerate(lanes)}
+    middles = {swimlane: top + SWIMLANE * (i + 0.5) for i, swimlane in enumerate(swimlanes)}
     bars = [
-        _Bar(number, o, at(line), right if o.end == NEVER else at(o.end), middles[_lane(o)], label, start_ns)
+        _Bar(
+            number,
+            o,
+            at(line),
+            right if o.end == NEVER else at(o.end),
+            middles[_swimlane(o)],
+            label,
+            start_ns,
+        )
         for number, (o, label, (line, start_ns)) in enumerate(zip(ops, shown, starts, strict=True), 1)
     ]
     bar_at = {line: bar for bar in bars for line in (bar.operation.end, bar.operation.index)}
-    bottom = top + LANE * len(lanes) + 12
+    bottom = top + SWIMLANE * len(swimlanes) + 12
     names: dict[tuple[int, int], dict[str, None]] = {}
     for edge in anomaly.edges:
         if edge.source in bar_at and edge.destination in bar_at:
@@ -102,10 +112,10 @@ def draw_witness(
         ),
         *(
             join(
-                el("line", x1=GUTTER - 8, x2=right, y1=y, y2=y, class_="lane"),
-                el("text", cut(lane, 15), x=GUTTER - 16, y=y + 4, class_="lane-name"),
+                el("line", x1=GUTTER - 8, x2=right, y1=y, y2=y, class_="swimlane"),
+                el("text", cut(swimlane, 15), x=GUTTER - 16, y=y + 4, class_="swimlane-name"),
             )
-            for lane, y in middles.items()
+            for swimlane, y in middles.items()
         ),
         *(line for line, _ in edges),  # draw the arrows first, so that they cover no text
         *(_draw_bar(bar, name, is_context=bar.operation.index in anomaly.context) for bar in bars),
@@ -123,7 +133,7 @@ def _find_start(o: Operation, faults: Sequence[FaultSpan]) -> tuple[float, int]:
     return o.index, o.invoke.time
 
 
-def _lane(o: Operation) -> str:
+def _swimlane(o: Operation) -> str:
     if o.process == PROBE:
         return o.node or "probe"
     return f"client {o.process}" if isinstance(o.process, int) else o.process
@@ -172,7 +182,7 @@ def _axis(
 
 def _faults(faults: Sequence[FaultSpan], y: float, at: Callable[[int], float], right: float) -> Markup:
     """Draws a row with the faults of one family."""
-    parts = [el("text", faults[0].family, x=GUTTER - 16, y=y + 10, class_="lane-name")]
+    parts = [el("text", faults[0].family, x=GUTTER - 16, y=y + 10, class_="swimlane-name")]
     for f in faults:
         left, end = at(f.start), right if f.end == NEVER else at(f.end)
         kind = f"fault {f.family}{'' if f.verified else ' unverified'}"
@@ -237,7 +247,7 @@ class _Arrows:
     def _route(self, source: _Bar, target: _Bar, half_label: float) -> tuple[str, float, float]:
         """Returns the path of an arrow, and the middle of its label.
 
-        The arrow first leaves the lane of its source, and then follows the lane of its target. So it crosses few bars.
+        The arrow first leaves the swimlane of its source, and then follows the swimlane of its target. So it crosses few bars.
         """
         leaving, entering = self._leaving[source.number], self._entering[target.number]
         self._leaving[source.number] += 1
@@ -248,7 +258,7 @@ class _Arrows:
         left = source.right - 10 - 9 * leaving if forward > 0 else source.left + 10 + 9 * leaving
         right = target.left if forward > 0 else target.right
         if source.middle == target.middle:
-            # The arrow is an arc: above the lane if it points forward, else below.
+            # The arrow is an arc: above the swimlane if it points forward, else below.
             right, edge = right + 10 * forward, source.middle - forward * BAR / 2
             top = edge - forward * 26
             return (
@@ -259,7 +269,7 @@ class _Arrows:
         if forward < 0 and source.left < target.right:  # the two operations overlap in time
             middle = (max(source.left, target.left) + min(source.right, target.right)) / 2
             x = middle + down * (6 + 9 * entering)  # keep upward arrows apart from downward ones
-            # Put the label close to the target, but below the label of an arc in the target's lane.
+            # Put the label close to the target, but below the label of an arc in the target's swimlane.
             return f"M{x:.1f} {start} V{end}", x + down * (half_label + 4), end - down * 8
         y = target.middle + (-7, 7)[entering % 2]
         label = right - forward * (12 + half_label + 72 * (entering // 2))
@@ -269,7 +279,7 @@ class _Arrows:
 def _times(bars: Sequence[_Bar], y: float, right: float) -> Markup:
     """Draws the axis with the time at which each operation began."""
     parts: list[Markup] = [el("line", x1=GUTTER - 8, x2=right, y1=y, y2=y, class_="axis")]
-    parts.append(el("text", "not to scale", x=GUTTER - 16, y=y + 17, class_="lane-name time"))
+    parts.append(el("text", "not to scale", x=GUTTER - 16, y=y + 17, class_="swimlane-name time"))
     free, last = 0.0, ""
     for bar in sorted(bars, key=lambda bar: bar.left):
         if bar.left >= free and seconds(bar.start_ns) != last:

@@ -22,8 +22,8 @@ from sunder.harness.results.wording import count, cut, join_items, seconds
 from sunder.history.alarms import CONTROL_LINE
 from sunder.history.capture import Event
 
-DIAGRAMS_MAX, KINDS_SHOWN, LANES_MAX, ERRORS_MAX, LINES_MAX = 3, 6, 12, 100_000, 200_000
-TEXT_MAX, LINE_BYTES_MAX, LANE_WIDTH = 400, 16_384, 36
+DIAGRAMS_MAX, KINDS_SHOWN, LIFELINES_MAX, ERRORS_MAX, LINES_MAX = 3, 6, 12, 100_000, 200_000
+TEXT_MAX, LINE_BYTES_MAX, LIFELINE_WIDTH = 400, 16_384, 36
 PAUSE_NS = 1_000_000_000
 """If a capture begins this much after a period, it has lost its oldest events."""
 NOUNS = {
@@ -154,14 +154,17 @@ def _list_errors(run: RunData) -> Iterator[Line]:
 
 def _draw(story: Story, rows: Sequence[Row]) -> Markup:
     names = {name for row in rows for name in (row.node, row.target)} - {"", CLIENTS}
-    lanes = {
-        name: LANE_WIDTH * i + LANE_WIDTH // 2 for i, name in enumerate([CLIENTS, *sorted(names)][:LANES_MAX])
+    lifelines = {
+        name: LIFELINE_WIDTH * i + LIFELINE_WIDTH // 2
+        for i, name in enumerate([CLIENTS, *sorted(names)][:LIFELINES_MAX])
     }
-    titles = (el("text", name[-7:], x=x, y=15) for name, x in lanes.items())
-    parts = [el("div", el("time"), el("svg", *titles, width=LANE_WIDTH * len(lanes)), class_="step head")]
+    titles = (el("text", name[-7:], x=x, y=15) for name, x in lifelines.items())
+    parts = [
+        el("div", el("time"), el("svg", *titles, width=LIFELINE_WIDTH * len(lifelines)), class_="step head")
+    ]
     for is_open, group in groupby(rows, lambda row: row.is_open):
         own = [*group]
-        drawn = [_draw_row(story, row, lanes) for row in own]
+        drawn = [_draw_row(story, row, lifelines) for row in own]
         if is_open:
             parts += drawn
             continue
@@ -171,8 +174,8 @@ def _draw(story: Story, rows: Sequence[Row]) -> Markup:
     return el("div", *parts)
 
 
-def _draw_row(story: Story, row: Row, lanes: dict[str, int]) -> Markup:
-    here, there, path = lanes.get(row.node), lanes.get(row.target), None
+def _draw_row(story: Story, row: Row, lifelines: dict[str, int]) -> Markup:
+    here, there, path = lifelines.get(row.node), lifelines.get(row.target), None
     if here and there and here != there:
         back = 6 if there < here else -6
         tip = (
@@ -188,7 +191,7 @@ def _draw_row(story: Story, row: Row, lanes: dict[str, int]) -> Markup:
     return el(
         "div",
         el("time", f"{row.at_ns / 1e9:.6f}"),
-        el("svg", path and el("path", d=path), width=LANE_WIDTH * len(lanes), aria_hidden="true"),
+        el("svg", path and el("path", d=path), width=LIFELINE_WIDTH * len(lifelines), aria_hidden="true"),
         el(
             "span",
             el("b", who),

@@ -1,4 +1,4 @@
-"""The data of the charts: packed operations, lanes, faults, observations of the probe, and log lines."""
+"""The data of the charts: packed operations, swimlanes, faults, observations of the probe, and log lines."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_a_million_operations_would_fit_into_ten_megabytes(monkeypatch: pytest.M
     assert (large - small) / operations < 10
 
 
-def test_the_successor_of_a_process_after_info_uses_the_same_lane() -> None:
+def test_the_successor_of_a_process_after_info_uses_the_same_swimlane() -> None:
     history = parse("""
         0 invoke put 1
         1 invoke put 2
@@ -86,31 +86,31 @@ def test_the_successor_of_a_process_after_info_uses_the_same_lane() -> None:
         1 ok     put 2
         2 ok     put 3
     """)
-    lanes = client_operations.lanes(client_operations.read_client_operations(history))
-    assert lanes.of == {0: 0, 1: 1, 2: 0}
-    assert lanes.names == ("client 0 …", "client 1")
+    swimlanes = client_operations.swimlanes(client_operations.read_client_operations(history))
+    assert swimlanes.of == {0: 0, 1: 1, 2: 0}
+    assert swimlanes.names == ("client 0 …", "client 1")
 
 
-def test_overlapping_processes_never_share_a_lane() -> None:
+def test_overlapping_processes_never_share_a_swimlane() -> None:
     history = parse("""
         0 invoke put 1
         3 invoke put 2
         0 ok     put 1
         3 ok     put 2
     """)
-    assert client_operations.lanes(client_operations.read_client_operations(history)).of == {0: 0, 3: 1}
+    assert client_operations.swimlanes(client_operations.read_client_operations(history)).of == {0: 0, 3: 1}
 
 
-def test_sunders_own_readers_share_lanes() -> None:
+def test_sunders_own_readers_share_swimlanes() -> None:
     processes = [0, "auditor-1", "auditor-12", "reader-n1", "reader-n1/2", "reader-n2/1"]
     events = [Op(process, kind, "get", "k") for process in processes for kind in ("invoke", "ok")]
     history = History(Header(), events)
-    lanes = client_operations.lanes(client_operations.read_client_operations(history))
-    assert lanes.names == ("client 0", "auditors", "reader-n1", "reader-n2")
-    assert [lanes.of[process] for process in processes] == [0, 1, 1, 2, 2, 3]
+    swimlanes = client_operations.swimlanes(client_operations.read_client_operations(history))
+    assert swimlanes.names == ("client 0", "auditors", "reader-n1", "reader-n2")
+    assert [swimlanes.of[process] for process in processes] == [0, 1, 1, 2, 2, 3]
 
 
-def test_different_clients_have_different_lanes_in_numeric_order() -> None:
+def test_different_clients_have_different_swimlanes_in_numeric_order() -> None:
     history = parse("""
         2 invoke put 1
         2 ok     put 1
@@ -119,8 +119,8 @@ def test_different_clients_have_different_lanes_in_numeric_order() -> None:
         1 invoke put 3
         1 ok     put 3
     """)
-    lanes = client_operations.lanes(client_operations.read_client_operations(history))
-    assert lanes.names == ("client 0", "client 1", "client 2")
+    swimlanes = client_operations.swimlanes(client_operations.read_client_operations(history))
+    assert swimlanes.names == ("client 0", "client 1", "client 2")
 
 
 def found(text: str, nodes: tuple[str, ...] = ("n1", "n2", "n3")) -> list[fault_spans.FaultSpan]:

@@ -1,4 +1,4 @@
-"""The lanes of a witness diagram, and the faults above them."""
+"""The swimlanes of a witness diagram, and the faults above them."""
 
 from __future__ import annotations
 
@@ -50,13 +50,13 @@ def drawn(history: History, anomaly: Anomaly = ANOMALY) -> str:
     return witness_diagram.draw_witness(anomaly, operations, faults, "a1", say)
 
 
-def lanes(svg: str) -> list[str]:
-    return re.findall('class="lane-name">([^<]*)<', svg)
+def swimlanes(svg: str) -> list[str]:
+    return re.findall('class="swimlane-name">([^<]*)<', svg)
 
 
 def test_faults_stand_above_clients_and_clients_above_nodes() -> None:
     svg = drawn(story())
-    assert lanes(svg) == ["pause", "client 4", "n3"]
+    assert swimlanes(svg) == ["pause", "client 4", "n3"]
     assert "<title>pause n3, 0.100 s to 0.500 s</title>" in svg
 
 
@@ -67,8 +67,8 @@ def test_each_family_of_active_faults_has_one_row() -> None:
     ]
     history = story(*kill)
     later, first = (Anomaly(kind="x", key="x", message="s", witness=witness) for witness in ((2, 8), (2,)))
-    assert lanes(drawn(history, later)) == ["kill", "pause", "client 4", "n3"]
-    assert lanes(drawn(history, first)) == ["pause", "client 4"]
+    assert swimlanes(drawn(history, later)) == ["kill", "pause", "client 4", "n3"]
+    assert swimlanes(drawn(history, first)) == ["pause", "client 4"]
 
 
 def test_an_unanswered_put_is_open_to_the_right() -> None:
