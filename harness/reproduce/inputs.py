@@ -178,6 +178,73 @@ def _read(path: Path) -> Input:
         raise UsageError(f"{path} cannot be read: {problem.strerror or problem}") from None
 
 
+def _read_run_folder(run: run_folder.SavedRun) -> Input:
+    run_folder.refuse_links(run.folder)
+    file, history = run.folder / run_files.SCHEDULE, run_files.find_history(run.folder)
+    if run.result is not None and not history.is_file():
+        raise UsageError(
+            f"{run.folder} has no {run_files.HISTORY}: run the test again with `{run_folder.repeating(run)}`"
+        )
+    if choose_system({"system": run.settings.system}, has_input=True):
+        run = run_folder.read_run(run.folder)  # only now are the options of its database known
+    try:
+        _validate(run.settings)
+    except UsageError as problem:
+        raise _with_code(run, problem) from None
+    journal, stretch = (None, None) if run.result is None else _read_original(history, run.result)
+    if file.is_file():  # only a run that has followed a schedule saves one
+        schedule = schedules.load_schedule(file)
+    else:
+        schedule = (
+            Schedule() if run.result is None else _schedule_in(stretch or journals.read_journal(history))
+        )
+    return Input(
+        name=str(run.folder),
+        settings=with_families_of(run.settings, schedule),
+        schedule=schedule,
+        result=run.result,
+        journal=journal,
+        stretch=stretch,
+        folder=run.folder,
+        environment=run.environment,
+    )
+
+
+def _read_original(path: Path, result: Result) -> tuple[bytes | None, History | None]:
+    """Returns the `journal` and the `stretch` of an `Input`."""
+    return (
+        (None, read_stretch(path, result)) if find_windowed_header(path) else (journals.read_text(path), None)
+    )
+
+
+def _schedule_in(history: History) -> Schedule:
+    """Returns the schedule of a history from a file. Raises Malformed if no run can have this schedule."""
+    schedule = schedules.load_schedule(msgspec.json.encode(Schedule.from_history(history)))
+    # The keys of windows are not those that the workload names.
+    keys = [op.key for op in schedule.ops if isinstance(op.key, str)] if history.header.windows else []
+    return msgspec.structs.replace(schedule, keys=tuple(dict.fromkeys(keys)))
+
+
+def _history(path: Path) -> Input:
+    if find_windowed_header(path):
+        decision, history = judge_windows(path)
+    else:
+        decision = judge(history := journals.read_journal(path))
+    if history.torn:
+        raise UsageError(f"{path} is truncated: {history.torn}: give the run folder instead")
+    result = build_result(decision, history)
+    journal, stretch = _read_original(path, result)
+    schedule = _schedule_in(stretch or history)
+    return Input(
+        name=str(path),
+        settings=settings_of(schedule),
+        schedule=schedule,
+        result=result,
+        journal=journal,
+        stretch=stretch,
+    )
+
+
 def of_schedule(content: Schedule | Mapping[str, Any], world: str | None = None) -> Input:
     """Reads a schedule and prepares it for a run in `world`, by default in its own.
 
@@ -281,79 +348,12 @@ def _with_code(run: run_folder.SavedRun, problem: UsageError) -> UsageError:
     return problem
 
 
-def _read_run_folder(run: run_folder.SavedRun) -> Input:
-    run_folder.refuse_links(run.folder)
-    file, history = run.folder / run_files.SCHEDULE, run_files.find_history(run.folder)
-    if run.result is not None and not history.is_file():
-        raise UsageError(
-            f"{run.folder} has no {run_files.HISTORY}: run the test again with `{run_folder.repeating(run)}`"
-        )
-    if choose_system({"system": run.settings.system}, has_input=True):
-        run = run_folder.read_run(run.folder)  # only now are the options of its database known
-    try:
-        _validate(run.settings)
-    except UsageError as problem:
-        raise _with_code(run, problem) from None
-    journal, stretch = (None, None) if run.result is None else _read_original(history, run.result)
-    if file.is_file():  # only a run that has followed a schedule saves one
-        schedule = schedules.load_schedule(file)
-    else:
-        schedule = (
-            Schedule() if run.result is None else _schedule_in(stretch or journals.read_journal(history))
-        )
-    return Input(
-        name=str(run.folder),
-        settings=with_families_of(run.settings, schedule),
-        schedule=schedule,
-        result=run.result,
-        journal=journal,
-        stretch=stretch,
-        folder=run.folder,
-        environment=run.environment,
-    )
-
-
 def of_result(result: Result) -> Input:
     """Returns the run that has this result. Raises UsageError if it comes from no run."""
     if result.folder is not None:
         return read(result.folder)
     source = of_schedule(result.schedule)
     return msgspec.structs.replace(source, name="the run", result=result, journal=result.recorded.journal)
-
-
-def _history(path: Path) -> Input:
-    if find_windowed_header(path):
-        decision, history = judge_windows(path)
-    else:
-        decision = judge(history := journals.read_journal(path))
-    if history.torn:
-        raise UsageError(f"{path} is truncated: {history.torn}: give the run folder instead")
-    result = build_result(decision, history)
-    journal, stretch = _read_original(path, result)
-    schedule = _schedule_in(stretch or history)
-    return Input(
-        name=str(path),
-        settings=settings_of(schedule),
-        schedule=schedule,
-        result=result,
-        journal=journal,
-        stretch=stretch,
-    )
-
-
-def _read_original(path: Path, result: Result) -> tuple[bytes | None, History | None]:
-    """Returns the `journal` and the `stretch` of an `Input`."""
-    return (
-        (None, read_stretch(path, result)) if find_windowed_header(path) else (journals.read_text(path), None)
-    )
-
-
-def _schedule_in(history: History) -> Schedule:
-    """Returns the schedule of a history from a file. Raises Malformed if no run can have this schedule."""
-    schedule = schedules.load_schedule(msgspec.json.encode(Schedule.from_history(history)))
-    # The keys of windows are not those that the workload names.
-    keys = [op.key for op in schedule.ops if isinstance(op.key, str)] if history.header.windows else []
-    return msgspec.structs.replace(schedule, keys=tuple(dict.fromkeys(keys)))
 
 
 def settings_of(schedule: Schedule) -> Settings:

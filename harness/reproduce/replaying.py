@@ -74,8 +74,8 @@ def prepare(
         paced = source.pace(settings.world)  # where events may take longer, each waits for those before it
 
     def attempt(number: int) -> Result:
-        schedule = world.repeat(paced, number)  # in simulated time, each number gets another seed
-        if not world.simulated:  # the nodes are real programs, as in lockstep and in containers
+        schedule = world.repeat(paced, number)  # in the simulator and in lockstep, each has its own seed
+        if not world.simulated:  # any world but the simulator, and so lockstep too
             is_from_seed = number == 0 and repeats_from_seed(source, settings)
             return _run(settings, None if is_from_seed else schedule, saves=saves, watch=watch)
         # The simulator runs in this process, so a stranger's schedule must not take all its memory or time.

@@ -67,7 +67,7 @@ def supervise(start: Start, folder: Path) -> End:
         status=controller.status or 0,
         trace=trace.close(),
         capture=kernel.scheduler.capture.encode(),
-        inputs=control.given + hashes.hash_inputs(kernel),
+        inputs=control.inputs + hashes.hash_inputs(kernel),
         hides_processor=kernel.processes.hides_processor,
     )
 

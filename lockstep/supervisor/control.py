@@ -56,7 +56,7 @@ class Control:
         self._kernel, self._sandbox, self._scheduler = kernel, sandbox, kernel.scheduler
         self._nodes = self._scheduler.nodes
         self.jobs: list[Job] = []
-        self.given: list[tuple[str, str, str]] = []
+        self.inputs: list[tuple[str, str, str]] = []
         """The inputs that the controller has written to nodes, as in `End.inputs`."""
         self._printed: list[Pieces] = []
         """The output of each job. All programs of a node share theirs."""
@@ -124,7 +124,7 @@ class Control:
             os.close(parent)
         self._kernel.files.notice_placed(self._nodes[node], path)
         if is_input:
-            self.given.append((node, path, xxh3_64_hexdigest(content)))
+            self.inputs.append((node, path, xxh3_64_hexdigest(content)))
 
     def read_file(self, node: str, path: str, offset: int = 0) -> bytes:
         fd = linux.open_in_root(self._nodes[node].root, path, os.O_NONBLOCK | os.O_NOFOLLOW)

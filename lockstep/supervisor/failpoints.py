@@ -111,11 +111,11 @@ class Failpoints:
         code.set_breakpoints(addresses)
         self._addresses.update(addresses)
 
-    def _reach(self, failpoint: str, owner: str = "") -> bool:
+    def _reach(self, failpoint: str, publisher: str = "") -> bool:
         """Notes that a thread has reached a failpoint. Returns whether it must be held."""
         if not failpoint:
             return False
-        self._seen[failpoint] = owner
+        self._seen[failpoint] = publisher
         if self._reached or self._has_left or not (self._is_armed and self._is_watched(failpoint)):
             return False
         self._reached, self._reached_ns = failpoint, self._scheduler.now_ns

@@ -33,7 +33,7 @@ class FailpointAnswer:
     """The state of the failpoints after a request."""
 
     seen: dict[str, str] = field(default_factory=dict[str, str])
-    """The failpoints that were passed since the last answer, each with its `Function.owner`."""
+    """The failpoints that were passed since the last answer, each with its `Function.publisher`."""
     traced: bool = False
     """Whether any thread is still followed."""
     reached: str = ""

@@ -63,7 +63,7 @@ class Bursts:
         self._due_ns = NEVER if gap_ns == NEVER else self._now_ns() + gap_ns // 2
 
     def burst(self, requests: Iterable[Request], mix: Mix) -> None:
-        """Sends these requests beside the flow, each at its time."""
+        """Sends these requests beside the flow, each at its time. The latest `mix` of either applies to both."""
         self._requests, self._mix = deque(sorted(requests, key=lambda each: each.due_ns)), mix
 
     def make_read(self, after: Op | None) -> Ask | None:

@@ -8,6 +8,7 @@ Each request costs CPU, and those far from any fault rarely show a bug. So clien
 
 A flow is a steady series of requests with a mean gap, and lasts until the next flow is set. A burst is a list of requests
 with exact times. `Bursts` sends both whenever this file waits. The victim of a step is the node that it breaks or heals.
+After an acknowledged write, X comes at the start of the burst.
 """
 
 import math

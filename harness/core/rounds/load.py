@@ -67,7 +67,7 @@ class Load:
         return must_settle and not self._interpreter.is_stopped
 
     async def beside(self, checks: Awaitable[T]) -> T:
-        """Returns the result of the checks after a round. In a soak, the clients go on meanwhile."""
+        """Returns the result of the checks after a round. In a soak, which is a very long run, the clients go on meanwhile."""
         return await (self._clients.work_during(checks) if self._session.is_soak else checks)
 
     def end_early(self, reason: str) -> bool:

@@ -11,7 +11,7 @@ from sunder.nemeses.schedule import TimedFault, TimedOp, follow_schedule
 
 
 class ReplayRound(Round):
-    """Clients send nothing of their own, and sunder waits for nothing that the original run has waited for."""
+    """Clients send nothing of their own. The recorded times include the original run's waits for service."""
 
     def __init__(self, session: Session, clients: Clients) -> None:
         super().__init__(session, clients)
@@ -34,7 +34,8 @@ class ReplayRound(Round):
         ops, self._ops = self._ops[:count], self._ops[count:]
         end_ns = settle.time if settle else self._schedule.end
         if self.number > 1:
-            # If the examination of the last round took longer than in the original run, this whole round begins later.
+            # The recorded times include the examinations, so drop the lag that the last one has added to the plan.
+            # The round begins at its recorded time, or now if that has passed.
             first_ns = min((each.time for each in (*ops[:1], *steps[:1])), default=end_ns)
             self.plan.align(planned_ns=first_ns, run_ns=max(first_ns, self.now_ns()))
         this_round = replace(self._schedule, ops=tuple(ops), faults=tuple(steps), end=end_ns)

@@ -1,7 +1,7 @@
 """The second half of a round: the cluster recovers from its faults, and sunder examines it.
 
-The victims are asked first, because a node that has just come back is the most likely to give a stale answer. Then sunder
-waits for service, compares all members, and reads the keys of this round and some older ones.
+sunder asks the victims at once, because a node that has just come back is the most likely to give a stale answer. Meanwhile,
+it waits for service, and compares all members. Then it reads the keys of this round and some older ones.
 """
 
 from sunder.harness.core.keys import can_retire
@@ -37,17 +37,17 @@ class Examiner:
         self._patience_ns = PATIENCE_NS
         self._stopwatch: Stopwatch | None = None
 
-    async def settle(self, participant: Participant) -> None:
+    async def settle(self, participants: Participant) -> None:
         """Heals what is broken, and examines the cluster. If it does not recover, no further round begins."""
         session, load = self._session, self._load
-        problem = await load.beside(self._examine(participant))
+        problem = await load.beside(self._examine(participants))
         session.keys.end_round()
         if problem:
             load.end_early(f"after round {load.round.number}, {problem}")
         else:
-            await participant.end_round()
+            await participants.end_round()
 
-    async def _examine(self, participant: Participant) -> str:
+    async def _examine(self, participants: Participant) -> str:
         """Returns why the run cannot go on, or ""."""
         session, world = self._session, self._session.world
         step = session.nemesis.begin_settle()
@@ -55,7 +55,8 @@ class Examiner:
         began_ns = world.now_ns()
         await start_exited_nodes(session)
         stopwatch = self.start_stopwatch()
-        # After the last round, reads could repair what the examination at the end must see.
+        # Each workload has its part of the session. None is read after the last round, because reads could repair
+        # what the examination at the end must see.
         parts = [part for part in session.parts() if can_retire(part.workload) and self._load.round.has_more]
         keys = [(part, self._choose_keys(part, READ_KEYS_MAX)) for part in parts]
         comparison = self._choose_comparison(stopwatch)
@@ -69,7 +70,7 @@ class Examiner:
             problem = await self._await_nodes(stopwatch)
             comparison.nodes_are_back()
             if self._load.round.has_more and not problem:
-                problem = await participant.after_round(
+                problem = await participants.after_round(
                     self._load.round.number, is_loaded=self._session.is_soak
                 )
             for task in tasks:
