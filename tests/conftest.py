@@ -1,5 +1,6 @@
 """Settings that every test shares."""
 
+import gc
 import signal
 
 from browser import browser, page
@@ -16,3 +17,11 @@ settings.load_profile("sunder")
 
 # Shells start background commands with Ctrl-C ignored, and some tests send it.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# With Python's default of 700, the collector walks through all tests and modules again and again.
+gc.set_threshold(50_000)
+
+
+def pytest_collection_finish() -> None:
+    gc.collect()
+    gc.freeze()
