@@ -102,8 +102,9 @@ def test_no_checker_crashes_on_thousands_of_damaged_files(seed: int) -> None:
 def test_no_checker_crashes_on_a_damaged_golden_history(file: Path) -> None:
     text, draw = file.read_text(), Random(file.stem)
     header = Header(guarantees=told(text).get("guarantees", {}))
+    original = parse(text).events
     for _ in range(20):
-        events = [msgspec.to_builtins(event) for event in parse(text).events]
+        events = [msgspec.to_builtins(event) for event in original]
         changed = draw.randrange(len(events))
         events[changed] = restructured(events[changed], draw)
         with suppress(Malformed):

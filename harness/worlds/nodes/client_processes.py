@@ -181,6 +181,7 @@ class ClientProcesses:
         """The worker of each process. After an operation without an answer, the worker continues in another process. The
         old process stays until its call returns."""
         self._idle: list[Process] = []
+        self._is_closed = False
 
     def host(self, client: type[Client], use: Use) -> type[Client]:
         """Returns the class to use for this client. Hooks get a client in Python itself, because they use its attributes."""
@@ -189,9 +190,7 @@ class ClientProcesses:
     async def warm_up(self) -> None:
         """Starts a process for each worker, so that the first operations do not wait for that."""
         missing = range(self._concurrency - len(self._idle))
-        started = await concurrently(limits.in_thread(None, self.launcher.start) for _ in missing)
-        with self._turn:
-            self._idle += started
+        await concurrently(limits.in_thread(None, lambda: self._keep(self.launcher.start())) for _ in missing)
 
     def take(self, number: int | None) -> Process:
         """Returns a process for the client with this number. None stands for a client of sunder's own requests."""
@@ -207,7 +206,15 @@ class ClientProcesses:
         """Keeps the process of a closed client for the next one, or ends it."""
         with self._turn:
             self._workers.pop(process, None)
-            if process.is_reusable and process.last_signal in (None, signal.SIGCONT):
+        if process.is_reusable and process.last_signal in (None, signal.SIGCONT):
+            self._keep(process)
+        else:
+            process.end()
+
+    def _keep(self, process: Process) -> None:
+        """Keeps an idle process. On a busy machine, its thread may get here only after `close`."""
+        with self._turn:
+            if not self._is_closed:
                 self._idle.append(process)
                 return
         process.end()
@@ -216,7 +223,7 @@ class ClientProcesses:
         """Kills all processes. May be called more than once."""
         self.launcher.close()
         with self._turn:
-            idle, self._idle = self._idle, []
+            idle, self._idle, self._is_closed = self._idle, [], True
         for process in idle:
             process.end()
 

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -36,7 +37,7 @@ from sunder.harness.plugins.api.signatures import find_signatures
 from sunder.harness.worlds.client_programs.protocol import Answer, interpret
 from sunder.harness.worlds.containers.engine import RUN_LABEL, new_run
 from sunder.harness.worlds.containers.image import with_packages
-from sunder.harness.worlds.nodes.client_processes import ClientProcesses, Surroundings
+from sunder.harness.worlds.nodes.client_processes import ClientProcesses, ProcessClient, Surroundings
 from sunder.harness.worlds.nodes.provider import archive
 from sunder.nemeses.client import KillClients, PauseClients, ResumeClients
 from sunder.workloads import WORKLOADS
@@ -423,3 +424,10 @@ def test_faults_reach_a_program_in_a_container(go_image: str, tmp_path: Path) ->
 
 def test_the_example_in_go_is_short() -> None:
     assert len((EXAMPLES / "client.go").read_text().splitlines()) <= 60
+
+
+def test_a_process_that_comes_back_after_the_run_is_ended() -> None:
+    processes, late = ClientProcesses(ProcessClient, Mock(), concurrency=1), Mock(last_signal=None)
+    processes.close()
+    processes.give_back(late)
+    late.end.assert_called_once()
