@@ -287,22 +287,30 @@ class ShellLogFiles(LogFiles):
                 )
                 return
             content = await self._part(place, file.read, min(size - file.read, READ_BYTES_MAX))
-            # Leave an incomplete line for the next time.
-            whole = content[: content.rfind(b"\n") + 1] or (
-                content if len(content) == READ_BYTES_MAX else b""
-            )
+            whole = _cut_last_line(content)
             file.rest = content[len(whole) :].decode(errors="replace").strip("\0")
             if not whole:
                 return
             lines = [each.decode(errors="replace") for each in whole.splitlines()]
             if may_repeat:  # a fault may have put an older copy back
-                same = sum(takewhile(bool, map(eq, lines, file.lines)))
-                lines, may_repeat = lines[same:], False
+                del lines[: _count_common(lines, file.lines)]
+                may_repeat = False
             earliest_ns = self._looked_ns if file.lines or file.is_stderr else self._began_ns
             now_ns = time.monotonic_ns()
             # A search may find a file long after its last line.
             latest_ns = changed_ns if earliest_ns < changed_ns < self._looked_ns else now_ns
             file.times.append(Written(len(file.lines), earliest_ns, latest_ns))
-            file.lines += lines
-            file.read, file.anchor = file.read + len(whole), whole[-ANCHOR_BYTES:]
+            file.lines.extend(lines)
+            file.read += len(whole)
+            file.anchor = whole[-ANCHOR_BYTES:]
             self._bytes += len(whole)
+
+
+def _cut_last_line(content: bytes) -> bytes:
+    """Leaves an incomplete line for the next read, unless it fills a whole read."""
+    return content[: content.rfind(b"\n") + 1] or (content if len(content) == READ_BYTES_MAX else b"")
+
+
+def _count_common(first: list[str], second: list[str]) -> int:
+    """Returns how many lines are equal at the start of both."""
+    return sum(takewhile(bool, map(eq, first, second)))

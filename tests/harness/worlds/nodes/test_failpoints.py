@@ -120,7 +120,7 @@ int main(void) {
 
 TRACES = """
 import signal, subprocess, sys, time
-from sunder.harness.worlds.nodes.agents.failpoints.__main__ import Control
+from sunder.harness.worlds.nodes.agents.failpoints.__main__ import Control, FailpointRequest
 from sunder.harness.worlds.nodes.agents.failpoints.tracer import read_status
 
 signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
@@ -129,15 +129,15 @@ try:
     program.stdout.readline()
     control, seen = Control(), set()
     for turn in range(int(sys.argv[1])):
-        control.answer({"do": "attach", "roots": [program.pid], "directory": "/data"})
-        control.answer({"do": "learn"})
+        control.answer(FailpointRequest("attach", roots=[program.pid], directory="/data"))
+        control.answer(FailpointRequest("learn"))
         if turn % 2:
-            control.answer({"do": "arm", "failpoints": ["second"], "hold_ns": 100_000, "freeze": turn % 4 == 1})
-            while not (answer := control.answer({"do": "poll"}))["held_ns"]:
-                assert answer["traced"], turn
-                seen |= answer["seen"].keys()
+            control.answer(FailpointRequest("arm", failpoints=["second"], hold_ns=100_000, freeze=turn % 4 == 1))
+            while not (answer := control.answer(FailpointRequest("poll"))).held_ns:
+                assert answer.traced, turn
+                seen |= answer.seen.keys()
                 control.step()
-        assert not control.answer({"do": "leave"})["traced"], turn
+        assert not control.answer(FailpointRequest("leave")).traced, turn
     time.sleep(0.1)
     print(read_status(program.pid, "State") in ("R", "S", "D"), read_status(program.pid, "TracerPid"), "first" in seen)
 finally:
@@ -147,7 +147,7 @@ finally:
 
 FORKS = """
 import resource, signal, subprocess
-from sunder.harness.worlds.nodes.agents.failpoints.__main__ import Control
+from sunder.harness.worlds.nodes.agents.failpoints.__main__ import Control, FailpointRequest
 
 signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
 program = subprocess.Popen(["./busy"], stdout=subprocess.PIPE)
@@ -155,10 +155,10 @@ try:
     program.stdout.readline()
     resource.setrlimit(resource.RLIMIT_NOFILE, (20, 20))
     control, children = Control(), 0
-    control.answer({"do": "attach", "roots": [program.pid], "directory": "/data"})
-    control.answer({"do": "learn"})
-    while children < 30 and (answer := control.answer({"do": "poll"}))["traced"]:
-        children += "forked" in answer["seen"]
+    control.answer(FailpointRequest("attach", roots=[program.pid], directory="/data"))
+    control.answer(FailpointRequest("learn"))
+    while children < 30 and (answer := control.answer(FailpointRequest("poll"))).traced:
+        children += "forked" in answer.seen
         control.step()
     print(children)
 finally:
@@ -167,11 +167,11 @@ finally:
 
 DIES = """
 import os, signal, sys
-from sunder.harness.worlds.nodes.agents.failpoints.__main__ import Control
+from sunder.harness.worlds.nodes.agents.failpoints.__main__ import Control, FailpointRequest
 
 control = Control()
-control.answer({"do": "attach", "roots": [int(sys.argv[1])], "directory": "/data"})
-control.answer({"do": "learn"})
+control.answer(FailpointRequest("attach", roots=[int(sys.argv[1])], directory="/data"))
+control.answer(FailpointRequest("learn"))
 os.kill(os.getpid(), signal.SIGKILL)
 """
 
