@@ -39,7 +39,7 @@ FREQUENT_MAX = 4_000
 
 ERRORS_MAX = 10
 
-RIVALS_MAX = 1_000
+RIVALS_MAX = 200
 """The winner of a race is searched among this many of the latest successes."""
 
 OUTCOMES_MAX = 200

@@ -251,17 +251,26 @@ class Node:
         )
 
 
+IDLE = []
+"""Open connections to the primary. In lockstep, a new one for each request would take most of the time."""
+
+
 async def ask_primary(*request):
     """Raises OSError if the primary does not answer in time."""
     async with asyncio.timeout(2 if request[0] == "changes" and not request[2] else 0.4):
-        reader, writer = await asyncio.open_connection(PRIMARY, PORT, limit=LINE_BYTES_MAX)
+        while IDLE and (IDLE[-1][0].at_eof() or IDLE[-1][1].is_closing()):
+            IDLE.pop()[1].close()
+        reader, writer = (
+            IDLE.pop() if IDLE else await asyncio.open_connection(PRIMARY, PORT, limit=LINE_BYTES_MAX)
+        )
         try:
             writer.write(json.dumps(request).encode() + b"\n")
-            line = await reader.readline()
-        finally:
+            if not (line := await reader.readline()).endswith(b"\n"):
+                raise ConnectionError("the primary has closed the connection")
+        except BaseException:
             writer.close()
-    if not line.endswith(b"\n"):
-        raise ConnectionError("the primary has closed the connection")
+            raise
+    IDLE.append((reader, writer))
     return json.loads(line)
 
 

@@ -27,7 +27,7 @@ from sunder.history.stream import find_windowed_header
 HERE = Path(__file__).parent
 HISTORIES = HERE / "histories"
 
-SAMPLE = 5
+SAMPLE = 3
 """How many rows run live for each commit: one of the correct database, and the others with defects."""
 
 CLIENT = """\
@@ -43,6 +43,9 @@ class Fooling(Database):
 """
 
 SMALL = {"nodes": 3, "time": "7s", "rate": 80, "concurrency": 6, "keys": 3, "seed": 1, "recovery_time": "6s"}
+
+NEED_LITTLE_LOAD = ("node:", "log:", "fault:", "heal:", "property:")
+"""Defects of these obligations show at a low rate too. In lockstep, operations take most of a row's time."""
 
 RUN = "import json, sys, sunder; sunder.run(client='client.py', runs='runs', **json.loads(sys.argv[1]))"
 """Unlike the command, this does not repeat an invalid run."""
@@ -76,6 +79,8 @@ def run(row: Row, folder: Path, **more: object) -> subprocess.CompletedProcess[s
     faults = [yaml.safe_load(f"{{{fault}}}") for each in (*parts, variant) for fault in each.faults]
     options = {**SMALL, "world": variant.world, "options": {"defect": name}}
     options |= {"faults": faults} if faults else {"nemesis": "none"}
+    if variant.obligation.startswith(NEED_LITTLE_LOAD) and variant.world == "lockstep":
+        options["rate"] = 25
     for each in (variant, *parts):
         options |= each.options
     return python("-c", RUN, json.dumps(options | more), at=folder, SUNDER_PLUGINS="own_faults.py")
@@ -154,7 +159,7 @@ def test_every_recorded_history_belongs_to_a_row() -> None:
 
 
 def test_the_samples_of_many_commits_reach_every_row_in_lockstep() -> None:
-    samples = [choose_sample(str(commit)) for commit in range(500)]
+    samples = [choose_sample(str(commit)) for commit in range(2_000)]
     assert {len({ROWS[name][0] for name in sample}) for sample in samples} == {SAMPLE}
     assert set().union(*samples) == set(IN_LOCKSTEP)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import math
 import signal
@@ -9,6 +10,7 @@ import subprocess
 import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -194,10 +196,15 @@ def test_the_verdict_does_not_read_the_file_again_for_keys_that_last(
 
 
 @pytest.mark.slow
-def test_checking_a_longer_history_needs_no_more_memory(tmp_path: Path) -> None:
+def test_checking_a_longer_history_needs_no_more_memory(
+    tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    request.addfinalizer(partial(gc.set_threshold, *gc.get_threshold()))
+    gc.set_threshold(700)  # garbage must not count
     peaks: list[int] = []
     for count in (1, 15, 45):  # the first one imports the checkers
         path = write_history(tmp_path / f"{count}.jsonl.gz", count)
+        gc.collect()
         tracemalloc.start()
         result = sunder.check(path)
         peaks.append(tracemalloc.get_traced_memory()[1])
