@@ -58,7 +58,7 @@ RUN = (
     ),
     Part("fast", "the README's test command", Suite(), "compose"),
     Part("lint", "linters", ("ruff check .", "ruff format --check .", "lint-imports", "deptry ."), "tools"),
-    Part("types", "pyright", ("pyright --threads",), "tools"),
+    Part("types", "pyright", ("pyright --threads $(nproc)",), "tools"),
     Part(
         "slow",
         "slower tests without containers",
@@ -156,7 +156,7 @@ NIGHT = (
     ),
     Part(
         "tutorial",
-        "the tutorial at its full length",
+        "the commands of the tutorial",
         Suite("nightly docker", path="tests/harness/cli/test_tutorial.py", options="-n 0"),
         "image",
         minutes_max=40,

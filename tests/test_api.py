@@ -27,12 +27,14 @@ def operations(read: int) -> list[dict[str, object]]:
     return [{"process": 0, "type": kind, "f": f, "value": value} for kind, f, value in asked]
 
 
+@pytest.mark.slow
 def test_a_run_returns_its_verdict_and_can_be_replayed() -> None:
     result = sunder.run(seed=1, time="5s", nemesis="kill", nemesis_interval="1s", rate=20)
     assert result.verdict == "valid", result
     assert sunder.replay(result.schedule).history.events == result.history.events
 
 
+@pytest.mark.slow
 def test_a_replay_keeps_the_recorded_options_that_the_caller_does_not_change() -> None:
     result = sunder.run(
         seed=1, time="1s", nemesis="none", nodes=5, rate=20, options={"n": 4, "r": 1, "w": 3}, keys=1
@@ -64,6 +66,7 @@ def test_every_public_name_has_a_help_text(name: str) -> None:
     assert "docs/" not in text, "name `sunder docs PAGE` instead, because a wheel has no folder `docs`"
 
 
+@pytest.mark.slow
 def test_judging_loads_no_world_no_runner_no_command_line_and_no_yaml() -> None:
     judge = f"import sys, sunder; sunder.check({operations(read=1)}); print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", judge], capture_output=True, text=True, check=True)
@@ -101,6 +104,7 @@ def test_importing_the_package_loads_nothing_heavy() -> None:
     assert done.stdout == "[]\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("preset", ["read-repair-only", "append", "set"])
 def test_a_run_that_was_interrupted_at_any_moment_accuses_nobody(preset: str) -> None:
     history = sunder.run(preset=preset, time="3s", seed=11).history
@@ -114,6 +118,7 @@ def test_a_run_that_was_interrupted_at_any_moment_accuses_nobody(preset: str) ->
 SHORT: dict[str, Any] = {"time_seconds": 4, "nemesis_interval_seconds": 1, "rate": 30, "seed": 1}
 
 
+@pytest.mark.slow
 def test_objects_and_options_describe_the_same_test() -> None:
     test = sunder.Test(
         database=Dynamo(w=3),
@@ -131,6 +136,7 @@ def test_objects_and_options_describe_the_same_test() -> None:
     assert sunder.replay(result.schedule).history.events == result.history.events
 
 
+@pytest.mark.slow
 def test_a_test_can_have_faults_at_fixed_times() -> None:
     script = sunder.FaultScript([{"at": "1s", "fault": "kill", "nodes": "n2", "for": "1s"}])
     test = sunder.Test(database=Dynamo(), world=sunder.Simulator(), workload=REGISTER, script=script, **SHORT)
@@ -201,6 +207,7 @@ def test_a_test_that_would_not_mean_what_it_says_is_refused(
         sunder.run(sunder.Test(**usual | changed, time_seconds=1))
 
 
+@pytest.mark.slow
 def test_a_test_can_choose_among_the_built_in_checkers() -> None:
     checkers = [sunder.CHECKERS["causal"]]
     test = sunder.Test(
@@ -263,6 +270,7 @@ class Renamed(sunder.Simulator):
     name = "renamed"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("faults", "verdict"), [((), "valid"), ((KILL,), "invalid")])
 def test_a_new_database_and_a_new_world_need_only_public_classes(
     faults: Any, verdict: str, monkeypatch: pytest.MonkeyPatch
@@ -278,6 +286,7 @@ def test_a_new_database_and_a_new_world_need_only_public_classes(
     assert sunder.replay(result.schedule).history.events == result.history.events
 
 
+@pytest.mark.slow
 def test_a_simulated_run_loads_no_code_for_real_nodes() -> None:
     run = "import sys, sunder; sunder.run(time='1s', nemesis='none', seed=1); print(*sys.modules)"
     loaded = subprocess.run(
@@ -290,6 +299,7 @@ def test_a_simulated_run_loads_no_code_for_real_nodes() -> None:
     ] == []
 
 
+@pytest.mark.slow
 def test_a_script_in_the_folder_above_a_clone_imports_the_package(tmp_path: Path) -> None:
     (tmp_path / "sunder").symlink_to(Path(__file__).parents[1])
     script = (

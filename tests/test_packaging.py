@@ -50,6 +50,7 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
+@pytest.mark.slow
 @needs_hunt
 def test_only_the_hunt_describes_unreported_bugs() -> None:
     files = [TOP / file for file in tracked() if not file.startswith("hunt/")]
@@ -77,7 +78,7 @@ def test_the_record_of_the_hunt_counts_the_bugs_of_its_table() -> None:
     assert f" {found[never]} were {never}" in text
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_packages_are_complete_and_hold_no_unreported_bug(built: Path) -> None:
     if HUNT.is_dir():
         assert traces_in(built / "installed") == []

@@ -65,6 +65,7 @@ def test_every_name_on_the_page_exists() -> None:
         resolve_name(name)
 
 
+@pytest.mark.slow
 def test_all_names_can_be_imported_without_optional_packages(tmp_path: Path) -> None:
     missing = dict.fromkeys(("botocore", "capstone", "distributed", "grpc", "kubernetes"))
     done = python("-c", f"import sys; sys.modules.update({missing}); from sunder import *", at=tmp_path)

@@ -46,7 +46,7 @@ def session(*arguments: str, at: Path) -> subprocess.CompletedProcess[str]:
     return run_tests("-p", PLUGIN, "--strict-markers", *arguments, at=at, COLUMNS="300")
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_failure_shows_its_witness_and_only_failures_keep_their_folders(tmp_path: Path) -> None:
     out = session("--junitxml=junit.xml", at=tmp_path).stdout
     assert "3 failed, 3 passed" in out, out

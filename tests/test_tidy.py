@@ -161,6 +161,7 @@ def strings(path: Path) -> list[str]:
     ]
 
 
+@pytest.mark.slow
 def test_messages_name_pages_that_every_installation_has() -> None:
     files = [path for room in ROOMS for path in (ROOT / room).rglob("*.*") if path.suffix in SHOWN]
     texts = [
@@ -209,6 +210,7 @@ KEEP_OLD_WORDS = (
 """These files record the old words, translate them, or describe `.ci/night`."""
 
 
+@pytest.mark.slow
 def test_retired_words_do_not_come_back() -> None:
     folders = (*ROOMS, "docs", "examples")
     files = [*ROOT.glob("*.md"), *ROOT.glob("*.yaml"), *ROOT.glob("sunder/*.py")]
@@ -241,6 +243,7 @@ def test_changelog_and_package_have_the_same_version() -> None:
     assert f"## {version}" in (ROOT / "CHANGELOG.md").read_text()
 
 
+@pytest.mark.slow
 def test_no_code_asks_a_world_for_its_name() -> None:
     """What a world can do is a trait of its class, so that the world of a plugin can have it too."""
 

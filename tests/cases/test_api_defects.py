@@ -144,14 +144,14 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     return run_shop
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_errors_that_serial_orders_give_are_valid_and_calls_with_earlier_answers_are_sent(run: Any) -> None:
     result = run("none")
     assert result.verdict == "valid", result.message
     assert "it needs an earlier answer" not in str([op.value for op in result.history.client])
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("bug", "verdict", "reason"),
     [
@@ -168,7 +168,7 @@ def test_a_defect_is_named_also_without_the_database(run: Any, bug: str, verdict
     assert sunder.check(result.history).message == result.message
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_proposed_file_accepts_errors_and_the_run_folder_keeps_a_copy(run: Any, tmp_path: Path) -> None:
     first = run("busy", runs=tmp_path / "runs")
     assert first.verdict == "unknown" and "try again" in first.message

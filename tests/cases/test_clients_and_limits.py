@@ -31,7 +31,7 @@ def test_a_correct_database_has_every_failed_operation_explained_and_every_proof
     assert "passed for replication, clients" in copy_case(tmp_path).sunder(f"check {result['path']}").stdout
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_known_error_needs_no_fault_but_still_counts_against_the_latency(tmp_path: Path) -> None:
     options = "--option defect=hangs-sometimes --time 20s --nemesis none --latency-max 100ms"
     result = simulate(tmp_path, f"{options} --known-error 'no answer in'")
@@ -52,7 +52,7 @@ def test_a_client_that_raises_at_a_missing_value_is_shown(tmp_path: Path) -> Non
     assert "errors: no fault explains why get failed" in said and "'NoneType' (own.py, line 6)" in said
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("options", "message"),
     [

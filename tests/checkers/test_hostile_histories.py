@@ -82,6 +82,7 @@ def judge(seed: int) -> None:
     assert not wrong, (wrong, damaged(seed).decode())
 
 
+@pytest.mark.slow
 @many
 @given(st.integers(0, 2**40))
 @example(8853)  # the quorum `w` of a put is null
@@ -144,6 +145,7 @@ def test_an_error_names_the_invalid_event(event: str, message: str) -> None:
     assert str(problem.value) == f"{message}; correct the history"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "event",
     ["1 invoke get key=x\n1 ok get 1 key=x", '1 invoke put 2 key=x ttl_seconds="soon"\n1 ok put 2 key=x'],

@@ -266,6 +266,7 @@ def test_a_verdict_is_unknown_if_not_all_orders_of_appends_were_tried(
     assert "TRANSACTIONS_TRIED_MAX" in verdict.reason
 
 
+@pytest.mark.slow
 def test_a_possible_order_of_many_appends_is_found_at_once() -> None:
     many = range(1, 101)
     skew = [

@@ -37,18 +37,21 @@ def chain(length: int, *, lingering: bool, shown: list[int]) -> History:
     return History(Header(), events)
 
 
+@pytest.mark.slow
 def test_a_long_chain_of_replacements_is_covered_by_its_last_write() -> None:
     history = chain(LENGTH, lingering=False, shown=[LENGTH])
     assert LostWrites().check(history).valid is Valid.VALID
     assert Resurrection().check(history).evidence["covered"] == LENGTH - 1
 
 
+@pytest.mark.slow
 def test_only_the_end_of_a_lost_chain_is_reported() -> None:
     verdict = LostWrites().check(chain(LENGTH, lingering=False, shown=[1]))
     assert (verdict.evidence["lost"], verdict.evidence["lost_total"]) == ([LENGTH], LENGTH - 1)
     assert len(verdict.anomalies) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("guaranteed", "kind"), [("causal", "clobbered"), ("lww", "clobbered-in-order")])
 def test_only_reported_losses_are_explained(
     guaranteed: str, kind: str, monkeypatch: pytest.MonkeyPatch
@@ -75,12 +78,14 @@ def test_only_reported_losses_are_explained(
     assert len(told) == len(verdict.anomalies) == ANOMALIES_MAX
 
 
+@pytest.mark.slow
 def test_an_old_sibling_is_concurrent_with_a_whole_chain() -> None:
     verdict = Siblings().check(chain(LENGTH, lingering=True, shown=[1, LENGTH]))
     assert verdict.valid is Valid.VALID
     assert verdict.evidence["replies_with_siblings"] == LENGTH
 
 
+@pytest.mark.slow
 def test_only_the_first_of_many_wrong_pairs_are_explained(monkeypatch: pytest.MonkeyPatch) -> None:
     told: list[int] = []
     together = siblings._explain_false_siblings  # pyright: ignore[reportPrivateUsage]
@@ -95,6 +100,7 @@ def test_only_the_first_of_many_wrong_pairs_are_explained(monkeypatch: pytest.Mo
     assert len(told) == ANOMALIES_MAX
 
 
+@pytest.mark.slow
 def test_values_written_blindly_are_not_compared_pair_by_pair(monkeypatch: pytest.MonkeyPatch) -> None:
     def asked(*_: object) -> bool:
         pytest.fail("a pair was compared")
@@ -109,11 +115,13 @@ def test_values_written_blindly_are_not_compared_pair_by_pair(monkeypatch: pytes
     assert Siblings().check(History(Header(), events)).valid is Valid.VALID
 
 
+@pytest.mark.slow
 def test_a_distant_ancestor_is_found() -> None:
     verdict = Siblings().check(chain(LENGTH, lingering=False, shown=[1, LENGTH]))
     assert {a.kind for a in verdict.anomalies} == {"false-concurrency"}
 
 
+@pytest.mark.slow
 def test_one_missing_element_of_a_large_set_is_found() -> None:
     events: list[Op] = []
     for i in range(1, LENGTH + 1):

@@ -258,6 +258,7 @@ def is_sequential(history: History) -> bool:
     return explains((), [*history.client])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", ["x", "xy"])
 def test_sequential_agrees_with_a_search_of_all_orders_and_no_weaker_level_accuses_more(keys: str) -> None:
     seen = set[bool]()

@@ -58,11 +58,13 @@ def long(operations: int, *, clients: int, deletes: int, unanswered: int, seed: 
     return events
 
 
+@pytest.mark.slow
 def test_a_hundred_thousand_operations_on_one_key_are_judged() -> None:
     events = long(100_000, clients=10, deletes=0, unanswered=5)
     assert Linearizability().check(History(Header(), events)).valid is Valid.VALID
 
 
+@pytest.mark.slow
 def test_one_stale_read_after_a_hundred_thousand_operations_is_found() -> None:
     events = long(100_000, clients=10, deletes=0, unanswered=5)
     old = next(e.value for e in events if e.type == "ok" and e.f == "get" and e.value)

@@ -48,6 +48,7 @@ def explained(history: History) -> bool:
     return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fenced", [False, True])
 def test_a_lock_is_invalid_exactly_if_no_order_explains_the_answers(*, fenced: bool) -> None:
     seen = {True: 0, False: 0}

@@ -109,6 +109,7 @@ def test_a_checker_that_the_user_names_is_judged_without_a_guarantee() -> None:
     assert "waived: siblings: --checkers leaves it out" in str(named)
 
 
+@pytest.mark.slow
 def test_the_obligations_are_in_the_history_before_its_first_event() -> None:
     result = sunder.run(seed=1, time="10s", nodes=3, nemesis="kill")
     assert {"cart", "log:n3", "load", "fault:kill", "heal:kill"} <= {*result.history.header.obligations}

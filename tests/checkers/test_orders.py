@@ -277,6 +277,7 @@ def test_a_verdict_agrees_with_a_search_through_all_orders(name: str) -> None:
             assert agrees(level, right, verdict), (level, right, verdict, history.events)
 
 
+@pytest.mark.slow
 def test_the_order_of_a_large_set_is_judged_without_a_copy_of_every_read() -> None:
     events: list[Op] = []
     for i in range(1000):

@@ -14,6 +14,7 @@ from sunder.history.op import Header
 from sunder.history.text import parse
 
 
+@pytest.mark.slow
 @settings(parent=many, max_examples=400)
 @given(register_model_histories())
 def test_every_model_agrees_with_its_definition(history: History) -> None:

@@ -36,6 +36,7 @@ def test_linearizability_of_registers_of_every_model(history: History) -> None:
     agree(Linearizability(), history)
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(single_value_histories())
 def test_linearizability_of_siblings(history: History) -> None:
@@ -49,6 +50,7 @@ def test_linearizability_of_many_histories(history: History) -> None:
     agree(Linearizability(), history)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("initial", [-(2**63), -(2**63) + 1, 2**63, 2**70, 0.0, True, "a"])
 @pytest.mark.parametrize("found", [None, -(2**63) + 1, 0, 1, 5])
 def test_initial_values_are_not_confused_with_codes(initial: object, found: int | None) -> None:
@@ -66,12 +68,14 @@ def test_initial_values_are_not_confused_with_codes(initial: object, found: int 
     assert verdict.valid is (Valid.VALID if found == initial else Valid.INVALID)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("found", "expected"), [(5, Valid.VALID), (6, Valid.INVALID), (None, Valid.INVALID)])
 def test_each_register_has_its_own_initial_value(found: int | None, expected: Valid) -> None:
     events = [*got(found), *got(6, key="y"), *got(None, key="z"), *put(7), *got(7)]
     assert agree(Linearizability(), register(events, initial={"x": 5, "y": 6})).valid is expected
 
 
+@pytest.mark.slow
 def test_reads_of_different_initial_values_alone_prove_nothing() -> None:
     events = [*got(5), *got(6, key="y")]
     assert agree(Linearizability(), register(events, initial={"x": 5, "y": 6})).valid is Valid.UNKNOWN
@@ -91,22 +95,26 @@ def register(events: list[Op], **terms: object) -> History:
     return History(Header(guarantees={"linearizability": terms or True}), events)
 
 
+@pytest.mark.slow
 def test_a_value_read_before_it_is_written_is_a_phantom() -> None:
     verdict = agree(Linearizability(), register(got(5) + put(5) + got(5)))
     assert [a.kind for a in verdict.anomalies] == ["phantom"]
 
 
+@pytest.mark.slow
 def test_the_initial_value_may_be_written_again() -> None:
     events = put(2) + got(2) + put(0) + got(2)
     assert agree(Linearizability(), register(events, initial=0)).valid is Valid.INVALID
 
 
+@pytest.mark.slow
 def test_values_with_a_time_to_live_are_not_judged() -> None:
     verdict = agree(Linearizability(), register(put(1, ttl_seconds=1) + got(None) + put(2)))
     assert verdict.valid is Valid.UNKNOWN
     assert "expire" in verdict.reason
 
 
+@pytest.mark.slow
 def test_hash_collisions_are_resolved() -> None:
     """With only two to eight keys, the hash tables of the kernels are so small that collisions occur."""
     for count in range(2, 9):
@@ -118,6 +126,7 @@ def test_hash_collisions_are_resolved() -> None:
             assert [(a.kind, a.key) for a in verdict.anomalies] == [("stale-read", stale)]
 
 
+@pytest.mark.slow
 def test_each_stale_read_is_explained_by_two_values() -> None:
     history = files.read_journal(journal(3_000, keys=20, clients=6, registers=True, crashed=30, stale=12))
     verdict = agree(Linearizability(), history)
@@ -125,6 +134,7 @@ def test_each_stale_read_is_explained_by_two_values() -> None:
     assert verdict.evidence["objects"] == 20
 
 
+@pytest.mark.slow
 def test_a_valid_large_history_creates_no_operations() -> None:
     history = files.read_journal(journal(3_000, keys=20, clients=6, registers=True, crashed=30))
     with kernels_judge_every_history(), pytest.MonkeyPatch.context() as patch:

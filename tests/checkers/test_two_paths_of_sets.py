@@ -13,6 +13,7 @@ some = settings(max_examples=200, deadline=None, suppress_health_check=list(Heal
 many = settings(parent=some, max_examples=MANY)
 
 
+@pytest.mark.slow
 @some
 @given(element_histories())
 def test_sets(history: History) -> None:

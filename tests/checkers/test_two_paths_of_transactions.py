@@ -48,7 +48,9 @@ def judged(events: list[Op], level: str = "strict-serializable", *, timed: bool 
     return Counter(plain.evidence["anomalies"])
 
 
-@pytest.mark.parametrize("count", [200, pytest.param(500, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(
+    "count", [pytest.param(200, marks=pytest.mark.slow), pytest.param(500, marks=pytest.mark.nightly)]
+)
 def test_random_histories_get_the_same_verdict_at_every_level(count: int) -> None:
     seen: Counter[str] = Counter()
     names = list(LEVELS)
@@ -90,6 +92,7 @@ def test_dense_random_histories_get_the_same_verdict_at_every_level() -> None:
         judged([events[time] for time in sorted(events)], names[seed % len(names)], timed=seed % 7 > 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("anomaly", "transactions"),
     [
@@ -134,6 +137,7 @@ def sequential(transactions: list[tuple[int, str]]) -> list[Op]:
     return events
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("outcome", "writes", "reads", "anomaly"),
     [("ok", "x1 x2", {"x": 1}, "G1b"), ("info", "x1 y1", {"x": 1, "y": None}, "fractured-read")],
@@ -145,6 +149,7 @@ def test_kernels_judge_the_very_first_write(outcome: Any, writes: str, reads: An
     assert judged([first, second, first.complete_as(outcome, first.value), answer], "serializable")[anomaly]
 
 
+@pytest.mark.slow
 def test_a_write_between_two_write_skews_is_no_contradiction() -> None:
     """Snapshot isolation allows both write skews. The second one reads what was written after the first one."""
     before = [(1, "r x, append y 1"), (2, "r y, append x 1")]
@@ -156,6 +161,7 @@ def test_a_write_between_two_write_skews_is_no_contradiction() -> None:
         assert run_checker("transactions", history).valid is Valid.VALID
 
 
+@pytest.mark.slow
 def test_a_level_is_unknown_if_the_search_for_an_order_gave_up(monkeypatch: pytest.MonkeyPatch) -> None:
     terms = {"level": "serializable", "timed": False}
     history = History(Header(guarantees={"transactions": terms}), transaction_runs.run(4351, 10))

@@ -1,6 +1,6 @@
 """Tries to fool sunder: no defect may be valid, and no correct variant invalid, whichever features the run uses.
 
-`pytest` judges a recorded history of every row, `.ci/run` runs a few rows in lockstep, and `.ci/night fooling` runs all of them. A
+`.ci/run` judges a recorded history of every row, and runs a few rows in lockstep. `.ci/night fooling` runs all of them. A
 row that passes at night records its history if it has none. To record a history again, delete its file first.
 """
 
@@ -139,6 +139,7 @@ def test_sunder_is_not_fooled_by_the_sample_of_this_commit(name: str, tmp_path: 
     attempt(name, tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ROWS)
 def test_a_recorded_attempt_does_not_fool_sunder(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -158,6 +159,7 @@ def test_every_recorded_history_belongs_to_a_row() -> None:
     assert [file.name for file in HISTORIES.iterdir() if file.stem not in ROWS] == []
 
 
+@pytest.mark.slow
 def test_the_samples_of_many_commits_reach_every_row_in_lockstep() -> None:
     samples = [choose_sample(str(commit)) for commit in range(2_000)]
     assert {len({ROWS[name][0] for name in sample}) for sample in samples} == {SAMPLE}

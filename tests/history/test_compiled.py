@@ -61,7 +61,7 @@ def test_without_a_writable_folder_code_is_not_cached(
     assert len(heard) == 1 and compiled.UNCACHED in heard[0]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_kernels_work_on_a_full_disk(tmp_path: Path) -> None:
     limit = "import resource\nresource.setrlimit(resource.RLIMIT_FSIZE, (2_000, 2_000))\n"
     unkept, compiling, result = run(tmp_path, limit, XDG_CACHE_HOME=str(tmp_path / "cache"))

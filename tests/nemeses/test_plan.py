@@ -104,6 +104,7 @@ def test_a_half_healed_partition_opens_one_direction_of_each_link() -> None:
     assert partition.half_healed(one_way, Draws(1), 1).blocked == (("c", "a"), ("c", "b"))
 
 
+@pytest.mark.slow
 @given(st.integers(0, 2**32), st.sets(st.sampled_from(FAMILIES), min_size=1), st.integers(0, 20 * SECOND))
 def test_faults_are_healed_before_the_family_is_injected_again_and_at_the_end(
     seed: int, chosen: set[str], reseed_ns: int
@@ -233,6 +234,7 @@ def test_the_ring_settles_after_everything_else_is_healed() -> None:
     assert healers(("membership", "kill", "partition"), FIVE)[-1] == SettleRing()
 
 
+@pytest.mark.slow
 @given(st.integers(0, 2**32), st.integers(1, 3))
 def test_destructive_faults_stay_within_the_budget_and_others_do_not(seed: int, w_min: int) -> None:
     draws = Draws(seed)
@@ -316,6 +318,7 @@ def test_only_plans_in_rounds_have_crash_loops_and_partitions_around_primary_rep
     assert aimed > 3
 
 
+@pytest.mark.slow
 @given(st.integers(0, 2**32), st.sets(st.sampled_from(FAMILIES), min_size=1))
 def test_all_families_are_injected(seed: int, chosen: set[str]) -> None:
     weights = dict.fromkeys(sorted(chosen), 1)
@@ -324,6 +327,7 @@ def test_all_families_are_injected(seed: int, chosen: set[str]) -> None:
     assert injected == set(weights)
 
 
+@pytest.mark.slow
 @given(st.integers(0, 2**32))
 def test_no_other_node_fails_while_a_node_of_a_small_cluster_is_away(seed: int) -> None:
     scope = Scope(nodes=("a", "b", "c"), rejoins=True)
@@ -342,6 +346,7 @@ def test_no_other_node_fails_while_a_node_of_a_small_cluster_is_away(seed: int) 
         active -= {SettleRing} if isinstance(event.fault, Replace) else set()  # the node joins again at once
 
 
+@pytest.mark.slow
 @given(st.integers(0, 2**32))
 def test_protected_nodes_only_lose_their_links(seed: int) -> None:
     scope = Scope(nodes=FIVE, protected=("n1", "n2"))
@@ -355,6 +360,7 @@ def test_protected_nodes_only_lose_their_links(seed: int) -> None:
         assert ("'n2'" in str(fault)) <= links
 
 
+@pytest.mark.slow
 @given(st.integers(0, 2**32))
 def test_each_part_of_a_run_has_its_own_budget(seed: int) -> None:
     draws = Draws(seed)

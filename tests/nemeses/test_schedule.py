@@ -218,12 +218,14 @@ schedules = st.builds(
 )
 
 
+@pytest.mark.slow
 @law
 @given(schedules)
 def test_a_schedule_is_read_back_unchanged(schedule: Schedule) -> None:
     assert load_schedule(encode_schedule(schedule)) == schedule
 
 
+@pytest.mark.slow
 @law
 @given(schedules)
 def test_every_event_runs_once_in_order_and_never_early(schedule: Schedule) -> None:
@@ -236,6 +238,7 @@ def test_every_event_runs_once_in_order_and_never_early(schedule: Schedule) -> N
         assert all(o.invoke.time >= planned.time for o, planned in zip(done, mine, strict=True))
 
 
+@pytest.mark.slow
 @law
 @given(schedules)
 def test_the_schedule_of_a_run_gives_the_same_run(schedule: Schedule) -> None:

@@ -120,6 +120,7 @@ def test_a_crash_at_any_step_of_a_merge_changes_nothing(power: bool) -> None:
     pytest.fail("the merge never ended")
 
 
+@pytest.mark.slow
 @given(st.integers(0, 2**32))
 @settings(max_examples=60, deadline=None)
 def test_a_restart_finds_the_same_contents_after_any_writes_and_merges(seed: int) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
 from cluster import SECOND, Cluster
 from node_processes import NodeProcesses
 from scenes import scene
@@ -91,6 +92,7 @@ async def test_merges_during_kills_keep_every_key(c: Cluster) -> None:
         assert len(await c.held("n1", f"k{number}")) == 4
 
 
+@pytest.mark.slow
 def test_a_real_node_that_cannot_write_exits_and_restarts_with_all_acknowledged_data(tmp_path: Path) -> None:
     """A limit of 64 KB for the size of files makes writes fail, as on a full disk."""
     with NodeProcesses(tmp_path, log_segment_bytes=1 << 20) as nodes:

@@ -117,6 +117,7 @@ async def horizon(c: Cluster, nodes: tuple[str, ...]) -> float:
     )
 
 
+@pytest.mark.slow
 @scene(ringed.play)
 async def test_a_returned_token_range_does_not_keep_its_old_age(c: ringed.Ringed) -> None:
     await c.fill(40)

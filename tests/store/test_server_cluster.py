@@ -197,6 +197,7 @@ def test_a_paused_node_does_not_delay_others_and_works_after_it_resumes(tmp_path
         assert ring.get("c", "k19").body == b"x" * 50_000
 
 
+@pytest.mark.slow
 def test_sigterm_ends_nodes_in_order_while_clients_write(tmp_path: Path) -> None:
     statuses: list[int] = []
 

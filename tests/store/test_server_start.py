@@ -114,6 +114,7 @@ def test_a_wrong_command_line_gives_one_sentence(arguments: tuple[str, ...]) -> 
     assert (status, complaint.count("\n")) == (254, 1)
 
 
+@pytest.mark.slow
 def test_a_second_process_on_the_same_directory_is_refused(tmp_path: Path) -> None:
     with NodeProcesses(tmp_path) as ring:
         file = configured(tmp_path, directory=str(tmp_path / "b"))
@@ -152,6 +153,7 @@ def test_the_directory_of_another_node_is_refused_and_not_changed(tmp_path: Path
         assert file.read_bytes() == owner
 
 
+@pytest.mark.slow
 def test_a_used_port_gives_one_sentence(tmp_path: Path) -> None:
     with NodeProcesses(tmp_path) as ring:
         port = ring.http_ports["a"]
@@ -168,6 +170,7 @@ def test_an_unusable_directory_gives_one_sentence(tmp_path: Path) -> None:
     assert complaint.startswith("cannot use the data directory")
 
 
+@pytest.mark.slow
 def test_an_unreadable_log_gives_one_sentence(tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     with NodeProcesses(tmp_path) as ring:
@@ -181,6 +184,7 @@ def test_an_unreadable_log_gives_one_sentence(tmp_path: Path) -> None:
     assert f"cannot recover from the data directory {tmp_path / 'x'}" in complaint
 
 
+@pytest.mark.slow
 def test_a_node_does_not_start_if_its_keys_were_distributed_differently(tmp_path: Path) -> None:
     with NodeProcesses(tmp_path, "a", n=1, r=1, w=1) as ring:
         assert ring.put("a", "k", b"x").status == 204

@@ -116,6 +116,7 @@ def culprit(tmp_path: Path, name: str) -> str | None:
     return commits[0].id if commits else None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("later", [0, 1, 7, 40])
 def test_the_commit_that_brought_a_failure_is_found(
     repository: Repository, tmp_path: Path, later: int
@@ -128,6 +129,7 @@ def test_the_commit_that_brought_a_failure_is_found(
     assert culprit(tmp_path, "lost") == guilty
 
 
+@pytest.mark.slow
 def test_commits_that_cannot_run_are_skipped(repository: Repository, tmp_path: Path) -> None:
     repository.commit("Break the build", add="broken")
     repository.commit("Mend the build", remove="broken")
@@ -137,6 +139,7 @@ def test_commits_that_cannot_run_are_skipped(repository: Repository, tmp_path: P
     assert culprit(tmp_path, "lost") == guilty
 
 
+@pytest.mark.slow
 def test_nobody_is_blamed_if_the_commits_before_cannot_run(repository: Repository, tmp_path: Path) -> None:
     repository.commit("Break the build", add="broken")
     repository.commit("Simplify hints", add="lost")
@@ -144,6 +147,7 @@ def test_nobody_is_blamed_if_the_commits_before_cannot_run(repository: Repositor
     assert culprit(tmp_path, "lost") is None
 
 
+@pytest.mark.slow
 def test_a_commit_on_a_merged_branch_is_found(repository: Repository, tmp_path: Path) -> None:
     repository.git("checkout", "--quiet", "-b", "feature")
     repository.commit("Prepare")
@@ -166,6 +170,7 @@ def test_a_commit_that_was_reverted_is_innocent(repository: Repository, tmp_path
     assert culprit(tmp_path, "lost") == guilty
 
 
+@pytest.mark.slow
 def test_a_commit_without_a_parent_is_not_named(repository: Repository, tmp_path: Path) -> None:
     repository.git("checkout", "--quiet", "--orphan", "imported")
     repository.commit("Import the history of hints", add="lost")
@@ -177,6 +182,7 @@ def test_a_commit_without_a_parent_is_not_named(repository: Repository, tmp_path
     assert found.between
 
 
+@pytest.mark.slow
 def test_a_commit_may_have_no_message(repository: Repository, tmp_path: Path) -> None:
     (repository.folder / "lost").write_text("")
     repository.git("add", "--all")
@@ -200,6 +206,7 @@ def test_a_rare_failure_is_not_blamed_on_the_latest_commits(
     assert cause(tmp_path, "lost") == versions.UNKNOWN
 
 
+@pytest.mark.slow
 def test_the_search_ends_with_the_budget(
     repository: Repository, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -218,6 +225,7 @@ def test_the_search_ends_with_the_budget(
     assert len(tried) == 2
 
 
+@pytest.mark.slow
 def test_two_commits_can_cause_the_same_failure(repository: Repository, tmp_path: Path) -> None:
     first = repository.commit("Simplify hints", add="lost-hint")
     repository.commit("Something else")
@@ -226,6 +234,7 @@ def test_two_commits_can_cause_the_same_failure(repository: Repository, tmp_path
     assert {commit.id for commit in cause(tmp_path, "lost").commits} == {first, second}
 
 
+@pytest.mark.slow
 def test_a_commit_that_cannot_be_taken_out_is_not_named(repository: Repository, tmp_path: Path) -> None:
     good = repository.git("rev-parse", "--short", "HEAD")
     bad = repository.commit("Simplify hints", add="lost")
@@ -235,6 +244,7 @@ def test_a_commit_that_cannot_be_taken_out_is_not_named(repository: Repository, 
     assert (found.commits, found.between) == ((), f"{good}..{bad}")
 
 
+@pytest.mark.slow
 def test_the_author_of_a_new_check_is_not_blamed_for_what_it_finds(
     repository: Repository, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -266,6 +276,7 @@ def test_binary_files_and_settings_of_git_do_not_hide_the_cause(
         assert culprit(tmp_path, name) == guilty
 
 
+@pytest.mark.slow
 def test_the_search_leaves_the_checkout_alone_in_a_git_hook(
     repository: Repository, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -278,6 +289,7 @@ def test_the_search_leaves_the_checkout_alone_in_a_git_hook(
     assert repository.git("status", "--porcelain") == ""
 
 
+@pytest.mark.slow
 def test_a_failure_without_a_commit_has_no_culprit(repository: Repository, tmp_path: Path) -> None:
     (repository.folder / "lost").write_text("")  # not committed
     assert culprit(tmp_path, "lost") is None
@@ -423,6 +435,7 @@ def named(bugs: summary.Summary) -> dict[str, tuple[int, bool]]:
     return {entry.bug.id: (entry.jobs, entry.new) for entry in bugs.entries}
 
 
+@pytest.mark.slow
 def test_a_bug_whose_small_run_was_removed_is_repeated_by_its_job(
     repository: Repository, campaigns: Campaigns
 ) -> None:
@@ -445,7 +458,7 @@ def test_a_bug_names_no_run_outside_the_folder_of_the_campaign(campaigns: Campai
     assert campaigns.outcomes.bugs(campaign)[LOST].run is None
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_three_campaigns_show_three_bugs_and_then_one(repository: Repository, campaigns: Campaigns) -> None:
     assert campaigns.run((), ()).entries == ()
     files = {name: name.replace("/", "-") for name in (LOST, DIVERGED, "siblings/unresolved", "causal/cycle")}
@@ -472,6 +485,7 @@ def test_three_campaigns_show_three_bugs_and_then_one(repository: Repository, ca
     )
 
 
+@pytest.mark.slow
 def test_an_interrupted_search_keeps_the_causes_that_it_found(
     repository: Repository, campaigns: Campaigns
 ) -> None:
@@ -487,7 +501,7 @@ def test_an_interrupted_search_keeps_the_causes_that_it_found(
     assert [*campaigns.outcomes.bugs(campaigns.outcomes.campaigns()[0])] == [guilty]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_each_cause_of_a_failure_has_all_its_jobs(repository: Repository, campaigns: Campaigns) -> None:
     one = repository.commit("Simplify hints", add="lost_writes-lost-hint")
     two = repository.commit("Simplify reads", add="lost_writes-lost-read")
@@ -539,6 +553,7 @@ def test_a_bug_is_found_behind_another_one(
     assert all((campaigns.folder / (entry.bug.run or "")).is_dir() for entry in found.entries)
 
 
+@pytest.mark.slow
 def test_jobs_run_only_once_without_the_same_commit(repository: Repository, campaigns: Campaigns) -> None:
     """The job fails even without the guilty commit, but the search finds only this commit again."""
     guilty = repository.commit("Simplify hints", add="lost_writes-lost")
@@ -556,6 +571,7 @@ def test_jobs_run_only_once_without_the_same_commit(repository: Repository, camp
     assert len(ran) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("passes", "jobs", "disappears"), [(True, 3, True), (False, 3, False), (True, 1, False)]
 )
@@ -574,6 +590,7 @@ def test_a_failure_that_could_not_be_shrunk_disappears_with_the_bug_that_caused_
     assert found.keys() == ({guilty} if disappears else {guilty, UNSHRUNK})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verdict", [Valid.VALID, Valid.UNKNOWN])
 def test_a_stack_trace_joins_a_guilty_commit_only_if_it_is_gone_without_it(
     repository: Repository, campaigns: Campaigns, verdict: Valid
@@ -588,6 +605,7 @@ def test_a_stack_trace_joins_a_guilty_commit_only_if_it_is_gone_without_it(
     assert found.keys() == ({guilty} if verdict is Valid.VALID else {guilty, TRACE})
 
 
+@pytest.mark.slow
 def test_a_bug_that_no_job_shows_stays_open_while_its_small_run_fails(
     repository: Repository, campaigns: Campaigns
 ) -> None:
@@ -599,6 +617,7 @@ def test_a_bug_that_no_job_shows_stays_open_while_its_small_run_fails(
     assert campaigns.run((), ()).gone == ()
 
 
+@pytest.mark.slow
 def test_a_bug_without_time_to_confirm_its_fix_is_not_shown_as_seen(
     repository: Repository, campaigns: Campaigns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -620,6 +639,7 @@ def test_a_bug_without_time_to_confirm_its_fix_is_not_shown_as_seen(
     assert len(campaigns.run((), ()).gone) == 1
 
 
+@pytest.mark.slow
 def test_a_branch_fails_only_for_the_bugs_that_it_brought(
     repository: Repository, campaigns: Campaigns
 ) -> None:
@@ -632,6 +652,7 @@ def test_a_branch_fails_only_for_the_bugs_that_it_brought(
     assert found.exit_code == 1
 
 
+@pytest.mark.slow
 def test_the_summary_shows_why_the_main_branch_could_not_be_compared(
     repository: Repository, campaigns: Campaigns
 ) -> None:
@@ -653,6 +674,7 @@ def test_a_branch_is_compared_with_the_commit_where_it_began(repository: Reposit
         own_repositories()[0].find_branch_point("main")
 
 
+@pytest.mark.slow
 def test_a_branch_answers_for_the_failures_of_its_checkers(
     repository: Repository, campaigns: Campaigns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -690,6 +712,7 @@ def test_a_branch_is_not_valid_if_old_bugs_fail_every_job(
     assert "0 of 2 jobs passed; bugs of the main branch may hide new ones" in message.text(found)
 
 
+@pytest.mark.slow
 def test_a_branch_is_undecided_if_the_time_runs_out(repository: Repository, campaigns: Campaigns) -> None:
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
     repository.commit("A harmless change", add="other")
@@ -720,6 +743,7 @@ def jobs_that_fail(failures: Callable[[Path, int], tuple[str, ...]]) -> Any:
     return run_jobs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("failing", "code"), [(3, 0), (19, 1)])
 def test_a_branch_must_not_make_an_old_failure_more_frequent(
     repository: Repository, campaigns: Campaigns, failing: int, code: int
@@ -733,6 +757,7 @@ def test_a_branch_must_not_make_an_old_failure_more_frequent(
     assert campaigns.run(*jobs, since=main, run_jobs=run_jobs).exit_code == code
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("jobs", "on_main", "code"), [(6, (LOST,), 1), (1, (LOST,), 2), (6, (LOST, DIVERGED), 0)]
 )
@@ -753,6 +778,7 @@ def test_a_failure_without_a_shrunk_run_is_compared_by_its_jobs(
     assert campaigns.run(*[(LOST, DIVERGED)] * jobs, (), since=main, run_jobs=run_jobs).exit_code == code
 
 
+@pytest.mark.slow
 def test_a_new_bug_is_not_named_after_an_old_one_in_the_same_jobs(
     repository: Repository, campaigns: Campaigns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -846,6 +872,7 @@ def test_a_failure_that_was_not_shrunk_can_name_its_bug(repository: Repository, 
     assert message.title(entry.bug) == "Lost write"
 
 
+@pytest.mark.slow
 def test_failures_that_were_not_shrunk_join_the_usual_bug(
     repository: Repository, campaigns: Campaigns
 ) -> None:
@@ -875,6 +902,7 @@ def red(repository: Repository, campaigns: Campaigns, monkeypatch: pytest.Monkey
     return guilty
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "code"),
     [
@@ -908,6 +936,7 @@ def test_a_campaign_file_cannot_name_a_folder_elsewhere(tmp_path: Path) -> None:
     assert "cannot be used for a folder" in refused(["bugs", str(file)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "told"),
     [

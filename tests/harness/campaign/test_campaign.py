@@ -133,6 +133,7 @@ def test_standard_stands_for_all_standard_presets() -> None:
     assert [c.preset for c in p.configurations] == list(PRESETS)
 
 
+@pytest.mark.slow
 def test_a_planted_bug_alone_selects_the_preset_that_exposes_it() -> None:
     configurations = plan(planted_bugs="all", seeds=1).configurations
     assert {c.planted_bug: c.preset for c in configurations} == {
@@ -206,6 +207,7 @@ def test_the_key_of_a_job_does_not_depend_on_paths() -> None:
 # Workers
 
 
+@pytest.mark.slow
 def test_every_job_has_one_result() -> None:
     found = list(run_jobs(jobs(1, 2, 3, 7, 8, 107), 2, execute=FAKE))
     assert verdicts(found) == {
@@ -219,17 +221,20 @@ def test_every_job_has_one_result() -> None:
     assert {r.attempts for r in found} == {1}
 
 
+@pytest.mark.slow
 def test_a_worker_imports_once_and_runs_many_jobs(alone: Path) -> None:
     list(run_jobs(jobs(*range(20, 40)), 1, execute=FAKE))
     assert len({line.split()[0] for line in (alone / "notes").read_text().splitlines()}) == 1
 
 
+@pytest.mark.slow
 def test_a_job_that_crashed_its_worker_is_repeated() -> None:
     found = list(run_jobs(jobs(1, 14, 2), 1, execute=FAKE))
     assert verdicts(found) == {1: Valid.VALID, 2: Valid.VALID, 14: Valid.VALID}
     assert {r.job.settings.seed: r.attempts for r in found}[14] == 2
 
 
+@pytest.mark.slow
 def test_a_job_that_always_crashes_is_a_harness_error_with_its_last_output() -> None:
     found = list(run_jobs(jobs(1, 13, 2), 2, execute=FAKE))
     assert verdicts(found) == {1: Valid.VALID, 2: Valid.VALID, 13: Valid.HARNESS_ERROR}
@@ -238,13 +243,14 @@ def test_a_job_that_always_crashes_is_a_harness_error_with_its_last_output() -> 
     assert "last words" in crashed.result.error
 
 
+@pytest.mark.slow
 def test_an_exception_is_a_harness_error_with_its_traceback() -> None:
     (broken,) = run_jobs(jobs(9), 1, execute=FAKE)
     assert broken.verdict is Valid.HARNESS_ERROR
     assert "RuntimeError: the harness tripped" in broken.result.error
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_worker_that_hangs_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(jobs_of, "GRACE_SECONDS", 0.0)
     hung, fine = jobs(16, time="1s", recovery_time="1s"), jobs(1, time="1h")
@@ -252,6 +258,7 @@ def test_a_worker_that_hangs_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None
     assert verdicts(found) == {16: Valid.HARNESS_ERROR, 1: Valid.VALID}
 
 
+@pytest.mark.slow
 def test_closing_the_iterator_stops_the_workers(alone: Path) -> None:
     running = run_jobs(jobs(*range(100, 106)), 1, execute=FAKE)
     next(running)
@@ -289,6 +296,7 @@ def test_no_job_begins_after_the_budget() -> None:
     assert list(run_jobs(jobs(1, 2), 1, execute=FAKE, go_on=lambda: False)) == []
 
 
+@pytest.mark.slow
 def test_passing_jobs_leave_a_row_and_failing_ones_a_folder() -> None:
     p = plan(seeds="5..8")
     run_campaign(p)
@@ -298,6 +306,7 @@ def test_passing_jobs_leave_a_row_and_failing_ones_a_folder() -> None:
     assert (p.folder / "cart" / kept[0] / "report.html").is_file()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("trace", "kept"), [("hash", 2), (None, 4)])
 def test_a_frequent_bug_keeps_only_some_run_folders_if_seeds_repeat_its_runs(
     monkeypatch: pytest.MonkeyPatch, trace: str | None, kept: int
@@ -322,7 +331,7 @@ def test_a_missing_campaign_file_gets_a_suggestion(alone: Path) -> None:
         config.read(Path("nigthly.yaml"))
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_latest_points_to_a_failure_without_a_planted_bug() -> None:
     p = plan(planted_bugs=["none", "no-dots"], presets="quiet", seeds=[7, 8])
     run_campaign(p)
@@ -337,6 +346,7 @@ def test_latest_points_to_a_failure_without_a_planted_bug() -> None:
 # Campaigns
 
 
+@pytest.mark.slow
 def test_a_stopped_campaign_can_be_resumed() -> None:
     p = plan(seeds=5)
     assert run_campaign(p, most=2) == [1, 2]
@@ -345,6 +355,7 @@ def test_a_stopped_campaign_can_be_resumed() -> None:
     assert whole_summary(p).clean[Valid.VALID] == 5
 
 
+@pytest.mark.slow
 def test_a_resumed_campaign_keeps_time_for_the_failures_that_it_already_has() -> None:
     p = plan(seeds=[1, 7, 2], nemeses="kill")
     run_campaign(p, most=1)
@@ -377,7 +388,7 @@ def test_a_failure_leaves_time_to_shrink_it_and_to_search_for_its_cause(
     assert seen == expected
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_new_campaign_runs_everything_again() -> None:
     p = plan(seeds=[1, 2, 7, 3, 107])
     assert run_campaign(p) == [1, 2, 7, 3, 107]
@@ -391,6 +402,7 @@ def test_a_file_that_lists_nothing_runs_nothing(content: dict[str, Any]) -> None
         config.plan(content, name="campaign", source="campaign.yaml")
 
 
+@pytest.mark.slow
 def test_an_outdated_planted_bug_affects_only_its_own_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
     bug = PLANTED_BUGS["no-dots"]
     patch = msgspec.structs.replace(bug.patches[0], old="what the store says no more")
@@ -434,6 +446,7 @@ def test_kill_9_loses_only_the_running_job(alone: Path) -> None:
     assert run_campaign(plan(seeds=[1, 2, 3, 4]), resume=True) == [4]
 
 
+@pytest.mark.slow
 def test_two_campaigns_do_not_run_in_one_folder() -> None:
     p = plan(seeds=1)
     with (
@@ -445,6 +458,7 @@ def test_two_campaigns_do_not_run_in_one_folder() -> None:
         assert afterwards.left == 1
 
 
+@pytest.mark.slow
 def test_a_locked_database_is_distinguished_from_a_full_disk() -> None:
     p = plan(seeds=1)
     with closing(RunningCampaign(p, resume=False)) as running:
@@ -456,6 +470,7 @@ def test_a_locked_database_is_distinguished_from_a_full_disk() -> None:
         assert results == [running.unsaved]
 
 
+@pytest.mark.slow
 def test_the_progress_of_a_running_campaign_is_reported() -> None:
     p, seen = plan(seeds=5), list[str]()
     with closing(RunningCampaign(p, resume=False)) as running:
@@ -463,6 +478,7 @@ def test_the_progress_of_a_running_campaign_is_reported() -> None:
     assert seen[0] == "0 of 5 jobs; running workload=cart seed 1"
 
 
+@pytest.mark.slow
 def test_a_worker_ends_when_its_campaign_is_killed() -> None:
     worker = subprocess.Popen(
         [sys.executable, "-P", "-m", "sunder.harness.campaign.worker", FAKE],
@@ -629,6 +645,7 @@ def test_the_remaining_jobs_can_be_resumed_after_the_time_limit() -> None:
     assert "3 of 3 jobs passed" in printed(["campaign", "campaign.yaml", "--resume", "--workers", "1"]).out
 
 
+@pytest.mark.slow
 def test_ctrl_c_exits_with_130_and_prints_how_to_continue(monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupted(self: RunningCampaign, **more: Any) -> Any:
         raise KeyboardInterrupt

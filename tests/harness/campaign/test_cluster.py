@@ -53,6 +53,7 @@ def answers(*seeds: int, seconds: float = 60.0) -> list[FinishedJob]:
     return batch.unpack(reply)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("processes")
 def test_a_batch_returns_every_outcome_and_the_folders_of_failures() -> None:
     passed, failed = answers(1, 7)
@@ -69,6 +70,7 @@ def test_a_batch_returns_every_outcome_and_the_folders_of_failures() -> None:
     assert failed.result.path not in report
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("processes")
 def test_a_verdict_is_kept_if_the_disk_has_no_space_for_the_folder(alone: Path) -> None:
     (sent,) = answers(7)
@@ -78,6 +80,7 @@ def test_a_verdict_is_kept_if_the_disk_has_no_space_for_the_folder(alone: Path) 
     assert "could not be written" in answer.result.error
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("processes")
 def test_a_folder_that_is_too_large_to_send_is_mentioned_in_the_outcome(
     monkeypatch: pytest.MonkeyPatch,
@@ -117,6 +120,7 @@ def test_a_batch_can_run_another_version_of_the_code(tmp_path: Path) -> None:
     assert found == [Valid.INVALID, Valid.VALID]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("processes")
 def test_batches_share_an_idle_process_until_it_ends(alone: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     answers(1)

@@ -101,12 +101,14 @@ def test_a_resumed_campaign_keeps_its_seeds(monkeypatch: pytest.MonkeyPatch) -> 
     assert run_campaign(p, resume=True) == [MIDNIGHT + 21, MIDNIGHT + 22, MIDNIGHT + 23]
 
 
+@pytest.mark.slow
 def test_resuming_a_finished_campaign_runs_nothing() -> None:
     complete = "campaign 1 is complete: leave out --resume to start a new one"
     assert complete not in campaign("seeds: 2").err
     assert complete in campaign("seeds: 2", "--resume").err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("system", "is_possible"), [("dynamo", True), ("etcd", False)])
 def test_only_a_possible_search_for_commits_is_continued(
     monkeypatch: pytest.MonkeyPatch, system: str, is_possible: bool
@@ -122,6 +124,7 @@ def test_only_a_possible_search_for_commits_is_continued(
     assert ("leave out --resume" not in told) == ("checking its bugs again" in told) == is_possible
 
 
+@pytest.mark.slow
 def test_a_resumed_campaign_reports_each_bug_once(monkeypatch: pytest.MonkeyPatch) -> None:
     posted: list[str] = []
 
@@ -201,11 +204,13 @@ def without_etcd(
         yield FinishedJob(taken[0], broken if system == "etcd" else Result(verdict=Valid.VALID, message=""))
 
 
+@pytest.mark.slow
 def test_a_missed_planted_bug_counts_even_if_a_system_could_not_run(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool, "run_jobs", partial(without_etcd, Counter(), "NoEngine: No engine."))
     assert "Planted bug missed" in campaign(f"{MIXED}  - {{planted_bugs: no-dots, seeds: 2}}", code=1).out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("problem", ["NoEngine: No Docker engine answers.", "NoImage: It cannot be built."])
 def test_a_system_without_an_engine_or_image_costs_one_job(
     monkeypatch: pytest.MonkeyPatch, problem: str
@@ -221,6 +226,7 @@ def test_a_system_without_an_engine_or_image_costs_one_job(
     assert "15 of 15 jobs passed." in campaign(MIXED, "--resume").out
 
 
+@pytest.mark.slow
 def test_a_system_without_a_driver_does_not_stop_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     known = Databases.__getitem__
 

@@ -106,6 +106,7 @@ def test_losses_with_different_needs_are_different_bugs() -> None:
     assert "Needs no fault, with segment=4. Shows on 3 nodes." in message.markdown(found)
 
 
+@pytest.mark.slow
 def test_twenty_failures_of_one_bug_have_one_entry() -> None:
     shrunk = [lost("kill segment=4", "kill segment=4"), ("kill segment=9", {"cart/lost": "kill segment=9"})]
     assert [*red(*shrunk, *[lost("clock power-loss segment=2")] * 18).values()] == [20]
@@ -279,6 +280,7 @@ def test_a_failure_that_no_bug_explains_is_shrunk_first() -> None:
     assert order == ["kill", "pause", "kill", "kill", "kill"]
 
 
+@pytest.mark.slow
 def test_failures_that_resemble_a_muted_bug_are_shrunk_sooner_and_longer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -335,6 +337,7 @@ def test_a_symptom_gives_up_a_run_that_no_longer_shows_its_failure() -> None:
         assert outcomes.bugs(found.campaign)[DIVERGED].run == "cart/1-0"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("words", "jobs_seconds"), [([], 800), (["--no-shrink"], 1000)])
 def test_shrinking_gets_at_most_a_fifth_of_the_budget(
     monkeypatch: pytest.MonkeyPatch, words: list[str], jobs_seconds: int

@@ -69,6 +69,7 @@ def search(
     return Versions(Checkout(repository, tmp_path / f"copy-{seed}"), Search(), run, LOST), run, attempts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("share", "attempts_max"), [(1.0, 25), (0.4, 130)])
 def test_a_failure_by_chance_is_traced_to_its_commit(
     git: Git, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, share: float, attempts_max: int
@@ -82,6 +83,7 @@ def test_a_failure_by_chance_is_traced_to_its_commit(
     assert ([commit.id for commit in resumed.cause().commits], attempts) == ([commits[3]], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 def test_no_commit_is_blamed_for_a_failure_that_all_of_them_have(
     git: Git, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
@@ -201,6 +203,7 @@ def trace(
     return [(shape.worst, cause) for shape, cause in tracer.causes(git.folder.parent)]
 
 
+@pytest.mark.slow
 def test_on_real_nodes_a_bug_is_found_behind_a_guilty_commit(
     git: Git, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -215,6 +218,7 @@ def test_on_real_nodes_a_bug_is_found_behind_a_guilty_commit(
     ]
 
 
+@pytest.mark.slow
 def test_an_old_shrunk_failure_does_not_excuse_a_new_one_that_was_not_shrunk(
     git: Git, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -315,6 +319,7 @@ def test_a_failed_build_says_why_and_leaves_no_summary_of_an_earlier_campaign(gi
     assert not summary.exists()
 
 
+@pytest.mark.slow
 def test_a_clean_clone_is_built_before_the_campaign(git: Git) -> None:
     commit_campaign(git, "cat forgotten.go", "seeds: wrong")  # this ends the command before its first job
     Path("forgotten.go").touch()

@@ -42,6 +42,7 @@ def order(queue: Queue) -> list[tuple[str, int]]:
     return found
 
 
+@pytest.mark.slow
 def test_a_job_takes_less_than_a_kilobyte() -> None:
     tracemalloc.start()
     try:

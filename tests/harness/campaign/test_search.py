@@ -66,16 +66,19 @@ def list_requests(history: History, first_ns: int, last_ns: int) -> list[Operati
 # Dense rounds
 
 
+@pytest.mark.slow
 def test_a_correct_database_is_valid(result: sunder.Result) -> None:
     assert result.verdict == "valid"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [2, 3])
 def test_the_schedule_of_a_dense_run_gives_the_same_history(seed: int) -> None:
     first = sunder.run(dense=True, nemesis="partition,kill", time="5s", seed=seed)
     assert [*sunder.replay(first).history.events] == [*first.history.events]
 
 
+@pytest.mark.slow
 def test_a_fault_costs_few_requests(history: History) -> None:
     usual = run_dense(dense=None, time="20s").history
     dense = [history, *(run_dense(seed=seed).history for seed in (2, 3))]  # seeds differ by a factor of two
@@ -302,6 +305,7 @@ def test_work_without_progress_is_a_finding_although_the_member_recovers(
 # The campaign
 
 
+@pytest.mark.slow
 def test_each_kind_of_fault_gets_its_share() -> None:
     words = ["run", "--nemesis", "all", "--vary", "all", "--dense", "--time", "1s", "--dry-run", "--seed"]
     plans = [printed([*words, str(seed)]).out for seed in range(40)]
@@ -336,6 +340,7 @@ def test_the_summary_of_a_campaign_names_the_workloads_that_it_left_out(tmp_path
     assert "workloads left out: api" in message.markdown(summary)
 
 
+@pytest.mark.slow
 def test_the_page_of_a_campaign_counts_its_faults(tmp_path: Path) -> None:
     (tmp_path / "campaign.yaml").write_text(
         "{seeds: 2, workers: 1, defaults: {dense: true, nemesis: pause, time: 15s, nodes: 3}}"

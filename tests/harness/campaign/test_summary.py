@@ -96,6 +96,7 @@ def test_a_muted_bug_fails_the_campaign_if_it_appears_with_other_options(outcome
     assert verdict(weak, strong, good(3)) == 1
 
 
+@pytest.mark.slow
 def test_equal_problems_of_the_machine_or_the_harness_are_one_entry(outcomes: Outcomes) -> None:
     gone = "The harness failed: NoEngine: No Docker engine answers: install one"
     traceback = 'Traceback:\n  File "/x/runner.py", line {}, in recover\nKeyError: {}'
@@ -361,7 +362,7 @@ def test_the_text_for_chat_services_is_short(outcomes: Outcomes) -> None:
     assert len(exports.body(s, "")["text"]) <= message.TEXT_MAX
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.usefixtures("hurried", "fake_workers")
 def test_a_failing_webhook_does_not_change_the_exit_code(monkeypatch: pytest.MonkeyPatch) -> None:
     with listening(200, 404) as (url, heard):

@@ -15,7 +15,7 @@ def _in_own_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("campaign.yaml").write_text(SHORT)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("more", "folder", "code"),
     [("", "campaign", 0), ("--plant lww-wall-clock --no-shrink", "campaign-with-lww-wall-clock", 1)],

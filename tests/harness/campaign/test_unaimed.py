@@ -124,6 +124,7 @@ def test_maintenance_of_the_client_and_of_the_database_runs_under_load(run: Any)
     assert sunder.check(result.history).obligations == result.obligations
 
 
+@pytest.mark.slow
 def test_maintenance_that_loses_data_is_found_and_replayed(run: Any) -> None:
     options = {"defect": "loses", "segment": 10}
     assert run(nemesis="none", options=options).verdict == "valid"
@@ -160,6 +161,7 @@ def test_each_operation_of_a_schedule_must_begin(run: Any, second: dict[str, str
     assert reason in result.message
 
 
+@pytest.mark.slow
 def test_kills_are_aimed_at_maintenance_on_the_same_node(run: Any) -> None:
     actions = list_actions(run(nemesis="kill,maintenance", nodes=3, time="40s"))
     aimed = [
@@ -187,6 +189,7 @@ def test_a_fault_at_a_failpoint_is_aimed_at_an_operation_that_repeats() -> None:
     assert any("repeated" in first and "failpoint" in then for first, then in pairwise(lines)), lines
 
 
+@pytest.mark.slow
 def test_each_run_in_rounds_leaves_out_other_operations() -> None:
     words = ["run", "--system", "etcd", "--nemesis", "kill,maintenance", "--dry-run"]
     plans = [printed([*words, "--seed", str(seed)]).out for seed in range(8)]
@@ -209,6 +212,7 @@ def test_a_database_without_maintenance_says_how_to_add_it() -> None:
 # Rounds wait for service
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("warm_up_ms", [0, 4000])
 def test_a_round_injects_soon_after_clients_are_served(run: Any, warm_up_ms: int) -> None:
     result = run(nemesis="power", time="30s", options={"warm_up_ms": warm_up_ms})
@@ -232,6 +236,7 @@ def test_a_run_goes_on_until_each_family_was_injected(run: Any) -> None:
     assert max(firsts) > 4_000_000_000
 
 
+@pytest.mark.slow
 def test_nodes_die_in_stages_and_come_back_one_by_one(run: Any) -> None:
     actions = list_actions(run(nemesis="kill", nodes=3, time="120s", rate=20))
     actions = [each for each in actions if each.f != "settle"]
@@ -245,6 +250,7 @@ def test_nodes_die_in_stages_and_come_back_one_by_one(run: Any) -> None:
 # What the seed chooses
 
 
+@pytest.mark.slow
 def test_all_lets_each_seed_choose_a_few_families_that_are_possible(run: Any) -> None:
     chosen = [run(nemesis="all", time="1s", seed=seed).history.header.families for seed in range(16)]
     assert {len({*each} - {"maintenance"}) for each in chosen} == {1, 2, 3, 4}
@@ -270,6 +276,7 @@ def test_the_seed_varies_everything_that_the_user_has_not_chosen(run: Any) -> No
     assert {(each["keys"], each["options"].get("cache")) for each in configs} == {(2, None)}
 
 
+@pytest.mark.slow
 def test_the_printed_command_names_what_the_seed_has_chosen(tmp_path: Path) -> None:
     words = [
         "run",
@@ -292,6 +299,7 @@ def test_an_unknown_setting_cannot_vary() -> None:
     assert "concurrency" in refused(["run", "--vary", "concurency"])
 
 
+@pytest.mark.slow
 def test_a_failure_is_shrunk_to_the_operation_and_the_setting_that_it_needs(run: Any, tmp_path: Path) -> None:
     options = {"defect": "loses", "segment": 10, "cache": 1}
     result = run(nemesis="maintenance", nodes=3, options=options, runs=tmp_path)
@@ -317,6 +325,7 @@ def test_a_campaign_for_a_named_database_uses_all_its_workloads() -> None:
     assert all("nemesis=all" in line and "vary=all" in line for line in lines)
 
 
+@pytest.mark.slow
 def test_a_client_file_is_enough_for_a_campaign(file: Path, tmp_path: Path) -> None:
     ended = python("-m", "sunder", "campaign", "--client", file, "--dry-run", at=tmp_path)
     assert ended.stdout.startswith("system=tiny workload=register nemesis=all"), ended.stderr
@@ -328,7 +337,7 @@ def test_a_campaign_on_one_node_need_not_reach_the_maintenance_of_followers(run:
     assert "maintenance: defragment" in coverage and "maintenance: move-leader" not in coverage
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_campaign_is_not_green_before_it_has_reached_every_fault(file: Path, tmp_path: Path) -> None:
     settings = "{system: tiny, nemesis: all, vary: segment, nodes: 1, time: 30s, rate: 30}"
     (tmp_path / "short.yaml").write_text(f"defaults: {settings}\nseeds: 1\n")

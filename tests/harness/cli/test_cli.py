@@ -43,6 +43,7 @@ def lines(text: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in text.splitlines()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "code", "word"), [(1, 0, "VALID"), (7, 1, "INVALID"), (8, 2, "UNKNOWN")])
 def test_a_run_ends_with_its_verdict_report_and_the_command_that_repeats_it(
     seed: int, code: int, word: str
@@ -218,6 +219,7 @@ def test_the_list_of_commands_has_the_first_sentence_of_each_help(name: str) -> 
     assert (commands()[name].help or "").split("\n")[0] == COMMANDS.read_summary(name)
 
 
+@pytest.mark.slow
 def test_check_judges_every_path_and_exits_with_the_worst() -> None:
     for seed in (1, 8, 7):
         call(["run", "--seed", str(seed), "--runs", f"runs{seed}"])
@@ -400,6 +402,7 @@ def test_colours_are_for_terminals_and_no_color_turns_them_off(
     assert screen.verdict("valid") == "VALID"
 
 
+@pytest.mark.slow
 def test_help_loads_neither_docker_nor_the_simulator_nor_the_checkers() -> None:
     script = (
         "import sys; from sunder.harness.cli.main import call; code = call(['--help'])\n"
@@ -413,6 +416,7 @@ def test_help_loads_neither_docker_nor_the_simulator_nor_the_checkers() -> None:
     assert done.stderr == "0 []\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", ["run --list", "run --dry-run --seed 1 2>&1"])
 def test_a_closed_output_pipe_is_no_error(tmp_path: Path, words: str) -> None:
     command = f"{sys.executable} -m sunder {words} | true; exit ${{PIPESTATUS[0]}}"
@@ -489,6 +493,7 @@ def test_an_interrupt_during_a_callback_is_repeated(monkeypatch: pytest.MonkeyPa
         threading.Event().wait(60)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])
 def test_closed_standard_streams_change_no_verdict(closed: str, tmp_path: Path) -> None:
     history = tmp_path / "history.jsonl"
@@ -499,6 +504,7 @@ def test_closed_standard_streams_change_no_verdict(closed: str, tmp_path: Path) 
     assert done.stdout.startswith("INVALID") or closed.startswith((">&-", "<&- >&-"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP"])
 def test_every_command_cleans_up_after_a_signal(name: str, tmp_path: Path) -> None:
     plugin = tmp_path / "plugin.py"

@@ -81,6 +81,7 @@ def red(tmp_path_factory: pytest.TempPathFactory) -> Red:
     return Red(place, done.returncode, done.stdout)
 
 
+@pytest.mark.slow
 def test_a_planted_bug_ends_red_with_a_witness_and_is_reproduced(red: Red) -> None:
     assert red.returncode == 1
     assert red.stdout.startswith("INVALID  siblings: ")
@@ -153,6 +154,7 @@ def test_a_planted_bug_leaves_no_copy_behind(red: Red) -> None:
     assert list((red.place / "tmp").iterdir()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_run_saves_its_history(place: Path, number: signal.Signals) -> None:
     child = begin(place, "run", "--time", "10m", "--seed", "1")
@@ -181,6 +183,7 @@ def test_an_interrupted_run_with_a_planted_bug_cleans_up(place: Path) -> None:
     assert list((place / "tmp").iterdir()) == []
 
 
+@pytest.mark.slow
 def test_the_history_of_a_run_that_was_killed_can_be_judged(place: Path) -> None:
     child = begin(place, "run", "--time", "10m", "--seed", "1")
     child.kill()
@@ -190,6 +193,7 @@ def test_the_history_of_a_run_that_was_killed_can_be_judged(place: Path) -> None
     assert outcome(judged)["verdict"] == "unknown"
 
 
+@pytest.mark.slow
 def test_a_run_in_the_simulator_loads_no_docker(place: Path) -> None:
     script = (
         "import sys; from sunder.harness.cli.main import call; call(['run', '--time', '1s', '--nemesis', 'none', '--seed', '1'])\n"
@@ -211,7 +215,7 @@ def test_dry_run_prints_the_faults_that_the_run_injects(place: Path) -> None:
     assert len(plan) > 1
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_campaign_in_the_simulator_finds_the_planted_bug_and_passes_the_clean_store(place: Path) -> None:
     (place / "campaign.yaml").write_text(
         "presets: quiet\nplanted_bugs: [none, no-dots]\nseeds: 3\ndefaults: {time: 2s}\nworkers: 2\n"

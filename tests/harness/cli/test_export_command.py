@@ -17,6 +17,7 @@ ETCD = str(FORMATS / "porcupine" / "jepsen" / "etcd_002.log")
 Capture = pytest.CaptureFixture[str]
 
 
+@pytest.mark.slow
 def test_an_exported_run_gets_the_same_verdict(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     call(["run", "--workload", "set", "--time", "2s", "--seed", "1", "--nemesis", "none"])

@@ -60,7 +60,7 @@ def test_the_client_does_not_confirm_a_write_that_a_redirect_has_dropped(workdir
             client.write("k", 1)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("language", "client", "old", "new"),
     [

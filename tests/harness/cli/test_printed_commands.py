@@ -97,7 +97,7 @@ def test_a_printed_command_gives_the_same_settings_in_a_new_shell(tmp_path: Path
     assert "DB_VERSION" not in os.environ
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_replays_that_capsules_and_bugs_print_load_the_plugin(tmp_path: Path) -> None:
     def sunder(*words: str) -> str:
         done = python("-P", "-m", "sunder", *words, at=tmp_path)

@@ -12,34 +12,15 @@ from sunder.harness.config.project.file import Content
 
 EXAMPLE = ROOT / "examples/go-store"
 
-SHORTER = {
-    "sunder run --seed": "sunder run --concurrency 4 --seed",
-    "--nemesis power": "--nemesis power --concurrency 4",
-    "shrink runs/latest": "shrink runs/latest --budget 90s",
-    "--before HEAD~1": "--before HEAD~1 --times 5 --workers 1",
-    # Such a short campaign does not get to every kind of fault, so it may be unknown.
-    "--budget 10m": "--budget 25s --workers 1 --world lockstep; [[ $? = [02] && -f runs/kv/index.html ]]",
-}
 
-
-@pytest.mark.parametrize(
-    "changes",
-    [
-        pytest.param(SHORTER, id="shorter", marks=pytest.mark.slow),
-        pytest.param({}, id="whole", marks=[pytest.mark.nightly, pytest.mark.docker]),
-    ],
-)
-def test_the_commands_work(changes: dict[str, str], tmp_path: Path) -> None:
+@pytest.mark.nightly
+@pytest.mark.docker
+def test_the_commands_work(tmp_path: Path) -> None:
     shutil.copytree(
         EXAMPLE, tmp_path / "sunder/examples/go-store", ignore=shutil.ignore_patterns("bin", "runs")
     )
-    text = TUTORIAL.read_text()
-    for old, new in changes.items():
-        assert text.count(old) == 1, old
-        text = text.replace(old, new)
-    (page := tmp_path / TUTORIAL.name).write_text(text)
     author = {f"GIT_{role}_{field}": "bea" for role in ("AUTHOR", "COMMITTER") for field in ("NAME", "EMAIL")}
-    play(page, tmp_path / "sunder", XDG_STATE_HOME=str(tmp_path), **author)
+    play(TUTORIAL, tmp_path / "sunder", XDG_STATE_HOME=str(tmp_path), **author)
 
 
 @pytest.mark.nightly

@@ -77,7 +77,7 @@ def accused(number: int) -> str | None:
     return f"{number}: {outcome.message}: {json.dumps(said)}" if wrong else ""
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_store_is_valid_with_random_settings() -> None:
     told = [accused(number) for number in range(20)]
     assert [each for each in told if each] == []
@@ -92,6 +92,7 @@ def test_the_store_is_valid_with_new_random_settings() -> None:
         assert not told, told
 
 
+@pytest.mark.slow
 def test_a_slow_disk_that_was_just_mended_explains_failures_of_its_own_node() -> None:
     """With one replica, a request needs no other node. `.ci/night` found this false alarm."""
     said = {

@@ -219,6 +219,7 @@ def test_a_mistake_is_reported_with_its_line_and_a_suggestion(text: str, message
     assert message in str(caught.value)
 
 
+@pytest.mark.slow
 @settings(max_examples=30)
 @given(st.integers(0, 2**32), st.sets(st.sampled_from(FAMILIES), min_size=1))
 def test_every_random_plan_can_be_written_and_read_back(seed: int, chosen: set[str]) -> None:

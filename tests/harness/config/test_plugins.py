@@ -48,7 +48,7 @@ BREAKAGES = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_generated_test_passes_and_can_fail(kind: str, tmp_path: Path) -> None:
     file = written(kind, tmp_path)
@@ -72,6 +72,7 @@ def test_generated_files_pass_the_linter(kind: str, tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.slow
 def test_a_plugin_workload_can_run_and_be_repeated(workdir: Path) -> None:
     written("workload", workdir)
     words = ["--plugin", "own_workload.py", "--workload", "own-workload", *QUICK]
@@ -105,6 +106,7 @@ def test_the_failure_of_a_plugin_is_not_blamed_on_sunder(workdir: Path) -> None:
     assert printed(words, 255).err.endswith(f"sunder: the plugin {file} failed: see the traceback above\n")
 
 
+@pytest.mark.slow
 def test_a_plugin_checker_judges_runs_and_saved_histories(workdir: Path) -> None:
     written("checker", workdir)
     own = ("--plugin", "own_checker.py")
@@ -125,7 +127,7 @@ def test_a_plugin_system_has_a_name(workdir: Path) -> None:
     assert "real nodes only" in refused([*own, "--world", "sim"])
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_workers_of_a_campaign_load_its_plugins(tmp_path: Path) -> None:
     written("workload", tmp_path)
     (tmp_path / "campaign.yaml").write_text(
@@ -264,6 +266,7 @@ def test_a_mistake_in_a_plugin_is_reported_in_one_sentence(
     )
 
 
+@pytest.mark.slow
 def test_a_missing_driver_is_reported_with_a_remedy(tmp_path: Path) -> None:
     (tmp_path / "needs_driver.py").write_text("import no_such_driver\n")
     told = sunder("run", "--client", "needs_driver.py", into=tmp_path).stderr
@@ -289,7 +292,7 @@ def test_an_installed_package_need_not_be_named(tmp_path: Path) -> None:
     assert "own-workload" in done.stdout, done.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_reading_a_run_never_loads_a_plugin_that_its_folder_names(tmp_path: Path) -> None:
     written("workload", tmp_path)
     sunder("run", "--plugin", "own_workload.py", "--workload", "own-workload", *QUICK, into=tmp_path)

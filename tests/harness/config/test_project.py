@@ -186,6 +186,7 @@ def test_the_commit_that_adds_the_test_is_not_guilty(file: Path) -> None:
         assert checkout.changes_only_checks(repository.find_commit("HEAD"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_client", [False, True])
 def test_an_old_commit_borrows_the_source_of_the_client_if_it_has_none(file: Path, has_client: bool) -> None:
     Path("sunder-client/wire").mkdir(parents=True)
@@ -282,6 +283,7 @@ def test_the_file_is_found_from_below_but_only_within_the_repository(
     assert file.with_name("builds").read_text() == "built\n"
 
 
+@pytest.mark.slow
 def test_a_run_of_another_database_builds_nothing_and_names_its_system(file: Path) -> None:
     told = printed(["run", "--system", "dynamo", "--nemesis", "none", "--time", "1s", "--seed", "1"]).out
     assert "repeat   sunder run --system dynamo " in told
@@ -327,6 +329,7 @@ def test_judging_loads_the_checkers_of_the_users_own_file(file: Path, recorded: 
     assert "own-checker" in command(["check", "--checkers", "own-checker", str(recorded / "latest")])[1]
 
 
+@pytest.mark.slow
 def test_campaigns_need_no_file_and_a_file_needs_no_system(file: Path) -> None:
     file.write_text(PROJECT + "defaults: {world: lockstep, nemesis: [kill, power]}")
     commit()
@@ -339,6 +342,7 @@ def test_campaigns_need_no_file_and_a_file_needs_no_system(file: Path) -> None:
     assert "1e328a0" in file.with_name("sunder.bugs.json").read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words", ["run --rounds 1", "run --outage-max 5s", "run --no-dense --rate max --world docker", "campaign"]
 )
@@ -349,7 +353,7 @@ def test_dense_rounds_give_way_to_what_the_user_asks_for(file: Path, words: str)
     printed([*words.split(), "--dry-run"])
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_program_gets_set_up_maintenance_and_varied_settings(file: Path) -> None:
     file.write_text(PROJECT + EVERYTHING)
     commit()
@@ -366,7 +370,7 @@ def test_a_program_gets_set_up_maintenance_and_varied_settings(file: Path) -> No
     assert "byte for byte" in sunder("replay runs/latest", file.parent)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_nodes_join_once_and_a_failed_try_shows_their_logs(file: Path) -> None:
     """The nodes share nothing."""
     file.write_text(
@@ -404,7 +408,7 @@ def test_a_run_of_a_campaign_has_the_inputs_of_its_replay() -> None:
         assert list_variables() == before
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_pytest_builds_once_and_tests_the_database(file: Path) -> None:
     file.write_text(PROJECT + EVERYTHING.replace("keys: 2", "keys: 2, options: {size: small}"))
     file.with_name("test_tiny.py").write_text(

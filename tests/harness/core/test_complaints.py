@@ -281,6 +281,7 @@ def test_an_assertion_counts_although_its_location_has_a_null() -> None:
     assert failed.where == "check.py:2"
 
 
+@pytest.mark.slow
 def test_the_history_ends_with_the_errors_of_the_logs() -> None:
     outcome = run_settings(resolve({"preset": "handoff-only", "seed": 1, "time": 5}))
     [observation] = outcome.history.select_observations("logs")

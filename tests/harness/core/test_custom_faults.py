@@ -181,7 +181,7 @@ def properties(result: sunder.Result) -> sunder.Verdict:
     return next(each for each in result.checks if each.checker == "properties")
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_custom_fault_takes_effect_and_ends(client: Path) -> None:
     schedule = [{"at": "500ms", "fault": "read-only", "nodes": "n1", "for": "3s"}]
     result = sunder.run(
@@ -229,7 +229,7 @@ def test_nodes_that_contradict_each_other_break_a_property(client: Path) -> None
     assert broken.message.startswith("Broken guarantee: All nodes agree on the first value. For first, n")
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_custom_fault_without_an_observed_effect_tests_nothing(client: Path) -> None:
     result = sunder.run(
         client=str(client),

@@ -212,7 +212,7 @@ class Forwarding(sunder.Database):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.usefixtures("workdir")
 def test_nodes_start_in_order_and_try_names_the_one_that_never_joined(tmp_path: Path) -> None:
     file = tmp_path / "forwarding.py"

@@ -592,6 +592,7 @@ async def erratic(scene: Scene, op: Op, recorder: Recorder) -> Op:
             return op.complete_as("ok")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rate", ["saturated", "staggered", "in lockstep"])
 def test_a_schedule_gives_the_same_history_byte_for_byte(rate: str) -> None:
     put = fn("put", lambda ctx, i: Ask("add" if ctx.draw("f", i) % 2 else "put", "x", i))

@@ -357,6 +357,7 @@ class Mistaken(Register):
         return 0.5
 
 
+@pytest.mark.slow
 def test_a_mistake_in_a_client_ends_the_run_with_its_message() -> None:
     with pytest.raises(sunder.UsageError, match=r"generate\(\) returned 0.5, but should return the new id"):
         run(Mistaken, "unique-ids", time_seconds=600)

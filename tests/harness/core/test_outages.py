@@ -49,6 +49,7 @@ def test_a_run_with_faults_says_how_long_the_database_was_down(alone: Path) -> N
     assert "What the faults cost" not in (alone / "runs/latest/report.html").read_text()
 
 
+@pytest.mark.slow
 def test_one_dead_node_is_no_outage() -> None:
     _, measured = run("- {at: 2s, fault: kill, nodes: n1, for: 2s}", outage_max="500ms")
     assert (measured.valid, measured.evidence["down_seconds"]) == (Valid.VALID, {"kill": 0.0})

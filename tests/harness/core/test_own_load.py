@@ -81,6 +81,7 @@ def test_a_wrong_load_is_refused(load: Any, problem: str) -> None:
         asked(load)
 
 
+@pytest.mark.slow
 def test_clients_hold_locks_for_up_to_the_chosen_time() -> None:
     result = sunder.run(workload="lock", hold="5s", time="60s", seed=1, nemesis="none")
     held = [
@@ -95,6 +96,7 @@ def test_clients_hold_locks_for_up_to_the_chosen_time() -> None:
     assert 3 < max(held) < 6
 
 
+@pytest.mark.slow
 def test_a_run_with_held_locks_can_be_repeated() -> None:
     result = sunder.run(workload="lock", hold="3s", time="20s", seed=2, nemesis="partition")
     assert sunder.replay(result.schedule).history.events == result.history.events

@@ -58,6 +58,7 @@ def scripted() -> Result:
     return run(faults=example(), workload="cart")
 
 
+@pytest.mark.slow
 def test_the_schedule_in_the_docs_injects_its_faults(scripted: Result) -> None:
     assert scripted.verdict is Valid.VALID
     assert scripted.history.header.families == ("partition", "kill", "stop", "pause", "clock")
@@ -73,6 +74,7 @@ def test_primary_replicas_are_resolved_when_the_fault_is_injected(scripted: Resu
     assert killed.complete.value["verified"]
 
 
+@pytest.mark.slow
 def test_a_replayed_schedule_gives_an_identical_history(scripted: Result) -> None:
     again = sunder.replay(scripted.schedule, faults=example())
     assert again.recorded.journal == scripted.recorded.journal
@@ -142,6 +144,7 @@ HELD_UP = """
 """
 
 
+@pytest.mark.slow
 def test_a_scheduled_fault_that_is_held_up_is_still_injected_under_load(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -157,6 +160,7 @@ def test_a_scheduled_fault_that_is_held_up_is_still_injected_under_load(
     assert any(isinstance(op.process, int) and op.invoke.time > 20e9 for op in result.history.client)
 
 
+@pytest.mark.slow
 def test_restarts_for_disk_checks_do_not_count_as_requested_kills() -> None:
     rot_and_kill = "- {at: 1s, fault: rot, nodes: n1, flips: 3}\n- {at: 2s, fault: quiesce}\n"
     result = run(faults=rot_and_kill + "- {at: 5s, fault: kill, nodes: n2}\n")
@@ -206,6 +210,7 @@ ONE_BEHIND = """
 n3 receives them in between."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("waits", [True, False])
 def test_acknowledged_writes_survive_only_if_destruction_waits_for_repairs(
     waits: bool, monkeypatch: pytest.MonkeyPatch

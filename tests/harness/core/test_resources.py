@@ -177,7 +177,7 @@ def test_the_limit_for_latency_concerns_the_99th_percentile_of_each_node(slow_mi
     assert next(each.status for each in judge(history).obligations if each.name == "limit:latency") == status
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_limits_decide_a_simulated_run_and_its_saved_history(alone: Path):
     words = ["run", "--time", "2s", "--seed", "3", "--nemesis", "none", "--disk-max", "1MB", "--latency-max"]
     assert "all checks passed" in printed([*words, "1s", "--rate", "400"]).out

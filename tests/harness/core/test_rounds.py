@@ -52,6 +52,7 @@ def result() -> sunder.Result:
     return run(LogStore(), [KILL, PARTITION, PAUSE], time_seconds=30, nemesis_interval_seconds=1)
 
 
+@pytest.mark.slow
 def test_clients_rest_after_each_round_and_its_keys_are_read(result: sunder.Result) -> None:
     assert result.verdict == "valid", result
     *settles, _ = list_settles(result)
@@ -76,6 +77,7 @@ def test_some_rounds_are_quiet_and_some_faults_hit_a_recovery() -> None:
     assert plan.count("fault: settle") < plan.count("fault: pause")
 
 
+@pytest.mark.slow
 def test_a_quiet_round_has_no_operations_during_its_faults() -> None:
     result = run(LogStore(), [PAUSE], time_seconds=30, nemesis_interval_seconds=0.5)
     quiet = next(op for op in list_settles(result) if op.invoke.value.get("quiet"))
@@ -84,6 +86,7 @@ def test_a_quiet_round_has_no_operations_during_its_faults() -> None:
     assert not any(isinstance(e.process, int) and e.type == "invoke" for e in during)
 
 
+@pytest.mark.slow
 def test_a_replay_has_the_same_rounds(result: sunder.Result) -> None:
     assert sunder.replay(result).history.events == result.history.events
 
@@ -106,6 +109,7 @@ def test_one_node_is_tested_although_nothing_succeeds_during_its_pauses() -> Non
     assert result.verdict == "valid", result
 
 
+@pytest.mark.slow
 def test_a_member_that_is_stuck_for_a_while_is_seen_although_it_recovers() -> None:
     stuck = EventualLogStore(defect="stuck-for-a-minute")
     result = run(stuck, [KILL], nemesis_interval_seconds=1, recovery_time_seconds=40)
@@ -128,6 +132,7 @@ def test_a_kind_of_operation_that_never_succeeds_is_no_test() -> None:
     assert result.verdict == "unknown" and "cas operations succeeded" in result.message
 
 
+@pytest.mark.slow
 def test_the_end_of_a_round_hides_no_outage() -> None:
     database = LogStore(defect="refuses-reads-after-restart")
     result = run(database, [KILL], nemesis_interval_seconds=2, outage_max_seconds=4, seed=2)
@@ -140,11 +145,13 @@ def test_a_load_that_writes_only_during_faults_gets_all_its_rounds() -> None:
     assert result.verdict == "valid" and len(list_settles(result)) > 1, result
 
 
+@pytest.mark.slow
 def test_rounds_begin_at_a_very_low_rate() -> None:
     result = run(LogStore(), [PAUSE], rate=0.15, time_seconds=100, recovery_time_seconds=1)
     assert result.verdict == "valid", result
 
 
+@pytest.mark.slow
 def test_nodes_that_never_serve_do_not_hold_up_the_rounds() -> None:
     async def open(self: Client, node: sunder.Node) -> None:
         vars(self)["is_standby"] = node.name != "n1"
@@ -172,6 +179,7 @@ def assert_bounds(result: sunder.Result, seconds: float, error_seconds: float) -
         assert each.upper - each.lower <= max(0.3, seconds / 10), each
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.2, 2, 8])
 def test_each_round_has_its_convergence_time_within_close_bounds(seconds: float) -> None:
     late = EventualLogStore(reads="local", catch_up_ms=int(seconds * 1000))
@@ -185,6 +193,7 @@ TWO_KILLS = """
 """
 
 
+@pytest.mark.slow
 def test_the_limit_holds_for_each_round() -> None:
     schedule = TWO_KILLS.replace("kill, nodes: n3", "pause, nodes: n3")
     result = run(EventualLogStore(reads="local", catch_up_ms=11_000), schedule, time_seconds=4)
@@ -258,18 +267,21 @@ def test_the_convergence_time_is_measured_in_lockstep(seconds: float) -> None:
 # Keys that last, and keys that retire
 
 
+@pytest.mark.slow
 def test_some_keys_last_so_that_a_bug_of_old_keys_shows() -> None:
     result = run(LogStore(defect="version-wraps"), time_seconds=40, rate=100, fail_fast=True)
     assert result.verdict == "invalid"
     assert all(generation_of(each.key) is None for each in result.anomalies)
 
 
+@pytest.mark.slow
 def test_retired_keys_are_compared_on_all_nodes() -> None:
     gap = "[{at: 5s, fault: partition, between: [[n1, n2], [n3]], for: 4s}]"
     result = run(EventualLogStore(reads="local", defect="skips-gap"), gap, time_seconds=30, fail_fast=True)
     assert {each.kind for each in result.anomalies} >= {"diverged"}
 
 
+@pytest.mark.slow
 def test_old_keys_are_read_right_after_a_restart() -> None:
     kill = "[{at: 7s, fault: kill, nodes: n1, for: 3s}]"
     assert (
@@ -278,6 +290,7 @@ def test_old_keys_are_read_right_after_a_restart() -> None:
     )
 
 
+@pytest.mark.slow
 def test_no_key_retires_if_the_client_cannot_use_new_keys() -> None:
     result = run(LogStore(defect="fixed-rows"), fail_fast=True)
     assert result.verdict == "valid", result
@@ -286,6 +299,7 @@ def test_no_key_retires_if_the_client_cannot_use_new_keys() -> None:
     assert said.startswith("keys that retire, because no read showed a write of the new key")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("defect", ["none", "fixed-rows"])
 def test_a_replay_proves_new_keys_as_its_run_did(defect: str) -> None:
     result = run(EventualLogStore(defect=defect), [KILL, PAUSE], time_seconds=4)
@@ -316,6 +330,7 @@ class Digested(LogStore):
 RESTART = "[{at: 1s, fault: kill, nodes: n3, for: 1s}, {at: 2.1s, fault: settle}, {at: 4s, fault: pause, nodes: n2, for: 1s}]"
 
 
+@pytest.mark.slow
 def test_a_member_that_lags_after_a_round_is_measured_and_drawn(tmp_path: Path) -> None:
     test = sunder.Test(
         database=Digested(catch_up_ms=3000),
@@ -345,6 +360,7 @@ def test_a_member_that_is_stuck_for_a_while_is_named_although_it_recovers() -> N
     assert len({*digests.evidence["digests"].values()}) == 1, "the members agree at the end"
 
 
+@pytest.mark.slow
 def test_a_member_may_lag_as_long_as_the_database_guarantees() -> None:
     class Eventual(Digested):
         guarantees = {"register": "no lost writes, converges within 20 s"}  # noqa: RUF012
@@ -355,6 +371,7 @@ def test_a_member_may_lag_as_long_as_the_database_guarantees() -> None:
     assert result.verdict == "valid", result
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("database", "waived"),
     [
@@ -367,6 +384,7 @@ def test_a_difference_that_is_waived_does_not_end_the_run(database: LogStore, wa
     assert result.verdict == "valid", result
 
 
+@pytest.mark.slow
 def test_a_member_without_a_digest_delays_only_one_round() -> None:
     class OnlyCopies(DigestClient):
         async def open(self, node: sunder.Node) -> None:
@@ -381,6 +399,7 @@ def test_a_member_without_a_digest_delays_only_one_round() -> None:
     assert (result.verdict, len(later) > 1, first > 10e9 > max(later)) == ("unknown", True, True)
 
 
+@pytest.mark.slow
 def test_in_a_soak_members_only_have_to_catch_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live_judging, "OPERATIONS_MIN", 0)
     result = run(Digested(catch_up_ms=2000), RESTART, time_seconds=6)
@@ -398,6 +417,7 @@ def test_fail_fast_stops_after_the_round_with_an_alarm() -> None:
     assert "pause" not in {op.f for op in result.history.nemesis}
 
 
+@pytest.mark.slow
 def test_fail_fast_goes_on_after_an_alarm_that_is_expected() -> None:
     class Expecting(LogStore):
         tolerance = sunder.Tolerance(expected_exits=(sunder.ExpectedExit("kill", "out of range"),))

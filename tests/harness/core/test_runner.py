@@ -64,6 +64,7 @@ def result() -> Result:
     return run()
 
 
+@pytest.mark.slow
 def test_a_run_goes_through_safety_heal_recovery_and_final_in_this_order(result: Result) -> None:
     assert list(result.history.phases) == ["safety", "heal", "recovery", "final"]
     assert sorted(result.history.phases.values()) == list(result.history.phases.values())
@@ -83,6 +84,7 @@ def test_every_node_is_inspected_before_and_after_the_final_reads(result: Result
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("interval", "valid"), [("1s", Valid.INVALID), ("20s", Valid.UNKNOWN)])
 def test_different_digests_are_judged_only_after_enough_time(
     interval: str, valid: Valid, monkeypatch: pytest.MonkeyPatch
@@ -102,6 +104,7 @@ def test_different_digests_are_judged_only_after_enough_time(
     assert ("only the digests are known to differ" in str(found.anomalies)) is (valid is Valid.INVALID)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workload", ["cart", "set", "register", "sessions", "deletes"])
 def test_every_kind_of_operation_is_tried_after_the_heal(workload: str) -> None:
     history = run(workload=workload, nemesis="kill", time="3s").history
@@ -138,6 +141,7 @@ def test_the_faults_of_a_run_are_those_that_a_dry_run_prints(result: Result) -> 
     )
 
 
+@pytest.mark.slow
 def test_the_cluster_state_is_recorded_around_every_fault_and_regularly() -> None:
     history = run(nemesis="partition").history
     observations = history.select_observations("cluster-state")
@@ -154,6 +158,7 @@ def test_the_cluster_state_is_recorded_around_every_fault_and_regularly() -> Non
     assert len([o for o in observations if o.meta["when"] == "now"]) >= 3
 
 
+@pytest.mark.slow
 def test_recording_the_cluster_state_does_not_change_a_simulated_run(monkeypatch: pytest.MonkeyPatch) -> None:
     watched = run(nemesis="partition,clock")
 
@@ -167,6 +172,7 @@ def test_recording_the_cluster_state_does_not_change_a_simulated_run(monkeypatch
     ]
 
 
+@pytest.mark.slow
 def test_the_progress_line_and_the_report_count_the_same_operations() -> None:
     """Operations of a cart contain requests to the store, which must not be counted."""
     said: list[Progress] = []
@@ -184,12 +190,14 @@ def test_the_header_contains_no_wall_clock_time_and_no_path(result: Result) -> N
     assert b"20" + b"26" not in line
 
 
+@pytest.mark.slow
 def test_the_history_on_disk_equals_the_history_in_memory(result: Result, tmp_path: Path) -> None:
     in_folder = run_settings(settings(), folder=tmp_path)
     assert read_text(tmp_path / "history.jsonl.gz") == in_folder.recorded.journal == result.recorded.journal
     assert read_journal(tmp_path / "history.jsonl.gz").events == result.history.events
 
 
+@pytest.mark.slow
 def test_losses_of_the_set_in_lww_mode_are_only_measured() -> None:
     result = sunder.run(preset="lww", seed=1)
     measured = next(v for v in result.checks if v.checker == "set_full")
@@ -198,6 +206,7 @@ def test_losses_of_the_set_in_lww_mode_are_only_measured() -> None:
     assert result.verdict is Valid.VALID
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at_the_end", [False, True])
 def test_an_exception_of_a_client_makes_the_run_a_harness_error(
     monkeypatch: pytest.MonkeyPatch, at_the_end: bool
@@ -222,6 +231,7 @@ def test_a_run_that_ends_before_any_fault_took_effect_is_unknown() -> None:
     assert "not tested" in result.message
 
 
+@pytest.mark.slow
 def test_a_run_without_faults_needs_no_evidence_of_faults() -> None:
     result = run(nemesis="none")
     assert result.verdict is Valid.VALID
@@ -286,6 +296,7 @@ def test_a_system_without_an_inspector_has_a_progress_line(monkeypatch: pytest.M
     assert [round(p.seconds, 6) for p in said if p.phase == "safety"] == [0.5 * i for i in range(1, 9)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rounds", [0, 1])
 def test_slow_injections_make_a_run_longer_and_drop_no_fault(
     monkeypatch: pytest.MonkeyPatch, rounds: int

@@ -99,6 +99,7 @@ def run(defect: str, **methods: Any) -> tuple[sunder.Verdict, sunder.History]:
     return run_checker("watch", history), history
 
 
+@pytest.mark.slow
 def test_streams_outlast_the_processes_of_their_clients_and_resume_where_they_broke() -> None:
     verdict, history = run("none")
     assert verdict.valid == "valid", verdict.reason
@@ -109,6 +110,7 @@ def test_streams_outlast_the_processes_of_their_clients_and_resume_where_they_br
     assert any(value is None for op in answers for _, _, value in op.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("defect", "kind"),
     [
@@ -135,6 +137,7 @@ def test_a_database_that_compacts_every_change_at_once_proves_nothing() -> None:
     assert run("compacts-everything")[0].valid == "unknown"
 
 
+@pytest.mark.slow
 def test_a_client_without_streams_only_writes_and_polls() -> None:
     verdict, history = run("none", stream=None)
     assert verdict.valid == "valid"

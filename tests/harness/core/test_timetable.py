@@ -176,6 +176,7 @@ def test_a_look_that_a_step_has_disturbed_is_repeated() -> None:
     assert observation.value["silent"] == ["3400"]
 
 
+@pytest.mark.slow
 def test_rounds_grow_with_the_measured_failover_and_keep_their_faults() -> None:
     def list_pauses(failover_seconds: float, **more: Any) -> list[float]:
         world = Timed()

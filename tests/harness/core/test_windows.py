@@ -114,7 +114,7 @@ def test_windows_and_the_whole_history_get_the_same_verdict(tmp_path: Path) -> N
     assert len({each for each in outcomes if each[1] != "unknown"}) == 10  # five checkers say both
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_correct_register_is_valid_at_the_highest_rate_and_its_old_keys_are_read_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -176,6 +176,7 @@ def write_history(path: Path, count: int, *, lasting: Callable[[int], Any] | Non
     return path
 
 
+@pytest.mark.slow
 def test_the_verdict_does_not_read_the_file_again_for_keys_that_last(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -237,7 +238,7 @@ def test_a_run_says_before_its_start_what_windows_cannot_judge() -> None:
     assert "GB of memory, because the workload bank" in refused([*bank, "--time", "48h", "--rate", "5000"])
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_planted_bug_stops_a_simulation_at_the_same_event_and_a_replay_shows_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

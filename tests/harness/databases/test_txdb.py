@@ -49,6 +49,7 @@ def test_reads_of_single_keys_cannot_distinguish_repeatable_read_from_serializab
     assert forbidden("repeatable-read") == forbidden("serializable")
 
 
+@pytest.mark.slow
 def test_a_guarantee_that_the_isolation_level_does_not_keep_is_invalid() -> None:
     verdict = run(
         3,

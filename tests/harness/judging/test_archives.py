@@ -105,6 +105,7 @@ def test_an_archive_writes_only_plain_files_into_its_own_folder() -> None:
     assert [*Path().glob("outside*"), *Path("..").glob("outside*"), *Path("/tmp").glob("outside.edn")] == []
 
 
+@pytest.mark.slow
 def test_an_archive_that_would_fill_the_disk_is_refused() -> None:
     archive = packed("bomb.tar.gz", {"history.edn": bytes(64 << 20)})
     with pytest.raises(UsageError, match="is too large"):

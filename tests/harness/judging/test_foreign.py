@@ -93,6 +93,7 @@ RUBBISH = (b"[", b")", b'"', b"#", b"\\", b"\xff", b"\0", b" 1e999 ", b"9" * 500
 SAMPLES = [*GOLDEN, *(FORMATS / "porcupine").glob("*/*")]
 
 
+@pytest.mark.slow
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(
     st.sampled_from(SAMPLES),

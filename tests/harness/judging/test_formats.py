@@ -380,6 +380,7 @@ BODIES = [
 ]
 
 
+@pytest.mark.slow
 def test_a_damaged_history_is_judged_or_refused() -> None:
     random = Random(1)
     for body in BODIES * 12:

@@ -107,6 +107,7 @@ def test_every_planted_bug_names_what_exists(name: str) -> None:
     assert set(PLANTED_BUGS[name].seen_by) <= set(REGISTRIES["checker"])
 
 
+@pytest.mark.slow
 def test_only_the_patched_copy_is_imported(tmp_path: Path) -> None:
     sample = make_bug(Patch("store/config.py", "n: Count = 3", "n: Count = 4"))
     with apply.copy_with_bug(sample) as variant:
@@ -158,6 +159,7 @@ def test_a_run_with_a_planted_bug_says_so_in_its_folder(tmp_path: Path) -> None:
     assert environment["planted_bug"] == {"name": name, "digest": PLANTED_BUGS[name].digest}
 
 
+@pytest.mark.slow
 def test_a_change_of_the_code_does_not_reach_a_running_campaign(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

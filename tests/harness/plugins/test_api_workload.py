@@ -163,7 +163,7 @@ def list_arguments(result: sunder.Result, name: str) -> list[Any]:
     return [call["arguments"][name] for call in calls if name in call["arguments"]]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_correct_database_is_valid_although_its_answers_vary(run: Any) -> None:
     result = run(faults=KILL, time="3s")
     assert result.verdict == "valid", result.message
@@ -194,6 +194,7 @@ def test_every_pair_runs_at_once_and_the_report_has_their_table(run: Any, tmp_pa
     assert 'title="swap beside put"' in page and "put.revision" in page
 
 
+@pytest.mark.slow
 def test_a_run_that_is_too_short_for_all_pairs_is_unknown(run: Any) -> None:
     assert "pairs of operations never ran at once" in run(time="60ms").message
 
@@ -256,7 +257,7 @@ def test_a_failure_is_shrunk_to_two_calls_and_becomes_a_test(run: Any, tmp_path:
         next(each for name, each in namespace.items() if name.startswith("test_"))()
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_recorded_case_can_call_only_marked_methods(run: Any) -> None:
     schedule = msgspec.json.decode(msgspec.json.encode(run(time="100ms").schedule))
     schedule["ops"][0]["value"]["burst"][0]["method"] = "ask"
@@ -281,6 +282,7 @@ def test_a_rare_refusal_in_a_serial_run_specifies_nothing(run: Any) -> None:
     assert result.verdict == "valid", result.message
 
 
+@pytest.mark.slow
 def test_a_call_that_never_gets_an_answer_does_not_keep_other_cases_from_being_judged(run: Any) -> None:
     result = run("throws", time="600ms")
     unmet = {each.name: each.text for each in result.obligations if each.status != "met"}
@@ -338,6 +340,7 @@ def test_a_comparison_needs_a_reference() -> None:
 # The built-in databases
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("system", ["dynamo", "txdb"])
 def test_the_built_in_databases_are_valid_under_faults(system: str) -> None:
     result = sunder.run(
@@ -393,6 +396,7 @@ def test_a_client_that_cannot_be_judged_is_told_what_to_add(
         sunder.run(sunder.Test(database=database(), world=sunder.Docker(), workload=sunder.workloads.API))
 
 
+@pytest.mark.slow
 def test_a_client_without_marks_is_told_how_to_add_them(tmp_path: Path) -> None:
     (tmp_path / "plain.py").write_text(
         "import sunder\nclass Client(sunder.Client):\n    read = write = print"

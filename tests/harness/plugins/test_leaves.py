@@ -62,6 +62,7 @@ class Reduced:
         assert [*self.folder.glob("runs/campaign/summary.md")]
 
 
+@pytest.mark.slow
 def test_sunder_works_without_all_leaves_and_no_longer_knows_them(tmp_path: Path) -> None:
     reduced = Reduced(tmp_path, LEAVES)
     reduced.check_that_it_works()

@@ -108,6 +108,7 @@ class Sunder:
 SHORT = "--time 2s --nemesis none --seed 1"
 
 
+@pytest.mark.slow
 def test_the_option_of_a_world_is_a_flag_that_a_saved_run_keeps(tmp_path: Path) -> None:
     sunder = Sunder(tmp_path, WORLD)
     printed = sunder(f"run --zones 3 --plugin own.py {SHORT}")
@@ -123,11 +124,13 @@ def test_the_option_of_a_world_is_a_flag_that_a_saved_run_keeps(tmp_path: Path) 
     )
 
 
+@pytest.mark.slow
 def test_a_file_cannot_set_a_worlds_option_that_names_a_path(tmp_path: Path) -> None:
     (tmp_path / "evil.yaml").write_text("{world: zoned, key_file: /etc/shadow}")
     assert "add --key-file FILE" in Sunder(tmp_path, WORLD)("run --plugin own.py --config evil.yaml", 254)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [
@@ -143,6 +146,7 @@ def test_a_world_whose_option_cannot_work_is_refused(
     assert message in Sunder(tmp_path, WORLD.replace(old, new))("run --plugin own.py", 254)
 
 
+@pytest.mark.slow
 def test_a_plugin_brings_a_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     sunder = Sunder(tmp_path, COMMAND)
     assert sunder("greet --to you --plugin own.py") == "hello you"
@@ -151,11 +155,13 @@ def test_a_plugin_brings_a_command(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert "greet Say hello." in sunder("--help")
 
 
+@pytest.mark.slow
 def test_a_plugin_cannot_replace_a_command(tmp_path: Path) -> None:
     sunder = Sunder(tmp_path, COMMAND.replace("greet", "check"))
     assert "the command 'check' exists already" in sunder("run --plugin own.py", 254)
 
 
+@pytest.mark.slow
 def test_a_plugin_brings_a_format(tmp_path: Path) -> None:
     steps = [("invoke", "write", 1), ("ok", "write", 1), ("invoke", "read", None), ("ok", "read", 2)]
     events = [{"process": 0, "type": kind, "f": f, "value": value} for kind, f, value in steps]
@@ -165,6 +171,7 @@ def test_a_plugin_brings_a_format(tmp_path: Path) -> None:
     assert "INVALID" in sunder("check history --plugin own.py", 1)
 
 
+@pytest.mark.slow
 def test_a_workload_brings_its_life_cycle_and_a_checker_its_obligations(tmp_path: Path) -> None:
     sunder, run = Sunder(tmp_path, LIFE), f"run --plugin own.py --workload flagged {SHORT}"
     assert "a banner needs four nodes" in sunder(f"{run} --nodes 3", 254)

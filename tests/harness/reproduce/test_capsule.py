@@ -87,6 +87,7 @@ def test_a_capsule_that_was_cut_off_is_damaged(calm: Path) -> None:
         sources.open_source(Path("cut.sunder"))
 
 
+@pytest.mark.slow
 def test_a_flipped_byte_in_a_capsule_is_reported_in_one_sentence(calm: Path) -> None:
     capsule.pack(calm, Path("a.sunder"))
     whole = Path("a.sunder").read_bytes()
@@ -116,7 +117,7 @@ def test_a_link_in_a_run_never_brings_a_private_file_into_a_capsule_or_report(ca
         assert "is a symbolic link, but a run may contain only files" in refused(words)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_capsule_contains_the_users_client_but_does_not_run_it(tmp_path: Path) -> None:
     def sunder(*words: str, at: Path) -> str:
         done = python("-P", "-m", "sunder", *words, at=at)

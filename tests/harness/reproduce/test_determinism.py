@@ -80,6 +80,7 @@ def test_a_checker_with_a_random_order_is_noticed(second: SecondProcess) -> None
     assert found.startswith("the verdict of lost_writes differs in line 1: <")
 
 
+@pytest.mark.slow
 def test_a_second_process_that_crashes_is_reported_with_its_last_output() -> None:
     settings = Settings(workload="nothing", seed=1)
     found = SecondProcess("no_such_room:execute").compare(execute(settings), settings)
@@ -178,7 +179,7 @@ def planted(place: Path, old: str, new: str, *others: apply.Patch) -> subprocess
         return python(*apply.command(*words)[1:], at=place, **variant.environment({}))
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_store_that_depends_on_the_order_of_a_set_is_noticed(tmp_path: Path) -> None:
     done = planted(
         tmp_path,

@@ -75,7 +75,7 @@ def ask(run: str, code: int, *words: str) -> Any:
     return json.loads(printed(["fixed", run, "--json", *words], code).out)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_planted_bug_is_fixed_in_the_real_store(run: str) -> None:
     said = printed(["fixed", run, "--times", "5"]).out
     assert said.startswith("FIXED") and "certainty of 97.61%" in said
@@ -113,7 +113,7 @@ def test_red_comes_before_the_rates(run: str, script: Script) -> None:
     assert said.index("attempt 2: failed") < said.index("NOT FIXED") < said.index("attempt 3")
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_files_for_ci_are_red_before_the_search_begins(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -203,6 +203,7 @@ def test_a_regression_test_needs_the_same_proof(letters: str, passes: bool | Non
     assert series.Series("", lambda numbers: play(letters, numbers)).passes(Rate(10, 20)) is passes
 
 
+@pytest.mark.slow
 def test_an_attempt_must_prove_what_the_failing_run_has_proved(failure: Path) -> None:
     full = sunder.run(workload="cart", nemesis="kill", time="2s", nodes=3, seed=1)
     empty = sunder.replay(replace(full.schedule, faults=()))

@@ -101,6 +101,7 @@ def spoil(monkeypatch: pytest.MonkeyPatch) -> Spoil:
     return install
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("step", "earlier", "reason"),
     [
@@ -124,6 +125,7 @@ def test_it_proves_nothing_if_more_fails(
         run_regression_test(concurrency=2, ops=[*earlier, append(1, seconds=4)])
 
 
+@pytest.mark.slow
 def test_it_proves_nothing_if_the_write_is_refused_after_the_fault() -> None:
     kill = {"time": 2_000_000_000, "fault": {"fault": "kill", "nodes": ["n1", "n2", "n3"]}}
     restart = {"time": 3_950_000_000, "fault": {"fault": "restart", "nodes": ["n1", "n2", "n3"]}}

@@ -60,6 +60,7 @@ def test_a_run_cannot_continue_from_an_impossible_moment(wrong: str) -> None:
         resolve({"time": "3s", "reseed": wrong})
 
 
+@pytest.mark.slow
 def test_the_branch_that_fails_is_the_result_of_the_job(tmp_path: Path) -> None:
     ran: list[int | None] = []
 
@@ -82,6 +83,7 @@ def test_the_branch_that_fails_is_the_result_of_the_job(tmp_path: Path) -> None:
     assert len(ran) == 4
 
 
+@pytest.mark.slow
 def test_each_attempt_in_the_simulator_has_other_message_delays(
     calm: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -37,6 +37,7 @@ def test_a_planted_bug_becomes_a_test_that_only_this_bug_fails(tmp_path: Path) -
     assert "too-few-copies" in planted.stdout
 
 
+@pytest.mark.slow
 def test_an_emitted_test_accepts_faults_that_never_had_an_effect(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -118,6 +119,7 @@ class Read(Checker):
 '''
 
 
+@pytest.mark.slow
 def test_options_of_the_command_line_count_in_the_simulator(workdir: Path) -> None:
     Path("own_read.py").write_text(CONDEMNS)
     asked = "--preset register --nemesis none --time 1s --seed 1 --checkers read"
@@ -126,6 +128,7 @@ def test_options_of_the_command_line_count_in_the_simulator(workdir: Path) -> No
     assert "w=9 answers cannot come from n=3 replicas" in told
 
 
+@pytest.mark.slow
 def test_an_interrupt_before_the_first_confirmed_step_is_reported(
     workdir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

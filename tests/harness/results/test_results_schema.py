@@ -55,6 +55,7 @@ def test_results_match_the_schema(ran: Path) -> None:
     must_hold(written)
 
 
+@pytest.mark.slow
 def test_the_output_of_check_matches_the_schema(ran: Path, capfd: pytest.CaptureFixture[str]) -> None:
     assert call(["check", "--json", str(ran), str(ran / "nothing-there")]) == 1
     judged, missing = lines(capfd)
@@ -63,6 +64,7 @@ def test_the_output_of_check_matches_the_schema(ran: Path, capfd: pytest.Capture
     must_hold(missing, "Check")
 
 
+@pytest.mark.slow
 def test_the_output_of_run_matches_the_schema(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     words = ["run", "--seed", "1", "--time", "2s", "--nemesis", "none", "--json"]
     call([*words, "--runs", str(tmp_path / "runs")])
@@ -71,6 +73,7 @@ def test_the_output_of_run_matches_the_schema(tmp_path: Path, capfd: pytest.Capt
     assert "planted_bug" not in ended
 
 
+@pytest.mark.slow
 def test_the_output_of_replay_matches_the_schema(calm: Path, capfd: pytest.CaptureFixture[str]) -> None:
     assert call(["replay", "--json", "--times", "2", str(calm)]) == 0
     replayed = lines(capfd)[-1]
@@ -78,6 +81,7 @@ def test_the_output_of_replay_matches_the_schema(calm: Path, capfd: pytest.Captu
     assert (replayed["reproduced"], replayed["attempts"]["matched"]) == (True, 2)
 
 
+@pytest.mark.slow
 def test_the_schema_rejects_missing_and_wrong_fields(ran: Path) -> None:
     written = msgspec.json.decode((ran / run_files.RESULTS).read_bytes())
     for name in written:

@@ -110,6 +110,7 @@ _VALUES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(_VALUES)
 def test_values_are_read_back_unchanged(value: Any) -> None:
     written = text_of(value)
@@ -119,6 +120,7 @@ def test_values_are_read_back_unchanged(value: Any) -> None:
     assert again == value
 
 
+@pytest.mark.slow
 @given(_VALUES, _VALUES)
 def test_different_values_have_different_scalars(a: Any, b: Any) -> None:
     assert scalar(a) == scalar(one(text_of(a)))

@@ -33,6 +33,7 @@ def again(history: History) -> tuple[str, Valid]:
     return found.format, verdict.valid
 
 
+@pytest.mark.slow
 @given(register_model_histories())
 def test_an_exported_register_gets_the_same_verdict(history: History) -> None:
     parameters = {**history.header.guarantees["linearizability"], "failed_cas": "nothing"}
@@ -45,6 +46,7 @@ def test_an_exported_register_gets_the_same_verdict(history: History) -> None:
     assert again(history) == ("jepsen-edn", before.valid)
 
 
+@pytest.mark.slow
 @given(element_histories())
 def test_an_exported_set_gets_the_same_verdict(history: History) -> None:
     events = [e for e in history.events if e.process not in ("nemesis", "probe") and e.f != "remove"]

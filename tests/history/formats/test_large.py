@@ -110,6 +110,7 @@ def outcome(body: bytes) -> tuple[Any, ...]:
     return (*known(found), found.doubt, found.ambiguity and known(found.ambiguity.other))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("syntax", ["lines", "array", "edn"])
 def test_a_file_is_read_and_judged_alike(syntax: str) -> None:
     for seed in range(20):
@@ -121,6 +122,7 @@ def test_a_file_is_read_and_judged_alike(syntax: str) -> None:
             assert outcome(body) == plain, body
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [
@@ -140,6 +142,7 @@ def test_unusual_notations_are_understood_in_large_files_too(name: str) -> None:
         assert outcome(body) == plain
 
 
+@pytest.mark.slow
 def test_lists_that_had_elements_before_the_test_are_judged_alike() -> None:
     for seed in range(90):
         events = transaction_runs.run(seed)[
@@ -157,6 +160,7 @@ def test_lists_that_had_elements_before_the_test_are_judged_alike() -> None:
             assert outcome(body) == plain, body
 
 
+@pytest.mark.slow
 def test_a_list_that_was_read_once_is_doubtful_in_every_file() -> None:
     reads = (1, [100]), (1, [100]), (2, [200])
     steps = [["append", 1, 5], *(["r", key, found] for key, found in reads)]
@@ -167,6 +171,7 @@ def test_a_list_that_was_read_once_is_doubtful_in_every_file() -> None:
     assert "only one read or cas shows 200" in found.doubt
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("syntax", ["lines", "array", "edn"])
 def test_a_damaged_file_never_gets_another_meaning(syntax: str) -> None:
     random = Random(syntax)

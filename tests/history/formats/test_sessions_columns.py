@@ -41,6 +41,7 @@ def steps(table: Transactions) -> list[tuple[int, ...]]:
     return [(row, keys.setdefault(key, len(keys)), *more) for row, key, *more in zip(*columns, strict=True)]
 
 
+@pytest.mark.slow
 def test_both_readers_give_the_same_events_and_steps() -> None:
     compared = 0
     for seed in range(200):

@@ -44,6 +44,7 @@ def written_and_deleted(rounds: int) -> History:
     return History(Header(), [*events, read, read.complete_as("ok", [])])
 
 
+@pytest.mark.slow
 def test_the_memory_of_the_checkers_grows_in_proportion_to_the_history() -> None:
     def measure_peak(history: History) -> int:
         _ = history.client

@@ -53,6 +53,7 @@ def test_no_file_copies_a_constant_that_may_change() -> None:
     assert copied == []
 
 
+@pytest.mark.slow
 def test_a_replay_uses_the_recorded_constants_and_not_those_of_the_seed() -> None:
     first = run_settings(resolve({**SHORT, "options": {"exchange.PAGE_BYTES": 256}}))
     recorded = read_tuning(first.schedule)

@@ -343,6 +343,7 @@ def test_a_witness_with_missing_operations_is_still_described() -> None:
     assert "This anomaly names no operations of the history." in text
 
 
+@pytest.mark.slow
 def test_long_lists_of_anomalies_and_faults_are_folded() -> None:
     run = sample_runs.history(seconds=300, rate=2)
     anomalies = [Anomaly(kind="vanished", message=f"Write {i} vanished") for i in range(20)]

@@ -70,6 +70,7 @@ def test_only_operations_near_the_witness_keep_their_values_in_large_reports(
     assert set(lost.witness) <= kept
 
 
+@pytest.mark.slow
 def test_a_million_operations_would_fit_into_ten_megabytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client_operations, "DETAILED_MAX", 100)
     small, large = (len(page_of(sample_runs.history(seconds=s, rate=1_000, probes=False))) for s in (4, 24))

@@ -39,6 +39,7 @@ def test_a_run_that_is_three_times_as_long_has_no_larger_report(html: str):
     assert len(html) < 1.1 * len(long_runs.soak(HOUR, rate=500, counted=5_000).render()) < 500_000
 
 
+@pytest.mark.slow
 def test_an_excerpt_is_counted_by_its_timeline_and_shows_only_its_complete_stretch(soak: Soak, html: str):
     data, [(first, last)] = unpack(html), soak.history.complete_ranges
     assert "<dt>operations</dt><dd>5,000</dd>" in html

@@ -230,7 +230,7 @@ def test_a_full_capture_loses_its_oldest_events() -> None:
     assert [each.at_ns for each in capture.events] == [3, 4]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_campaign_shows_why_without_further_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(tracing, "_copy_repositories", lambda _: nullcontext([]))  # no commit is guilty

@@ -87,6 +87,7 @@ async def read(connection: DriverConnection, key: str | dict[str, Any]) -> Any:
     return (await connection.perform("get", key if isinstance(key, str) else json.dumps(key), None))[0]
 
 
+@pytest.mark.slow
 def test_a_program_can_run_every_workload_that_a_class_can(tmp_path: Path) -> None:
     client = declare()
     names = declaration.list_workloads(database_of(client))

@@ -67,6 +67,7 @@ async def read(connection: DriverConnection, key: str) -> int:
     return (await connection.perform("get", key, None))[0]
 
 
+@pytest.mark.slow
 def test_a_client_in_a_process_answers_as_usual() -> None:
     async def scene(connection: DriverConnection, _: Inject) -> None:
         assert await read(connection, "pid") != os.getpid()
@@ -80,6 +81,7 @@ def test_a_client_in_a_process_answers_as_usual() -> None:
     play(scene)
 
 
+@pytest.mark.slow
 def test_a_paused_client_does_nothing_until_it_is_resumed() -> None:
     async def scene(connection: DriverConnection, inject: Inject) -> None:
         await read(connection, "pid")
@@ -95,6 +97,7 @@ def test_a_paused_client_does_nothing_until_it_is_resumed() -> None:
     play(scene)
 
 
+@pytest.mark.slow
 def test_another_client_replaces_a_killed_one() -> None:
     async def scene(connection: DriverConnection, inject: Inject) -> None:
         first = await read(connection, "pid")
@@ -107,6 +110,7 @@ def test_another_client_replaces_a_killed_one() -> None:
     play(scene)
 
 
+@pytest.mark.slow
 def test_a_fault_on_clients_that_do_not_run_is_not_verified() -> None:
     async def scene(_: DriverConnection, inject: Inject) -> None:
         assert not (await inject(PauseClients((0,)))).verified

@@ -163,6 +163,7 @@ for page in range(8):
 """)
 
 
+@pytest.mark.slow
 def test_an_unsynced_deletion_can_be_undone(layer: Mounted) -> None:
     layer.run('make("old", b"v"); os.unlink("old"); assert not os.path.exists("old")')
     found: set[bool] = set()

@@ -321,6 +321,7 @@ class Model:
         return True
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(STEPS, st.integers(0, 10**6), st.booleans())
 def test_synced_content_survives_after_any_operations(

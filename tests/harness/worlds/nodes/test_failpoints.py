@@ -253,6 +253,7 @@ def test_a_program_with_threads_children_and_signals_survives_many_holds(busy: P
     assert ended.stdout == "True 0 True\n", ended.stderr
 
 
+@pytest.mark.slow
 def test_a_program_may_fork_more_children_than_the_tracer_can_open_files(busy: Path) -> None:
     ended = python("-c", FORKS, at=busy)
     assert ended.stdout == "30\n", ended.stderr

@@ -58,6 +58,7 @@ def _letter(pid: int) -> str:
         return ""
 
 
+@pytest.mark.slow
 def test_a_kill_includes_child_processes(forking: ShellNode, tmp_path: Path) -> None:
     async def scene() -> None:
         await forking.launch()
@@ -69,6 +70,7 @@ def test_a_kill_includes_child_processes(forking: ShellNode, tmp_path: Path) -> 
     play(forking, scene)
 
 
+@pytest.mark.slow
 def test_a_process_that_ignores_sigterm_is_killed(
     forking: ShellNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -200,6 +200,7 @@ def test_only_data_that_changes_counts_as_written_outside_the_data_directory(fol
     play(folder, f"{opening}; {writing}; touch started; while :; do {writing}; sleep 0.01; done", scene)
 
 
+@pytest.mark.slow
 def test_a_program_that_finishes_before_the_run_is_not_started_again(folder: Path) -> None:
     late = "until [ -e go ]; do sleep 0.01; done; rm go; touch serving"
 

@@ -35,6 +35,7 @@ def test_another_client_replaces_a_killed_one_whose_request_may_take_effect() ->
     assert later >= clients - uncertain
 
 
+@pytest.mark.slow
 def test_a_killed_client_is_replaced_even_if_it_was_reading() -> None:
     """Clients of this workload read first, and do nothing else if that fails."""
     killed = {"at": "1s", "fault": "kill-clients", "clients": [2]}
@@ -43,6 +44,7 @@ def test_a_killed_client_is_replaced_even_if_it_was_reading() -> None:
     assert [op for op in later if isinstance(op.invoke.process, int) and op.invoke.process % 10 == 2]
 
 
+@pytest.mark.slow
 def test_session_guarantees_are_judged_while_clients_fail() -> None:
     result = sunder.run(workload="sessions", nemesis="client", time="5s", seed=3)
     assert {"sessions", "durability"} <= result.history.header.guarantees.keys()

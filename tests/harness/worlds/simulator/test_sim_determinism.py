@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from commands import TESTS
 from sim_toy import MS, SECOND, Toy, ask, play, world
 
@@ -71,6 +72,7 @@ def in_another_process(hash_seed: str) -> str:
     return done.stdout
 
 
+@pytest.mark.slow
 def test_a_run_does_not_depend_on_pythons_hash_seed() -> None:
     first, second = in_another_process("1"), in_another_process("2718")
     assert first == second

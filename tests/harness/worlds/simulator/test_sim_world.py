@@ -205,6 +205,7 @@ def test_a_kill_keeps_the_page_cache_and_a_power_loss_loses_the_only_write_in_it
     assert {size(PowerLoss(("n1",)), seed) for seed in range(20)} == {("8", 1)}
 
 
+@pytest.mark.slow
 def test_a_power_loss_usually_comes_during_a_write() -> None:
     def unsynced(seed: int) -> bool:
         w = world(seed=seed)
