@@ -83,13 +83,13 @@ _PATTERNS: dict[ErrorClass, str] = {
     # Only at the start, because a node may also pass on that another one refuses.
     "connection-refused": rf"^({NO_CONNECTION}.*)?(connection ?refused|econnrefused)",
     "no-connection": f"^{NO_CONNECTION}",
-    "conflict": r"^(?!.*connection).*((?<!json )(?<!not )serializ(able|ation.?fail|e access)|(?<!\bon )conflict|contention|deadlock"
+    "conflict": r"^(?!.*connection).*((?<!json )serializ(able(?! exception)|ation.?fail|e access)|(?<!\bon )conflict|contention|deadlock"
     r"|another transaction|\blocked\b|\block.?(wait|time|not|is held|held)|(obtain|acquire|for) (a |the )?lock"
     r"|(transaction|txn).{0,200}(abort|roll(ed )?back|retry)|(abort|restart|retry)\w{0,3} (the )?transaction"
     rf"|{_GRPC}aborted\b)",
     "timeout": r"\btimed? ?out|etimedout|no answer|deadline|^abandoned\b",
     "wrong-role": r"\bread.?only(?! \d+ (of|bytes))|\bstandby|\bfollower|\bmoved\b|\bredirect|\b(is|am|on) a (replica|secondary)\b"
-    r"|\b(not|use|ask) ((the|a) (\w+ ){0,2}|(writable|current|raft) )?(leader|primary|master)\b"
+    r"|\b(not|use|ask) (the |a )?((active|cluster|current|raft|writable) ){0,2}(leader|primary|master)\b(?! key)"
     r"|\b(leader|primary|master) is (at |now )?\S{0,40}\d"
     r"|\bnotleader|\b(only|go to) the (leader|primary|master)\b",
     "disconnected": r"\b(closed|cancell?ed|reset|ended|eof|disconnected|econnreset|epipe)\b|broken pipe|lost connection"
@@ -103,7 +103,7 @@ _PATTERNS: dict[ErrorClass, str] = {
 }
 """The first pattern that matches decides. They see the text in lower case, with names split into their words."""
 
-_URL_PATH = re.compile(r"(://[^\s/]{1,300}|url: )/\S*")
+_URL_PATH = re.compile(r"(://[\w.:@-]{1,300}|url: )/[\w/?&=%.+~-]*")
 """The path of a URL describes the request. Its words, such as `?timeout=2s`, say nothing about the error."""
 _WORD_BORDER = re.compile(r"_|(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
 _HTTP_STATUS = re.compile(

@@ -155,9 +155,16 @@ def is_known(header: Header, op: Operation) -> bool:
     if op.error_class not in DEFECTS:
         return any(words in op.error for words in known)
     return any(
-        (words in op.error and classify_text(words) in DEFECTS) or generalize(words) == generalize(op.error)
+        (words in op.error and classify_text(words) in DEFECTS) or _is_same_error(words, op.error)
         for words in known
     )
+
+
+def _is_same_error(first: str, second: str) -> bool:
+    """Numbers may differ, such as that of a page. But in a text with hardly any words, they are the error's code."""
+    has_words = sum(word.isalpha() for word in first.split()) >= 3
+    is_alike = generalize(first) == generalize(second) and classify_text(first) == classify_text(second)
+    return first == second or (has_words and is_alike)
 
 
 def identify_client(header: Header, process: Process) -> Process:

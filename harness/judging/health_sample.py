@@ -39,6 +39,9 @@ FREQUENT_MAX = 4_000
 
 ERRORS_MAX = 10
 
+RACES_MAX = 20_000
+"""This many lost races are kept, each with its winner. One cannot stand for another, which may have had no winner."""
+
 RIVALS_MAX = 200
 """The winner of a race is searched among this many of the latest successes."""
 
@@ -115,6 +118,7 @@ class HealthSample:
         self._races: dict[Any, int] = {}
         """For each key, the event at which a kept operation has last lost a race. Its rivals began before that."""
         self._since_index = self._until_ns = self._faults = self._wanted = self._errors = 0
+        self._races_left = RACES_MAX
         self._services = defaultdict[str, _Service](lambda: _Service(self._limit_ns))
         self._timeline = Timeline()
 
@@ -166,13 +170,13 @@ class HealthSample:
                     served and served.index > self._since_index,
                 )
             if (
-                index < self._since_index
+                (outcome != "ok" and self._keep_race(op))
+                or index < self._since_index
                 or process.__class__ is not int
                 or (first := standing.setdefault((kind, invoke.node, outcome), index)) == index
             ):
                 kept[index], weights[index] = op, 1
                 kept |= {served.index: served} if served else {}
-                self._keep_rivals(op)
             else:
                 weights[first] += 1
             own = services[kind]
@@ -187,11 +191,16 @@ class HealthSample:
             if "harness_error" in done.meta and self._errors < ERRORS_MAX:
                 kept[index], self._errors = op, self._errors + 1
 
-    def _keep_rivals(self, op: Operation) -> None:
-        """If an operation has lost a race, keeps the successes beside it, because only they explain its failure."""
-        if op.type != "ok" and op.complete is not None and op.error_class == "lost-race":
-            self._kept |= {o.index: o for o in self._successes if o.key == op.key and o.end > op.index}
-            self._races[op.key] = op.complete.index
+    def _keep_race(self, failed: Operation) -> bool:
+        """If an operation has lost a race, keeps the successes beside it. Returns whether it has done so."""
+        if failed.complete is None or failed.error_class != "lost-race" or not self._races_left:
+            return False
+        self._kept |= {
+            op.index: op for op in self._successes if op.key == failed.key and op.end > failed.index
+        }
+        self._races[failed.key] = failed.complete.index
+        self._races_left -= 1
+        return True
 
     def list_observations(self) -> list[Op]:
         """Returns all events of the nemesis and the probe, in no order."""

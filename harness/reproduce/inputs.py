@@ -60,7 +60,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
     journal: bytes | None = None
     """The history of the original run, if it has one."""
     stretch: History | None = None
-    """Instead of `journal`, if the original run had windows: the events that the schedule repeats."""
+    """Instead of `journal`, if the original run was judged while it lasted: the events that the schedule repeats."""
     folder: Path | None = None
     """The run folder that the schedule was read from, if any."""
     environment: dict[str, Any] = {}
@@ -191,6 +191,7 @@ def _read_run_folder(run: run_folder.SavedRun) -> Input:
         _validate(run.settings)
     except UsageError as problem:
         raise _with_code(run, problem) from None
+    # The text of the whole history, or of a very long one only the stretch before its failure.
     journal, stretch = (None, None) if run.result is None else _read_original(history, run.result)
     if file.is_file():  # only a run that has followed a schedule saves one
         schedule = schedules.load_schedule(file)

@@ -22,7 +22,7 @@ HEADER = Header(
     nodes=NODES,
     keeps_books=True,
     has_quorums=False,
-    known_errors=("too many", "Oom: 7 bytes are missing"),
+    known_errors=("too many", "Oom: 7 bytes are missing", "code E18"),
     config={"concurrency": 3, "recovery_time": "10s"},
 )
 FORMED = {"writer": "n1", "saw": NODES}
@@ -106,6 +106,7 @@ SCENES = {
         "known",
         [ask(1, "Oom: 90 bytes are missing", error_class="damage")],
     ),
+    "a known code hides no other": ("open", [ask(1, "code E19", error_class="damage")]),
     "a node passes on a refusal": ("kill", [KILL, ask(2, "no leader: Connection refused")]),
     "a node never takes a write": ("open", [ask(1, "status 500", "put", 1, "info")]),
     "a replica never takes a write": ("not yet served", [ask(1, "READONLY", "put", 1, "info")]),
@@ -278,8 +279,10 @@ def test_the_sample_of_a_long_run_keeps_the_winner_of_a_race(rival_ends_first: b
     call, answer = calm[0]
     race = [begin, call, answer, end] if rival_ends_first else [begin, call, end, answer]
     sample = HealthSample(HEADER)
-    sample.add_operations(sorted(tell(*calm, race, *calm).client, key=lambda op: op.complete.index))
-    assert Ledger(sample.excerpt()).sum_accounts() == {"conflict": 1}
+    sample.add_operations(
+        sorted(tell(*calm, race, [begin, end], *calm).client, key=lambda op: op.complete.index)
+    )
+    assert Ledger(sample.excerpt()).sum_accounts() == {"conflict": 1, "open": 1}
 
 
 def refuse(until: int, error: str = "read only", clients: int = 3) -> list[list[Op]]:

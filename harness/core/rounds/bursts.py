@@ -106,7 +106,9 @@ class Bursts:
         for first in (at for at, name in enumerate(names) if name in nodes):
             own = range(first, clients, len(names))  # clients are assigned to the nodes in turn
             idle = ctx.free & sum(map(bit, own))
-            free |= idle if idle.bit_count() > (keeps_one_free and len(own) > 2) else 0
+            reserved = 1 if keeps_one_free and len(own) > 2 else 0
+            if idle.bit_count() > reserved:
+                free |= idle
         if not free:
             return None
         if ask is None:
@@ -124,7 +126,10 @@ class Bursts:
             if (step := self._operations.op(ctx)) is None:
                 break
             wanted, self._operations = step
-            if isinstance(wanted, Pending) or (ask := wanted).thread is not None or not self.is_read(ask):
+            if isinstance(wanted, Pending):
+                break
+            ask = wanted
+            if ask.thread is not None or not self.is_read(ask):
                 break
             self._last_read = ask
         return ask

@@ -29,7 +29,7 @@ class Clients:
         test, lanes = session.test, session.nemesis.lanes
         self._session, self._now_ns = session, session.world.now_ns
         self.operations: Generator = any_of()
-        """What the clients send while they work. It must keep its own place."""
+        """What the clients send while they work. Each period of work asks this same object, so it must remember its progress."""
         self.patience_ns = find_patience_ns(session)
         """How long clients may wait for service."""
         self.interpreter = Interpreter(

@@ -6,7 +6,7 @@ Each request costs CPU, and those far from any fault rarely show a bug. So clien
     a sparse flow      writes, if the   a burst, with  the usual flow, until
     until it is due    step awaits one  the step at X  the fault is in place
 
-A flow is a steady series of requests with a mean gap, and lasts until the next flow is set. A burst is a list of requests
+A flow is a series of requests whose mean gap slowly grows. It lasts until the next flow is set. A burst is a list of requests
 with exact times. `Bursts` sends both whenever this file waits. The victim of a step is the node that it breaks or heals.
 After an acknowledged write, X comes at the start of the burst.
 """
@@ -73,7 +73,7 @@ class DenseRound(Round):
             await self._prepare_step(step)
             if self.now_ns() >= self._deadline_ns:
                 break
-            await self._inject_step(step)
+            await self._inject_step(step)  # this removes it from `plan.remaining`
             # The distance to the next step counts from now.
             self.plan.align(planned_ns=step.time, run_ns=self.now_ns())
         await self._await(lambda _: not self._bursts.has_requests)

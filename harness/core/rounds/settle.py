@@ -54,13 +54,13 @@ class Examiner:
         await session.nemesis.heal_all()
         began_ns = world.now_ns()
         await start_exited_nodes(session)
-        stopwatch = self.start_stopwatch()
+        stopwatch = self.start_stopwatch()  # times the convergence
         # Each workload has its part of the session. None is read after the last round, because reads could repair
         # what the examination at the end must see.
         parts = [part for part in session.parts() if can_retire(part.workload) and self._load.round.has_more]
         keys = [(part, self._choose_keys(part, READ_KEYS_MAX)) for part in parts]
         comparison = self._choose_comparison(stopwatch)
-        tasks = [
+        tasks = [  # an audit reads keys through a client of sunder's own
             world.spawn(audit(part, own[:VICTIM_KEYS], [node]), name="victim")
             for node in dict.fromkeys(reversed(session.nemesis.effects.victims))
             for part, own in keys
