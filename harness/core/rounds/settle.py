@@ -40,7 +40,7 @@ class Examiner:
     async def settle(self, participants: Participant) -> None:
         """Heals what is broken, and examines the cluster. If it does not recover, no further round begins."""
         session, load = self._session, self._load
-        problem = await load.beside(self._examine(participants))
+        problem = await load.beside(self._examine(participants))  # clients rest meanwhile, except in a soak
         session.keys.end_round()
         if problem:
             load.end_early(f"after round {load.round.number}, {problem}")
@@ -50,7 +50,7 @@ class Examiner:
     async def _examine(self, participants: Participant) -> str:
         """Returns why the run cannot go on, or ""."""
         session, world = self._session, self._session.world
-        step = session.nemesis.begin_settle()
+        step = session.nemesis.begin_settle()  # records the step, and calls `Plan.begin_settle`
         await session.nemesis.heal_all()
         began_ns = world.now_ns()
         await start_exited_nodes(session)
