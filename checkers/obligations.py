@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.checkers.health.departures import Doubt
+from sunder.checkers.health.gaps import GapDoubt
 from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, with_anomalies
@@ -119,13 +120,13 @@ def decide(
     waived: Mapping[str, str] = {},
     *,
     failure: MayExplain | None = None,
-    doubts: Sequence[Doubt] = (),
+    doubts: Sequence[Doubt | GapDoubt] = (),
 ) -> Decision:
     """Returns the verdict of a run or a campaign: invalid if an obligation is broken, valid if all are met, else unknown.
 
     `waived` maps names of obligations to the user's reasons. `failure` says which anomalies an error of sunder may have
     caused, so that they prove nothing. If a verdict is a harness error, so is the run's, unless it is invalid.
-    `doubts` say where sunder has departed from the user's description.
+    `doubts` say where sunder has departed from the user's description, or from Linux.
     """
     by_checker = {verdict.checker: verdict for verdict in verdicts if verdict.checker != HARNESS}
     names = [*names]
@@ -135,7 +136,7 @@ def decide(
     def find_cause(checker: str, anomaly: Anomaly) -> str:
         if failure and not anomaly.trace and failure(checker, anomaly):  # no error explains a stack trace
             return FAILED
-        return next((d.departure.text for d in doubts if d.explains(find_checker(checker), anomaly)), "")
+        return next((d.text for d in doubts if d.explains(find_checker(checker), anomaly)), "")
 
     causes = {v.checker: [(each, find_cause(v.checker, each)) for each in v.anomalies] for v in verdicts}
     found = [_apply_causes(each, causes.get(each.checker, ()), failed=bool(failure)) for each in found]

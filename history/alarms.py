@@ -57,6 +57,18 @@ class Child(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether it is a fork of the server, and its status does not stand for a lost connection."""
 
 
+class Gap(msgspec.Struct, frozen=True):
+    """A program has asked for a feature of Linux that lockstep lacks. `symptom` is the text of the error that it got."""
+
+    node: str
+    text: str
+    symptom: str
+    at_ns: int
+
+    def is_quoted_in(self, line: str) -> bool:
+        return self.symptom.lower() in line.lower()
+
+
 class Exit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The end of a process. It happened after `running_ns`, and no later than `at_ns`."""
 
@@ -73,6 +85,8 @@ class Exit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether the program has no port for clients, and was never seen to listen on another one."""
     child: Child | None = None
     """Set if this is no program of the node, but one of their descendants. Only those that fail are recorded."""
+    gap: Gap | None = None
+    """The gap that the process had just met, and that no process of its program had survived before."""
 
 
 DEPARTURE = "departure"
@@ -96,6 +110,8 @@ class Processes(msgspec.Struct, frozen=True):
     """What shows that each of the others was back. Missing in older histories, and if the run had no recovery."""
     children: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
     """For each node whose child processes were watched, how many have ended in an ordinary way."""
+    gaps: tuple[Gap, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The gaps that the nodes have met, if there are any."""
 
 
 Alarm = Literal[

@@ -40,7 +40,8 @@ Weak spots
   their class was imported with the user's plugin, and not under faults on clients.
 * Without a trap for `cpuid`, programs see the real processor. `rdrand` is then patched in memory, but not in
   generated code.
-* `cpuid` and `rdtsc` trap as SIGSEGV. In a thread that blocks this signal, the kernel then removes its handler.
+* `cpuid` and `rdtsc` trap as SIGSEGV. That unblocks this signal in a program that has no handler for it.
+* Only SIGSTOP stops a process. SIGTSTP does not, and the parent gets no SIGCHLD for a stop.
 * An unreadable sector does not affect a mapped file, and no permissions are checked.
 """
 
@@ -56,6 +57,7 @@ from sunder.lockstep.protocol import (
     Command,
     Dump,
     End,
+    Gap,
     Machine,
     Mount,
     Start,
@@ -74,6 +76,7 @@ __all__ = [
     "Command",
     "Dump",
     "End",
+    "Gap",
     "Machine",
     "Mount",
     "Pieces",

@@ -1,5 +1,7 @@
 """What a run starts with, and what it leaves. The supervisor and its caller exchange both as files in one folder."""
 
+from typing import NamedTuple
+
 import msgspec
 
 REQUEST = 1000
@@ -83,6 +85,23 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
     dump: Dump | None = None
 
 
+class Gap(NamedTuple):
+    """A program has asked for a feature of Linux that lockstep lacks, and has got an error."""
+
+    node: str
+    program: str
+    feature: str
+    symptom: str
+    """What a program that reports this error would print, such as `Function not implemented`."""
+    at_ns: int
+    failed_ns: int | None = None
+    """When the process has failed, if this gap can explain that."""
+
+    @property
+    def text(self) -> str:
+        return f"{self.program} asked for {self.feature}, which lockstep lacks"
+
+
 class End(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a run. With a `refusal` or an `obstacle`, the other fields say nothing."""
 
@@ -95,6 +114,7 @@ class End(msgspec.Struct, frozen=True, kw_only=True):
     inputs: list[tuple[str, str, str]] = []
     """The node, the path and the hash of each file from outside that a program has read."""
     hides_processor: bool = True
+    gaps: list[Gap] = []
     refusal: str = ""
     """What a node has done that lockstep cannot model, as a sentence without its period."""
     obstacle: str = ""

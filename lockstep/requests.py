@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from signal import Signals
 from typing import Literal, NamedTuple, Protocol
 
-from sunder.lockstep.protocol import Command, Machine
+from sunder.lockstep.protocol import Command, Gap, Machine
 from sunder.models.disk.requests import DiskAnswer, DiskRequest
 from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
 from sunder.models.links import Quality, Train
@@ -130,6 +130,10 @@ class Supervisor(Protocol):
         """Returns the processes of the program that have ended since the last call, except the first ones of jobs."""
         ...
 
+    def list_gaps(self, node: str) -> list[Gap]:
+        """Returns each gap that the node has met once, and once more for each failure that it can explain."""
+        ...
+
     def list_processes(self, node: str) -> list[ProcessInfo]:
         """Returns the processes of the program, oldest first."""
         ...
@@ -189,6 +193,14 @@ class Supervisor(Protocol):
 
     def block(self, links: Sequence[Link]) -> None:
         """Drops all packets on these links until the next call, whatever `partition` does."""
+        ...
+
+    def unplug(self, node: str) -> None:
+        """Makes a machine silent, as if it had no power: it neither closes nor refuses connections."""
+        ...
+
+    def plug_in(self, node: str) -> None:
+        """Ends the silence. The machine has forgotten its connections, and resets each when the peer next sends."""
         ...
 
     def impair(self, fault: Impair | None) -> dict[str, int]:

@@ -150,6 +150,7 @@ class Call(IntEnum):
     sched_getscheduler = 145
     sched_get_priority_max = 146
     sched_get_priority_min = 147
+    sched_rr_get_interval = 148
     mlock = 149
     munlock = 150
     mlockall = 151
@@ -185,12 +186,20 @@ class Call(IntEnum):
     sched_setaffinity = 203
     sched_getaffinity = 204
     io_setup = 206
+    io_destroy = 207
+    io_getevents = 208
+    io_submit = 209
+    io_cancel = 210
     epoll_create = 213
     getdents64 = 217
     set_tid_address = 218
     semtimedop = 220
     fadvise64 = 221
     timer_create = 222
+    timer_settime = 223
+    timer_gettime = 224
+    timer_getoverrun = 225
+    timer_delete = 226
     clock_settime = 227
     clock_gettime = 228
     clock_getres = 229
@@ -278,6 +287,7 @@ class Call(IntEnum):
     pwritev2 = 328
     pkey_alloc = 330
     statx = 332
+    io_pgetevents = 333
     rseq = 334
     pidfd_send_signal = 424
     io_uring_setup = 425

@@ -29,6 +29,10 @@ class Doubt(NamedTuple):
     faults: frozenset[int]
     """The last fault before each exit that the departure explains. Crashes and alarms have it as their context."""
 
+    @property
+    def text(self) -> str:
+        return self.departure.text
+
     def explains(self, checker: type[Checker], anomaly: Anomaly) -> bool:
         if checker.finds in ("crash", "alarm"):
             is_own = anomaly.obligation.partition(":")[2] == self.departure.node

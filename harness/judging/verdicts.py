@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 
 from sunder.checkers import registry, running
-from sunder.checkers.health.departures import list_doubts
+from sunder.checkers.health import departures, gaps
 from sunder.checkers.obligations import (
     HARNESS,
     PROGRESS,
@@ -91,9 +91,8 @@ def conclude(history: History, verdicts: Sequence[Verdict], failure: Failure | N
         failures.append(msgspec.structs.replace(failure, since=len(history) * ("safety" in history.phases)))
     first = min((each for each in failures if each.spoils), key=lambda each: each.since, default=None)
     doubt = first and _doubt_later_events(history, first)
-    return decide(
-        header.obligations, [*errors, *verdicts], header.waived, failure=doubt, doubts=[*list_doubts(history)]
-    )
+    doubts = [*departures.list_doubts(history), *gaps.list_doubts(history)]
+    return decide(header.obligations, [*errors, *verdicts], header.waived, failure=doubt, doubts=doubts)
 
 
 def _doubt_later_events(history: History, failure: Failure) -> MayExplain:

@@ -110,6 +110,8 @@ class DiskFaults:
             await self._ask_all(nodes, DiskRequest("cut-power"))
             await self._wait_for_write(nodes)
             before = await self._probe(nodes, "unsynced")
+            for node in self._get_nodes(nodes):
+                await node.unplug()
             await self._kill(nodes)
             cached = await self._files(nodes)
             # Decide at random whether the machines had already written a part of the page cache to disk. The decision

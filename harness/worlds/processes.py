@@ -57,6 +57,10 @@ class Controlled(Protocol):
         """Waits until the process serves clients. Returns "" on success, and otherwise the reason why it does not serve them."""
         ...
 
+    async def unplug(self) -> None:
+        """Silences the machine until the next `launch`, if the world can do that. A power loss begins so."""
+        ...
+
     async def refuses(self) -> bool:
         """Whether the client port refuses connections."""
         ...

@@ -6,11 +6,12 @@ Its files, in the order in which to read them:
     clock, processor, entropy            the time and the processor that programs see
     scheduler                            nodes, processes and threads, and who runs next
     syscalls, kernel                     the table of all system calls, and the parts that model them:
-      time, futexes, processes, signals
-      descriptors, polling
-      links, addresses, tcp, udp, interfaces, sockets
+      time, futexes, processes, signals, timers, waits
+      descriptors, polling, fifos, aio
+      links, options, addresses, tcp, udp, interfaces, sockets
       files, contents, metadata, disk
       procfs, system
+    gaps                                 what programs have asked for in vain
     stepper, preemption, failpoints     run one thread until its next stop
     output, trace, hashes                what nodes print, and what makes two runs equal
     cores                                core dumps

@@ -68,6 +68,7 @@ def supervise(start: Start, folder: Path) -> End:
         trace=trace.close(),
         capture=kernel.scheduler.capture.encode(),
         inputs=control.inputs + hashes.hash_inputs(kernel),
+        gaps=kernel.gaps.list_all(),
         hides_processor=kernel.processes.hides_processor,
     )
 

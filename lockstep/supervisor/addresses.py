@@ -1,30 +1,29 @@
-"""What TCP and UDP sockets share: IPv4 addresses, ports and options."""
+"""What TCP and UDP sockets share: addresses and ports.
+
+A machine has only IPv4 addresses, as a container usually does. A socket of IPv6 can listen on `[::]`, and sees its
+peers as `::ffff:10.0.0.1`.
+"""
 
 from __future__ import annotations
 
 import errno
 import socket
 import struct
-from socket import IPPROTO_TCP, SOL_SOCKET
+from ipaddress import IPv4Address
+from socket import SOL_SOCKET
 from typing import Generic, NamedTuple, TypeVar
 
 from sunder.lockstep.supervisor.descriptors import Descriptor, OpenFile
+from sunder.lockstep.supervisor.gaps import Missing
+from sunder.lockstep.supervisor.options import DEFAULTS
 from sunder.lockstep.supervisor.scheduler import Node, Thread
 from sunder.lockstep.supervisor.tracee import Address
 
 ANY, LOCALHOST = "0.0.0.0", "127.0.0.1"
+ANY_IPV6 = "::"
+"""The address of a socket that takes only IPv6. Nothing can reach it."""
+MAPPED = bytes(10) + b"\xff\xff"
 EPHEMERAL = range(32768, 61000)
-
-DEFAULTS = {
-    (SOL_SOCKET, socket.SO_DOMAIN): socket.AF_INET,
-    (SOL_SOCKET, socket.SO_SNDBUF): 87040,
-    (SOL_SOCKET, socket.SO_RCVBUF): 131072,
-    (IPPROTO_TCP, socket.TCP_KEEPIDLE): 7200,
-    (IPPROTO_TCP, socket.TCP_KEEPINTVL): 75,
-    (IPPROTO_TCP, socket.TCP_KEEPCNT): 9,
-    (IPPROTO_TCP, socket.TCP_MAXSEG): 1448,
-}
-"""The options that are not 0 at first."""
 
 
 class Endpoint(NamedTuple):
@@ -33,16 +32,31 @@ class Endpoint(NamedTuple):
 
     @classmethod
     def read(cls, thread: Thread, name: Address) -> Endpoint:
-        """Reads a `sockaddr_in`."""
+        """Reads a `sockaddr_in` or a `sockaddr_in6`."""
         family, port, address = thread.memory.unpack("<H2s4s", name)
-        if family != socket.AF_INET:
+        if family == socket.AF_INET6:
+            prefix, address = thread.memory.unpack("8x12s4s", name)
+            if prefix != MAPPED and any(prefix + address):
+                raise Missing(
+                    "an IPv6 address", errno.EADDRNOTAVAIL, f"[{socket.inet_ntop(family, prefix + address)}]"
+                )
+        elif family != socket.AF_INET:
             raise OSError(errno.EAFNOSUPPORT, "")
         return cls(socket.inet_ntoa(address), int.from_bytes(port, "big"))
 
-    def write(self, thread: Thread, name: Address, size: Address) -> None:
-        """Writes a `sockaddr_in`."""
-        port, address = self.port.to_bytes(2, "big"), socket.inet_aton(self.address)
-        write_name(thread, name, size, struct.pack("<H2s4s8x", socket.AF_INET, port, address))
+    def encode(self, family: int) -> bytes:
+        """Returns a `sockaddr_in` or a `sockaddr_in6`."""
+        port = self.port.to_bytes(2, "big")
+        if family == socket.AF_INET:
+            return struct.pack("<H2s4s8x", family, port, socket.inet_aton(self.address))
+        address = b"" if self.address in (ANY, ANY_IPV6) else MAPPED + socket.inet_aton(self.address)
+        return struct.pack("<H2s4x16s4x", family, port, address)
+
+    def overlaps(self, other: Endpoint) -> bool:
+        addresses = {self.address, other.address}
+        return self.port == other.port and (
+            len(addresses) == 1 or (ANY in addresses and ANY_IPV6 not in addresses)
+        )
 
     @property
     def is_loopback(self) -> bool:
@@ -60,8 +74,8 @@ class InternetSocket(OpenFile):
     path = ""
     """The name of the Unix socket that stands for it, once it has one."""
 
-    def __init__(self, node: Node) -> None:
-        self.node = node
+    def __init__(self, node: Node, family: int) -> None:
+        self.node, self.family = node, family
         self.local = Endpoint()
         self.remote: Endpoint | None = None
         self.options: dict[tuple[int, int], bytes] = {}
@@ -71,6 +85,22 @@ class InternetSocket(OpenFile):
     def get_option(self, level: int, name: int) -> int:
         value = self.options.get((level, name))
         return DEFAULTS.get((level, name), 0) if value is None else int.from_bytes(value[:4], "little")
+
+    @property
+    def is_listening(self) -> bool:
+        return False
+
+    def excludes(self, other: InternetSocket, wanted: Endpoint) -> bool:
+        """Whether this socket keeps another one from using an endpoint. See SO_REUSEADDR in socket(7)."""
+
+        def both_have(option: int) -> bool:
+            return all(each.get_option(SOL_SOCKET, option) for each in (self, other))
+
+        if other is self or other.node is not self.node or not self.local.overlaps(wanted):
+            return False
+        return not (
+            both_have(socket.SO_REUSEPORT) or (both_have(socket.SO_REUSEADDR) and not self.is_listening)
+        )
 
     @property
     def lingers_not(self) -> bool:
@@ -103,16 +133,17 @@ class Ports(Generic[S]):
         """Raises OSError if the address is foreign or in use."""
         if not (wanted.address in (ANY, owner.node.address) or wanted.is_loopback):
             raise OSError(errno.EADDRNOTAVAIL, "")
+        if owner.get_option(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
+            wanted = wanted._replace(address=ANY_IPV6)
         local = wanted._replace(port=wanted.port or self.choose_port(owner.node))
-        others = self._list_open(owner.node, local.port)
-        for other in others:
-            overlaps = ANY in (local.address, other.local.address) or local.address == other.local.address
-            if overlaps and not all(
-                each.get_option(SOL_SOCKET, socket.SO_REUSEPORT) for each in (owner, other)
-            ):
-                raise OSError(errno.EADDRINUSE, "")
+        self.check_free(owner, local)
         owner.local = local
-        self._bound[owner.node, local.port] = [*others, owner]
+        self._bound.setdefault((owner.node, local.port), []).append(owner)
+
+    def check_free(self, owner: S, wanted: Endpoint) -> None:
+        """Raises OSError (EADDRINUSE) if another socket is in the way."""
+        if any(each.excludes(owner, wanted) for each in self._list_open(owner.node, wanted.port)):
+            raise OSError(errno.EADDRINUSE, "")
 
     def choose_port(self, node: Node) -> int:
         while True:
@@ -149,5 +180,7 @@ def route(nodes: dict[str, Node], source: Node, target: Endpoint) -> tuple[Node,
     for node in nodes.values():
         if node.address == target.address:
             return node, source.address, target
+    if IPv4Address(target.address).is_multicast or target.address.endswith(".255"):
+        raise Missing("multicast or broadcast", errno.ENETUNREACH, target.address)
     is_nearby = target.address.rpartition(".")[0] == source.address.rpartition(".")[0]
     raise OSError(errno.EHOSTUNREACH if is_nearby else errno.ENETUNREACH, "")

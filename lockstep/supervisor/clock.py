@@ -17,7 +17,8 @@ BOOT_NS = 1_000 * SECOND
 """The monotonic clock when the controller starts."""
 
 WALL_CLOCKS = (0, 5, 11)
-"""CLOCK_REALTIME, CLOCK_REALTIME_COARSE and CLOCK_TAI. All other clocks show the monotonic time."""
+"""CLOCK_REALTIME, CLOCK_REALTIME_COARSE and CLOCK_TAI. The vDSO leaves clocks of CPU time to a system
+call. All other clocks show the monotonic time."""
 
 FILE = "/dev/.clock"
 ADDRESS, PAGE_BYTES = 0x7E00_0000_0000, 4096
@@ -25,14 +26,18 @@ VDSO = ADDRESS + PAGE_BYTES
 SCRATCH = ADDRESS + 1024
 """Memory for the arguments of system calls that the supervisor changes."""
 
+ZEROS = ADDRESS + 2048
+"""Memory that nothing writes to."""
 NOW, READINGS_LEFT, WALL_OFFSET = range(3)
 READINGS_MAX = 500
 SPIN = 1001
 """The system call that the vDSO makes after READINGS_MAX readings."""
 
-_FUNCTIONS = {"__vdso_clock_gettime": 0x00, "__vdso_gettimeofday": 0x27, "__vdso_time": 0x4D}
+_FUNCTIONS = {"__vdso_clock_gettime": 0x00, "__vdso_gettimeofday": 0x3C, "__vdso_time": 0x62}
 _CODE = bytes.fromhex(
-    "e85d000000"  # clock_gettime: call read
+    "8d47fe 83f801 7605 83ff0b 7608"  # clock_gettime: skip the next line if edi is 0, 1, or 4 to 11
+    "b8e4000000 0f05 c3"  # return syscall clock_gettime
+    "e85d000000"  # call read
     "41b921080000 83ff0b 770a 410fa3f9 7304"  # skip the next line unless edi is one of WALL_CLOCKS
     "49034010"  # add rax, [r8 + 16]
     "48f7f1 488906 48895608 31c0 c3"  # div rcx; mov [rsi], rax; mov [rsi + 8], rdx; return 0

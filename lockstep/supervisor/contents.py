@@ -58,7 +58,12 @@ class RegularFiles(OpenFile):
         self._outputs.notice_write(thread, descriptor, content)
         disk, file = self.find_journal(descriptor.key)
         if disk is None or not isinstance(file, File) or not content:
-            return self._write_synced(thread, descriptor) if flags & os.O_DSYNC else None
+            if not flags & os.O_DSYNC:
+                return None
+            fd, at = descriptor.fd, transfer.offset
+            return self._write_synced(
+                thread, descriptor, os.write(fd, content) if at < 0 else os.pwrite(fd, content, at)
+            )
         at = os.lseek(descriptor.fd, 0, os.SEEK_CUR) if transfer.offset < 0 else transfer.offset
         at = file.size if flags & os.O_APPEND else at
         with disk.changing(file):
@@ -102,8 +107,7 @@ class RegularFiles(OpenFile):
     def draw_sync_ns(self, node: Node) -> int:
         return spread(self._scheduler.get_stream("disk", node.name), 200 * US, 4)
 
-    def _write_synced(self, thread: Thread, descriptor: Descriptor, done: int | None = None) -> Blocking:
-        done = thread.execute() if done is None else done
+    def _write_synced(self, thread: Thread, descriptor: Descriptor, done: int) -> Blocking:
         return (yield from self.sync(thread, descriptor.key, descriptor)) or done
 
 

@@ -16,7 +16,7 @@ from signal import Signals
 from xxhash import xxh3_64_hexdigest
 
 from sunder.lockstep import wire
-from sunder.lockstep.protocol import BEGIN_NS, CONTROLLER, Command, Machine
+from sunder.lockstep.protocol import BEGIN_NS, CONTROLLER, Command, Gap, Machine
 from sunder.lockstep.requests import (
     ChildExit,
     Exit,
@@ -93,7 +93,7 @@ class Control:
         self._scheduler.reseed(seed)
         self._scheduler.trace.begin()
         for thread in self._nodes[CONTROLLER].threads.values():
-            thread.turns = thread.polls = 0
+            thread.turns = thread.polls = thread.cpu_ns = thread.process.cpu_ns = 0
 
     def reseed(self, seed: int) -> None:
         self._scheduler.reseed(seed)
@@ -244,6 +244,9 @@ class Control:
     def take_child_exits(self, node: str) -> list[ChildExit]:
         return self._kernel.processes.ends.pop(self._nodes[node], [])
 
+    def list_gaps(self, node: str) -> list[Gap]:
+        return [each for each in self._kernel.gaps.list_all() if each.node == node]
+
     def list_processes(self, node: str) -> list[ProcessInfo]:
         return [*map(_describe_process, list_program(self._nodes[node]))]
 
@@ -318,7 +321,7 @@ class Control:
     def _list_listeners(self, node: Node) -> list[tuple[int, str]]:
         """Returns the port of each socket that listens for other nodes, and its name in /proc."""
         return [
-            (each.local.port, f"socket:[{each.inode}]")
+            (each.local.port, f"socket:[{each.key[1]}]")
             for each in self._kernel.sockets.ports.list_all(node)
             if each.state == "listening" and not each.local.is_loopback
         ]
@@ -341,6 +344,14 @@ class Control:
         self._kernel.sockets.links.blocked = frozenset(links)
         self._kernel.sockets.connections.notice_cut()
 
+    def unplug(self, node: str) -> None:
+        self._kernel.sockets.links.unplugged.add(self._nodes[node])
+        self._kernel.sockets.connections.notice_cut()
+
+    def plug_in(self, node: str) -> None:
+        self._kernel.sockets.connections.forget(self._nodes[node])
+        self._kernel.sockets.links.unplugged.discard(self._nodes[node])
+
     def impair(self, fault: Impair | None) -> dict[str, int]:
         return self._kernel.sockets.links.impair(fault)
 
@@ -353,7 +364,10 @@ class Control:
     # Clocks, disks and failpoints
 
     def set_clock(self, node: str, deviation: Deviation) -> None:
-        self._nodes[node].clock.deviation = TRUE if deviation == TRUE else deviation
+        clock, now_ns = self._nodes[node].clock, self._scheduler.now_ns
+        if jump_ns := deviation.at(now_ns) - clock.deviation.at(now_ns):
+            self._kernel.timers.notice_jump(self._nodes[node], jump_ns)
+        clock.deviation = TRUE if deviation == TRUE else deviation
         self._scheduler.wake_all(self._nodes[node])  # some threads wait until the wall clock shows a time
 
     def read_clock(self, node: str) -> Deviation:

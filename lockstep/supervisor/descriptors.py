@@ -13,7 +13,7 @@ import select
 import socket
 import stat
 import struct
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from itertools import count
@@ -23,6 +23,7 @@ from msgspec import Struct
 
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.clock import NEVER, SECOND, US
+from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
     Interrupted,
@@ -46,6 +47,10 @@ T = TypeVar("T", bound="OpenFile")
 
 DONT_WAIT, WAIT_ALL, PEEK = map(int, (socket.MSG_DONTWAIT, socket.MSG_WAITALL, socket.MSG_PEEK))
 """Plain numbers, because `&` is slow with an enum."""
+WAIT_FOR_ONE = 0x10000
+CONTROL, LENGTH, MESSAGE_BYTES = 32, 56, 64
+"""Where an `mmsghdr` has its control messages and its result, and its size. It begins with an `msghdr`."""
+RWF_DSYNC, RWF_SYNC, RWF_APPEND = 2, 4, 16
 RANDOM_DEVICES = (os.makedev(1, 8), os.makedev(1, 9))
 RANDOM_BYTES_MAX = 1 << 25
 
@@ -82,12 +87,26 @@ class Transfer(Struct, frozen=True):
                 done += len(part)
         return done
 
-    def scatter_datagram(self, thread: Thread, content: bytes) -> int:
-        """Does the same, and tells the thread if a part is cut off."""
+    def scatter_datagram(self, thread: Thread, content: bytes, control: bytes = b"") -> int:
+        """Does the same, adds control messages, and tells the thread if a part is cut off."""
         done = self.scatter(thread, content)
         if self.message:
-            thread.memory.pack("qi", self.message + 40, 0, socket.MSG_TRUNC if done < len(content) else 0)
+            address, room = thread.memory.unpack("qq", self.message + CONTROL)
+            flags = socket.MSG_TRUNC if done < len(content) else 0
+            if len(control) > room:
+                control, flags = b"", flags | socket.MSG_CTRUNC
+            thread.memory.write(address, control)
+            thread.memory.pack("qqi", self.message + CONTROL, address, len(control), flags)
         return len(content) if self.flags & socket.MSG_TRUNC else done
+
+    def list_control_levels(self, thread: Thread) -> Iterator[int]:
+        """Yields the level of each control message that the call sends."""
+        address, size = thread.memory.unpack("qq", self.message + CONTROL) if self.message else (0, 0)
+        end, head_bytes = address + size, socket.CMSG_LEN(0)
+        while address + head_bytes <= end:
+            length, level = thread.memory.unpack("qi", address)
+            yield level
+            address += max(head_bytes, length + -length % 8)
 
 
 class Descriptor(Watched):
@@ -166,7 +185,7 @@ class OpenFile:
     def write(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> Outcome:
         if not descriptor.blocks(transfer.flags) or descriptor.kind == stat.S_IFCHR:
             return None
-        if transfer.name or (transfer.message and thread.memory.unpack("q", transfer.message + 40)[0]):
+        if transfer.name or any(transfer.list_control_levels(thread)):
             return self.write_once(
                 thread, descriptor
             )  # only the thread itself can pass a name or descriptors
@@ -335,10 +354,10 @@ class Descriptors:
         return self._read(thread, number, Transfer([(address, size)], offset))
 
     def readv(self, thread: Thread, number: int, parts: Address, length: int) -> Outcome:
-        return self._read(thread, number, Transfer(_read_parts(thread, parts, length)))
+        return self._read(thread, number, Transfer(read_parts(thread, parts, length)))
 
     def preadv(self, thread: Thread, number: int, parts: Address, length: int, offset: Long) -> Outcome:
-        return self._read(thread, number, Transfer(_read_parts(thread, parts, length), offset))
+        return self._read(thread, number, Transfer(read_parts(thread, parts, length), offset))
 
     def recvfrom(
         self,
@@ -362,19 +381,18 @@ class Descriptors:
         return self._write(thread, number, Transfer([(address, size)], offset))
 
     def writev(self, thread: Thread, number: int, parts: Address, length: int) -> Outcome:
-        return self._write(thread, number, Transfer(_read_parts(thread, parts, length)))
+        return self._write(thread, number, Transfer(read_parts(thread, parts, length)))
 
     def pwritev(self, thread: Thread, number: int, parts: Address, length: int, offset: Long) -> Outcome:
-        return self._write(thread, number, Transfer(_read_parts(thread, parts, length), offset))
+        return self._write(thread, number, Transfer(read_parts(thread, parts, length), offset))
 
     def pwritev2(
         self, thread: Thread, number: int, parts: Address, length: int, offset: Long, _: Long, flags: int
     ) -> Outcome:
-        own = (os.O_DSYNC if flags & (os.RWF_DSYNC | os.RWF_SYNC) else 0) | (
-            os.O_APPEND if flags & os.RWF_APPEND else 0
-        )
         return self._write(
-            thread, number, Transfer(_read_parts(thread, parts, length), offset, file_flags=own)
+            thread,
+            number,
+            Transfer(read_parts(thread, parts, length), offset, file_flags=convert_flags(flags)),
         )
 
     def sendto(
@@ -384,6 +402,40 @@ class Descriptors:
 
     def sendmsg(self, thread: Thread, number: int, message: Address, flags: int) -> Outcome:
         return self._write(thread, number, _read_message(thread, message, flags))
+
+    def recvmmsg(self, thread: Thread, number: int, messages: Address, length: int, flags: int) -> Blocking:
+        return self._repeat(self.recvmsg, thread, number, messages, length, flags)
+
+    def sendmmsg(self, thread: Thread, number: int, messages: Address, length: int, flags: int) -> Blocking:
+        return self._repeat(self.sendmsg, thread, number, messages, length, flags)
+
+    def _repeat(
+        self,
+        call: Callable[..., Outcome],
+        thread: Thread,
+        number: int,
+        messages: Address,
+        length: int,
+        flags: int,
+    ) -> Blocking:
+        """Makes a call for each message, until one fails."""
+        if not isinstance(self.find(thread, number).file, Invented):
+            raise Missing("several messages in one call on a TCP or Unix socket", errno.ENOSYS)
+        for done in range(length):
+            message = messages + done * MESSAGE_BYTES
+            try:
+                outcome = call(
+                    thread, number, message, flags | DONT_WAIT if done and flags & WAIT_FOR_ONE else flags
+                )
+                size = outcome if outcome is None or isinstance(outcome, int) else (yield from outcome)
+            except (Interrupted, OSError):
+                if done:
+                    return done
+                raise
+            if size is None or size < 0:
+                return done or size
+            thread.memory.pack("I", message + LENGTH, size)
+        return length
 
     def sendfile(
         self, thread: Thread, number: int, source_number: int, offset: Address, size: Long
@@ -414,7 +466,12 @@ def forget_all(process: Process) -> None:
     process.descriptors.clear()
 
 
-def _read_parts(thread: Thread, address: Address, length: int) -> list[tuple[Address, int]]:
+def convert_flags(flags: int) -> int:
+    """Returns the flags of `open` that mean the same as these flags of `pwritev2`."""
+    return (os.O_DSYNC if flags & (RWF_DSYNC | RWF_SYNC) else 0) | (os.O_APPEND if flags & RWF_APPEND else 0)
+
+
+def read_parts(thread: Thread, address: Address, length: int) -> list[tuple[Address, int]]:
     if not 0 <= length <= 1024:
         raise OSError(errno.EINVAL, "")
     numbers = thread.memory.unpack(f"{2 * length}q", address) if length else ()
@@ -423,4 +480,4 @@ def _read_parts(thread: Thread, address: Address, length: int) -> list[tuple[Add
 
 def _read_message(thread: Thread, message: Address, flags: int) -> Transfer:
     name, _, parts, length = thread.memory.unpack("qiqq", message)
-    return Transfer(_read_parts(thread, parts, length), -1, flags, name, message + 8, message)
+    return Transfer(read_parts(thread, parts, length), -1, flags, name, message + 8, message)

@@ -18,6 +18,7 @@ from sunder.lockstep.supervisor.clock import SCRATCH, SECOND
 from sunder.lockstep.supervisor.contents import RegularFiles
 from sunder.lockstep.supervisor.descriptors import Descriptors
 from sunder.lockstep.supervisor.disk import Disk
+from sunder.lockstep.supervisor.fifos import Fifos
 from sunder.lockstep.supervisor.futexes import list_shared_mappings
 from sunder.lockstep.supervisor.linux import AT_FDCWD
 from sunder.lockstep.supervisor.metadata import BLOCK_BYTES, Key, Metadata
@@ -43,10 +44,15 @@ INVENTED = "/dev/.proc"
 
 class Files:
     def __init__(
-        self, descriptors: Descriptors, regular: RegularFiles, metadata: Metadata, proc: ProcFiles
+        self,
+        descriptors: Descriptors,
+        regular: RegularFiles,
+        metadata: Metadata,
+        proc: ProcFiles,
+        fifos: Fifos,
     ) -> None:
         self._descriptors, self._regular, self._metadata = descriptors, regular, metadata
-        self._proc = proc
+        self._proc, self._fifos = proc, fifos
         self.disks: dict[Node, Disk] = {}
         self.opened: dict[Node, dict[str, None]] = {}
         """The paths that each node has tried to read or to execute."""
@@ -74,16 +80,18 @@ class Files:
             os.O_CREAT | os.O_TRUNC
         )
 
-    def open(self, thread: Thread, name: Address, flags: int) -> int | None:
+    def open(self, thread: Thread, name: Address, flags: int) -> Outcome:
         return self.openat(thread, AT_FDCWD, name, flags)
 
-    def creat(self, thread: Thread, name: Address) -> int | None:
+    def creat(self, thread: Thread, name: Address) -> Outcome:
         return self.openat(thread, AT_FDCWD, name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
 
-    def openat(self, thread: Thread, folder: int, name: Address, flags: int) -> int | None:
+    def openat(self, thread: Thread, folder: int, name: Address, flags: int) -> Outcome:
         path = self._resolve(thread, folder, name)
         if "proc/" in path and (plain := "/" + os.path.normpath(path).lstrip("/")).startswith("/proc/"):
             return self._open_proc(thread, plain, flags)
+        if self._fifos.is_fifo(thread.node, path):
+            return self._fifos.open(thread, path, flags)
         if not flags & (os.O_CREAT | os.O_TRUNC):
             self.opened[thread.node][path] = None
             return None
@@ -104,9 +112,9 @@ class Files:
             with suppress(FileNotFoundError):  # a program may still read the previous one
                 os.unlink(os.path.basename(INVENTED), dir_fd=folder)
             with open(
-                os.open(os.path.basename(INVENTED), os.O_WRONLY | os.O_CREAT | os.O_EXCL, dir_fd=folder), "w"
+                os.open(os.path.basename(INVENTED), os.O_WRONLY | os.O_CREAT | os.O_EXCL, dir_fd=folder), "wb"
             ) as file:
-                file.write(content)
+                file.write(os.fsencode(content))
         thread.memory.write(SCRATCH, f"{INVENTED}\0".encode())
         return thread.execute_other(Call.openat, AT_FDCWD, SCRATCH, flags)
 
@@ -127,6 +135,13 @@ class Files:
 
     def change_name_at(self, thread: Thread, folder: int, name: Address) -> int:
         return self._change_names(thread, self._resolve(thread, folder, name))
+
+    def mknod(self, thread: Thread, name: Address) -> int:
+        return self.mknodat(thread, AT_FDCWD, name)
+
+    def mknodat(self, thread: Thread, folder: int, name: Address) -> int:
+        self._fifos.may_exist = True
+        return self.change_name_at(thread, folder, name)
 
     def rename(self, thread: Thread, old: Address, new: Address) -> int:
         return self.renameat(thread, AT_FDCWD, old, AT_FDCWD, new)

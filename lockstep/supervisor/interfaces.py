@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from sunder.lockstep.supervisor.addresses import write_name
 from sunder.lockstep.supervisor.descriptors import PEEK, Descriptor, Invented, Transfer
+from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.scheduler import Node, Thread
 from sunder.lockstep.supervisor.tracee import Address
 
@@ -97,7 +98,7 @@ def ioctl(thread: Thread, number: int, request: int, argument: Address) -> int |
     for each in interfaces:
         if each.number == wanted if request == GET_NAME else each.name == name.partition(b"\0")[0]:
             if (answer := each.list_answers().get(request)) is None:
-                return -errno.EOPNOTSUPP
+                raise Missing(f"the request {request:#x} about a network interface", errno.EOPNOTSUPP)
             memory.write(argument, ENTRY.pack(each.name, answer))
             return 0
     return -errno.ENODEV

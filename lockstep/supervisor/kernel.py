@@ -1,10 +1,13 @@
 """Puts the parts of the simulated kernel together."""
 
+from sunder.lockstep.supervisor.aio import AsyncIo
 from sunder.lockstep.supervisor.contents import RegularFiles
 from sunder.lockstep.supervisor.descriptors import Descriptors
 from sunder.lockstep.supervisor.failpoints import Failpoints
+from sunder.lockstep.supervisor.fifos import Fifos
 from sunder.lockstep.supervisor.files import Files
 from sunder.lockstep.supervisor.futexes import Futexes
+from sunder.lockstep.supervisor.gaps import Gaps
 from sunder.lockstep.supervisor.metadata import Metadata
 from sunder.lockstep.supervisor.output import Outputs
 from sunder.lockstep.supervisor.polling import Polling
@@ -15,7 +18,9 @@ from sunder.lockstep.supervisor.signals import Signals
 from sunder.lockstep.supervisor.sockets import Sockets
 from sunder.lockstep.supervisor.system import System
 from sunder.lockstep.supervisor.time import Time
+from sunder.lockstep.supervisor.timers import Timers
 from sunder.lockstep.supervisor.tracee import Tracer
+from sunder.lockstep.supervisor.waits import Waits
 
 
 class Kernel:
@@ -31,10 +36,17 @@ class Kernel:
         regular = RegularFiles(scheduler, self.metadata, self.outputs)
         self.descriptors = Descriptors(scheduler, regular)
         self.sockets = Sockets(scheduler, self.descriptors)
-        self.files = Files(self.descriptors, regular, self.metadata, ProcFiles(scheduler, self.sockets.ports))
+        self.proc = ProcFiles(scheduler, self.sockets.ports, self.metadata)
+        self.files = Files(self.descriptors, regular, self.metadata, self.proc, Fifos(scheduler))
         self.processes = Processes(scheduler, self.futexes, self.files, self.descriptors, self.tracer)
         self.polling = Polling(scheduler, self.descriptors)
-        self.signals = Signals(scheduler, self.time, self.processes, self.descriptors)
+        self.signals = Signals(scheduler, self.processes, self.descriptors)
+        self.timers = Timers(scheduler, self.time, self.signals, self.descriptors)
+        self.waits = Waits(self.signals, self.descriptors)
+        self.aio = AsyncIo(scheduler, self.descriptors, regular)
+        self.gaps = Gaps(scheduler)
+        self.processes.on_program += [self.timers.notice_program, self.aio.forget]
+        self.processes.on_end += [self.timers.notice_end, self.aio.forget, self.gaps.notice_end]
         self.failpoints: dict[Node, Failpoints] = {}
         """The nodes in which a fault waits for a failpoint."""
         self.processes.on_program.append(self._tell_failpoints_of_program)

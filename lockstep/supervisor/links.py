@@ -22,16 +22,25 @@ class Links:
         """Whether a cut link answers with an error, instead of dropping packets silently."""
         self.blocked: frozenset[Link] = frozenset()
         """Further links that carry nothing. They are no part of a partition."""
+        self.unplugged: set[Node] = set()
+        """The machines without power."""
         self.stopped = 0
         """The number of packets that the current partition has stopped."""
         self._impairments: dict[Link, Impairment] = {}
 
     def carries(self, source: Node, target: Node) -> bool:
         link = source.name, target.name
-        return link not in self.cut and link not in self.blocked
+        return link not in self.cut and link not in self.blocked and self._has_power(source, target)
 
     def is_rejecting(self, source: Node, target: Node) -> bool:
-        return self.rejects and (source.name, target.name) in self.cut
+        return self.rejects and (source.name, target.name) in self.cut and self._has_power(source, target)
+
+    def _has_power(self, source: Node, target: Node) -> bool:
+        return source is target or self.unplugged.isdisjoint((source, target))
+
+    def count_loss(self, source: Node, target: Node) -> None:
+        """Counts a packet without an answer, if the partition is a reason for that."""
+        self.stopped += (source.name, target.name) in self.cut or (target.name, source.name) in self.cut
 
     def draw_delay_ns(self, source: Node, target: Node) -> int:
         """Returns the time that a packet needs on a healthy link."""

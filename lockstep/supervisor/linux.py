@@ -1,8 +1,10 @@
 """The calls of the real kernel that Python's standard library lacks. All numbers are those of x86-64."""
 
 import ctypes
+import errno
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 
 from sunder.models.syscalls import Call
 
@@ -85,7 +87,10 @@ def open_in_root(root: int, path: str, flags: int, mode: int = 0) -> int:
     """Opens a path as if the open folder `root` were the root. No link can lead out of it."""
     in_root = 0x10
     how = (ctypes.c_uint64 * 3)(flags | os.O_CLOEXEC, mode, in_root)
-    return call(Call.openat2, root, path, ctypes.addressof(how), ctypes.sizeof(how))
+    for _ in range(100):
+        with suppress(BlockingIOError):  # a rename anywhere on the host makes the kernel distrust `..`
+            return call(Call.openat2, root, path, ctypes.addressof(how), ctypes.sizeof(how))
+    raise BlockingIOError(errno.EAGAIN, path)
 
 
 def read_proc(tid: int, name: str) -> str:

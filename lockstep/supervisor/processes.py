@@ -79,12 +79,14 @@ class Processes:
         process = parent.process if flags & linux.CLONE_THREAD else self._add_process(tid, parent.process.job)
         child = self._add_thread(tid, process)
         child.users, child.groups = parent.users, parent.groups
-        child.supplementary_groups = parent.supplementary_groups
+        child.supplementary_groups, child.scheduling = parent.supplementary_groups, parent.scheduling
         child.exit_futex = registers[R10] if flags & linux.CLONE_CHILD_CLEARTID else 0
         self._scheduler.add(child)
         if process is not parent.process:
             process.next_mapping, parent.is_parent = parent.process.next_mapping, True
             process.name, process.parent_id = parent.process.name, parent.process.local_id
+            process.segv_action = parent.process.segv_action
+            process.auxiliary_vector = parent.process.auxiliary_vector
             self._announce(process)
         if event == VFORK:
             process.vfork_parent, parent.call = parent, self._await_exec(process)
@@ -104,7 +106,7 @@ class Processes:
         process.memory = thread.memory = Memory(process.pid)
         process.next_mapping, process.shared_mappings = FIRST_MAPPING, None
         process.name = linux.read_proc(process.pid, "comm").strip().encode(errors="replace").decode()
-        process.is_fork = False
+        process.is_fork, process.segv_action = False, b""
         thread.finish_call()
         self._map_clock(thread)
         if self.hides_processor:
@@ -161,19 +163,26 @@ class Processes:
         memory, stack = thread.memory, thread.registers[RSP]
         content = memory.read(stack, 1 << 21)
         words = struct.unpack_from(f"{len(content) // 8}q", content)
-        at = words.index(0, words[0] + 2) + 1
+        first = at = words.index(0, words[0] + 2) + 1
         while kind := words[at]:
             if kind == AT_RANDOM:
                 memory.write(words[at + 1], draw_bytes(self._scheduler, thread, 16))
             elif kind in AUXILIARY:
                 memory.pack("q", stack + 8 * (at + 1), AUXILIARY[kind])
             at += 2
+        thread.process.auxiliary_vector = memory.read(stack + 8 * first, 8 * (at + 2 - first))
 
     # Ends
+
+    def set_tid_address(self, thread: Thread, address: Address) -> None:
+        thread.exit_futex = address
 
     def exit(self, thread: Thread) -> Blocking:
         """The kernel hides the end of the first thread while others run. So that thread waits for them instead."""
         if thread.tid == thread.process.pid:
+            with suppress(OSError):  # as in Linux, a wrong address does no harm
+                thread.memory.pack("i", thread.exit_futex, 0)
+            self._futexes.notice_exit(thread)
             while len(thread.process.threads) > 1:
                 yield Wait(interrupted=None)
 
@@ -213,7 +222,7 @@ class Processes:
         job = process.job
         job.ended_ns = self._scheduler.now_ns
         code = os.waitstatus_to_exitcode(status)
-        code = code if code >= 0 else 128 - code
+        process.status = code = code if code >= 0 else 128 - code
         if job.first is process:
             self.end_job(job, code)
         elif job.is_program or job.status is not None:

@@ -108,6 +108,24 @@ class Process:
     name: str = ""
     is_fork: bool = True
     """Whether it still runs the program of its parent."""
+    cpu_ns: int = 0
+    """The simulated time that has passed during the turns of its threads."""
+    status: int | None = None
+    """Its exit status, as a shell reports it."""
+    unreported: int = 0
+    """SIGSTOP or SIGCONT, if another process has sent it, and the parent has not waited for that yet."""
+    auxiliary_vector: bytes = b""
+    segv_action: bytes = b""
+    """Its `struct sigaction` for SIGSEGV, if it has a handler (processor.py)."""
+
+
+class Scheduling(NamedTuple):
+    """What a thread has asked of the scheduler. It has no effect, because the seed tries all orders anyway."""
+
+    niceness: int = 0
+    policy: int = 0
+    cores: int = -1
+    """A bit for each core that it may use."""
 
 
 class Wait(Struct, frozen=True):
@@ -165,6 +183,8 @@ class Thread(Tracee):
         self.users: tuple[int, int, int] = (0, 0, 0)
         """The real, effective and saved ids."""
         self.supplementary_groups: tuple[int, ...] = ()
+        self.scheduling = Scheduling()
+        self.cpu_ns = 0
         self.exit_futex: Address = 0
         self.deadline_ns: int | None = None
         """The end of a call that the kernel repeats."""

@@ -1,4 +1,4 @@
-"""Signals, timers, and the calls that wait inside the kernel for another process.
+"""Signals, and the calls that wait for one.
 
 The kernel keeps the pending signals and runs their handlers. The supervisor only ends the wait of a thread that must
 take one. It also models SIGSTOP, because a stopped process is simply one that gets no turns.
@@ -10,12 +10,11 @@ import errno
 import os
 import signal
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
-from fcntl import F_OFD_SETLKW, F_SETLKW
 
 from sunder.lockstep.supervisor import linux
-from sunder.lockstep.supervisor.clock import MS, NEVER, SCRATCH, SECOND, US
+from sunder.lockstep.supervisor.clock import NEVER, SCRATCH
 from sunder.lockstep.supervisor.descriptors import Descriptor, Descriptors, Invented, Transfer
 from sunder.lockstep.supervisor.processes import Processes
 from sunder.lockstep.supervisor.scheduler import (
@@ -26,16 +25,13 @@ from sunder.lockstep.supervisor.scheduler import (
     Process,
     Scheduler,
     Thread,
-    Timer,
     Wait,
 )
-from sunder.lockstep.supervisor.time import IS_ABSOLUTE, Time, read_span_ns, write_span_ns
-from sunder.lockstep.supervisor.tracee import RESTART, RESTART_UNLESS_HANDLED, RSI, Address
+from sunder.lockstep.supervisor.time import read_span_ns
+from sunder.lockstep.supervisor.tracee import RESTART, RESTART_UNLESS_HANDLED, Address
 from sunder.models.syscalls import Call
 
-RETRY_NS = 2 * MS
-"""The time between two attempts to get a file lock or a semaphore."""
-SIGNAL_INFO_BYTES, USAGE_BYTES = 128, 144
+SIGNAL_INFO_BYTES = 128
 
 
 def _as_mask(*numbers: int) -> int:
@@ -44,58 +40,6 @@ def _as_mask(*numbers: int) -> int:
 
 HARMLESS = _as_mask(signal.SIGCHLD, signal.SIGURG, signal.SIGWINCH, signal.SIGCONT)
 """The signals that do nothing unless a program handles them."""
-
-
-class IntervalTimer:
-    """Calls a function once, or again and again. The function returns whether the timer is still needed."""
-
-    def __init__(self, scheduler: Scheduler, expire: Callable[[], bool]) -> None:
-        self._scheduler, self._expire = scheduler, expire
-        self._timer: Timer | None = None
-        self.interval_ns = 0
-
-    @property
-    def left_ns(self) -> int:
-        """The time until the next call, or 0 if there is none."""
-        return 0 if self._timer is None else max(US, self._timer[0] - self._scheduler.now_ns)
-
-    def set(self, first_ns: int, interval_ns: int) -> None:
-        """`first_ns` counts from now, and 0 stops the timer."""
-        if self._timer is not None:
-            self._timer[2] = None
-        self._timer = (
-            self._scheduler.call_at(self._scheduler.now_ns + first_ns, self._fire) if first_ns else None
-        )
-        self.interval_ns = interval_ns
-
-    def report(self, thread: Thread, address: Address, unit_ns: int) -> None:
-        if address:
-            write_span_ns(thread, address, self.interval_ns, unit_ns)
-            write_span_ns(thread, address + 16, self.left_ns, unit_ns)
-
-    def _fire(self) -> None:
-        assert self._timer is not None
-        due_ns, self._timer = self._timer[0], None
-        if self._expire() and self.interval_ns:
-            self._timer = self._scheduler.call_at(due_ns + self.interval_ns, self._fire)
-
-
-class TimerFile(Invented):
-    def __init__(self, scheduler: Scheduler, clock_id: int) -> None:
-        self.clock_id = clock_id
-        self.timer = IntervalTimer(scheduler, self._expire)
-        self.expirations = 0
-
-    def read_now(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> int:
-        if transfer.size < 8 or not self.expirations:
-            return -errno.EINVAL if transfer.size < 8 else -errno.EAGAIN
-        content, self.expirations = struct.pack("q", self.expirations), 0
-        self.set_unreadable(descriptor)
-        return transfer.scatter(thread, content)
-
-    def _expire(self) -> bool:
-        self.expirations += 1
-        return self.set_readable()
 
 
 class SignalFile(Invented):
@@ -117,16 +61,8 @@ class SignalFile(Invented):
 
 
 class Signals:
-    def __init__(
-        self, scheduler: Scheduler, time: Time, processes: Processes, descriptors: Descriptors
-    ) -> None:
-        self._scheduler, self._time, self._processes, self._descriptors = (
-            scheduler,
-            time,
-            processes,
-            descriptors,
-        )
-        self._alarms: dict[Process, IntervalTimer] = {}
+    def __init__(self, scheduler: Scheduler, processes: Processes, descriptors: Descriptors) -> None:
+        self._scheduler, self._processes, self._descriptors = scheduler, processes, descriptors
         self._files: dict[Process, list[SignalFile]] = {}
         self._attempting: dict[Thread, None] = {}
         """The threads whose calls the kernel will repeat."""
@@ -146,6 +82,21 @@ class Signals:
             elif process.threads:
                 os.kill(process.pid, number)
                 self._notice_signal(process, number)
+
+    def is_pending(self, process: Process, target: Thread | None, number: int) -> bool:
+        return bool(_read_pending(linux.Status(target.tid if target else process.pid)) & _as_mask(number))
+
+    def queue(self, process: Process, target: Thread | None, number: int, info: bytes) -> None:
+        """Sends a signal with this `siginfo_t` to a process, or to one of its threads."""
+        if number in (signal.SIGKILL, signal.SIGSTOP):
+            self.send([process], number)
+            return
+        info = info.ljust(SIGNAL_INFO_BYTES, b"\0")
+        if target:
+            linux.call(Call.rt_tgsigqueueinfo, process.pid, target.tid, number, info)
+        else:
+            linux.call(Call.rt_sigqueueinfo, process.pid, number, info)
+        self._notice_signal(process, number, target)
 
     def is_due(self, thread: Thread, mask: Address) -> bool:
         """Whether a signal must end the wait of a thread. `mask` is as in `Wait`."""
@@ -181,12 +132,20 @@ class Signals:
 
     def _notice_end(self, ended: Process) -> None:
         self._files.pop(ended, None)
-        if alarm := self._alarms.pop(ended, None):
-            alarm.set(0, 0)
         self._find_new_signals(ended.node)
-        for thread in [*self._attempting]:  # it may have held a lock, or have been a child
-            if thread.node is ended.node:
+        self._retry(ended.node)  # it may have held a lock, or have been a child
+
+    def _retry(self, node: Node) -> None:
+        for thread in [*self._attempting]:
+            if thread.node is node:
                 self._scheduler.wake(thread)
+
+    def _tell_parents(self, targets: Iterable[Process], number: int) -> None:
+        """Lets `wait` report a stop, or its end. A pause by the controller is no such stop, because it hits all."""
+        for process in targets:
+            if number == (signal.SIGCONT if process.is_stopped else signal.SIGSTOP):
+                process.unreported = number
+                self._retry(process.node)
 
     def _find_new_signals(self, node: Node) -> None:
         """Finds the signals that the kernel sends when a parent or a child ends. SIGKILL needs no turn to take effect."""
@@ -201,6 +160,7 @@ class Signals:
 
     def kill(self, thread: Thread, pid: int, number: int) -> Outcome:
         targets = _find_targets(thread, pid)
+        self._tell_parents(targets, number)
         if targets and number in (signal.SIGKILL, signal.SIGSTOP):
             self.send(targets, number)
             return 0
@@ -219,6 +179,7 @@ class Signals:
 
     def tkill(self, thread: Thread, tid: int, number: int) -> int | None:
         target = thread.node.threads.get(tid)
+        self._tell_parents([target.process] if target else [], number)
         if target is not None and number in (signal.SIGKILL, signal.SIGSTOP):
             self.send([target.process], number)
             return 0
@@ -237,33 +198,9 @@ class Signals:
             yield Wait(mask=mask)
 
     def sigtimedwait(self, thread: Thread, mask: Address, info: Address, timeout: Address) -> Blocking:
-        return self._attempt(thread, NEVER, timeout)
+        return self.attempt(thread, NEVER, timeout)
 
-    def wait4(self, thread: Thread, pid: int, status: Address, options: int, usage: Address) -> Blocking:
-        result = yield from self._attempt(thread, NEVER)
-        if usage and (result or 0) > 0:
-            thread.memory.write(usage, bytes(USAGE_BYTES))
-        return result
-
-    def waitid(self, thread: Thread) -> Blocking:
-        return self._attempt(thread, NEVER)
-
-    def lock(self, thread: Thread) -> Blocking:
-        return self._attempt(thread, RETRY_NS)
-
-    def semtimedop(
-        self, thread: Thread, semaphore: int, changes: Address, count: int, timeout: Address
-    ) -> Blocking:
-        return self._attempt(thread, RETRY_NS, timeout)
-
-    def is_no_lock(self, thread: Thread) -> bool:
-        """Whether the thread's call of `fcntl` cannot wait."""
-        return thread.registers[RSI] & 0xFFFFFFFF not in (F_SETLKW, F_OFD_SETLKW)
-
-    def fcntl(self, thread: Thread) -> Outcome:
-        return None if self.is_no_lock(thread) else self.lock(thread)
-
-    def _attempt(self, thread: Thread, retry_ns: int, timeout: Address = 0) -> Blocking:
+    def attempt(self, thread: Thread, retry_ns: int, timeout: Address = 0) -> Blocking:
         """Lets the kernel make a call until it would block. The kernel repeats it when the thread next runs.
 
         So these calls need no model: the kernel alone knows the locks, the semaphores and the children.
@@ -293,55 +230,6 @@ class Signals:
         if number >= 0 and _read_pending(linux.Status(thread.tid)) & file.mask:
             file.set_readable()
         return number
-
-    # Timers
-
-    def alarm(self, thread: Thread, seconds: int) -> int:
-        alarm = self._get_alarm(thread.process)
-        left_ns = alarm.left_ns
-        alarm.set((seconds & 0xFFFFFFFF) * SECOND, 0)
-        return left_ns and max(1, round(left_ns / SECOND))
-
-    def getitimer(self, thread: Thread, kind: int, old: Address) -> int:
-        return self.setitimer(thread, kind, 0, old)
-
-    def setitimer(self, thread: Thread, kind: int, new: Address, old: Address) -> int:
-        if kind != signal.ITIMER_REAL:  # the others count CPU time, and computing takes none
-            thread.memory.pack("32x", old)
-            return 0
-        alarm = self._get_alarm(thread.process)
-        spans = (read_span_ns(thread, new + 16, US), read_span_ns(thread, new, US)) if new else None
-        alarm.report(thread, old, US)
-        if spans:
-            alarm.set(*spans)
-        return 0
-
-    def timerfd_create(self, thread: Thread, clock_id: int, flags: int) -> int:
-        return self._descriptors.create(thread, TimerFile(self._scheduler, clock_id), flags)
-
-    def timerfd_settime(self, thread: Thread, number: int, flags: int, new: Address, old: Address) -> int:
-        descriptor, file = self._descriptors.find_file(thread, number, TimerFile)
-        interval_ns, first_ns = read_span_ns(thread, new), read_span_ns(thread, new + 16)
-        if first_ns and flags & IS_ABSOLUTE:
-            first_ns = max(1, first_ns - self._time.read_ns(thread, file.clock_id))
-        file.timer.report(thread, old, 1)
-        file.timer.set(first_ns, interval_ns)
-        file.expirations = 0
-        file.set_unreadable(descriptor)
-        return 0
-
-    def timerfd_gettime(self, thread: Thread, number: int, old: Address) -> int:
-        self._descriptors.find_file(thread, number, TimerFile)[1].timer.report(thread, old, 1)
-        return 0
-
-    def _get_alarm(self, process: Process) -> IntervalTimer:
-        def expire() -> bool:
-            self.send([process], signal.SIGALRM)
-            return True
-
-        if process not in self._alarms:
-            self._alarms[process] = IntervalTimer(self._scheduler, expire)
-        return self._alarms[process]
 
 
 def _read_pending(status: linux.Status) -> int:

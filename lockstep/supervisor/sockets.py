@@ -1,4 +1,4 @@
-"""The system calls of IPv4 sockets. Unix sockets stay the kernel's own, and there is no IPv6."""
+"""The system calls of TCP and UDP sockets. Unix sockets stay the kernel's own."""
 
 from __future__ import annotations
 
@@ -7,15 +7,26 @@ import os
 import select
 import socket
 import struct
+from itertools import count
 from socket import SOL_SOCKET
 from typing import NamedTuple
 
 from sunder.lockstep.supervisor import linux
-from sunder.lockstep.supervisor.addresses import ANY, Endpoint, InternetSocket, Ports, route
-from sunder.lockstep.supervisor.clock import SECOND
-from sunder.lockstep.supervisor.descriptors import Descriptor, Descriptors, OpenFile
+from sunder.lockstep.supervisor.addresses import (
+    ANY,
+    ANY_IPV6,
+    Endpoint,
+    InternetSocket,
+    Ports,
+    route,
+    write_name,
+)
+from sunder.lockstep.supervisor.clock import SCRATCH, SECOND
+from sunder.lockstep.supervisor.descriptors import STREAM, Descriptor, Descriptors, OpenFile
+from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.interfaces import NetlinkSocket
 from sunder.lockstep.supervisor.links import Links
+from sunder.lockstep.supervisor.options import HARMLESS, MODELLED, OF_KERNEL
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
     Node,
@@ -29,16 +40,8 @@ from sunder.lockstep.supervisor.tracee import RDX, RSI, Address
 from sunder.lockstep.supervisor.udp import Datagrams, UdpSocket
 from sunder.models.syscalls import Call
 
-SYN_ATTEMPTS = 7
-"""A connection times out after this many attempts. They are 1, 2, 4 and more seconds apart."""
-
-BUFFER_BYTES = 106_496
-PLUG = bytes(1 << 16)
-"""A socket is not writable until it is connected. So these bytes fill its buffer until then."""
-
-OF_KERNEL = (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO, socket.SO_TYPE, socket.SO_ACCEPTCONN)
-"""The options that the Unix socket keeps."""
-NETLINK_ROUTE = 0
+NETLINK_ROUTE, IPPROTO_MPTCP = 0, 262
+FAMILY_BYTES = 2
 DOOR = "sockets/door"
 
 
@@ -47,6 +50,8 @@ class _Dial(NamedTuple):
     wire: socket.socket
     there: Node
     target: Endpoint
+    plug_bytes: int
+    """A socket is not writable until it is connected. So this many bytes fill its buffer until then."""
 
 
 class Sockets:
@@ -58,6 +63,7 @@ class Sockets:
         self.servers: dict[tuple[Node, int], Process] = {}
         """The process that has last begun to listen on each port."""
         self._datagrams = Datagrams(scheduler, self.links)
+        self._names = count(1)
         self._door = socket.create_server(DOOR, family=socket.AF_UNIX)
         """Programs connect here, so that the supervisor gets the other end of their socket."""
 
@@ -66,16 +72,21 @@ class Sockets:
             return None
         if (family, protocol) == (socket.AF_NETLINK, NETLINK_ROUTE):
             return self._descriptors.create(thread, NetlinkSocket(thread.process.local_id), kind)
-        if family != socket.AF_INET:
-            return -errno.EAFNOSUPPORT
+        if family not in (socket.AF_INET, socket.AF_INET6):
+            raise Missing(f"a socket of family {family}", errno.EAFNOSUPPORT)
         if kind & 15 == socket.SOCK_STREAM and protocol in (0, socket.IPPROTO_TCP):
-            return self._descriptors.create(thread, TcpSocket(thread.node), kind)
+            return self._descriptors.create(thread, TcpSocket(thread.node, family), kind)
         if kind & 15 == socket.SOCK_DGRAM and protocol in (0, socket.IPPROTO_UDP):
-            return self._descriptors.create(thread, UdpSocket(thread.node, self._datagrams), kind)
-        return -errno.EPROTONOSUPPORT
+            return self._descriptors.create(thread, UdpSocket(thread.node, family, self._datagrams), kind)
+        if protocol == IPPROTO_MPTCP:  # many kernels lack it, so programs then take TCP
+            return -errno.EPROTONOSUPPORT
+        raise Missing("a protocol other than TCP and UDP", errno.EPROTONOSUPPORT)
 
-    def bind(self, thread: Thread, number: int, name: Address) -> int | None:
+    def bind(self, thread: Thread, number: int, name: Address, size: int) -> int | None:
         descriptor = self._descriptors.find(thread, number)
+        if descriptor.file is STREAM and size == FAMILY_BYTES:  # the kernel would choose a name at random
+            thread.memory.pack("Hx5s", SCRATCH, socket.AF_UNIX, b"%05x" % next(self._names))
+            return thread.execute({RSI: SCRATCH, RDX: 8})
         if not isinstance(own := descriptor.file, InternetSocket):
             return _accept_for_netlink(own)
         if own.local.port:
@@ -88,7 +99,8 @@ class Sockets:
         if isinstance(own := descriptor.file, TcpSocket) and own.state == "new":
             if not own.local.port:
                 self._bind(descriptor, Endpoint())
-            own.state, own.inode = "listening", descriptor.key[1]
+            self.ports.check_free(own, own.local)
+            own.state, own.key = "listening", descriptor.key
             if (
                 not own.local.is_loopback
             ):  # start scripts often run a temporary server that only they can reach
@@ -106,8 +118,8 @@ class Sockets:
         if (result := thread.execute({RSI: 0, RDX: 0})) >= 0:
             accepted = listener.backlog.popleft()
             assert accepted.remote is not None
-            self._descriptors.attach(thread, result, accepted)
-            accepted.remote.write(thread, name, name_size)
+            self.connections.size_buffer(self._descriptors.attach(thread, result, accepted), accepted)
+            write_name(thread, name, name_size, accepted.remote.encode(accepted.family))
         return result
 
     def connect(self, thread: Thread, number: int, name: Address) -> Outcome:
@@ -136,7 +148,7 @@ class Sockets:
         if isinstance(own := self._descriptors.find(thread, number).file, NetlinkSocket):
             own.write_own_name(thread, name, name_size)
         elif isinstance(own, InternetSocket):
-            own.local.write(thread, name, name_size)
+            write_name(thread, name, name_size, own.local.encode(own.family))
         else:
             return None
         return 0
@@ -146,18 +158,23 @@ class Sockets:
             return None
         if own.remote is None or (isinstance(own, TcpSocket) and own.state != "connected"):
             return -errno.ENOTCONN
-        own.remote.write(thread, name, name_size)
+        write_name(thread, name, name_size, own.remote.encode(own.family))
         return 0
 
     def setsockopt(
         self, thread: Thread, number: int, level: int, name: int, value: Address, size: int
     ) -> int | None:
-        own = self._descriptors.find(thread, number).file
-        if not isinstance(own, InternetSocket) or (level == SOL_SOCKET and name in OF_KERNEL):
+        descriptor = self._descriptors.find(thread, number)
+        if not isinstance(own := descriptor.file, InternetSocket) or (level, name) in OF_KERNEL:
             return None if level == SOL_SOCKET else _accept_for_netlink(own)
-        if level == socket.IPPROTO_IPV6:
-            return -errno.ENOPROTOOPT
+        _check_option(own, level, name)
         own.options[level, name] = thread.memory.read(value, size) if size > 0 else b""
+        if (
+            (level, name) == (SOL_SOCKET, socket.SO_SNDBUF)
+            and isinstance(own, TcpSocket)
+            and own.state == "connected"
+        ):
+            self.connections.size_buffer(descriptor, own)
         return 0
 
     def getsockopt(
@@ -166,11 +183,14 @@ class Sockets:
         descriptor = self._descriptors.find(thread, number)
         if not isinstance(own := descriptor.file, InternetSocket):
             return _tell_peer(thread, value) if (level, name) == (SOL_SOCKET, socket.SO_PEERCRED) else None
-        if level == SOL_SOCKET and name in OF_KERNEL:
+        if (level, name) in OF_KERNEL:
             return None
+        _check_option(own, level, name)
         [room] = thread.memory.unpack("i", size)
         if (level, name) == (SOL_SOCKET, socket.SO_ERROR):
             content = struct.pack("i", own.take_error(descriptor))
+        elif (level, name) == (SOL_SOCKET, socket.SO_DOMAIN):
+            content = struct.pack("i", own.family)
         elif (level, name) == (SOL_SOCKET, socket.SO_PROTOCOL):
             content = struct.pack(
                 "i", socket.IPPROTO_TCP if isinstance(own, TcpSocket) else socket.IPPROTO_UDP
@@ -182,7 +202,9 @@ class Sockets:
         elif (level, name) == (socket.IPPROTO_IP, socket.IP_OPTIONS):
             content = b""
         else:
-            usual = struct.pack("i4x" if name == socket.SO_LINGER else "i", own.get_option(level, name))
+            usual = struct.pack(
+                "i4x" if (level, name) == (SOL_SOCKET, socket.SO_LINGER) else "i", own.get_option(level, name)
+            )
             content = own.options.get((level, name), usual)
         thread.memory.write(value, content[:room])
         thread.memory.pack("i", size, len(content[:room]))
@@ -192,6 +214,8 @@ class Sockets:
         if isinstance(own := descriptor.file, UdpSocket):
             self._datagrams.ports.bind(own, wanted)
         elif isinstance(own, TcpSocket):
+            if wanted.port and any(each.excludes(own, wanted) for each in self.connections.port_holders):
+                raise OSError(errno.EADDRINUSE, "")
             self.ports.bind(own, wanted)
             own.path = self._descriptors.give_name(descriptor)
 
@@ -200,7 +224,7 @@ class Sockets:
     ) -> tuple[Descriptor, TcpSocket]:
         """Gives a program a new Unix socket under the same number, because one that has failed cannot connect again."""
         flags = int(linux.read_proc(thread.tid, f"fdinfo/{number}").split()[3], 8)
-        client = TcpSocket(thread.node)
+        client = TcpSocket(thread.node, failed.family)
         client.options = failed.options
         made = self._descriptors.create(thread, client, old.flags)
         thread.inject(thread.memory, Call.dup3, made, number, flags & os.O_CLOEXEC)
@@ -211,16 +235,16 @@ class Sockets:
 
     def _dial(self, descriptor: Descriptor, client: TcpSocket, target: Endpoint) -> None:
         there, address, target = route(self._scheduler.nodes, client.node, target)
-        address = address if client.local.address == ANY else client.local.address
+        address = address if client.local.address in (ANY, ANY_IPV6) else client.local.address
         client.local = Endpoint(address, client.local.port or self.ports.choose_port(client.node))
         client.remote, client.state = target, "connecting"
         client.node.packets_sent += 1
-        descriptor.socket.setsockopt(SOL_SOCKET, socket.SO_SNDBUF, BUFFER_BYTES)
+        plug_bytes = self.connections.size_buffer(descriptor, client) * 2 // 3
         descriptor.socket.connect(DOOR)
-        descriptor.socket.send(PLUG)
+        descriptor.socket.send(bytes(plug_bytes))
         wire, _ = self._door.accept()
         wire.setblocking(False)
-        self._send_syn(_Dial(client, wire, there, target), 0, 0)
+        self._send_syn(_Dial(client, wire, there, target, plug_bytes), 0, 0)
 
     def _send_syn(self, dial: _Dial, attempt: int, pause_ns: int) -> None:
         here, there, now_ns = dial.client.node, dial.there, self._scheduler.now_ns
@@ -231,27 +255,26 @@ class Sockets:
         self._scheduler.call_at(now_ns + pause_ns, lambda: self._shake_hands(dial, attempt))
 
     def _shake_hands(self, dial: _Dial, attempt: int) -> None:
-        links, (client, wire, there, target) = self.links, dial
+        links, (client, wire, there, target, plug_bytes) = self.links, dial
         poller = select.poll()
         poller.register(wire, 0)
+        retries_max = client.get_option(socket.IPPROTO_TCP, socket.TCP_SYNCNT)
         try:
-            if attempt == SYN_ATTEMPTS or poller.poll(0):  # the program may have given up
+            if attempt > retries_max or poller.poll(0):  # the program may have given up
                 raise TimeoutError(errno.ETIMEDOUT, "")
             if target.address != there.address and not target.is_loopback:  # the node has moved meanwhile
                 raise ConnectionRefusedError(errno.EHOSTUNREACH, "")
             if links.is_rejecting(client.node, there):
-                links.stopped += 1
+                links.count_loss(client.node, there)
                 raise ConnectionRefusedError(errno.ECONNREFUSED, "")
             if not (links.carries(client.node, there) and links.carries(there, client.node)):
-                links.stopped += 1
-            elif not (
-                listeners := [each for each in self.ports.find(there, target) if each.state == "listening"]
-            ):
+                links.count_loss(client.node, there)
+            elif not (listeners := [each for each in self.ports.find(there, target) if each.is_listening]):
                 raise ConnectionRefusedError(errno.ECONNREFUSED, "")
             elif self.connections.establish(
                 client, wire, listeners[client.local.port % len(listeners)], target
             ):
-                wire.recv(len(PLUG))
+                wire.recv(plug_bytes)
                 return
         except (TimeoutError, ConnectionRefusedError) as problem:
             client.error, client.state = problem.errno or 0, "failed"
@@ -264,6 +287,13 @@ class Sockets:
             yield from descriptor.await_events(select.POLLOUT, errno.EINPROGRESS)
         client.is_reported = True
         return -(client.take_error(descriptor) or errno.ECONNABORTED) if client.state == "failed" else 0
+
+
+def _check_option(own: InternetSocket, level: int, name: int) -> None:
+    if level == socket.IPPROTO_IPV6 and own.family != socket.AF_INET6:
+        raise OSError(errno.ENOPROTOOPT, "")
+    if (level, name) not in MODELLED and (level, name) not in HARMLESS:
+        raise Missing(f"the socket option {name} of level {level}", errno.ENOPROTOOPT)
 
 
 def _accept_for_netlink(file: OpenFile) -> int | None:

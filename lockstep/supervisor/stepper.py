@@ -13,9 +13,10 @@ from types import GeneratorType
 from typing import Any
 
 from sunder.history.capture import Event
-from sunder.lockstep.protocol import Start
+from sunder.lockstep.protocol import BEGIN_NS, Start
 from sunder.lockstep.supervisor import preemption, processor
 from sunder.lockstep.supervisor.clock import NOW, READINGS_LEFT, SPIN, US
+from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.kernel import Kernel
 from sunder.lockstep.supervisor.scheduler import Interrupted, Job, Thread, spread
 from sunder.lockstep.supervisor.syscalls import (
@@ -91,8 +92,13 @@ class Stepper:
                 scheduler.suspend(thread, stall_ns := spread(self._random, 200 * US, 8))
                 text = b"thread %d gets no CPU for %.1f ms" % (thread.local_id, stall_ns / 1e6)
                 scheduler.capture.add(Event(scheduler.now_ns, "stall", thread.node.name, "", text))
-            elif self._take_turn(thread):
-                scheduler.add(thread)
+            else:
+                began_ns = scheduler.now_ns
+                if self._take_turn(thread):
+                    scheduler.add(thread)
+                if not began_ns < BEGIN_NS <= scheduler.now_ns:  # the request `begin` has set the clock
+                    thread.cpu_ns += scheduler.now_ns - began_ns
+                    thread.process.cpu_ns += scheduler.now_ns - began_ns
 
     def _take_turn(self, thread: Thread) -> bool:
         """Returns whether the thread could continue."""
@@ -172,6 +178,8 @@ class Stepper:
         except OSError as problem:
             if problem.errno is None or problem.errno in OF_SUPERVISOR:
                 raise
+            if isinstance(problem, Missing):
+                self._kernel.gaps.add(thread.process, problem)
             outcome = -problem.errno
         thread.call = None
         if outcome is not None and not thread.is_dead:
@@ -234,6 +242,7 @@ class Stepper:
         clock, failpoints = thread.node.clock, self._kernel.failpoints.get(thread.node)
         random = self._scheduler.get_stream("rdrand", thread.node.name)
         if number == signal.SIGSEGV and processor.emulate(thread, thread.memory, clock, random):
+            processor.restore_handler(thread)
             if clock.page[READINGS_LEFT] > 0:
                 return ""
             thread.call = self._scheduler.give_way(thread)

@@ -3,7 +3,9 @@
     turn(model)     The call may affect other threads, or wait. Another thread may get the turn first.
     quiet(model)    The call concerns only its thread. It takes no time, and the thread continues at once.
     KERNEL          The real kernel answers at once, and its answer does not depend on the host. Nothing stops.
-    an errno        The call fails, as on a kernel without this feature or for a user without this right.
+    TOO_NEW         The call fails with ENOSYS, as on an older kernel. Libraries then use the call that it replaces.
+    an errno        The call fails as it does on many real machines. The line says why programs expect that.
+    gaps(errno)     The call fails only because it has no model. The run records that (gaps.py).
 
 A model gets the thread and as many arguments as it declares: `int` has 32 bits, `Address` and `Long` have 64.
 """
@@ -12,19 +14,21 @@ from __future__ import annotations
 
 import errno
 import inspect
+import signal
 import struct
 from collections.abc import Callable, Mapping
 from operator import itemgetter
 
 from sunder.lockstep.protocol import REQUEST
-from sunder.lockstep.supervisor import interfaces
+from sunder.lockstep.supervisor import interfaces, processor
 from sunder.lockstep.supervisor.clock import SPIN
+from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.kernel import Kernel
 from sunder.lockstep.supervisor.scheduler import Modelled, Outcome, Thread
-from sunder.lockstep.supervisor.tracee import ARGUMENTS
+from sunder.lockstep.supervisor.tracee import ARGUMENTS, NUMBER
 from sunder.models.syscalls import Call
 
-KERNEL, ABSENT, FORBIDDEN = 0, errno.ENOSYS, errno.EPERM
+KERNEL, TOO_NEW = 0, errno.ENOSYS
 
 GO_POLL = {2: 128, 3: 0, 4: 0}
 """Go's scheduler calls `epoll_pwait` with these arguments before each wait, and never in a loop. The call cannot block,
@@ -49,6 +53,13 @@ def quiet(model: Callable[..., Outcome]) -> Modelled:
     return turn(model, unless=True)
 
 
+def gaps(error: int, *calls: Call) -> Table:
+    def refuse(thread: Thread) -> int:
+        raise Missing(f"the system call {Call(thread.registers[NUMBER]).name}", error)
+
+    return _all(quiet(refuse), *calls)
+
+
 def _run_in_kernel(thread: Thread) -> None:
     return None
 
@@ -61,6 +72,7 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
     """`request` answers the controller."""
     io, files, sockets, polling = kernel.descriptors, kernel.files, kernel.sockets, kernel.polling
     signals, processes, time, system = kernel.signals, kernel.processes, kernel.time, kernel.system
+    timers, waits, aio = kernel.timers, kernel.waits, kernel.aio
     # fmt: off
     return {
         # Reading and writing
@@ -85,8 +97,16 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         Call.close_range: quiet(io.close_range),
         Call.getrandom: quiet(io.getrandom),
         **_all(KERNEL, Call.lseek, Call.pipe, Call.dup, Call.pipe2, Call.eventfd, Call.eventfd2, Call.memfd_create),
-        **_all(ABSENT, Call.recvmmsg, Call.sendmmsg, Call.splice, Call.tee, Call.vmsplice),
-        **_all(ABSENT, Call.copy_file_range, Call.io_setup, Call.io_uring_setup),
+        Call.recvmmsg: turn(io.recvmmsg),
+        Call.sendmmsg: turn(io.sendmmsg),
+        Call.io_setup: quiet(aio.setup),
+        Call.io_destroy: turn(aio.destroy),
+        Call.io_submit: turn(aio.submit),
+        Call.io_getevents: turn(aio.getevents),
+        Call.io_cancel: errno.EINVAL,  # Linux cannot cancel a request on a file either
+        Call.splice: errno.EINVAL,  # not every file can be spliced, so programs then copy the bytes themselves
+        **_all(TOO_NEW, Call.copy_file_range, Call.io_pgetevents),
+        **gaps(errno.ENOSYS, Call.tee, Call.vmsplice, Call.io_uring_setup),
         # Waiting for descriptors
         Call.poll: turn(polling.poll),
         Call.ppoll: turn(polling.ppoll),
@@ -96,7 +116,7 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         Call.epoll_pwait: turn(polling.epoll_pwait),
         **_all(KERNEL, Call.epoll_create, Call.epoll_create1, Call.epoll_ctl),
         **_all(KERNEL, Call.inotify_init, Call.inotify_init1, Call.inotify_add_watch, Call.inotify_rm_watch),
-        Call.epoll_pwait2: ABSENT,
+        Call.epoll_pwait2: TOO_NEW,
         # Sockets
         Call.socket: quiet(sockets.socket),
         Call.bind: turn(sockets.bind),
@@ -114,8 +134,10 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         Call.open: turn(files.open, unless=files.only_reads),
         Call.openat: turn(files.openat, unless=files.only_reads),
         Call.creat: turn(files.creat),
-        **_all(turn(files.change_name), Call.mkdir, Call.rmdir, Call.unlink, Call.mknod),
-        **_all(turn(files.change_name_at), Call.mkdirat, Call.unlinkat, Call.mknodat),
+        **_all(turn(files.change_name), Call.mkdir, Call.rmdir, Call.unlink),
+        **_all(turn(files.change_name_at), Call.mkdirat, Call.unlinkat),
+        Call.mknod: turn(files.mknod),
+        Call.mknodat: turn(files.mknodat),
         Call.rename: turn(files.rename),
         **_all(turn(files.renameat), Call.renameat, Call.renameat2),
         Call.link: turn(files.link),
@@ -138,21 +160,24 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         Call.lchown: quiet(files.lchown),
         Call.fchownat: quiet(files.fchownat),
         Call.utimensat: quiet(files.utimensat),
-        **_all(KERNEL, Call.access, Call.faccessat, Call.faccessat2, Call.readlink, Call.readlinkat, Call.umask),
+        **_all(KERNEL, Call.access, Call.faccessat, Call.faccessat2, Call.umask),
+        Call.readlink: quiet(kernel.proc.readlink),
+        Call.readlinkat: quiet(kernel.proc.readlinkat),
         **_all(KERNEL, Call.getcwd, Call.chdir, Call.fchdir, Call.chmod, Call.fchmod, Call.fchmodat, Call.fadvise64),
         Call.readahead: KERNEL,
         **_all(KERNEL, Call.utime, Call.utimes, Call.futimesat),
         **_all(errno.EOPNOTSUPP, Call.setxattr, Call.lsetxattr, Call.fsetxattr, Call.getxattr, Call.lgetxattr, Call.fgetxattr),
         **_all(errno.EOPNOTSUPP, Call.listxattr, Call.llistxattr, Call.flistxattr),
         **_all(errno.EOPNOTSUPP, Call.removexattr, Call.lremovexattr, Call.fremovexattr, Call.name_to_handle_at),
-        **_all(ABSENT, Call.statx, Call.openat2, Call.fchmodat2, Call.cachestat),
+        **_all(TOO_NEW, Call.statx, Call.openat2, Call.fchmodat2, Call.cachestat),
         # Locks, and messages of System V
         Call.futex: turn(kernel.futexes.futex),
-        Call.fcntl: turn(signals.fcntl, unless=signals.is_no_lock),
-        **_all(turn(signals.lock), Call.flock, Call.semop, Call.msgsnd, Call.msgrcv),
-        Call.semtimedop: turn(signals.semtimedop),
+        Call.fcntl: turn(waits.fcntl, unless=waits.is_no_lock),
+        **_all(turn(waits.lock), Call.flock, Call.semop, Call.msgsnd, Call.msgrcv),
+        Call.semtimedop: turn(waits.semtimedop),
         **_all(KERNEL, Call.semget, Call.semctl, Call.msgget, Call.msgctl, Call.set_robust_list, Call.membarrier),
-        **_all(ABSENT, Call.futex_waitv, Call.rseq, Call.mq_open),
+        **_all(TOO_NEW, Call.futex_waitv, Call.rseq),
+        **gaps(errno.ENOSYS, Call.mq_open),
         # Time
         Call.nanosleep: turn(time.nanosleep),
         Call.clock_nanosleep: turn(time.clock_nanosleep),
@@ -162,20 +187,24 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         Call.clock_getres: quiet(time.clock_getres),
         Call.gettimeofday: turn(time.gettimeofday),
         Call.time: turn(time.time),
-        Call.alarm: quiet(signals.alarm),
-        Call.getitimer: quiet(signals.getitimer),
-        Call.setitimer: quiet(signals.setitimer),
-        Call.timerfd_create: quiet(signals.timerfd_create),
-        Call.timerfd_settime: quiet(signals.timerfd_settime),
-        Call.timerfd_gettime: quiet(signals.timerfd_gettime),
+        Call.alarm: quiet(timers.alarm),
+        Call.getitimer: quiet(timers.getitimer),
+        Call.setitimer: quiet(timers.setitimer),
+        Call.timerfd_create: quiet(timers.timerfd_create),
+        Call.timerfd_settime: quiet(timers.timerfd_settime),
+        Call.timerfd_gettime: quiet(timers.timerfd_gettime),
         Call.adjtimex: quiet(system.adjtimex),
-        **_all(FORBIDDEN, Call.settimeofday, Call.clock_settime, Call.clock_adjtime),
-        Call.timer_create: ABSENT,
+        **gaps(errno.EPERM, Call.settimeofday, Call.clock_settime, Call.clock_adjtime),
+        Call.timer_create: quiet(timers.timer_create),
+        Call.timer_settime: quiet(timers.timer_settime),
+        Call.timer_gettime: quiet(timers.timer_gettime),
+        Call.timer_getoverrun: quiet(timers.timer_getoverrun),
+        Call.timer_delete: quiet(timers.timer_delete),
         # Processes and signals
         **_all(turn(_run_in_kernel), Call.execve, Call.execveat, Call.exit_group),
         Call.exit: turn(processes.exit),
-        Call.wait4: turn(signals.wait4),
-        Call.waitid: turn(signals.waitid),
+        Call.wait4: turn(waits.wait4),
+        Call.waitid: turn(waits.waitid),
         **_all(turn(signals.kill), Call.kill, Call.rt_sigqueueinfo),
         Call.tkill: turn(signals.tkill),
         **_all(turn(signals.tgkill), Call.tgkill, Call.rt_tgsigqueueinfo),
@@ -183,22 +212,25 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         Call.rt_sigsuspend: turn(signals.sigsuspend),
         Call.rt_sigtimedwait: turn(signals.sigtimedwait),
         Call.signalfd4: quiet(signals.signalfd),
-        **_all(KERNEL, Call.clone, Call.fork, Call.vfork, Call.set_tid_address, Call.prctl, Call.arch_prctl, Call.personality),
-        **_all(KERNEL, Call.rt_sigaction, Call.rt_sigprocmask, Call.rt_sigreturn, Call.rt_sigpending, Call.sigaltstack),
+        **_all(KERNEL, Call.clone, Call.fork, Call.vfork, Call.prctl, Call.arch_prctl, Call.personality),
+        Call.set_tid_address: quiet(processes.set_tid_address),
+        Call.rt_sigaction: quiet(processor.sigaction),
+        **_all(KERNEL, Call.rt_sigprocmask, Call.rt_sigreturn, Call.rt_sigpending, Call.sigaltstack),
         **_all(KERNEL, Call.getpid, Call.gettid, Call.getppid, Call.setpgid, Call.getpgid, Call.getpgrp, Call.setsid),
         Call.getsid: KERNEL,
         **_all(KERNEL, Call.getrlimit, Call.setrlimit, Call.prlimit64, Call.capget, Call.capset),
-        **_all(ABSENT, Call.clone3, Call.pidfd_open, Call.pidfd_send_signal, Call.seccomp, Call.kcmp),
-        Call.landlock_create_ruleset: ABSENT,
-        **_all(FORBIDDEN, Call.ptrace, Call.process_vm_readv, Call.process_vm_writev, Call.perf_event_open, Call.userfaultfd),
+        Call.clone3: TOO_NEW,
+        **gaps(errno.ENOSYS, Call.pidfd_open, Call.pidfd_send_signal, Call.seccomp, Call.kcmp, Call.landlock_create_ruleset),
+        **gaps(errno.EPERM, Call.ptrace, Call.process_vm_readv, Call.process_vm_writev, Call.perf_event_open, Call.userfaultfd),
         # Memory
         Call.mmap: quiet(processes.mmap),
         Call.mprotect: quiet(files.mprotect),
         Call.mremap: quiet(processes.mremap),
         Call.shmat: quiet(processes.shmat),
         **_all(KERNEL, Call.brk, Call.munmap, Call.madvise, Call.mincore, Call.shmget, Call.shmctl, Call.shmdt),
-        **_all(quiet(_succeed), Call.mlock, Call.mlock2, Call.munlock, Call.mlockall, Call.munlockall),
-        **_all(ABSENT, Call.mbind, Call.set_mempolicy, Call.get_mempolicy, Call.move_pages, Call.pkey_alloc, Call.mseal),
+        **_all(quiet(_succeed), Call.mlock, Call.mlock2, Call.munlock, Call.mlockall, Call.munlockall),  # nothing swaps
+        **_all(errno.ENOSYS, Call.mbind, Call.set_mempolicy, Call.get_mempolicy, Call.move_pages),  # as without NUMA
+        **_all(TOO_NEW, Call.pkey_alloc, Call.mseal),
         # The machine and its users
         Call.uname: quiet(system.uname),
         Call.sysinfo: quiet(system.sysinfo),
@@ -206,10 +238,17 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         Call.times: quiet(system.times),
         Call.sched_getaffinity: quiet(system.sched_getaffinity),
         Call.getcpu: quiet(system.getcpu),
-        **_all(quiet(_succeed), Call.sched_setaffinity, Call.setpriority, Call.sched_setscheduler, Call.sched_setparam),
-        **_all(quiet(_succeed), Call.sched_getscheduler, Call.ioprio_set, Call.ioprio_get),
-        **_all(KERNEL, Call.getpriority, Call.sched_getparam, Call.sched_get_priority_max, Call.sched_get_priority_min),
-        **_all(ABSENT, Call.sched_setattr, Call.sched_getattr, Call.keyctl, Call.add_key),
+        Call.sched_setaffinity: quiet(system.sched_setaffinity),
+        Call.getpriority: quiet(system.getpriority),
+        Call.setpriority: quiet(system.setpriority),
+        Call.sched_getscheduler: quiet(system.sched_getscheduler),
+        Call.sched_setscheduler: quiet(system.sched_setscheduler),
+        Call.sched_getparam: quiet(system.sched_getparam),
+        Call.sched_setparam: quiet(system.sched_setparam),
+        Call.sched_rr_get_interval: quiet(system.sched_rr_get_interval),
+        **_all(quiet(_succeed), Call.ioprio_set, Call.ioprio_get),  # most real disks ignore priorities too
+        **_all(KERNEL, Call.sched_get_priority_max, Call.sched_get_priority_min),
+        **gaps(errno.ENOSYS, Call.sched_setattr, Call.sched_getattr, Call.keyctl, Call.add_key),
         Call.getuid: quiet(system.getuid),
         Call.geteuid: quiet(system.geteuid),
         Call.getgid: quiet(system.getgid),
@@ -226,7 +265,7 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         Call.setfsgid: quiet(system.getegid),
         Call.getgroups: quiet(system.getgroups),
         Call.setgroups: quiet(system.setgroups),
-        **_all(FORBIDDEN, Call.mount, Call.umount2, Call.chroot, Call.unshare, Call.setns, Call.sethostname, Call.syslog),
+        **gaps(errno.EPERM, Call.mount, Call.umount2, Call.chroot, Call.unshare, Call.setns, Call.sethostname, Call.syslog),
         REQUEST: turn(request),
     }
     # fmt: on
@@ -252,6 +291,13 @@ def build_filter(table: Table) -> list[int]:
     for number, how in table.items():
         if isinstance(how, int):
             program += [encode(jump_if_equal, number, 0, 1), encode(finish, fail | how if how else allow)]
+    is_for_segv = [encode(load, 16), encode(jump_if_equal, signal.SIGSEGV, 0, 1)]
+    program += [
+        encode(jump_if_equal, Call.rt_sigaction, 0, 4),
+        *is_for_segv,
+        encode(finish, stop),
+        encode(finish, allow),
+    ]
     for offset, value in {0: Call.epoll_pwait, **{16 + 8 * n: each for n, each in GO_POLL.items()}}.items():
         program += [encode(load, offset), encode(jump_if_equal, value, 1), encode(finish, stop)]
     is_from_libc = [encode(load, 16 + 8 * 5), encode(jump_if_equal, 8, 0, 1)]  # Go gives no size for its mask

@@ -7,15 +7,20 @@ and checks no permissions.
 from __future__ import annotations
 
 import errno
+import os
+from resource import RUSAGE_CHILDREN, RUSAGE_SELF, RUSAGE_THREAD
 
-from sunder.lockstep.supervisor.clock import SECOND
+from sunder.lockstep.supervisor.clock import SECOND, US
+from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.processor import CORES
 from sunder.lockstep.supervisor.procfs import FREE_KB, MEMORY_KB, PROCESS_KB, RELEASE, TICK_NS
 from sunder.lockstep.supervisor.scheduler import Scheduler, Thread
+from sunder.lockstep.supervisor.time import write_span_ns
 from sunder.lockstep.supervisor.tracee import Address, Long
 
 Ids = tuple[int, int, int]
 KEEP = -1
+ALL_CORES = (1 << CORES) - 1
 NAME_BYTES = 65
 GROUPS_MAX = 65_536
 
@@ -38,11 +43,15 @@ class System:
         return 0
 
     def getrusage(self, thread: Thread, who: int, result: Address) -> int:
+        used_ns = {RUSAGE_SELF: thread.process.cpu_ns, RUSAGE_THREAD: thread.cpu_ns, RUSAGE_CHILDREN: 0}
+        if who not in used_ns:
+            return -errno.EINVAL
         thread.memory.pack("32xq104x", result, PROCESS_KB)
+        write_span_ns(thread, result, used_ns[who], US)
         return 0
 
     def times(self, thread: Thread, result: Address) -> int:
-        thread.memory.pack("32x", result)
+        thread.memory.pack("q24x", result, thread.process.cpu_ns // TICK_NS)
         return self._scheduler.now_ns // TICK_NS
 
     def adjtimex(self, thread: Thread, result: Address) -> int:
@@ -52,9 +61,44 @@ class System:
         thread.memory.pack("208x", result)
         return 0
 
+    # Scheduling
+
+    def getpriority(self, thread: Thread, kind: int, tid: int) -> int:
+        return 20 - _find(thread, tid if kind == os.PRIO_PROCESS else 0).scheduling.niceness
+
+    def setpriority(self, thread: Thread, kind: int, tid: int, niceness: int) -> int:
+        return _reschedule(
+            thread, tid if kind == os.PRIO_PROCESS else 0, niceness=min(max(-20, niceness), 19)
+        )
+
+    def sched_getscheduler(self, thread: Thread, tid: int) -> int:
+        return _find(thread, tid).scheduling.policy
+
+    def sched_setscheduler(self, thread: Thread, tid: int, policy: int) -> int:
+        return _reschedule(thread, tid, policy=policy)
+
+    def sched_getparam(self, thread: Thread, tid: int, result: Address) -> int:
+        _find(thread, tid)
+        thread.memory.pack("i", result, 0)
+        return 0
+
+    def sched_setparam(self, thread: Thread, tid: int) -> int:
+        return _reschedule(thread, tid)
+
+    def sched_rr_get_interval(self, thread: Thread, tid: int, result: Address) -> int:
+        write_span_ns(thread, result, TICK_NS)
+        return 0
+
     def sched_getaffinity(self, thread: Thread, tid: int, size: Long, result: Address) -> int:
-        thread.memory.pack("q", result, (1 << CORES) - 1)
+        thread.memory.pack("q", result, _find(thread, tid).scheduling.cores & ALL_CORES)
         return 8
+
+    def sched_setaffinity(self, thread: Thread, tid: int, size: Long, mask: Address) -> int:
+        if not (wanted := int.from_bytes(thread.memory.read(mask, min(size, 128)), "little")):
+            return -errno.EINVAL
+        if not wanted & ALL_CORES:
+            raise Missing(f"more than {CORES} cores", errno.EINVAL, "affinity")
+        return _reschedule(thread, tid, cores=wanted)
 
     def getcpu(self, thread: Thread, core: Address, group: Address) -> int:
         thread.memory.pack("i", core, 0)
@@ -95,7 +139,8 @@ class System:
         return 0
 
     def setgid(self, thread: Thread, group: int) -> int:
-        return self.setresgid(thread, group, group, group)
+        other = KEEP if thread.users[1] else group
+        return self.setresgid(thread, other, group, other)
 
     def setregid(self, thread: Thread, real: int, effective: int) -> int:
         return self.setresgid(thread, real, effective, KEEP if real == KEEP else effective)
@@ -118,6 +163,18 @@ class System:
             return -errno.EINVAL
         thread.supplementary_groups = (*sorted(thread.memory.unpack(f"{count}I", groups)),) if count else ()
         return 0
+
+
+def _find(thread: Thread, tid: int) -> Thread:
+    if (found := thread.node.threads.get(tid or thread.local_id)) is None:
+        raise OSError(errno.ESRCH, "")
+    return found
+
+
+def _reschedule(thread: Thread, tid: int, **changes: int) -> int:
+    found = _find(thread, tid)
+    found.scheduling = found.scheduling._replace(**changes)
+    return 0
 
 
 def _tell(thread: Thread, ids: Ids, addresses: tuple[Address, ...]) -> int:

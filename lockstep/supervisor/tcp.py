@@ -1,4 +1,4 @@
-"""TCP, as programs see it: bytes arrive in order, and a cut link makes connections hang, time out or reset.
+"""TCP, as programs see it: bytes arrive in order but in pieces, and a cut link makes connections hang, time out or reset.
 
 Each socket of a program is really a Unix socket whose other end the supervisor holds. The supervisor reads all that a
 program sends, and writes it to the peer's socket when its time has come. The timeouts are the defaults of Linux.
@@ -11,15 +11,19 @@ import fcntl
 import select
 import socket
 import struct
+import sys
 import termios
 from collections import Counter, deque
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Literal
 
 from sunder.history.capture import Event
 from sunder.lockstep.supervisor.addresses import Endpoint, InternetSocket
 from sunder.lockstep.supervisor.clock import MS, SECOND
 from sunder.lockstep.supervisor.descriptors import Descriptor, Transfer
+from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.links import Links
 from sunder.lockstep.supervisor.scheduler import (
     WRITING,
@@ -29,22 +33,31 @@ from sunder.lockstep.supervisor.scheduler import (
     Scheduler,
     Thread,
 )
+from sunder.models.links import SEGMENT_BYTES
 
 RETRANSMIT_NS, RETRANSMIT_NS_MAX, GIVE_UP_NS = 200 * MS, 120 * SECOND, 925 * SECOND
-WINDOW_BYTES = 2 << 20
-"""The most bytes that can be on their way in one direction. Then the sender blocks."""
+TIME_WAIT_NS = 60 * SECOND
+"""The end that closes first holds its port for this long."""
+WINDOW_BYTES = (256 << 10, 2 << 20)
+"""The most bytes that can be on their way in one direction. Then the sender blocks. The seed chooses for each end."""
+BUFFER_BYTES = (23_040, 43_520, 106_496)
+"""The same for SO_SNDBUF, unless the program sets it. A write that does not block takes about twice as much."""
+BUFFER_BYTES_MIN = 4096
+SPLIT_SHARE = 1 / 2
+"""If more than one packet is on its way, the later ones arrive after a pause in this share of all cases."""
 READ_BYTES = 1 << 16
+UNUSUAL = int(socket.MSG_OOB | socket.MSG_FASTOPEN)
 ENDING = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 
 Segment = bytes | Literal["FIN", "RST"]
 
 
 class TcpSocket(InternetSocket):
-    def __init__(self, node: Node) -> None:
-        super().__init__(node)
+    def __init__(self, node: Node, family: int) -> None:
+        super().__init__(node, family)
         self.state: Literal["new", "listening", "connecting", "connected", "failed"] = "new"
-        self.inode = 0
-        """The number that the links in /proc/PID/fd show for a listener."""
+        self.key = 0, 0
+        """The real device and inode of a listener."""
         self.is_called = False
         """Whether another node has made this connection."""
         self.is_reported = False
@@ -52,18 +65,25 @@ class TcpSocket(InternetSocket):
         self.backlog = deque[TcpSocket]()
         """The connections that the program has not accepted yet."""
 
+    @property
+    def is_listening(self) -> bool:
+        return self.state == "listening"
+
     def read_now(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> int | None:
         if self.error and not struct.unpack("i", fcntl.ioctl(descriptor.fd, termios.FIONREAD, bytes(4)))[0]:
             return 0 if self.error == errno.EPIPE else -self.take_error(descriptor)
         if self.state in ("new", "listening"):
             return -errno.ENOTCONN
-        if not transfer.name:
-            return None
-        result = thread.execute()
-        thread.memory.pack("i", transfer.name_size, 0)
+        if transfer.name:
+            result = thread.execute() if transfer.size else 0
+            thread.memory.pack("i", transfer.name_size, 0)
+        else:
+            result = None if transfer.size else 0
         return result
 
     def write(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> Outcome:
+        if transfer.flags & UNUSUAL:
+            raise Missing("urgent data or TCP Fast Open", errno.EOPNOTSUPP)
         if self.error and (error := self.take_error(descriptor)) != errno.EPIPE:
             return -error
         if self.state in ("new", "listening"):
@@ -101,6 +121,8 @@ class End:
         self._scheduler, self._links = connections.scheduler, connections.links
         self._segments = deque[tuple[int, Segment, Event]]()
         self._bytes = 0
+        self._window_bytes = connections.choose_size(owner, WINDOW_BYTES)
+        wire.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, max(BUFFER_BYTES))  # the default is the host's
         self.received = 0
         """The number of segments with data that have arrived."""
         self._is_scheduled = self._has_sent_all = self._has_received_all = False
@@ -122,7 +144,10 @@ class End:
             self.owner.error = errno.EPIPE if error == errno.ECONNRESET and self._has_received_all else error
             self._segments.clear()
             self._close()
+            self._connections.port_holders.discard(self.owner)
             self.peer.expect_trouble()
+            if self.peer._segments:  # it may be waiting for room, and Linux then sends probes
+                self.peer._schedule(self._scheduler.now_ns + RETRANSMIT_NS)
 
     def expect_trouble(self) -> None:
         """Plans the next keepalive probe. While all is well, probes have no effect, so they are left out."""
@@ -167,7 +192,7 @@ class End:
 
     def _read(self, events: int = 0) -> None:
         """Takes what the program has sent."""
-        while not (self.is_closed or self._has_sent_all) and self._bytes < WINDOW_BYTES:
+        while not (self.is_closed or self._has_sent_all) and self._bytes < self._window_bytes:
             try:
                 content = self._wire.recv(READ_BYTES)
             except BlockingIOError:
@@ -192,7 +217,9 @@ class End:
             delay_ns += (
                 15 * RETRANSMIT_NS if late_ns is None else late_ns
             )  # Linux tries more often than the simulator
-        self._has_sent_all |= not size
+        if not size:
+            self._has_sent_all = True
+            self._release_port(waits=segment == "FIN" and not self._has_received_all)
         self._bytes += size
         kind, content = ("tcp", segment) if isinstance(segment, bytes) else (segment, b"")
         route = self.peer.owner.remote or self.owner.local, self.owner.remote or self.peer.owner.local
@@ -201,6 +228,15 @@ class End:
         if len(self._segments) == 1:
             self._schedule(now_ns + delay_ns)
 
+    def _release_port(self, *, waits: bool) -> None:
+        holders = self._connections.port_holders
+        if waits and self.owner in holders:
+            self._scheduler.call_at(
+                self._scheduler.now_ns + TIME_WAIT_NS, partial(holders.discard, self.owner)
+            )
+        else:
+            holders.discard(self.owner)
+
     def _schedule(self, time_ns: int) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
@@ -208,16 +244,26 @@ class End:
 
     def _deliver(self) -> None:
         self._is_scheduled = False
-        segments, was_full = self._segments, self._bytes >= WINDOW_BYTES
+        segments, was_full = self._segments, self._bytes >= self._window_bytes
+        room = self._draw_burst_bytes()
         while segments:
             due_ns, segment, _ = segments[0]
             if due_ns > self._scheduler.now_ns:
                 self._schedule(due_ns)
                 break
-            if not self._gets_through(segment) or not self._hand_over(segment):
+            if not self._gets_through(segment) or not self._hand_over(segment, room):
                 break
+            room -= len(segment) if isinstance(segment, bytes) else 0
         if was_full:
             self._read()
+
+    def _draw_burst_bytes(self) -> int:
+        """Returns how many bytes arrive together. A message that has a packet of its own is never split."""
+        if self._bytes > SEGMENT_BYTES and self.node is not self.peer.node:
+            random = self._scheduler.get_stream("bursts", self.node.name)
+            if random.random() < SPLIT_SHARE:
+                return random.randrange(SEGMENT_BYTES, self._bytes, SEGMENT_BYTES)
+        return sys.maxsize
 
     def _gets_through(self, segment: Segment) -> bool:
         """Whether a segment crosses the link now. If not, plans what happens next."""
@@ -227,7 +273,7 @@ class End:
             self._unanswered_ns, self._retransmit_ns, self._heard_ns = None, RETRANSMIT_NS, now_ns
             self.peer._heard_ns = now_ns
             return True
-        links.stopped += 1
+        links.count_loss(self.node, there)
         if self._unanswered_ns is None:
             self._unanswered_ns = now_ns
         if arrives and now_ns < self._unanswered_ns + RETRANSMIT_NS:  # the sender does not miss an answer yet
@@ -242,8 +288,8 @@ class End:
             self._retransmit_ns = min(2 * self._retransmit_ns, RETRANSMIT_NS_MAX)
         return False
 
-    def _hand_over(self, segment: Segment) -> bool:
-        """Gives the first segment to the peer. Returns False if no further one can follow now."""
+    def _hand_over(self, segment: Segment, room: int) -> bool:
+        """Gives the peer up to `room` bytes of the first segment. Returns False if no further one can follow now."""
         peer, (due_ns, _, event) = self.peer, self._segments[0]
         if not (peer.is_closed or event.content):
             event.done_ns = self._scheduler.now_ns
@@ -259,15 +305,16 @@ class End:
             if self._has_received_all:
                 self._close()
                 peer._close()
-            return False
+            return not self.is_closed  # a reset may follow
         try:
-            done = peer._wire.send(segment)
+            done = peer._wire.send(segment[:room])
         except BlockingIOError:
             done = 0
         except OSError:
             if peer._is_abandoned():
                 peer._answer_with_reset()
                 self._segments.clear()
+                self._bytes = 0
                 return False
             done = len(segment)  # the program has only said that it will read no more
         self._bytes -= done
@@ -275,7 +322,10 @@ class End:
         self._segments.popleft()
         if done < len(segment):
             self._segments.appendleft((due_ns, segment[done:], event))
-            self._scheduler.watch_writing(peer._wire.fileno())
+            if done == room:
+                self._schedule(self._scheduler.now_ns + self._links.draw_delay_ns(self.node, peer.node))
+            else:
+                self._scheduler.watch_writing(peer._wire.fileno())
         else:
             event.done_ns = self._scheduler.now_ns
         return done == len(segment)
@@ -297,7 +347,23 @@ class Connections:
     def __init__(self, scheduler: Scheduler, links: Links) -> None:
         self.scheduler, self.links = scheduler, links
         self.ends: dict[End, None] = {}
+        self.port_holders: set[TcpSocket] = set()
+        """The accepted sockets that are open, or in TIME_WAIT. They hold the port even if its listener is gone."""
         self._accepted = Counter[Node]()
+
+    def choose_size(self, owner: TcpSocket, sizes: Sequence[int]) -> int:
+        """Within one machine, buffers are always large."""
+        if owner.remote and (owner.remote.is_loopback or owner.remote.address == owner.node.address):
+            return max(sizes)
+        return self.scheduler.get_stream("buffers", owner.node.name).choice(sizes)
+
+    def size_buffer(self, descriptor: Descriptor, owner: TcpSocket) -> int:
+        """Limits how much one write can take. Returns a number of bytes that fit."""
+        option = socket.SOL_SOCKET, socket.SO_SNDBUF
+        size = owner.get_option(*option) if option in owner.options else self.choose_size(owner, BUFFER_BYTES)
+        size = min(max(BUFFER_BYTES_MIN, size), max(BUFFER_BYTES))
+        descriptor.socket.setsockopt(*option, size)
+        return size
 
     def establish(
         self, client: TcpSocket, wire: socket.socket, listener: TcpSocket, target: Endpoint
@@ -312,12 +378,13 @@ class Connections:
             if error != errno.EAGAIN:
                 raise ConnectionRefusedError(error, "")
             return False
-        server = TcpSocket(listener.node)
+        server = TcpSocket(listener.node, listener.family)
         server.local, server.remote, server.options = target, client.local, dict(listener.options)
         server.state = client.state = "connected"
         server.is_called = client.node is not server.node
         self._accepted[server.node] += server.is_called
         listener.backlog.append(server)
+        self.port_holders.add(server)
         one, other = End(client, wire, self), End(server, far, self)
         one.peer, other.peer = other, one
         self.ends |= {one: None, other: None}
@@ -332,6 +399,12 @@ class Connections:
     def notice_cut(self) -> None:
         for end in self.ends:
             end.expect_trouble()
+
+    def forget(self, node: Node) -> None:
+        """Drops the connections of a machine that boots. Their peers are not told."""
+        for end in [each for each in self.ends if each.node is node]:
+            end.abort(errno.ECONNRESET)
+        self.port_holders -= {each for each in self.port_holders if each.node is node}
 
     def reset(self, links: set[tuple[str, str]]) -> int:
         """Breaks the connections on these links at both ends, and returns their number."""

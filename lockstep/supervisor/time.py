@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 
 from sunder.lockstep.supervisor.clock import NEVER, SECOND, US
+from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
     Interrupted,
@@ -15,7 +16,9 @@ from sunder.lockstep.supervisor.scheduler import (
 )
 from sunder.lockstep.supervisor.tracee import Address
 
-REALTIME, MONOTONIC = 0, 1
+REALTIME, MONOTONIC, PROCESS_CPU, THREAD_CPU, TAI = 0, 1, 2, 3, 11
+IS_OF_THREAD = 4
+"""The id of another thread's or process's clock is negative. It has three such bits, and above them the inverted pid."""
 IS_ABSOLUTE = 1
 
 SLACK_NS = 50 * US
@@ -37,12 +40,27 @@ def write_span_ns(thread: Thread, address: Address, span_ns: int, unit_ns: int =
     thread.memory.pack("qq", address, seconds, rest_ns // unit_ns)
 
 
+def check_timer_clock(clock_id: int) -> None:
+    """Raises OSError unless a program can wait for this clock."""
+    if clock_id < 0 or clock_id in (PROCESS_CPU, THREAD_CPU):
+        raise Missing("a timer of CPU time", errno.EOPNOTSUPP)
+    if clock_id > TAI:
+        raise OSError(errno.EINVAL, "")
+
+
 class Time:
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
         self._random = scheduler.get_stream("sleeps")
 
     def read_ns(self, thread: Thread, clock_id: int) -> int:
+        """Raises OSError (EINVAL) if there is no such clock."""
+        if clock_id in (PROCESS_CPU, THREAD_CPU):
+            return thread.cpu_ns if clock_id == THREAD_CPU else thread.process.cpu_ns
+        if clock_id < 0 and (other := thread.node.threads.get(~clock_id >> 3 or thread.local_id)):
+            return other.cpu_ns if clock_id & IS_OF_THREAD else other.process.cpu_ns
+        if not REALTIME <= clock_id <= TAI:
+            raise OSError(errno.EINVAL, "")
         return thread.node.clock.read_ns(clock_id, self._scheduler.now_ns)
 
     def find_wake_up_ns(self, thread: Thread, clock_id: int, end_ns: int) -> int:
@@ -73,6 +91,7 @@ class Time:
     def clock_nanosleep(
         self, thread: Thread, clock_id: int, flags: int, span: Address, rest: Address
     ) -> Blocking:
+        check_timer_clock(clock_id)
         end_ns = read_span_ns(thread, span)
         if not flags & IS_ABSOLUTE:
             span_ns = end_ns if end_ns >= SHORT_SLEEP_NS else spread(self._random, SHORT_SLEEP_NS, 3)

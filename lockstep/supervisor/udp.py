@@ -4,13 +4,26 @@ from __future__ import annotations
 
 import errno
 import socket
+import struct
 from collections import deque
 from itertools import count
+from socket import IPPROTO_IP, IPPROTO_IPV6
 
 from sunder.history.capture import Event
-from sunder.lockstep.supervisor.addresses import ANY, Endpoint, InternetSocket, Ports, route
+from sunder.lockstep.supervisor.addresses import (
+    ANY,
+    ANY_IPV6,
+    MAPPED,
+    Endpoint,
+    InternetSocket,
+    Ports,
+    route,
+    write_name,
+)
 from sunder.lockstep.supervisor.descriptors import Descriptor, Invented, Transfer
+from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.links import Links
+from sunder.lockstep.supervisor.options import IP_PKTINFO, IP_RECVTOS, IP_RECVTTL
 from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread
 
 DATAGRAM_BYTES_MAX = 65_507
@@ -18,23 +31,47 @@ INBOX_MAX = 256
 
 
 class UdpSocket(InternetSocket, Invented):
-    def __init__(self, node: Node, datagrams: Datagrams) -> None:
-        super().__init__(node)
+    def __init__(self, node: Node, family: int, datagrams: Datagrams) -> None:
+        super().__init__(node, family)
         self._datagrams = datagrams
-        self.inbox = deque[tuple[Endpoint, bytes]]()
+        self.inbox = deque[tuple[Endpoint, Endpoint, bytes]]()
+        """The sender, the target and the content of each datagram."""
 
     def read_now(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> int:
+        if transfer.flags & socket.MSG_ERRQUEUE:
+            return -errno.EAGAIN
         try:
             if self.error or not self.inbox:
                 return -(self.take_error(descriptor) or errno.EAGAIN)
-            sender, content = self.inbox[0] if transfer.flags & socket.MSG_PEEK else self.inbox.popleft()
+            sender, target, content = (
+                self.inbox[0] if transfer.flags & socket.MSG_PEEK else self.inbox.popleft()
+            )
         finally:
             if not self.inbox:
                 self.set_unreadable(descriptor)
-        sender.write(thread, transfer.name, transfer.name_size)
-        return transfer.scatter_datagram(thread, content)
+        write_name(thread, transfer.name, transfer.name_size, sender.encode(self.family))
+        return transfer.scatter_datagram(thread, content, self._describe_packet(target))
+
+    def _describe_packet(self, target: Endpoint) -> bytes:
+        """Returns the control messages that the program has asked for. See ip(7)."""
+        address, interface = (
+            socket.inet_aton(target.address),
+            struct.pack("i", 1 if target.is_loopback else 2),
+        )
+        return b"".join(
+            struct.pack("qii", socket.CMSG_LEN(len(value)), level, kind) + value + bytes(-len(value) % 8)
+            for level, option, kind, value in (
+                (IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, socket.IPV6_PKTINFO, MAPPED + address + interface),
+                (IPPROTO_IP, IP_PKTINFO, IP_PKTINFO, interface + address + address),
+                (IPPROTO_IP, IP_RECVTTL, socket.IP_TTL, struct.pack("i", 64)),
+                (IPPROTO_IP, IP_RECVTOS, socket.IP_TOS, b"\0"),  # a network may clear these bits
+            )
+            if self.get_option(level, option)
+        )
 
     def write(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> int:
+        if transfer.flags & socket.MSG_MORE or socket.IPPROTO_UDP in transfer.list_control_levels(thread):
+            raise Missing("a call that joins or splits datagrams", errno.EOPNOTSUPP)
         target = Endpoint.read(thread, transfer.name) if transfer.name else self.remote
         if target is None or transfer.size > DATAGRAM_BYTES_MAX:
             return -(errno.EMSGSIZE if target else errno.EDESTADDRREQ)
@@ -65,7 +102,11 @@ class Datagrams:
         here.packets_sent += 1
         if not sender.local.port:
             self.ports.bind(sender, Endpoint())
-        source = sender.local._replace(address=address) if sender.local.address == ANY else sender.local
+        source = (
+            sender.local._replace(address=address)
+            if sender.local.address in (ANY, ANY_IPV6)
+            else sender.local
+        )
         scheduler.trace.add_bytes(scheduler.now_ns, here.name, f"sends a datagram to {there.name}", content)
         delay_ns, copies = self._links.draw_delay_ns(here, there), 1
         if impairment := self._links.find_impairment(here, there):
@@ -87,12 +128,12 @@ class Datagrams:
     ) -> None:
         links, here = self._links, sender.node
         if not links.carries(here, there):
-            links.stopped += 1
+            links.count_loss(here, there)
             if not links.is_rejecting(here, there):
                 return
         elif receivers := [each for each in self.ports.find(there, target) if each.remote in (None, source)]:
             if len(receivers[0].inbox) < INBOX_MAX:
-                receivers[0].inbox.append((source, event.content))
+                receivers[0].inbox.append((source, target, event.content))
                 event.done_ns = self._scheduler.now_ns
                 receivers[0].set_readable()
             return

@@ -1,6 +1,7 @@
 """Scenes with faults, as a program on a node sees them. This file runs in lockstep, as the controller and on each node.
 
-Each scene runs on the node `a`, and gets a function that lets the controller ask the supervisor. The node `b` echoes.
+Each scene runs on the node `a`, and gets a function that lets the controller ask the supervisor. The node `b` echoes,
+and answers `5?` with five bytes.
 """
 
 import ctypes
@@ -8,8 +9,10 @@ import errno
 import json
 import mmap
 import os
+import select
 import socket
 import socketserver
+import struct
 import sys
 import threading
 import time
@@ -99,6 +102,47 @@ def keepalive_finds_a_half_open_connection(ask):
     return time_call(client.recv, 1)
 
 
+@scene
+def a_machine_without_power_neither_closes_nor_refuses(ask):
+    client = connect()
+    ask("unplug", node="b")
+    client.settimeout(100)
+    refusal = time_call(socket.socket().connect, (ECHO[0], 1))
+    ask("plug_in", node="b")
+    is_silent = not select.select([client], [], [], 100)[0]
+    client.send(b"x")
+    return refusal, is_silent, time_call(client.recv, 1)
+
+
+@scene
+def only_a_message_of_several_packets_arrives_in_pieces(ask):
+    def is_split(size):
+        with connect() as client:
+            client.send(b"%d?" % size)
+            return len(client.recv(size)) < size
+
+    return [sorted({is_split(size) for _ in range(12)}) for size in (1400, 3000)]
+
+
+@scene
+def a_write_that_does_not_block_may_take_only_a_part(ask):
+    def is_short():
+        with connect() as client:
+            return client.send(bytes(100_000), socket.MSG_DONTWAIT) < 100_000
+
+    return sorted({is_short() for _ in range(12)})
+
+
+@scene
+def a_timer_file_follows_a_jump_of_the_wall_clock(ask):
+    libc, due = ctypes.CDLL(None), struct.pack("16xqq", *divmod(time.time_ns() + 100 * 10**9, 10**9))
+    absolute, cancelled = (libc.timerfd_create(time.CLOCK_REALTIME, 0) for _ in range(2))
+    libc.timerfd_settime(absolute, 1, due, None)
+    libc.timerfd_settime(cancelled, 3, due, None)
+    ask("set_clock", node="a", deviation={"offset_ns": 60 * 10**9})
+    return time_call(os.read, cancelled, 8), time_call(os.read, absolute, 8)[1]
+
+
 def ask_disk(ask, do, **details):
     return ask("ask_disk", node="a", request={"do": do, "seed": [1], **details})
 
@@ -140,8 +184,8 @@ def a_power_loss_keeps_a_write_that_syncs_itself_but_none_through_a_changed_mapp
 class Echo(socketserver.BaseRequestHandler):
     def handle(self):
         try:
-            while content := self.request.recv(99):
-                self.request.send(content)
+            while content := self.request.recv(1 << 20):
+                self.request.send(bytes(int(content[:-1])) if content.endswith(b"?") else content)
         except OSError:
             pass
 

@@ -20,6 +20,7 @@ import sys
 import tempfile
 import threading
 import time
+from pathlib import Path
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 SCENES = {}
@@ -106,7 +107,91 @@ def a_timer_file_counts_its_expirations():
     return before, is_ready, struct.unpack("q", os.read(timer, 8))[0] >= 3, attempt(os.read, timer, 4)
 
 
+@scene
+def a_sleep_takes_no_cpu_time():
+    clocks = (
+        time.CLOCK_PROCESS_CPUTIME_ID,
+        time.CLOCK_THREAD_CPUTIME_ID,
+        time.pthread_getcpuclockid(threading.get_ident()),
+    )
+    before = [*map(time.clock_gettime, clocks)]
+    time.sleep(0.3)
+    return [0 < time.clock_gettime(each) - then < 0.25 for each, then in zip(clocks, before, strict=True)]
+
+
+@scene
+def a_posix_timer_sends_one_signal_and_counts_the_others():
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGRTMIN])
+    timer = ctypes.c_void_p()
+    LIBC.timer_create(time.CLOCK_MONOTONIC, struct.pack("qi52x", 7, signal.SIGRTMIN), ctypes.byref(timer))
+    LIBC.timer_settime(timer, 0, struct.pack("4q", 0, 3_000_000, 0, 3_000_000), None)
+    time.sleep(SHORT_S)
+    info = signal.sigtimedwait([signal.SIGRTMIN], 5)
+    return (
+        info.si_code,
+        info.si_status,
+        LIBC.timer_getoverrun(timer) > 1,
+        [LIBC.timer_delete(timer) for _ in range(2)],
+    )
+
+
 # Signals and processes
+
+
+@scene
+def a_parent_waits_until_its_child_stops_and_continues():
+    child = subprocess.Popen(["sh", "-c", "kill -STOP $$; exec cat"], stdin=subprocess.PIPE)
+    stopped = os.waitpid(child.pid, os.WUNTRACED)[1], os.waitpid(child.pid, os.WUNTRACED | os.WNOHANG)
+    os.kill(child.pid, signal.SIGCONT)
+    return stopped, os.waitid(os.P_PID, child.pid, os.WCONTINUED).si_code
+
+
+@scene
+def one_side_of_a_deadlock_of_file_locks_is_told():
+    context, (reader, writer) = multiprocessing.get_context("fork"), os.pipe()
+    with tempfile.TemporaryFile() as file:
+        both_hold_one = context.Barrier(2)
+
+        def lock_both(first):
+            fcntl.lockf(file, fcntl.LOCK_EX, 1, first)
+            both_hold_one.wait()
+            os.write(writer, f"{attempt(fcntl.lockf, file, fcntl.LOCK_EX, 1, 1 - first)} ".encode())
+
+        children = [context.Process(target=lock_both, args=[each]) for each in range(2)]
+        for step in ("start", "join"):
+            for each in children:
+                getattr(each, step)()
+    return sorted(os.read(reader, 99).decode().split())
+
+
+@scene
+def the_ends_of_a_named_pipe_wait_for_each_other():
+    with tempfile.TemporaryDirectory() as folder:
+        os.mkfifo(path := Path(folder, "pipe"))
+        found = [attempt(os.open, path, os.O_WRONLY | os.O_NONBLOCK)]
+        later(path.write_text, "the reader was first")
+        found.append(path.read_text())
+        reader = later(lambda: found.append(path.read_text()))
+        path.write_text("the writer was first")
+        reader.join()
+        return found
+
+
+@scene
+def a_process_remembers_its_niceness_and_its_cores():
+    os.setpriority(os.PRIO_PROCESS, 0, 19)
+    os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
+    return os.nice(0), len(os.sched_getaffinity(0)), attempt(os.sched_setaffinity, 0, [])
+
+
+@scene
+def proc_agrees_with_stat_and_has_the_usual_files():
+    ends = {"socket": socket.socket().detach(), "pipe": os.pipe()[0]}
+    links = [
+        os.readlink(f"/proc/self/fd/{fd}") == f"{kind}:[{os.fstat(fd).st_ino}]" for kind, fd in ends.items()
+    ]
+    names = ("self/auxv", "self/smaps", "net/dev", "net/route", "diskstats", "vmstat")
+    return links, [Path("/proc", each).read_bytes() is not None for each in names]
 
 
 @scene
@@ -226,6 +311,55 @@ def the_first_thread_takes_a_signal_that_another_sends_to_the_process():
 
 
 # TCP and UDP
+
+
+@scene
+def an_old_connection_holds_its_port_unless_both_listeners_reuse_it():
+    def restart(old_reuses, new_reuses):
+        with socket.socket() as old, socket.socket() as new:
+            old.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, old_reuses)
+            new.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, new_reuses)
+            old.bind(("127.0.0.1", 0))
+            old.listen()
+            with socket.create_connection(place := old.getsockname()) as client:
+                old.accept()[0].close()
+                client.recv(1)
+            old.close()
+            time.sleep(SHORT_S)
+            return attempt(new.bind, place)
+
+    return [restart(old, new) for old in range(2) for new in range(2)]
+
+
+@scene
+def a_write_that_crosses_the_close_of_its_peer_gets_a_reset():
+    found = set()
+    for _ in range(10):
+        client, server = connect()
+        server.close()
+        client.send(b"x")
+        await_hang_up(client)
+        found.add(isinstance(attempt(client.send, b"x"), str))
+    return [*found]
+
+
+@scene
+def a_listener_of_ipv6_takes_ipv4_unless_it_refuses_to():
+    with socket.create_server(("::", 0), family=socket.AF_INET6, dualstack_ipv6=True) as both:
+        socket.create_connection(("127.0.0.1", both.getsockname()[1])).detach()
+        found = both.getsockname()[0], both.accept()[1][0]
+    with socket.create_server(("::", find_free_port()[1]), family=socket.AF_INET6) as only:
+        place = "127.0.0.1", only.getsockname()[1]
+        return found, attempt(socket.socket().connect, place), attempt(socket.socket().bind, place)
+
+
+@scene
+def a_datagram_comes_with_its_target_if_that_is_asked_for():
+    own, packet_info = socket.socket(type=socket.SOCK_DGRAM), 8
+    own.setsockopt(socket.IPPROTO_IP, packet_info, 1)
+    own.bind(("127.0.0.1", 0))
+    own.sendto(b"x", own.getsockname())
+    return str(own.recvmsg(1, 64)[:3])
 
 
 @scene

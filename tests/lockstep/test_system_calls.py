@@ -17,6 +17,12 @@ from sunder.lockstep.supervisor import linux, tracee
 
 pytestmark = pytest.mark.slow
 
+NAMES_OF_SOCKET = """
+import os, socket
+(own := socket.socket(socket.AF_UNIX)).bind("")
+print(own.getsockname(), os.readlink(f"/proc/self/fd/{own.fileno()}"))
+"""
+
 SPINNING = """
 #include <pthread.h>
 #include <unistd.h>
@@ -42,6 +48,31 @@ def test_each_scene_sees_the_same_as_on_the_real_kernel(capfd: pytest.CaptureFix
     assert seen == expected
 
 
+def test_each_scene_in_c_sees_the_same_as_on_the_real_kernel(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    source, program = Path(__file__).with_name("scenes.c"), tmp_path / "scenes"
+    subprocess.run(["cc", "-pthread", "-Wl,-z,x86-64-v3", source, "-o", program], check=True)
+    real = subprocess.run([program], capture_output=True, text=True, check=True).stdout
+    assert supervise(program).refusal == ""
+    assert capfd.readouterr().err == real and real.endswith("the first thread has ended\n")
+
+
+@pytest.mark.parametrize(
+    ("script", "is_explained"),
+    [
+        ("cat /proc/slabinfo", True),
+        ("{ :; } </proc/slabinfo; sleep 2; exit 1", False),
+        ("bash -c '{ :; } </proc/slabinfo; :'; { :; } </proc/slabinfo; exit 1", False),
+    ],
+    ids=["at once", "later", "after another process has survived it"],
+)
+def test_a_gap_explains_only_a_failure_that_it_can_have_caused(script: str, is_explained: bool) -> None:
+    gaps = supervise("bash", "-c", script).gaps
+    assert {each.feature for each in gaps} == {"/proc/slabinfo"}
+    assert any(each.failed_ns for each in gaps) == is_explained
+
+
 def test_faults_look_to_a_program_as_they_do_in_linux(capfd: pytest.CaptureFixture[str]) -> None:
     """The seconds follow from the defaults of Linux, and from the options that the scenes set."""
     supervise(sys.executable, fault_scenes.__file__)
@@ -53,6 +84,14 @@ def test_faults_look_to_a_program_as_they_do_in_linux(capfd: pytest.CaptureFixtu
         "sending_is_reset": ["ECONNRESET", 0.0],
         "keepalive_times_out": ["ETIMEDOUT", 16.0],
         "keepalive_finds_a_half_open_connection": ["ECONNRESET", 10.0],
+        "a_machine_without_power_neither_closes_nor_refuses": [
+            ["ETIMEDOUT", 127.0],
+            True,
+            ["ECONNRESET", 0.0],
+        ],
+        "only_a_message_of_several_packets_arrives_in_pieces": [[False], [False, True]],
+        "a_write_that_does_not_block_may_take_only_a_part": [False, True],
+        "a_timer_file_follows_a_jump_of_the_wall_clock": [["ECANCELED", 0.0], 40.0],
         "each_descriptor_learns_of_a_failed_sync": ["EIO", "EIO", None, None],
         "a_power_loss_keeps_only_the_synced_part_of_a_mapping": "kept",
         "a_power_loss_keeps_a_write_that_syncs_itself_but_none_through_a_changed_mapping": "kept",
@@ -62,6 +101,7 @@ def test_faults_look_to_a_program_as_they_do_in_linux(capfd: pytest.CaptureFixtu
 def test_the_seed_decides_all_that_a_program_can_find_out(capfd: pytest.CaptureFixture[str]) -> None:
     script = "date +%N; head -c 8 /dev/urandom | od; touch /tmp/{b,a}; ls -fil --full-time /tmp/?; "
     script += "ps aux; cat /proc/{uptime,meminfo}; sleep 3600; date"
+    script += f"; nice; {sys.executable} -Sc '{NAMES_OF_SOCKET}'"
     printed: list[str] = []
     for seed in (1, 1, 2):
         assert supervise("bash", "-c", script, seed=seed).status == 0
@@ -145,7 +185,7 @@ def test_a_thread_that_waits_in_a_loop_lets_others_run(tmp_path: Path) -> None:
     ("code", "cause"),
     [
         ("import ctypes; ctypes.CDLL(None).syscall(321, 0, 0, 0)", "makes system call 321"),
-        ("import os; os.mkfifo('/tmp/pipe'); open('/tmp/pipe')", "waits inside system call openat"),
+        ("import signal; signal.pause()", "waits for ever, as all other threads do"),
     ],
 )
 def test_what_has_no_model_ends_the_run(code: str, cause: str) -> None:

@@ -33,6 +33,7 @@ from sunder.harness.worlds.containers.engine import (
     open_engine,
     run_once,
 )
+from sunder.harness.worlds.containers.own_node import OwnNode
 from sunder.harness.worlds.containers.reap import REMOVAL_S, reap_containers, remove
 from sunder.harness.worlds.nodes import diagnosis
 from sunder.harness.worlds.nodes.children import CAPABILITY, AccountedChildren
@@ -41,7 +42,7 @@ from sunder.harness.worlds.nodes.node import NotReady
 from sunder.harness.worlds.nodes.program import LOG, Program
 from sunder.harness.worlds.nodes.provider import Provider, choose_address
 from sunder.harness.worlds.nodes.remote import Remote
-from sunder.harness.worlds.nodes.shell_node import SHARED_FOLDERS, ShellNode
+from sunder.harness.worlds.nodes.shell_node import ShellNode
 
 T = TypeVar("T")
 
@@ -113,9 +114,8 @@ class Containers(Provider):
             raise NotReady(
                 f"The engine could not start a container: {trouble.explanation or trouble}"
             ) from trouble
-        made = ShellNode(node, self._addresses[node], self._shell(node, client, container), program)
+        made = OwnNode(node, self._addresses[node], self._shell(node, client, container), program)
         made.children = AccountedChildren(node, made.remote, "/run")
-        made.shared_folders = SHARED_FOLDERS
         await made.write_files()
         return made
 

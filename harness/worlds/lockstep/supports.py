@@ -11,7 +11,7 @@ HOW = {
     "network": "the simulated network delays, drops, duplicates and reorders packets; TCP hides most of this",
     "client": "SIGSTOP or SIGKILL for clients, or the simulated network cuts them off",
     "clock": "an error on the node's simulated wall clock; monotonic clocks are not affected",
-    "power": "SIGKILL, then the simulated disk drops or tears a random subset of the unsynced writes and names",
+    "power": "silence on the network and SIGKILL, then the simulated disk drops or tears a random subset of the unsynced writes and names",
     "wipe": "SIGKILL, then the data directory is emptied",
     "rollback": "SIGKILL, then an earlier copy of the data directory replaces the current one",
     "rot": "random bits of files are flipped, or their sectors cannot be read",

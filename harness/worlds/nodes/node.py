@@ -25,7 +25,7 @@ from sunder.harness.worlds.nodes.program import ASSERTIONS, BEGUN, FOLDER, LOG, 
 from sunder.harness.worlds.nodes.remote import Remote
 from sunder.harness.worlds.nodes.start_order import StartOrder
 from sunder.harness.worlds.processes import Signal, describe_signal
-from sunder.history.alarms import CONTROL, LEFT_CLUSTER, Exit
+from sunder.history.alarms import CONTROL, LEFT_CLUSTER, Exit, Gap
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 
@@ -106,6 +106,8 @@ class RunningNode(ABC):
     """Whether sunder reads the files of the Antithesis SDK."""
     has_control_in_log = False
     """Whether the main log has had the line of the control. If this line is gone later, others are too."""
+    is_unplugged = False
+    """Whether the machine is silent after a power loss."""
     log_file = LOG
     _commanded_ns = 0
     """When the last command of the user ended that may end the server."""
@@ -277,6 +279,20 @@ class RunningNode(ABC):
         """
         return None
 
+    async def unplug(self) -> None:  # noqa: B027  a host has other programs, whose connections must stay
+        """Silences the machine until the next launch, and sets `is_unplugged`. It neither closes nor refuses connections."""
+
+    async def plug_in(self) -> None:  # noqa: B027  as above
+        """Ends the silence. The machine has forgotten its connections."""
+
+    def list_gaps(self) -> list[Gap]:
+        """Returns the features of Linux that programs have asked for, and that this world lacks."""
+        return []
+
+    def find_gap(self, ended: Exit) -> Gap | None:
+        """Returns the gap that can explain an exit."""
+        return None
+
     async def is_healthy(self) -> bool:
         """Runs the health check of the node's image or service, if there is one."""
         return True
@@ -358,6 +374,9 @@ class RunningNode(ABC):
         async with self._watching:
             with contextlib.suppress(NodeProblem):  # the machine of the last process may be gone
                 await self._notice_exits()
+            if self.is_unplugged:
+                await self.plug_in()
+                self.is_unplugged = False
             launched_ns = time.monotonic_ns()
             self._launches += 1
             is_new = await self.start_program()
@@ -537,6 +556,8 @@ class RunningNode(ABC):
 
         Without a port for clients, it has to run, and to listen on some port if it did before.
         """
+        if self.is_unplugged:
+            return "it has no power"
         if not self.program.port:
             if await self.state() != "running":
                 return "its process does not run"
@@ -599,7 +620,7 @@ class RunningNode(ABC):
 
     async def refuses(self) -> bool:
         """Whether the client port refuses connections."""
-        if not self.program.port:
+        if self.is_unplugged or not self.program.port:
             return await self.state() == "dead"
         if self.tunnel_port:
             # Connect from the node itself, because a tunnel accepts connections even if the program does not.

@@ -515,6 +515,8 @@ class NodesWorld:
                 for name in watched
                 if watched[name].children.is_proved and (count := watched[name].children.ordinary) is not None
             },
+            tuple(self._convert_gap_time(gap) for node in watched.values() for gap in node.list_gaps())
+            or msgspec.UNSET,
         )
 
     def list_exits(self) -> tuple[alarms.Exit, ...]:
@@ -524,13 +526,20 @@ class NodesWorld:
             for each in (*node.exits, *node.children.failures)
         )
 
+    def _convert_gap_time(self, gap: alarms.Gap) -> alarms.Gap:
+        return msgspec.structs.replace(gap, at_ns=gap.at_ns - (self._started_ns or 0))
+
     def _convert_exit_times(self, ended: alarms.Exit) -> alarms.Exit:
         """Returns an exit with the times of the run."""
         zero_ns = self._started_ns or 0
         has_served = ended.running_ns > self._answered_ns and not (ended.is_job or ended.program)
         early = alarms.PEERS_READY if has_served else alarms.PEERS_STARTING
+        gap = self._watched[ended.node].find_gap(ended)
+        if gap and gap.at_ns < zero_ns <= ended.at_ns:  # the node has served in spite of it
+            gap = None
         return msgspec.structs.replace(
             ended,
+            gap=gap and self._convert_gap_time(gap),
             running_ns=ended.running_ns - zero_ns,
             at_ns=ended.at_ns - zero_ns,
             cause=ended.cause or (early if ended.at_ns < zero_ns else ""),

@@ -112,6 +112,9 @@ class SimProcess:
             await asyncio.sleep(PING_POLL_NS / 1e9)
         return False
 
+    async def unplug(self) -> None:
+        """Does nothing: the simulator carries messages, and has no connections that could stay half open."""
+
     async def refuses(self) -> bool:
         return self.machine.process is None
 

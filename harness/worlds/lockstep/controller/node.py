@@ -15,6 +15,7 @@ from typing import IO
 
 from msgspec.structs import replace
 
+from sunder import lockstep
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.spec.running_world import Reply, State
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
@@ -26,11 +27,14 @@ from sunder.harness.worlds.nodes.node import ENDED, HEALTH_S, HiddenExits, Runni
 from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, VERSION, Program
 from sunder.harness.worlds.nodes.remote import RemoteBroken
 from sunder.harness.worlds.processes import Signal
+from sunder.history.alarms import Exit, Gap
 from sunder.lockstep import Command
 
 RECENT_NS = 1_000_000_000
 NO_DATA = (ASSERTIONS, "/var/log", "/dev", "/proc", "/sys")
 STDERR = 2
+WRAPPER_NS = 100_000_000
+"""A start script ends at most this long after its server."""
 
 
 class SimulatedNode(RunningNode):
@@ -128,6 +132,22 @@ class SimulatedNode(RunningNode):
             return (await commands.run(self.name, self._make_command(words, {}), HEALTH_S)).status == 0
         return False
 
+    async def unplug(self) -> None:
+        supervisor.unplug(self.name)
+        self.is_unplugged = True
+
+    async def plug_in(self) -> None:
+        supervisor.plug_in(self.name)
+
+    def list_gaps(self) -> list[Gap]:
+        return [_convert_gap(each) for each in supervisor.list_gaps(self.name) if each.failed_ns is None]
+
+    def find_gap(self, ended: Exit) -> Gap | None:
+        for each in () if ended.cause else reversed(supervisor.list_gaps(self.name)):
+            if each.failed_ns is not None and ended.running_ns - WRAPPER_NS <= each.failed_ns <= ended.at_ns:
+                return _convert_gap(each)
+        return None
+
     # Commands and files
 
     async def run_command(self, command: Sequence[str]) -> Reply:
@@ -177,7 +197,11 @@ class SimulatedNode(RunningNode):
 
     async def log_end(self) -> str:
         printed = b"".join(piece for _, piece in supervisor.read_log(self.name))
-        return reason_in(printed[-20_000:].decode(errors="replace"))
+        reason = reason_in(printed[-20_000:].decode(errors="replace"))
+        for each in reversed(supervisor.list_gaps(self.name)):
+            if each.failed_ns is not None or _convert_gap(each).is_quoted_in(reason):
+                return f"{each.text} (try --world docker); {reason}"
+        return reason
 
     async def find_assertion_files(self) -> list[str]:
         processes = supervisor.list_processes(self.name)
@@ -193,3 +217,7 @@ class SimulatedNode(RunningNode):
                 return "nowhere" if kind == "stream" else place, str(problem.strerror).lower()
 
         return [write(*each) for each in wanted]
+
+
+def _convert_gap(gap: lockstep.Gap) -> Gap:
+    return Gap(gap.node, gap.text, gap.symptom, gap.at_ns)

@@ -1,0 +1,64 @@
+"""Finds the anomalies that a gap of lockstep may have caused: a feature of Linux that a program asked for in vain.
+
+A gap explains the exit of the process that had just met it, the alarms of that moment, and the outage that follows. It
+also explains an alarm that quotes its error. It never explains lost or wrong data. What is explained stays open.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+import msgspec
+
+from sunder.checkers.health import logs
+from sunder.checkers.observations import select_records
+from sunder.checkers.verdict import Anomaly, Checker, Undecidable
+from sunder.history.alarms import Exit, Gap, Match, Processes
+from sunder.history.history import History
+
+
+class GapDoubt(NamedTuple):
+    """What one gap puts in doubt."""
+
+    history: History
+    gap: Gap
+    alarms: list[Match]
+    ended: Exit | None = None
+
+    @property
+    def text(self) -> str:
+        return f"on {self.gap.node}, {self.gap.text} (try --world docker)"
+
+    def explains(self, checker: type[Checker], anomaly: Anomaly) -> bool:
+        if checker.finds not in ("crash", "alarm"):
+            if not (checker.needs_recovery and self.ended):
+                return False
+            return any(op.end_ns >= self.ended.running_ns for op in self.history.at(anomaly.proof))
+        if anomaly.obligation.partition(":")[2] != self.gap.node:
+            return False
+        if checker.finds == "crash" and self.ended:
+            return f"exited{logs.when(self.ended.at_ns)}" in anomaly.message
+        return any(each.text in anomaly.message for each in self.alarms)
+
+
+def list_doubts(history: History) -> Iterator[GapDoubt]:
+    for probe in select_records(history, "processes"):
+        with suppress(msgspec.ValidationError):  # a malformed record explains nothing
+            seen = msgspec.convert(probe.value, Processes)
+            for ended in seen.exits:
+                if gap := ended.gap:
+                    said = _list_alarms(history, gap.node)
+                    near = [each for each in said if gap.at_ns <= (each.at_ns or 0) <= ended.at_ns]
+                    yield GapDoubt(history, gap, near, ended)
+            for gap in reversed(seen.gaps or ()):
+                said = _list_alarms(history, gap.node)
+                yield GapDoubt(history, gap, [each for each in said if gap.is_quoted_in(each.text)])
+
+
+def _list_alarms(history: History, node: str) -> list[Match]:
+    with suppress(Undecidable):
+        said = logs.read_scan(history).matches.get(node, [])
+        return [
+            each for each in said if each.kind in ("assertion", "crash", "thread", "traceback", "uncaught")
+        ]
+    return []
