@@ -157,8 +157,8 @@ class _Node:
         """The latest exit of each program."""
         self._doubts: list[str] = []
         self._caused = 0
-        self.crashes: dict[str, Anomaly] = {}
-        """The first crash of each origin."""
+        self.crashes: dict[tuple[str, bool], Anomaly] = {}
+        """The first crash of each origin, with a gap and without one."""
         self.excepted: list[str] = []
         self.unjudged: list[str] = []
 
@@ -211,7 +211,7 @@ class _Node:
 
     def _add_crash(self, seen: Seen, alarm: Match | None) -> None:
         crash = _crash(self._history, seen, alarm)
-        self.crashes.setdefault(crash.origin, crash)
+        self.crashes.setdefault((crash.origin, bool(seen.exit.gap)), crash)
 
     def _add_early(self, seen: Seen, said: list[Match], *, is_final: bool) -> None:
         """Before the run, a program may give up because a peer is not up yet. It must then run again.

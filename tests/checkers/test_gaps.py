@@ -1,0 +1,43 @@
+"""A gap of lockstep explains a failure that it can have caused, and nothing else."""
+
+from typing import Any
+
+import pytest
+from test_error_ledger import observe, pair
+from test_excuses import S, exited, tell
+
+from sunder.harness.judging.verdicts import judge
+
+GAP = {"node": "n1", "text": "db asked for io_uring", "symptom": "Function not implemented", "at_ns": 3 * S}
+
+
+@pytest.mark.parametrize(
+    ("seen", "verdict"),
+    [
+        (exited(4, gap=GAP), "unknown"),
+        (exited(4) | {"gaps": [GAP]}, "invalid"),
+        ({"exits": exited(4, gap=GAP)["exits"] + exited(4, "n2")["exits"]}, "invalid"),
+        ({"exits": exited(4, gap=GAP)["exits"] + exited(6)["exits"]}, "invalid"),
+    ],
+    ids=["its own exit", "a probe", "another node", "a later exit"],
+)
+def test_a_gap_explains_only_the_exit_that_has_it(seen: Any, verdict: str) -> None:
+    result = judge(tell(observe(9, "processes", seen), guarantees={"crashes": True}))
+    assert result.verdict == verdict
+    assert verdict == "invalid" or any("db asked for io_uring" in each.text for each in result.obligations)
+
+
+@pytest.mark.parametrize(
+    ("text", "verdict"),
+    [("panic: function not implemented", "unknown"), ("panic: index out of range", "invalid")],
+)
+def test_a_gap_explains_an_alarm_only_if_that_quotes_its_error(text: str, verdict: str) -> None:
+    alarm = observe(8, "logs", {"n1": [{"line": 1, "kind": "crash", "text": text}]})
+    history = tell(alarm, observe(9, "processes", {"gaps": [GAP]}), guarantees={"logs": True})
+    assert judge(history).verdict == verdict
+
+
+def test_a_gap_explains_no_lost_write() -> None:
+    lost = pair(1, 0, "put", key="k", value=1), pair(6, 0, "get", key="k", value=None)
+    history = tell(*lost, observe(9, "processes", exited(4, gap=GAP)), guarantees={"linearizability": True})
+    assert judge(history).verdict == "invalid"
