@@ -45,7 +45,7 @@ Weak spots
 """
 
 from sunder.lockstep.host import mount_machine
-from sunder.lockstep.launch import KERNEL_MIN, SupervisorDied, find_wrong_system, supervise
+from sunder.lockstep.launch import KERNEL_MIN, Run, SupervisorDied, find_wrong_system, start_run, supervise
 from sunder.lockstep.protocol import (
     BEGIN_NS,
     CONTROLLER,
@@ -77,11 +77,13 @@ __all__ = [
     "Machine",
     "Mount",
     "Pieces",
+    "Run",
     "Start",
     "Supervisor",
     "SupervisorDied",
     "connect",
     "find_wrong_system",
     "mount_machine",
+    "start_run",
     "supervise",
 ]

@@ -8,7 +8,9 @@ import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
+from typing import BinaryIO
 
 import msgspec
 
@@ -37,29 +39,62 @@ def supervise(start: Start, folder: Path, hear: Callable[[bytes], bytes | None])
     `folder` must be empty, and gets the file TRACE. `hear` gets each line of `Supervisor.tell`, and may return a
     line in reply. What the controller prints goes to the standard error of this process.
     """
+    return start_run(start, folder).wait(hear)
+
+
+def start_run(start: Start, folder: Path, output: BinaryIO | None = None) -> Run:
+    """Like `supervise`, but returns at once. The file `output` takes the place of the standard error."""
     (folder / protocol.START).write_bytes(msgspec.msgpack.encode(start))
     command = [sys.executable, "-P", "-X", "faulthandler", "-m", SUPERVISOR, str(folder)]
     paths = os.pathsep.join(each for each in map(os.path.abspath, sys.path) if os.path.exists(each))
     environment = {**os.environ, "PYTHONPATH": paths, "PYTHONHASHSEED": "0"}
-    with subprocess.Popen(
-        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment, process_group=0
-    ) as child:
-        assert child.stdin and child.stdout
-        try:
-            for line in child.stdout:
-                reply = hear(line) or b""
-                with suppress(BrokenPipeError):  # the supervisor has died, which shows below
-                    child.stdin.write(reply + b"\n")
-                    child.stdin.flush()
-        except BaseException:
-            child.kill()
-            raise
-        finally:
-            with suppress(BrokenPipeError):
-                child.stdin.close()
-    if not (folder / protocol.END).exists():
-        raise SupervisorDied(
-            f"The supervisor of lockstep has ended with status {child.returncode}. If it has printed an error above, "
-            "that is a bug of sunder. Otherwise, the machine may lack memory."
-        )
-    return msgspec.msgpack.decode((folder / protocol.END).read_bytes(), type=End)
+    child = subprocess.Popen(
+        command,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=output,
+        env=environment,
+        process_group=0,
+    )
+    return Run(child, folder)
+
+
+@dataclass(frozen=True)
+class Run:
+    """A supervisor that has started. Call either `wait` or `kill`."""
+
+    child: subprocess.Popen[bytes]
+    folder: Path
+
+    def fileno(self) -> int:
+        """Lets `select` wait until the run has ended, or tells a line."""
+        assert self.child.stdout
+        return self.child.stdout.fileno()
+
+    def kill(self) -> None:
+        """Returns when the supervisor has ended."""
+        self.child.kill()
+        self.child.communicate()
+
+    def wait(self, hear: Callable[[bytes], bytes | None]) -> End:
+        """Does the rest of `supervise`."""
+        with self.child as child:
+            assert child.stdin and child.stdout
+            try:
+                for line in child.stdout:
+                    reply = hear(line) or b""
+                    with suppress(BrokenPipeError):  # the supervisor has died, which shows below
+                        child.stdin.write(reply + b"\n")
+                        child.stdin.flush()
+            except BaseException:
+                child.kill()
+                raise
+            finally:
+                with suppress(BrokenPipeError):
+                    child.stdin.close()
+        if not (self.folder / protocol.END).exists():
+            raise SupervisorDied(
+                f"The supervisor of lockstep has ended with status {child.returncode}. If it has printed an error above, "
+                "that is a bug of sunder. Otherwise, the machine may lack memory."
+            )
+        return msgspec.msgpack.decode((self.folder / protocol.END).read_bytes(), type=End)

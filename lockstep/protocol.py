@@ -78,7 +78,7 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
     preemption_share: float = 0
     """After this share of its system calls, a thread of a node is stopped between two instructions."""
     machine: Machine
-    """The machine of the controller. The run ends when its command does."""
+    """The run ends when its command does. Unless its name is CONTROLLER, it is an ordinary node, and the only one."""
     command: Command
     dump: Dump | None = None
 

@@ -13,6 +13,7 @@ _PLACES = {
     "replay": "replay:replay",
     "shrink": "shrink:shrink",
     "first-difference": "first_difference:first_difference",
+    "exec": "exec:exec_",
     "fixed": "fixed:fixed",
     "report": "report:report",
     "capsule": "capsule:capsule",

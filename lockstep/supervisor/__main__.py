@@ -53,7 +53,9 @@ def supervise(start: Start, folder: Path) -> End:
         )
     _tune()
     control.add_node(start.machine)
-    control.start(CONTROLLER, start.command, is_program=True, ends_with_first=True)
+    if start.machine.name != CONTROLLER:
+        control.begin(start.seed)
+    control.start(start.machine.name, start.command, is_program=True, ends_with_first=True)
     [controller] = control.jobs
     try:
         with kernel.tracer.watching():

@@ -16,7 +16,7 @@ from signal import Signals
 from xxhash import xxh3_64_hexdigest
 
 from sunder.lockstep import wire
-from sunder.lockstep.protocol import BEGIN_NS, CONTROLLER, Command, Machine
+from sunder.lockstep.protocol import BEGIN_NS, Command, Machine
 from sunder.lockstep.requests import (
     ChildExit,
     Exit,
@@ -92,7 +92,7 @@ class Control:
         self._scheduler.now_ns = BEGIN_NS
         self._scheduler.reseed(seed)
         self._scheduler.trace.begin()
-        for thread in self._nodes[CONTROLLER].threads.values():
+        for thread in self._scheduler.first_node.threads.values():
             thread.turns = thread.polls = 0
 
     def reseed(self, seed: int) -> None:

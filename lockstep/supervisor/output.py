@@ -39,7 +39,7 @@ class Outputs:
         """The writes of the Antithesis SDK that the controller has not taken yet, each with its file."""
 
     def open_pipe(self, node: Node, pieces: Pieces, *, is_log: bool) -> int:
-        """Returns a file descriptor whose bytes are added to `pieces`. What the controller prints is passed on."""
+        """Returns a file descriptor whose bytes are added to `pieces`. What the first node prints is passed on."""
         scheduler, (reader, writer) = self._scheduler, os.pipe()
 
         def keep(content: bytes) -> None:
@@ -49,7 +49,9 @@ class Outputs:
                 scheduler.capture.add(Event(scheduler.now_ns, "log", node.name, "", content))
 
         os.set_blocking(reader, False)
-        scheduler.watch(reader, lambda _: self._drain(reader, _pass_on if node.is_controller else keep))
+        scheduler.watch(
+            reader, lambda _: self._drain(reader, _pass_on if node is scheduler.first_node else keep)
+        )
         return writer
 
     def notice_write(self, thread: Thread, descriptor: Descriptor, content: bytes) -> None:

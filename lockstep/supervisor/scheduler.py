@@ -225,6 +225,11 @@ class Scheduler:
         self._poller = select.epoll()
         self._watched: dict[int, tuple[int, Callable[[int], None]]] = {}
 
+    @property
+    def first_node(self) -> Node:
+        """The machine of `Start`."""
+        return next(iter(self.nodes.values()))
+
     # Random numbers
 
     def get_stream(self, *purpose: str) -> Random:

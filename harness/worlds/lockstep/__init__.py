@@ -7,4 +7,6 @@ supervisor for faults. The history is judged outside.
     blueprint    what a node is made of; `roots` and `services` find that in this machine, packages and images
     outside      starts the supervisor, and takes the recorded run
     controller/  sunder inside: nodes and faults, as requests to the supervisor
+
+`sunder exec` needs no controller: see `single_command`.
 """

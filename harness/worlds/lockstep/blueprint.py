@@ -7,6 +7,12 @@ from sunder.lockstep import Command, Mount
 CLIENTS, CLIENTS_ADDRESS = "sunder-clients", "10.0.0.253"
 """The machine for a client program in an image."""
 
+RESOLVER = {
+    "/etc/nsswitch.conf": b"passwd: files\ngroup: files\nhosts: files\nservices: files\nprotocols: files\n",
+    "/etc/resolv.conf": b"nameserver 127.0.0.1\n",
+}
+"""With these files, programs resolve names only through /etc/hosts."""
+
 
 class Blueprint(msgspec.Struct, frozen=True, kw_only=True):
     """What a node is made of, before the database adds its own files and its command."""

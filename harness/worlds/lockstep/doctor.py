@@ -48,6 +48,10 @@ def advise() -> str:
     return f"allow user namespaces and ptrace for this user, or {OTHER_WORLDS}"
 
 
+def explain_obstacle(obstacle: str) -> str:
+    return f"Lockstep cannot {obstacle} on this machine: {advise()}."
+
+
 def explain_system(found: str) -> str:
     return f"lockstep needs Linux {'.'.join(map(str, KERNEL_MIN))} or later on x86-64, and this is {found}"
 

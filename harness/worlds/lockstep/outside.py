@@ -29,7 +29,7 @@ from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.client_programs.client import ClientProgram, list_hellos, split_command
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.world import ContainerWorld
-from sunder.harness.worlds.lockstep import doctor, inputs, messages, own_classes, roots, services
+from sunder.harness.worlds.lockstep import doctor, inputs, messages, own_classes, roots, services, stalls
 from sunder.harness.worlds.lockstep.blueprint import CLIENTS, Blueprint
 from sunder.harness.worlds.lockstep.messages import Answer, Event, Job
 from sunder.harness.worlds.nodes.programs import Programs
@@ -48,20 +48,11 @@ from sunder.lockstep import (
     Start,
     SupervisorDied,
     find_wrong_system,
-    mount_machine,
     supervise,
 )
-from sunder.models.draws import Draws
 from sunder.nemeses.schedule import encode_schedule
 
 PROGRAM = "sunder.harness.worlds.lockstep.controller.main"
-
-PREEMPTING_SEEDS, PREEMPTION_CALLS = 4, 1_000
-"""By default, one seed in 4 stops a thread between two instructions after one of 1,000 system calls."""
-
-STALL_TURNS = (2_000, 400, 80)
-"""A thread stalls in one of this many turns, and the seed chooses. Computing takes no time, so requests would hardly ever
-overlap without stalls."""
 
 
 def record(
@@ -186,7 +177,7 @@ def _ask(
     except SupervisorDied as problem:
         raise MachineProblem(str(problem)) from None
     if end.obstacle:
-        raise MachineProblem(f"Lockstep cannot {end.obstacle} on this machine: {doctor.advise()}.")
+        raise MachineProblem(doctor.explain_obstacle(end.obstacle))
     if end.refusal:
         raise UsageError(f"{end.refusal}, which lockstep cannot model: {doctor.OTHER_WORLDS}")
     if not (shared / messages.ANSWER).exists():
@@ -236,24 +227,17 @@ def _plan_controller(test: Test, shared: Path, folders: list[Path]) -> Start:
     ]
     with suppress(UsageError):  # the run reports it
         needed += [str(each.parent) for each in plugins.watch_nodes(test)[0]]
-    mounts, links = mount_machine([*folders, *map(Path, needed)])
-    mounts = [each for each in mounts if not each.target.startswith("/tmp/")]
-    mounts += [
-        Mount("/tmp", ("/tmp",)),
-        Mount("/run/tmp"),
-        Mount(messages.FOLDER, (str(shared),), writes_through=True),
-    ]
+    mounts, links = roots.mount_with_tmp([*folders, *map(Path, needed)])
+    mounts.append(Mount(messages.FOLDER, (str(shared),), writes_through=True))
     environment = inputs.list_variables() | {
         "PYTHONPATH": os.pathsep.join(paths),
         "PYTHONPYCACHEPREFIX": sys.pycache_prefix or "",
     }
     calls = getattr(test.world, "preempt", 0)
-    if not calls and Draws(test.seed).one_in(PREEMPTING_SEEDS, "preempts"):
-        calls = PREEMPTION_CALLS
     return Start(
         seed=test.seed,
-        stall_share=1 / STALL_TURNS[Draws(test.seed)("stalls") % len(STALL_TURNS)],
-        preemption_share=calls and 1 / calls,
+        stall_share=stalls.draw_stall_share(test.seed),
+        preemption_share=1 / calls if calls else stalls.draw_preemption_share(test.seed),
         machine=Machine(name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links),
         command=Command(
             words=(sys.executable, "-P", "-m", PROGRAM), environment=environment, folder=os.getcwd()

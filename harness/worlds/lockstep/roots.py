@@ -78,6 +78,13 @@ def plan_on_machine(packages: Sequence[str], command: str, folders: Iterable[Pat
     )
 
 
+def mount_with_tmp(folders: Iterable[Path]) -> tuple[list[Mount], dict[str, str]]:
+    """Like `mount_machine`, but also shows /tmp. Temporary files belong in /run/tmp, which starts empty."""
+    mounts, links = mount_machine(folders)
+    mounts = [each for each in mounts if not each.target.startswith("/tmp/")]
+    return [*mounts, Mount("/tmp", ("/tmp",)), Mount("/run/tmp")], links
+
+
 def _mount_site() -> list[Mount]:
     places = [Path(str(spec.origin)).parent for name in REQUIRED if (spec := find_spec(name))]
     places += [each for place in places if (each := place.with_name(f"{place.name}.libs")).is_dir()]

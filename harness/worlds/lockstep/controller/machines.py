@@ -15,7 +15,7 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.lifecycle import adapt_program
 from sunder.harness.worlds.link_quality import link_states
-from sunder.harness.worlds.lockstep.blueprint import CLIENTS_ADDRESS, Blueprint
+from sunder.harness.worlds.lockstep.blueprint import CLIENTS_ADDRESS, RESOLVER, Blueprint
 from sunder.harness.worlds.lockstep.controller import supervisor
 from sunder.harness.worlds.lockstep.controller.mechanisms import (
     MECHANISMS,
@@ -37,10 +37,6 @@ POLL_S = 0.2
 DEPENDENCY_SHARE = 0.8
 """The share of its time to start that a service may wait for another one."""
 NO_DATA = "sunder does not know the directory of the database's files: add `data` to the database's class"
-RESOLVER = {
-    "/etc/nsswitch.conf": b"passwd: files\ngroup: files\nhosts: files\nservices: files\nprotocols: files\n",
-    "/etc/resolv.conf": b"nameserver 127.0.0.1\n",
-}
 
 
 class Machines(Provider):

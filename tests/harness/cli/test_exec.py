@@ -1,0 +1,40 @@
+"""`sunder exec` finds a seed with which a command fails, and repeats it."""
+
+import shlex
+import sys
+from pathlib import Path
+
+import pytest
+from commands import python, refused
+
+from sunder.harness.common import exits
+
+EXEC = ("-m", "sunder", "exec")
+RACE = "(echo a >>order) & (echo b >>order) & wait; date +%N >&2; cat order; [ $(head -1 order) = a ]"
+
+
+@pytest.mark.slow
+def test_a_race_is_found_and_the_printed_command_repeats_it(tmp_path: Path) -> None:
+    found = python(*EXEC, "--seeds", "100", "--", "sh", "-c", RACE, at=tmp_path)
+    assert found.returncode == exits.INVALID and found.stdout.split()[1:] == ["b", "a"], found.stderr
+    repeat = found.stderr.splitlines()[-1].removeprefix("repeat")
+    again = python("-m", *shlex.split(repeat), at=tmp_path)
+    assert (again.returncode, again.stdout) == (exits.INVALID, found.stdout)
+    assert not (tmp_path / "order").exists()
+
+
+@pytest.mark.slow
+def test_seeds_that_pass_print_nothing_and_do_not_wait(tmp_path: Path) -> None:
+    done = python(*EXEC, "--seed", "5", "--seeds", "2", "sh", "-c", "sleep 1d; echo awake", at=tmp_path)
+    assert (done.returncode, done.stdout) == (0, "") and done.stderr.endswith("PASSED  seeds 5 to 6\n")
+
+
+@pytest.mark.slow
+def test_a_deadlock_ends_with_its_seed(tmp_path: Path) -> None:
+    code = "import _thread; lock = _thread.allocate_lock(); lock.acquire(); lock.acquire()"
+    done = python(*EXEC, sys.executable, "-Sc", code, at=tmp_path)
+    assert done.returncode == exits.UNKNOWN and "waits for ever" in done.stderr and "--seed 1" in done.stderr
+
+
+def test_a_missing_program_is_no_failure_of_a_seed() -> None:
+    assert "./missing.test is no program" in refused(["exec", "./missing.test"])
