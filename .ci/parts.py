@@ -212,6 +212,12 @@ NIGHT = (
         minutes_max=90,
     ),
     Part(
+        "suites",
+        "the tests of Go and CPython pass in lockstep as on Linux",
+        ('python .ci/suites.py "$CI_NIGHT/suites"',),
+        minutes_max=90,
+    ),
+    Part(
         "long-benchmarks",
         "the benchmarks that take a quarter of an hour or more",
         benchmarks(

@@ -35,6 +35,7 @@ jobs:
           - more-alone
           - benchmarks
           - repeats
+          - suites
           - long-benchmarks
           - score
     steps:
