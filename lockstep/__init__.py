@@ -36,6 +36,8 @@ Weak spots
 * A thread that waits in a loop must make a system call, or repeat its state exactly. A loop that counts ends the run.
 * A race between two plain instructions is found only within some thousand instructions after a system call.
 * A seed belongs to one version of all files that the run reads. The run folder has their hashes.
+* Python still reads existing `.pyc` files in an image, and if it ignores its environment, as with `-I`.
+* Nodes can reach the host's Unix sockets on a file system that overlays do not support.
 * A driver may act differently if it orders objects by address. Objects in Python get numbers instead, but only if
   their class was imported with the user's plugin, and not under faults on clients.
 * Without a trap for `cpuid`, programs see the real processor. `rdrand` is then patched in memory, but not in
@@ -44,10 +46,11 @@ Weak spots
 * An unreadable sector does not affect a mapped file, and no permissions are checked.
 """
 
-from sunder.lockstep.host import mount_machine
+from sunder.lockstep.host import find_cache, mount_machine
 from sunder.lockstep.launch import KERNEL_MIN, Run, SupervisorDied, find_wrong_system, start_run, supervise
 from sunder.lockstep.protocol import (
     BEGIN_NS,
+    BYTECODE,
     CONTROLLER,
     CONTROLLER_ADDRESS,
     EPOCH_NS,
@@ -65,6 +68,7 @@ from sunder.lockstep.wire import connect
 
 __all__ = [
     "BEGIN_NS",
+    "BYTECODE",
     "CONTROLLER",
     "CONTROLLER_ADDRESS",
     "EPOCH_NS",
@@ -82,6 +86,7 @@ __all__ = [
     "Supervisor",
     "SupervisorDied",
     "connect",
+    "find_cache",
     "find_wrong_system",
     "mount_machine",
     "start_run",

@@ -1,4 +1,4 @@
-"""Shows the files of this machine to a node."""
+"""Shows the files of this machine to a node, and finds the cache."""
 
 import os
 from collections.abc import Iterable
@@ -8,6 +8,11 @@ from sunder.lockstep.protocol import Mount
 
 OWN = ("dev", "proc", "run", "sys", "tmp", "var", "lost+found")
 """The top folders that each node has for itself. It sees all others of this machine."""
+
+
+def find_cache() -> Path:
+    """Returns the folder for what lockstep keeps between runs. It may not exist yet."""
+    return Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "sunder", "lockstep")
 
 
 def mount_machine(folders: Iterable[Path] = (), layer: str = "") -> tuple[list[Mount], dict[str, str]]:

@@ -15,6 +15,9 @@ EPOCH_NS = 1_800_000_000 * 10**9
 TRUE_OFFSET_NS = EPOCH_NS - BEGIN_NS
 """How far a true wall clock is ahead of the monotonic one."""
 
+BYTECODE = "/dev/.bytecode"
+"""Set PYTHONPYCACHEPREFIX to this folder, so that the `.pyc` files of the host change no run."""
+
 START, END, TRACE = "start", "end", "lockstep-trace.gz"
 """The supervisor reads the first file, and writes the others."""
 
@@ -41,6 +44,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     """The first one is the root."""
     links: dict[str, str] = {}
     files: dict[str, bytes] = {}
+    """Those that begin with `#!` are executable."""
     data: str = ""
     """The data directory, which starts empty."""
     data_mb: int = 512

@@ -128,7 +128,9 @@ def _start_in_lockstep(folder: Path) -> RealNodes:
     test = sunder.Test(
         database=Dynamo(), world=sunder.Lockstep(nodes=len(NODES)), workload=CART, faults=faults
     )
-    machines = Machines(test, folder, dict.fromkeys(NODES, plan_on_machine((), "", ())), Project())
+    machines = Machines(
+        test, folder, dict.fromkeys(NODES, plan_on_machine((), (), needs_site=True)), Project()
+    )
     return RealNodes(lambda: SimulatedNodes(NODES, program, machines, 1, families=families), families)
 
 

@@ -10,7 +10,7 @@ Its files, in the order in which to read them:
       descriptors, polling
       links, addresses, tcp, udp, interfaces, sockets
       files, contents, metadata, disk
-      procfs, system
+      bytecode, procfs, system
     stepper, preemption, failpoints     run one thread until its next stop
     output, trace, hashes                what nodes print, and what makes two runs equal
     cores                                core dumps

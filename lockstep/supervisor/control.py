@@ -113,7 +113,7 @@ class Control:
 
     def write_file(self, node: str, path: str, content: bytes, *, is_input: bool = False) -> None:
         folder, file = os.path.split(path)
-        parent = _make_folders(self._nodes[node], folder)
+        parent = linux.make_folders(self._nodes[node].root, folder)
         try:
             with suppress(FileNotFoundError):
                 os.unlink(file, dir_fd=parent)
@@ -158,7 +158,7 @@ class Control:
             os.close(fd)
 
     def empty_folder(self, node: str, path: str, *, kept: Sequence[str]) -> None:
-        folder = _make_folders(self._nodes[node], path)
+        folder = linux.make_folders(self._nodes[node].root, path)
         try:
             for below, folders, files, fd in os.fwalk(dir_fd=folder, topdown=False):
                 for each in (*files, *folders):
@@ -399,15 +399,3 @@ def _without_number(target: str) -> str:
 
 def _describe_state(processes: Sequence[Process]) -> State:
     return "dead" if not processes else "paused" if all(each.is_stopped for each in processes) else "running"
-
-
-def _make_folders(node: Node, path: str) -> int:
-    """Opens a folder of a node. Makes it first if it is missing."""
-    with suppress(FileNotFoundError):
-        return linux.open_in_root(node.root, path, os.O_PATH | os.O_DIRECTORY)
-    parent = _make_folders(node, os.path.dirname(path))
-    try:
-        os.mkdir(os.path.basename(path), dir_fd=parent)
-    finally:
-        os.close(parent)
-    return linux.open_in_root(node.root, path, os.O_PATH | os.O_DIRECTORY)

@@ -370,8 +370,8 @@ class Descriptors:
     def pwritev2(
         self, thread: Thread, number: int, parts: Address, length: int, offset: Long, _: Long, flags: int
     ) -> Outcome:
-        own = (os.O_DSYNC if flags & (os.RWF_DSYNC | os.RWF_SYNC) else 0) | (
-            os.O_APPEND if flags & os.RWF_APPEND else 0
+        own = (os.O_DSYNC if flags & (linux.RWF_DSYNC | linux.RWF_SYNC) else 0) | (
+            os.O_APPEND if flags & linux.RWF_APPEND else 0
         )
         return self._write(
             thread, number, Transfer(_read_parts(thread, parts, length), offset, file_flags=own)

@@ -13,7 +13,7 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from pathlib import PurePosixPath
 
-from sunder.lockstep.supervisor import linux
+from sunder.lockstep.supervisor import bytecode, linux
 from sunder.lockstep.supervisor.clock import SCRATCH, SECOND
 from sunder.lockstep.supervisor.contents import RegularFiles
 from sunder.lockstep.supervisor.descriptors import Descriptors
@@ -85,7 +85,8 @@ class Files:
         if "proc/" in path and (plain := "/" + os.path.normpath(path).lstrip("/")).startswith("/proc/"):
             return self._open_proc(thread, plain, flags)
         if not flags & (os.O_CREAT | os.O_TRUNC):
-            self.opened[thread.node][path] = None
+            source = bytecode.provide(thread.node.root, path, self._metadata.began_ns)
+            self.opened[thread.node][source] = None
             return None
         old = _find_key(thread.node, path)
         if old and flags & os.O_TRUNC and not flags & os.O_EXCL:

@@ -3,6 +3,7 @@
 import ctypes
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 
 from sunder.models.syscalls import Call
 
@@ -10,6 +11,7 @@ CLONE_THREAD, CLONE_CHILD_CLEARTID = 0x10000, 0x200000
 NEWNS, NEWUTS, NEWIPC, NEWUSER, NEWPID, NEWNET = (1 << bit for bit in (17, 26, 27, 28, 29, 30))
 MS_BIND, MS_REC, MS_PRIVATE = 0x1000, 0x4000, 0x40000
 AT_FDCWD = -100
+RWF_DSYNC, RWF_SYNC, RWF_APPEND = 2, 4, 16
 PR_SET_PDEATHSIG, PR_CAPBSET_DROP, PR_SET_TSC, PR_SET_NO_NEW_PRIVS = 1, 24, 26, 38
 ARCH_SET_CPUID = 0x1012
 ADDR_NO_RANDOMIZE = 0x40000
@@ -76,6 +78,16 @@ def install_filter(instructions: Sequence[int]) -> None:
     call(Call.seccomp, SECCOMP_SET_MODE_FILTER, keep_speculation, ctypes.addressof(program))
 
 
+def open_process(pid: int) -> int:
+    """Returns a pidfd. A Python that was built for old kernels, as conda-forge's is, has no function for that."""
+    return call(Call.pidfd_open, pid)
+
+
+def close_from(first: int) -> None:
+    """Closes all descriptors from this one on. In some builds, `os.closerange` makes one call for each number."""
+    call(Call.close_range, first, 2**32 - 1)
+
+
 def copy_descriptor(pidfd: int, number: int) -> int:
     """Returns a copy of another process's file descriptor, as `dup` would make it."""
     return call(Call.pidfd_getfd, pidfd, number, 0)
@@ -86,6 +98,18 @@ def open_in_root(root: int, path: str, flags: int, mode: int = 0) -> int:
     in_root = 0x10
     how = (ctypes.c_uint64 * 3)(flags | os.O_CLOEXEC, mode, in_root)
     return call(Call.openat2, root, path, ctypes.addressof(how), ctypes.sizeof(how))
+
+
+def make_folders(root: int, path: str) -> int:
+    """Opens a folder as `open_in_root` does. Makes it first if it is missing."""
+    with suppress(FileNotFoundError):
+        return open_in_root(root, path, os.O_PATH | os.O_DIRECTORY)
+    parent = make_folders(root, os.path.dirname(path))
+    try:
+        os.mkdir(os.path.basename(path), dir_fd=parent)
+    finally:
+        os.close(parent)
+    return open_in_root(root, path, os.O_PATH | os.O_DIRECTORY)
 
 
 def read_proc(tid: int, name: str) -> str:

@@ -118,7 +118,7 @@ class Processes:
 
     def _add_process(self, pid: int, job: Job) -> Process:
         process = Process(
-            pid, job.node, job, os.pidfd_open(pid), Memory(pid), started_ns=self._scheduler.now_ns
+            pid, job.node, job, linux.open_process(pid), Memory(pid), started_ns=self._scheduler.now_ns
         )
         job.node.processes.append(process)
         return process
@@ -196,7 +196,7 @@ class Processes:
         for process in [*processes]:
             if process.threads:
                 with suppress(ProcessLookupError):  # it may have died with its parent
-                    signal.pidfd_send_signal(process.pidfd, signal.SIGKILL)
+                    linux.call(Call.pidfd_send_signal, process.pidfd, signal.SIGKILL)
                 self._bury(process, signal.SIGKILL)
 
     def _bury(self, process: Process, status: int) -> None:

@@ -7,6 +7,7 @@ host's files through overlays, so all its changes stay in memory, and vanish wit
 from __future__ import annotations
 
 import os
+import re
 import resource
 import shutil
 import signal
@@ -104,7 +105,7 @@ class Sandbox:
 
     def __init__(self, tracer: Tracer) -> None:
         self._tracer = tracer
-        self._own = os.pidfd_open(os.getpid())
+        self._own = linux.open_process(os.getpid())
         self._numbers = count()
         self._shared: dict[str, str] = {}
         self.filter: Sequence[int] = ()
@@ -128,7 +129,12 @@ class Sandbox:
         pid = self._fork(lambda: _become_machine(machine, binds))
         root = os.open(f"/proc/{pid}/root", os.O_PATH)
         return Node(
-            machine.name, machine.address, os.pidfd_open(pid), root, own_clock, machine.name == CONTROLLER
+            machine.name,
+            machine.address,
+            linux.open_process(pid),
+            root,
+            own_clock,
+            machine.name == CONTROLLER,
         )
 
     def start(self, node: Node, command: Command, streams: Mapping[int, int]) -> tuple[int, int | None]:
@@ -159,7 +165,7 @@ class Sandbox:
             try:
                 prepare()
                 signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel then reaps orphans at once
-                os.closerange(0, 1 << 30)
+                linux.close_from(0)
                 while True:
                     signal.pause()
             except BaseException as problem:
@@ -178,37 +184,65 @@ class Sandbox:
             return self._shared[mount.shared_as]
         if mount.writes_through:
             return mount.sources[0]
-        place = Path.cwd() / "mounts" / str(next(self._numbers))
-        for name in ("changes", "work", "merged"):
-            (place / name).mkdir(parents=True)
-        merged = place / "merged"
+        shown = self._make_folder()
         if mount.sources and os.path.isfile(mount.sources[0]):
-            merged = Path(shutil.copy2(mount.sources[0], place / "file"))
+            shown = Path(shutil.copy2(mount.sources[0], shown / "file"))
         elif mount.sources:
-            _overlay(mount, place)
+            with needing(f"show {mount.sources[-1]} to the nodes"):
+                self._show_folder(mount, shown)
         if mount.shared_as:
-            self._shared[mount.shared_as] = str(merged)
-        return str(merged)
+            self._shared[mount.shared_as] = str(shown)
+        return str(shown)
+
+    def _make_folder(self) -> Path:
+        (folder := Path.cwd() / "mounts" / str(next(self._numbers))).mkdir(parents=True)
+        return folder
+
+    def _show_folder(self, mount: Mount, shown: Path) -> None:
+        """Prefers an overlay, because a bind mount would let nodes use the host's sockets and named pipes."""
+        try:
+            _mount_overlay(mount.sources, shown, changes=self._make_folder(), work=self._make_folder())
+        except OSError:
+            if mount.target == "/etc":  # nodes replace some of its files
+                for source in reversed(mount.sources):
+                    with suppress(shutil.Error):  # some files are only for root
+                        shutil.copytree(source, shown, symlinks=True, dirs_exist_ok=True)
+            elif any(map(_has_mounts_below, mount.sources)):  # such a folder cannot be a layer
+                for name in sorted({name for each in mount.sources for name in os.listdir(each)}):
+                    with suppress(FileNotFoundError, PermissionError):
+                        self._show_entry(mount, name, shown / name)
+            elif len(mount.sources) == 1 and mount.target != "/":  # nor can some file systems, such as FAT
+                linux.bind_read_only(mount.sources[0], str(shown))
+            else:
+                raise
+
+    def _show_entry(self, parent: Mount, name: str, shown: Path) -> None:
+        """Shows a link, a file or a folder, and nothing else."""
+        paths = [f"{each}/{name}" for each in parent.sources]
+        first = next(filter(os.path.lexists, paths), "")
+        if os.path.islink(first):
+            shown.symlink_to(os.readlink(first))
+        elif os.path.isfile(first):
+            shown.touch()
+            linux.bind_read_only(first, str(shown))
+        elif os.path.isdir(first):
+            shown.mkdir()
+            self._show_folder(Mount(f"{parent.target}/{name}", (*filter(os.path.isdir, paths),)), shown)
 
 
-def _overlay(mount: Mount, place: Path) -> None:
+def _mount_overlay(layers: Sequence[str], target: Path, *, changes: Path, work: Path) -> None:
     def escape(path: object) -> str:
         return "".join(f"\\{each}" if each in "\\:," else each for each in str(path))
 
-    merged, lower = str(place / "merged"), ":".join(map(escape, mount.sources))
-    options = f"lowerdir={lower},upperdir={escape(place)}/changes,workdir={escape(place)}/work,userxattr"
-    try:
-        linux.mount("overlay", merged, "overlay", options=options)
-    except OSError as problem:  # a folder that has mounts of the host below it cannot be a layer
-        if mount.target == "/etc":
-            for source in reversed(mount.sources):
-                with suppress(shutil.Error):  # some files are only for root
-                    shutil.copytree(source, merged, symlinks=True, dirs_exist_ok=True)
-        elif len(mount.sources) == 1 and mount.target != "/":
-            with needing(f"show {mount.sources[0]} to the nodes"):
-                linux.bind_read_only(mount.sources[0], merged)
-        else:
-            raise Obstacle(f"mount an overlay for {mount.target} ({problem.strerror})") from None
+    lower = ":".join(map(escape, layers))
+    options = f"lowerdir={lower},upperdir={escape(changes)},workdir={escape(work)},userxattr"
+    linux.mount("overlay", str(target), "overlay", options=options)
+
+
+def _has_mounts_below(folder: str) -> bool:
+    escaped = re.sub(r"[ \t\n\\]", lambda found: f"\\{ord(found[0]):03o}", os.path.realpath(folder))
+    mounts = linux.read_proc(os.getpid(), "mounts").splitlines()
+    return any(each.split(" ")[1].startswith(f"{escaped}/") for each in mounts)
 
 
 def _become_machine(machine: Machine, binds: list[tuple[str, str]]) -> None:
@@ -246,6 +280,7 @@ def _become_machine(machine: Machine, binds: list[tuple[str, str]]) -> None:
             os.symlink(content, path)
         else:
             Path(path).write_bytes(content)
+            os.chmod(path, 0o755 if content.startswith(b"#!") else 0o644)
     os.chroot(".")
     linux.change_root(root)
 
@@ -266,7 +301,7 @@ def _become_program(
         os.dup2(os.open("/dev/null", os.O_RDONLY), 0)
         for number, fd in streams.items():
             os.dup2(fd, number)
-        os.closerange(3, 1 << 30)
+        linux.close_from(3)
         os.setsid()
         os.makedirs(command.folder, exist_ok=True)
         os.chdir(command.folder)

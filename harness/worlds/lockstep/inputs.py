@@ -5,9 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping
-from contextlib import suppress
 from hashlib import sha256
-from importlib.util import source_from_cache
 from pathlib import Path
 
 from msgspec.json import encode
@@ -16,7 +14,7 @@ from xxhash import xxh3_64_hexdigest
 
 from sunder.harness.planted_bugs.apply import FROZEN
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
-from sunder.lockstep import CONTROLLER, End
+from sunder.lockstep import BYTECODE, End
 
 PACKAGE = re.compile(r".*/(?:site-packages|dist-packages|sunder/site)/([^/.-]+)|.*/lib/(python[\d.]+)/")
 JAVA = re.compile(r"(/usr/lib/jvm/[^/]+)/|.*\.jar$")
@@ -42,7 +40,7 @@ def list_variables() -> dict[str, str]:
         if each not in ("", os.environ.get(FROZEN))
     ]
     kept |= {"PYTHONPATH": os.pathsep.join(paths)} if paths else {}
-    kept |= {"TMPDIR": "/run/tmp", "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1"}
+    kept |= {"TMPDIR": "/run/tmp", "PYTHONHASHSEED": "0", "PYTHONPYCACHEPREFIX": BYTECODE}
     kept |= {f"{library}_NUM_THREADS": "1" for library in ("MKL", "OMP", "OPENBLAS")}
     return dict(sorted(kept.items()))
 
@@ -50,8 +48,7 @@ def list_variables() -> dict[str, str]:
 def summarize(end: End) -> dict[str, str]:
     """Returns a hash for each input by its name. A Python package is one input, and so are sunder and a folder of jars."""
     groups: dict[str, set[str]] = {}
-    for node, *file in end.inputs:
-        path, digest = _find_source(*file) if node == CONTROLLER else file
+    for _, path, digest in end.inputs:
         if not IRRELEVANT.search(path):
             groups.setdefault(_name_group(os.path.normpath(path)), set()).add(digest)
     found = {
@@ -70,14 +67,6 @@ def hash_services(blueprints: Mapping[str, Blueprint | None]) -> dict[str, str]:
         for name, each in blueprints.items()
         if each is not None and each.entrypoint is not None
     }
-
-
-def _find_source(path: str, digest: str) -> tuple[str, str]:
-    """Replaces compiled Python with its source, because the compiled file also contains a date and a path."""
-    with suppress(ValueError, OSError):
-        source = source_from_cache(path)
-        return source, xxh3_64_hexdigest(Path(source).read_bytes())
-    return path, digest
 
 
 def _name_group(path: str) -> str:

@@ -32,6 +32,7 @@ from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.lockstep import doctor, inputs, messages, own_classes, roots, services, stalls
 from sunder.harness.worlds.lockstep.blueprint import CLIENTS, Blueprint
 from sunder.harness.worlds.lockstep.messages import Answer, Event, Job
+from sunder.harness.worlds.nodes.program import SITE
 from sunder.harness.worlds.nodes.programs import Programs
 from sunder.history import capture
 from sunder.lockstep import (
@@ -150,7 +151,6 @@ def _ask(
 ) -> tuple[Answer, End, Job]:
     if found := find_wrong_system():
         raise UsageError(f"{doctor.explain_system(found)}: {doctor.OTHER_WORLDS}")
-    import_module(PROGRAM)  # the controller cannot keep what it compiles
     project, classes = world.read_project(test.database), [*own_classes.find(test)]
     folders = [Path.cwd(), *plugins.list_folders(), *(Path(file).parent for _, file, _ in classes)]
     schedule = test.schedule and strip_config(test.schedule)
@@ -201,8 +201,8 @@ def _plan_nodes(
     program = Programs(RunningCluster(test), world, database).build(
         test.nodes[0], dict.fromkeys(test.nodes, "127.0.0.1")
     )
-    command = program.command if isinstance(program.command, str) else " ".join(program.command)
-    return dict.fromkeys(test.nodes, roots.plan_on_machine(database.packages, command, folders))
+    needs_site = SITE in program.environment.get("PYTHONPATH", "")
+    return dict.fromkeys(test.nodes, roots.plan_on_machine(database.packages, folders, needs_site=needs_site))
 
 
 def _plan_client(test: Test) -> Blueprint | None:
@@ -222,17 +222,13 @@ def _plan_controller(test: Test, shared: Path, folders: list[Path]) -> Start:
         sys.prefix,
         sys.base_prefix,
         *import_module("sunder").__path__,
-        sys.pycache_prefix or "/",
         *Releases.of(test.database).release_folders,
     ]
     with suppress(UsageError):  # the run reports it
         needed += [str(each.parent) for each in plugins.watch_nodes(test)[0]]
     mounts, links = roots.mount_with_tmp([*folders, *map(Path, needed)])
     mounts.append(Mount(messages.FOLDER, (str(shared),), writes_through=True))
-    environment = inputs.list_variables() | {
-        "PYTHONPATH": os.pathsep.join(paths),
-        "PYTHONPYCACHEPREFIX": sys.pycache_prefix or "",
-    }
+    environment = inputs.list_variables() | {"PYTHONPATH": os.pathsep.join(paths)}
     calls = getattr(test.world, "preempt", 0)
     return Start(
         seed=test.seed,

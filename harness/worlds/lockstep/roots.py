@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import os
 import re
 import shutil
 import sys
@@ -17,20 +16,17 @@ import msgspec
 
 from sunder.harness.common import limits, screen
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.worlds.lockstep import user_programs
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
 from sunder.harness.worlds.nodes.dependencies import REQUIRED
-from sunder.harness.worlds.nodes.program import CODE, FOLDER, HOME, JARS, SITE
-from sunder.harness.worlds.nodes.programs import PATH
-from sunder.lockstep import Command, Mount, mount_machine
+from sunder.harness.worlds.nodes.program import CODE, FOLDER, JARS, SITE
+from sunder.harness.worlds.nodes.programs import PATH, PROGRAMS
+from sunder.lockstep import BYTECODE, Command, Mount, find_cache, mount_machine
 
-PROGRAMS = f"{HOME}/bin"
-"""The folder with links to those programs of this machine that are outside the usual PATH."""
-
-FORMAT = 2
+FORMAT = 3
 """Increase this if packages are unpacked in another way, so that the cache gets new layers."""
 DESCRIPTION = "description.json"
 INSTALLED = Path("/var/lib/dpkg/status")
-PYTHON, MODULES = "/usr/bin/python3", "usr/lib/python3/dist-packages"
 FIRST_USER = 900
 
 
@@ -41,38 +37,41 @@ class Layer(msgspec.Struct, frozen=True, kw_only=True):
     software: dict[str, str] = {}
     users: list[str] = []
     """The users that the installation would have created."""
+    programs: frozenset[str] = frozenset()
+    """The programs of the packages. The user has asked for these, so their PATH does not replace them."""
     config: dict[str, Any] = {}
     """The `Config` of an image."""
 
 
-def plan_on_machine(packages: Sequence[str], command: str, folders: Iterable[Path]) -> Blueprint:
-    """Returns a node that has the files of this machine, and these packages. Raises NodeProblem if a download fails."""
+def plan_on_machine(packages: Sequence[str], folders: Iterable[Path], *, needs_site: bool) -> Blueprint:
+    """Returns a node that has the files of this machine, and these packages. Raises NodeProblem if a download fails.
+
+    With `needs_site`, its `python3` is that of sunder, with the packages of the store.
+    """
     layer = _unpack_packages(sorted(packages)) if packages else Layer()
-    usual = os.pathsep.join([PATH, *(layer.folder + each for each in PATH.split(os.pathsep))])
-    words: list[str] = sorted({*re.findall(r"(?<![\w/.-])[A-Za-z][\w.-]*", command)})
-    found: dict[str, str | None] = {
-        word: shutil.which(word) for word in words if not shutil.which(word, path=usual)
+    programs = {
+        name: file for name, file in user_programs.find_programs().items() if name not in layer.programs
     }
-    programs = {word: Path(path).resolve() for word, path in found.items() if path}
-    site: list[Mount] = []
-    if not packages:  # as in sunder's own image, nodes have Python with the packages of the store
-        programs["python3"], site = Path(sys.executable).resolve(), _mount_site()
-    mounts, links = mount_machine(
-        [*folders, *(each.parent.parent for each in programs.values())], layer.folder
-    )
+    own_python = Path(sys.executable).resolve()
+    if needs_site:
+        programs["python3"] = own_python
+    # As in sunder's own image, other programs can use these packages too. But they fit only one Python.
+    python = programs.get("python3") or shutil.which("python3", path=PATH) or ""
+    site = _mount_site() if Path(python).resolve() == own_python and not packages else []
+    mounts, links = mount_machine([*folders, *user_programs.list_folders(programs.values())], layer.folder)
+    program_links, scripts = user_programs.plan_folder(programs)
     environment = {
         "PATH": f"{PROGRAMS}:{PATH}",
         "HOME": "/root",
         "PYTHONPATH": f"{SITE}:{CODE}",
+        "PYTHONPYCACHEPREFIX": BYTECODE,
         "PYTHONUNBUFFERED": "1",
         "PYTHONFAULTHANDLER": "1",
     }
     return Blueprint(
         mounts=(*mounts, *site),
-        links=links
-        | {"/var/run": "/run"}
-        | {f"{PROGRAMS}/{word}": str(path) for word, path in programs.items()},
-        files=list_users(layer.users),
+        links=links | {"/var/run": "/run"} | program_links,
+        files=list_users(layer.users) | scripts,
         command=Command(words=(), environment=environment, folder=FOLDER),
         software=layer.software,
     )
@@ -112,7 +111,7 @@ def list_users(names: Sequence[str]) -> dict[str, bytes]:
 
 def _cache(kind: str, key: object, fill: Callable[[Path], Layer]) -> Layer:
     """Returns a layer. Calls `fill` with an empty folder if the cache does not have it yet."""
-    home = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "sunder" / "lockstep"
+    home = find_cache()
     place = home / f"{kind}-{hashlib.sha256(msgspec.json.encode(key)).hexdigest()[:16]}"
     if not place.exists():
         home.mkdir(parents=True, exist_ok=True)
@@ -163,14 +162,17 @@ def _unpack_packages(packages: Sequence[str]) -> Layer:
         if artifacts:
             fetch_jars(artifacts, downloads)
             shutil.move(downloads / "jars", f"{files}{JARS}")
-        software, users = _unpack_debian(debian, downloads, files) if debian else ({}, [])
-        return Layer(software=software | dict(each.rsplit(":", 1) for each in artifacts), users=users)
+        layer = _unpack_debian(debian, downloads, files) if debian else Layer()
+        return msgspec.structs.replace(
+            layer,
+            software=layer.software | dict(each.rsplit(":", 1) for each in artifacts),
+            programs=layer.programs | {"java"} if artifacts else layer.programs,
+        )
 
     return _cache("packages", [FORMAT, packages, INSTALLED.read_bytes() if debian else b""], fill)
 
 
-def _unpack_debian(packages: Sequence[str], downloads: Path, files: Path) -> tuple[dict[str, str], list[str]]:
-    """Returns the version of each named package, and the users that the packages would create."""
+def _unpack_debian(packages: Sequence[str], downloads: Path, files: Path) -> Layer:
     installed = limits.output(limits.DOWNLOAD_S, ["dpkg-query", "--show", *packages]).stdout
     plan = _run("apt-get", "install", "--simulate", "--no-upgrade", "--no-install-recommends", *packages)
     missing = dict(re.findall(r"(?m)^Inst (\S+) (?:\[\S+] )?\((\S+)", plan))
@@ -189,13 +191,21 @@ def _unpack_debian(packages: Sequence[str], downloads: Path, files: Path) -> tup
             users |= {*re.findall(r"getent passwd ([a-z_][\w-]*)", text)}
     for java in sorted(files.glob("usr/lib/jvm/*/bin/java"))[:1]:
         (files / "usr/bin/java").symlink_to(f"/{java.relative_to(files)}")
-    # Otherwise, each node of each run would compile these modules again.
-    if (files / MODULES).is_dir() and os.path.exists(PYTHON):
-        limits.output(
-            limits.DOWNLOAD_S, [PYTHON, "-Im", "compileall", "-d", f"/{MODULES}", str(files / MODULES)]
-        )
     versions = dict(line.split("\t") for line in installed.splitlines()) | missing
-    return {name: versions[name] for name in packages if versions.get(name)}, sorted(users)
+    return Layer(
+        software={name: versions[name] for name in packages if versions.get(name)},
+        users=sorted(users),
+        programs=_list_programs([*packages, *missing], files),
+    )
+
+
+def _list_programs(packages: Sequence[str], files: Path) -> frozenset[str]:
+    """Returns the names of the programs in `files`, and of the installed ones that the packages have or depend on."""
+    needed = _run("apt-cache", "depends", "--recurse", "--important", "--installed", *packages)
+    names = re.findall(r"(?m)^\w\S*", needed)
+    installed = limits.output(limits.DOWNLOAD_S, ["dpkg-query", "--listfiles", *names]).stdout
+    paths = [*map(Path, installed.splitlines()), *files.rglob("*")]
+    return frozenset(each.name for each in paths if each.parent.name in ("bin", "sbin"))
 
 
 def unpack_image(name: str) -> Layer:

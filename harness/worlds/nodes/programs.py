@@ -43,6 +43,9 @@ OF_SUNDER = frozenset(("bash", "sh", "sleep", "python3", "python3.11"))
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
+PROGRAMS = f"{HOME}/bin"
+"""In lockstep, this folder leads to the programs in the user's PATH."""
+
 OPENED = (
     "java.io",
     "java.lang",
@@ -144,7 +147,7 @@ class Programs:
         usual[VERSION] = f"{Releases.of(database).release or getattr(database, 'version', '')}"
         if Releases.of(database).release in self._releases:
             place = f"{RELEASES}/{self._releases.index(Releases.of(database).release)}"
-            usual["PATH"] = f"{place}/bin:{place}:{PATH}"
+            usual["PATH"] = f"{place}/bin:{place}:{PROGRAMS}:{PATH}"
             if jars := _find_jars(Path(Releases.of(database).release)):
                 usual["CLASSPATH"] = ":".join([FOLDER, *(f"{place}/{each}/*" for each in jars)])
         return {**usual, **self._call(database.environment, own, nodes)}

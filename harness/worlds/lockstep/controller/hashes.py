@@ -7,11 +7,13 @@ would join its threads in another order. Here, an object gets the next number wh
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import gc
-from collections.abc import Coroutine
+import sys
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from itertools import count
+from itertools import count, pairwise
 from typing import Any
 from weakref import ref
 
@@ -20,18 +22,24 @@ from sunder.harness.worlds.nodes import names
 _numbers = count()
 _hashes: dict[int, tuple[int, ref[object]]] = {}
 """The hash of each living object, by its address."""
+_condemned: list[int] = []
+"""The addresses of the objects that the running collection has found unreachable."""
 
 
 def number_objects() -> None:
     """Changes all classes that exist by now, and that hash by address. Their present objects keep their hashes."""
     objects: list[object] = gc.get_objects()
     kinds: dict[int, Any] = {id(each): each for each in objects if _hashes_by_address(each)}
-    for each in objects:
-        if id(type(each)) in kinds:
-            _remember(each, hash(each))
     for kind in kinds.values():
         with suppress(TypeError):  # a class in C cannot be changed
             type.__setattr__(kind, "__hash__", _hash)
+    # A subclass with its own method may call the changed one.
+    used = {id(type(each)): type(each) for each in objects}
+    changed = {key for key, kind in used.items() if _find_replaced(kind) is object.__hash__}
+    for each in objects:
+        if id(type(each)) in changed:
+            _remember(each, object.__hash__(each))
+    gc.callbacks.append(_forget_collected)
 
 
 def _hashes_by_address(kind: Any) -> bool:
@@ -46,14 +54,42 @@ def _hashes_by_address(kind: Any) -> bool:
 def _hash(self: object) -> int:
     if known := _hashes.get(id(self)):
         return known[0]
-    # A class may have a further base that hashes by value, such as `tuple`.
-    methods = [vars(base)["__hash__"] for base in type(self).__mro__ if "__hash__" in vars(base)]
-    original = next(each for each in methods[methods.index(_hash) :] if each is not _hash)
-    return _remember(self, next(_numbers)) if original is object.__hash__ else original(self)
+    replaced = _find_replaced(type(self))
+    return _remember(self, next(_numbers)) if replaced is object.__hash__ else replaced(self)
+
+
+def _find_replaced(kind: type) -> Any:
+    """Returns the method that `_hash` hides in a class, or None. A further base, such as `tuple`, may hash by value."""
+    methods = [vars(base)["__hash__"] for base in kind.__mro__ if "__hash__" in vars(base)]
+    return next((later for each, later in pairwise(methods) if each is _hash and later is not _hash), None)
 
 
 def _remember(thing: object, value: int) -> int:
-    return _hashes.setdefault(id(thing), (value, ref(thing, partial(_hashes.pop, id(thing)))))[0]
+    entry = value, ref(thing, partial(_notice_cleared, id(thing)))
+    return _hashes.setdefault(id(thing), entry)[0]  # another thread may have been faster
+
+
+def _notice_cleared(
+    address: int, _reference: object, is_exiting: Callable[[], bool] = sys.is_finalizing
+) -> None:
+    """The collector clears weak references before it calls finalizers, which may still use the object, or revive it.
+
+    Only the reference count tells this from the object's end. CPython keeps it at the address, which is still valid.
+    """
+    if is_exiting():  # the names of all modules may be gone
+        return
+    value, _ = _hashes.pop(address)
+    if ctypes.c_ssize_t.from_address(address).value:
+        _remember(ctypes.cast(address, ctypes.py_object).value, value)
+        _condemned.append(address)
+
+
+def _forget_collected(_phase: str, _details: object) -> None:
+    """After the finalizers, newer versions of Python clear weak references without a callback."""
+    while _condemned:
+        address = _condemned.pop()
+        if (known := _hashes.get(address)) and known[1]() is None:
+            del _hashes[address]
 
 
 class _Future(asyncio.Future[Any]):

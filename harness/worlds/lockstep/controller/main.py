@@ -88,7 +88,7 @@ def main() -> None:
 def _answer(job: Job, folder: Path) -> Answer:
     test = _build_test(job)
     folder.mkdir()
-    # From here on, the run must not depend on what loading the code has done, such as compiling it.
+    # From here on, the run must not depend on what loading the code has done.
     supervisor.begin(test.seed)
     random.seed(test.seed)
     number_objects()
