@@ -17,6 +17,9 @@ EPOCH_NS = 1_800_000_000 * 10**9
 TRUE_OFFSET_NS = EPOCH_NS - BEGIN_NS
 """How far a true wall clock is ahead of the monotonic one."""
 
+BYTECODE = "/dev/.bytecode"
+"""Set PYTHONPYCACHEPREFIX to this folder, so that the `.pyc` files of the host change no run."""
+
 START, END, TRACE = "start", "end", "lockstep-trace.gz"
 """The supervisor reads the first file, and writes the others."""
 
@@ -43,6 +46,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     """The first one is the root."""
     links: dict[str, str] = {}
     files: dict[str, bytes] = {}
+    """Those that begin with `#!` are executable."""
     data: str = ""
     """The data directory, which starts empty."""
     data_mb: int = 512
@@ -80,7 +84,7 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
     preemption_share: float = 0
     """After this share of its system calls, a thread of a node is stopped between two instructions."""
     machine: Machine
-    """The machine of the controller. The run ends when its command does."""
+    """The run ends when its command does. Unless its name is CONTROLLER, it is an ordinary node, and the only one."""
     command: Command
     dump: Dump | None = None
 

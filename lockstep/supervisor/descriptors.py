@@ -50,7 +50,6 @@ DONT_WAIT, WAIT_ALL, PEEK = map(int, (socket.MSG_DONTWAIT, socket.MSG_WAITALL, s
 WAIT_FOR_ONE = 0x10000
 CONTROL, LENGTH, MESSAGE_BYTES = 32, 56, 64
 """Where an `mmsghdr` has its control messages and its result, and its size. It begins with an `msghdr`."""
-RWF_DSYNC, RWF_SYNC, RWF_APPEND = 2, 4, 16
 RANDOM_DEVICES = (os.makedev(1, 8), os.makedev(1, 9))
 RANDOM_BYTES_MAX = 1 << 25
 
@@ -468,7 +467,9 @@ def forget_all(process: Process) -> None:
 
 def convert_flags(flags: int) -> int:
     """Returns the flags of `open` that mean the same as these flags of `pwritev2`."""
-    return (os.O_DSYNC if flags & (RWF_DSYNC | RWF_SYNC) else 0) | (os.O_APPEND if flags & RWF_APPEND else 0)
+    return (os.O_DSYNC if flags & (linux.RWF_DSYNC | linux.RWF_SYNC) else 0) | (
+        os.O_APPEND if flags & linux.RWF_APPEND else 0
+    )
 
 
 def read_parts(thread: Thread, address: Address, length: int) -> list[tuple[Address, int]]:
