@@ -41,5 +41,7 @@ def exec_(words: tuple[str, ...], seed: int, seeds: int, workers: int | None) ->
         screen.note(f"UNKNOWN  seed {failure.seed}: {refusal}. Lockstep cannot continue.")
     else:
         screen.note(f"FAILED  seed {failure.seed}: exit status {failure.end.status}")
+    for text in dict.fromkeys(each.text for each in failure.end.gaps if each.failed_ns):
+        screen.note(f"gap     {text}. That may explain the failure.")
     screen.note(f"repeat  sunder exec --seed {failure.seed} -- {shlex.join(words)}")
     return exits.UNKNOWN if refusal else exits.INVALID
