@@ -193,7 +193,7 @@ def main() -> int:
     parser.add_argument(
         "--cpu-max", type=float, default=120, metavar="SECONDS", help="for one test in lockstep"
     )
-    options = parser.parse_args()
+    options = parser.parse_intermixed_args()
     compared = [compare(suite, options) for suite in options.suites]
     outcomes = sum((each for each, _ in compared), Counter[str]())
     unexpected = sum(each for _, each in compared)

@@ -64,6 +64,8 @@ class Gap(msgspec.Struct, frozen=True):
     text: str
     symptom: str
     at_ns: int
+    last_ns: int
+    """When it has last asked."""
 
     def is_quoted_in(self, line: str) -> bool:
         return self.symptom.lower() in line.lower()

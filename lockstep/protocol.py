@@ -98,6 +98,8 @@ class Gap(NamedTuple):
     symptom: str
     """What a program that reports this error would print, such as `Function not implemented`."""
     at_ns: int
+    last_ns: int
+    """When it has last asked."""
     failed_ns: int | None = None
     """When the process has failed, if this gap can explain that."""
 

@@ -15,7 +15,7 @@ from sunder.checkers.observations import list_exits
 from sunder.checkers.verdict import Anomaly, Checker
 from sunder.history.alarms import DEPARTURE, Departure
 from sunder.history.cluster_state import read_state
-from sunder.history.history import NEVER, History, Operation
+from sunder.history.history import NEVER, History
 
 KILLS = frozenset(("kill", "power", "new-address"))
 
@@ -47,7 +47,7 @@ def list_doubts(history: History) -> Iterator[Doubt]:
             if departure.has_killed and KILLS.intersection(history.header.families):
                 yield Doubt(departure, NEVER, frozenset())
                 continue
-            end_ns = _find_return_ns(history, probe, departure.node)
+            end_ns = find_return_ns(history, probe.end_ns, departure.node)
             faults = frozenset(
                 fault.index
                 for each in list_exits(history)
@@ -60,9 +60,10 @@ def list_doubts(history: History) -> Iterator[Doubt]:
             yield Doubt(departure, stops[-1] if stops and departure.has_killed else NEVER, faults)
 
 
-def _find_return_ns(history: History, departure: Operation, node: str) -> int:
+def find_return_ns(history: History, since_ns: int, node: str) -> int:
+    """Returns when a node was next seen to serve."""
     for probe in history.select_observations("cluster-state"):
-        state = read_state(probe.value) if probe.index > departure.index else None
+        state = read_state(probe.value) if probe.invoke.time >= since_ns else None
         if state is not None and node not in (*state.processes, *state.silent):
             return probe.end_ns
     return NEVER

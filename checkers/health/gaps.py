@@ -1,7 +1,7 @@
 """Finds the anomalies that a gap of lockstep may have caused: a feature of Linux that a program asked for in vain.
 
 A gap explains the exit of the process that had just met it, the alarms of that moment, and the outage that follows. It
-also explains an alarm that quotes its error. It never explains lost or wrong data. What is explained stays open.
+also explains an alarm that soon quotes its error. It never explains lost or wrong data. What is explained stays open.
 """
 
 from collections.abc import Iterator
@@ -11,10 +11,15 @@ from typing import NamedTuple
 import msgspec
 
 from sunder.checkers.health import logs
+from sunder.checkers.health.crashes import NEAR_NS
+from sunder.checkers.health.departures import find_return_ns
 from sunder.checkers.observations import select_records
 from sunder.checkers.verdict import Anomaly, Checker, Undecidable
 from sunder.history.alarms import Exit, Gap, Match, Processes
-from sunder.history.history import History
+from sunder.history.history import NEVER, History
+
+OF_ERRORS = ("assertion", "crash", "thread", "traceback", "uncaught")
+"""The kinds of alarms that a failed call can cause."""
 
 
 class GapDoubt(NamedTuple):
@@ -30,11 +35,13 @@ class GapDoubt(NamedTuple):
         return f"on {self.gap.node}, {self.gap.text} (try --world docker)"
 
     def explains(self, checker: type[Checker], anomaly: Anomaly) -> bool:
-        if checker.finds not in ("crash", "alarm"):
-            if not (checker.needs_recovery and self.ended):
+        if checker.finds == "outage":
+            if self.ended is None or self.ended.child:
                 return False
-            return any(op.end_ns >= self.ended.running_ns for op in self.history.at(anomaly.proof))
-        if anomaly.obligation.partition(":")[2] != self.gap.node:
+            began_ns = min((op.end_ns for op in self.history.at(anomaly.proof)), default=NEVER)
+            is_later = any(op.end_ns >= self.ended.running_ns for op in self.history.at(anomaly.proof))
+            return is_later and began_ns <= find_return_ns(self.history, self.ended.at_ns, self.gap.node)
+        if checker.finds not in ("crash", "alarm") or anomaly.obligation.partition(":")[2] != self.gap.node:
             return False
         if checker.finds == "crash" and self.ended:
             return f"exited{logs.when(self.ended.at_ns)}" in anomaly.message
@@ -47,18 +54,14 @@ def list_doubts(history: History) -> Iterator[GapDoubt]:
             seen = msgspec.convert(probe.value, Processes)
             for ended in seen.exits:
                 if gap := ended.gap:
-                    said = _list_alarms(history, gap.node)
-                    near = [each for each in said if gap.at_ns <= (each.at_ns or 0) <= ended.at_ns]
-                    yield GapDoubt(history, gap, near, ended)
+                    yield GapDoubt(history, gap, _list_alarms(history, gap, ended.at_ns), ended)
             for gap in reversed(seen.gaps or ()):
-                said = _list_alarms(history, gap.node)
+                said = _list_alarms(history, gap, gap.last_ns + NEAR_NS)
                 yield GapDoubt(history, gap, [each for each in said if gap.is_quoted_in(each.text)])
 
 
-def _list_alarms(history: History, node: str) -> list[Match]:
+def _list_alarms(history: History, gap: Gap, end_ns: int) -> list[Match]:
     with suppress(Undecidable):
-        said = logs.read_scan(history).matches.get(node, [])
-        return [
-            each for each in said if each.kind in ("assertion", "crash", "thread", "traceback", "uncaught")
-        ]
+        said = logs.read_scan(history).matches.get(gap.node, [])
+        return [each for each in said if each.kind in OF_ERRORS and gap.at_ns <= (each.at_ns or 0) <= end_ns]
     return []

@@ -142,28 +142,26 @@ class Ports(Generic[S]):
 
     def check_free(self, owner: S, wanted: Endpoint) -> None:
         """Raises OSError (EADDRINUSE) if another socket is in the way."""
-        if any(each.excludes(owner, wanted) for each in self._list_open(owner.node, wanted.port)):
+        if any(each.excludes(owner, wanted) for each in self.list_at(owner.node, wanted.port)):
             raise OSError(errno.EADDRINUSE, "")
 
     def choose_port(self, node: Node) -> int:
         while True:
             self._used[node] = self._used.get(node, -1) + 1
             port = EPHEMERAL[self._used[node] % len(EPHEMERAL)]
-            if not self._list_open(node, port):
+            if not self.list_at(node, port):
                 return port
 
     def find(self, node: Node, target: Endpoint) -> list[S]:
         """Returns the sockets that receive what is sent to this endpoint of a node."""
         return [
-            each for each in self._list_open(node, target.port) if each.local.address in (ANY, target.address)
+            each for each in self.list_at(node, target.port) if each.local.address in (ANY, target.address)
         ]
 
     def list_all(self, node: Node) -> list[S]:
-        return [
-            each for owner, port in [*self._bound] if owner is node for each in self._list_open(node, port)
-        ]
+        return [each for owner, port in [*self._bound] if owner is node for each in self.list_at(node, port)]
 
-    def _list_open(self, node: Node, port: int) -> list[S]:
+    def list_at(self, node: Node, port: int) -> list[S]:
         found = [each for each in self._bound.pop((node, port), ()) if each.is_open]
         if found:
             self._bound[node, port] = found

@@ -104,6 +104,8 @@ class AsyncIo:
         if descriptor.file is not self._regular or kind not in (READ, WRITE, FSYNC, FDATASYNC, READV, WRITEV):
             raise Missing("native AIO that waits for a socket or a pipe", errno.EINVAL, "io_submit")
         counter = self._descriptors.find(thread, eventfd) if options & HAS_EVENTFD else None
+        if counter is not None and counter.path != "anon_inode:[eventfd]":
+            raise OSError(errno.EINVAL, "")
         parts = read_parts(thread, buffer, size) if kind in (READV, WRITEV) else [(buffer, size)]
 
         def finish(result: int) -> None:

@@ -15,7 +15,7 @@ from sunder.lockstep.supervisor.scheduler import Process, Scheduler
 
 SURVIVAL_NS = SECOND
 """A process that lives for this long after a gap has survived it."""
-NO_FAILURES = (0, 128 + signal.SIGKILL, 128 + signal.SIGTERM)
+ENDED_BY_OTHERS = (128 + signal.SIGKILL, 128 + signal.SIGTERM)
 
 
 class Missing(OSError):
@@ -41,15 +41,20 @@ class Gaps:
 
     def add(self, process: Process, missing: Missing) -> None:
         now_ns, survived = self._scheduler.now_ns, self._survived[process.node.is_controller]
-        gap = Gap(process.node.name, process.name, missing.feature, missing.symptom, now_ns)
-        self._first.setdefault((gap.node, gap.text), gap)
+        gap = Gap(process.node.name, process.name, missing.feature, missing.symptom, now_ns, now_ns)
+        first = self._first.get((gap.node, gap.text), gap)
+        self._first[gap.node, gap.text] = first._replace(last_ns=now_ns)
         if gap.text not in survived and gap.text not in self._recent.setdefault(process, {}):
             self._recent[process][gap.text] = gap
-            self._scheduler.call_at(now_ns + SURVIVAL_NS, lambda: process.threads and survived.add(gap.text))
+            self._scheduler.call_at(
+                now_ns + SURVIVAL_NS,
+                lambda: process.threads and not process.is_stopped and survived.add(gap.text),
+            )
 
     def notice_end(self, process: Process) -> None:
         recent, survived = self._recent.pop(process, {}), self._survived[process.node.is_controller]
-        if process.status in NO_FAILURES:
+        suspects = [gap for text, gap in recent.items() if text not in survived]
+        if not process.status:
             survived.update(recent)
-        elif suspects := [gap for text, gap in recent.items() if text not in survived]:
+        elif suspects and process.status not in ENDED_BY_OTHERS and process.job.is_program:
             self._fatal.append(suspects[-1]._replace(failed_ns=self._scheduler.now_ns))

@@ -168,6 +168,8 @@ class Sockets:
         if not isinstance(own := descriptor.file, InternetSocket) or (level, name) in OF_KERNEL:
             return None if level == SOL_SOCKET else _accept_for_netlink(own)
         _check_option(own, level, name)
+        if (level, name) == (SOL_SOCKET, socket.SO_RCVLOWAT) and thread.memory.unpack("i", value)[0] > 1:
+            raise Missing("the socket option SO_RCVLOWAT", errno.ENOPROTOOPT)
         own.options[level, name] = thread.memory.read(value, size) if size > 0 else b""
         if (
             (level, name) == (SOL_SOCKET, socket.SO_SNDBUF)
@@ -235,6 +237,13 @@ class Sockets:
 
     def _dial(self, descriptor: Descriptor, client: TcpSocket, target: Endpoint) -> None:
         there, address, target = route(self._scheduler.nodes, client.node, target)
+        bound = (
+            [each.local.address for each in self.ports.list_at(there, target.port)]
+            if client.family == socket.AF_INET6
+            else []
+        )
+        if bound == [ANY_IPV6]:
+            raise Missing("a connection over IPv6", errno.EADDRNOTAVAIL)
         address = address if client.local.address in (ANY, ANY_IPV6) else client.local.address
         client.local = Endpoint(address, client.local.port or self.ports.choose_port(client.node))
         client.remote, client.state = target, "connecting"

@@ -6,6 +6,7 @@ import errno
 import signal
 import struct
 from collections.abc import Callable
+from functools import partial
 
 from sunder.lockstep.supervisor.clock import SECOND, US, WALL_CLOCKS
 from sunder.lockstep.supervisor.descriptors import Descriptor, Descriptors, Invented, Transfer
@@ -17,7 +18,15 @@ from sunder.lockstep.supervisor.scheduler import (
     Timer,
 )
 from sunder.lockstep.supervisor.signals import Signals
-from sunder.lockstep.supervisor.time import IS_ABSOLUTE, Time, check_timer_clock, read_span_ns, write_span_ns
+from sunder.lockstep.supervisor.time import (
+    IS_ABSOLUTE,
+    PROCESS_CPU,
+    SLACK_NS,
+    Time,
+    check_timer_clock,
+    read_span_ns,
+    write_span_ns,
+)
 from sunder.lockstep.supervisor.tracee import Address
 
 SIGEV_SIGNAL, SIGEV_NONE, SIGEV_THREAD_ID, SI_TIMER = 0, 1, 4, -2
@@ -25,9 +34,9 @@ CANCEL_ON_SET = 2
 
 
 class IntervalTimer:
-    """Calls a function once, or again and again. The function returns whether the timer is still needed."""
+    """Calls a function once, or again and again. It gets the number of expirations, and returns whether to go on."""
 
-    def __init__(self, scheduler: Scheduler, expire: Callable[[], bool]) -> None:
+    def __init__(self, scheduler: Scheduler, expire: Callable[[int], bool]) -> None:
         self._scheduler, self._expire = scheduler, expire
         self._timer: Timer | None = None
         self.interval_ns = 0
@@ -38,12 +47,11 @@ class IntervalTimer:
         return 0 if self._timer is None else max(US, self._timer[0] - self._scheduler.now_ns)
 
     def set(self, first_ns: int, interval_ns: int) -> None:
-        """`first_ns` counts from now, and 0 stops the timer."""
+        """`first_ns` counts from now, and may be negative. 0 stops the timer."""
         if self._timer is not None:
             self._timer[2] = None
-        self._timer = (
-            self._scheduler.call_at(self._scheduler.now_ns + first_ns, self._fire) if first_ns else None
-        )
+        due_ns = self._scheduler.now_ns + first_ns
+        self._timer = self._scheduler.call_at(due_ns, partial(self._fire, due_ns)) if first_ns else None
         self.interval_ns = interval_ns
 
     def report(self, thread: Thread, address: Address, unit_ns: int) -> None:
@@ -51,11 +59,12 @@ class IntervalTimer:
             write_span_ns(thread, address, self.interval_ns, unit_ns)
             write_span_ns(thread, address + 16, self.left_ns, unit_ns)
 
-    def _fire(self) -> None:
-        assert self._timer is not None
-        due_ns, self._timer = self._timer[0], None
-        if self._expire() and self.interval_ns:
-            self._timer = self._scheduler.call_at(due_ns + self.interval_ns, self._fire)
+    def _fire(self, due_ns: int) -> None:
+        now_ns, self._timer = self._scheduler.now_ns, None
+        count = 1 + (now_ns - due_ns) // self.interval_ns if self.interval_ns else 1
+        if self._expire(count) and self.interval_ns:
+            due_ns += count * self.interval_ns
+            self._timer = self._scheduler.call_at(max(due_ns, now_ns + SLACK_NS), partial(self._fire, due_ns))
 
 
 class TimerFile(Invented):
@@ -77,8 +86,8 @@ class TimerFile(Invented):
         self.set_unreadable(descriptor)
         return transfer.scatter(thread, content)
 
-    def _expire(self) -> bool:
-        self.expirations += 1
+    def _expire(self, count: int) -> bool:
+        self.expirations += count
         return self.set_readable()
 
 
@@ -93,11 +102,11 @@ class PosixTimer:
         self.expirations = 0
         """Their number since the last signal, including that one."""
 
-    def _expire(self) -> bool:
+    def _expire(self, count: int) -> bool:
         if self.expirations and self._is_pending():
-            self.expirations += 1
+            self.expirations += count
         else:
-            self.expirations = 1
+            self.expirations = count
             self._notify()
         return True
 
@@ -122,7 +131,7 @@ class Timers:
     def notice_jump(self, node: Node, jump_ns: int) -> None:
         for each, flags in self._on_wall_clock.get(node, {}).items():
             if left_ns := each.timer.left_ns:
-                each.timer.set(max(1, left_ns - jump_ns), each.timer.interval_ns)
+                each.timer.set(left_ns - jump_ns or 1, each.timer.interval_ns)
             if isinstance(each, TimerFile) and flags & CANCEL_ON_SET:
                 each.is_cancelled = True
                 each.set_readable()
@@ -134,7 +143,7 @@ class Timers:
         on_wall_clock = self._on_wall_clock.setdefault(thread.node, {})
         on_wall_clock.pop(owner, None)
         if first_ns and flags & IS_ABSOLUTE:
-            first_ns = max(1, first_ns - self._time.read_ns(thread, owner.clock_id))
+            first_ns = first_ns - self._time.read_ns(thread, owner.clock_id) or 1
             if owner.clock_id in WALL_CLOCKS:
                 on_wall_clock[owner] = flags
         owner.timer.report(thread, old, 1)
@@ -207,7 +216,9 @@ class Timers:
     def setitimer(self, thread: Thread, kind: int, new: Address, old: Address) -> int:
         if not signal.ITIMER_REAL <= kind <= signal.ITIMER_PROF:
             return -errno.EINVAL
-        if kind != signal.ITIMER_REAL:  # the others count CPU time for profilers, and computing takes none
+        if kind != signal.ITIMER_REAL:
+            if new and read_span_ns(thread, new + 16, US):
+                check_timer_clock(PROCESS_CPU)
             thread.memory.pack("32x", old)
             return 0
         alarm = self._get_alarm(thread.process)
@@ -232,7 +243,7 @@ class Timers:
         return 0
 
     def _get_alarm(self, process: Process) -> IntervalTimer:
-        def expire() -> bool:
+        def expire(_count: int) -> bool:
             self._signals.send([process], signal.SIGALRM)
             return True
 

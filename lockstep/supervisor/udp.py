@@ -132,10 +132,13 @@ class Datagrams:
             if not links.is_rejecting(here, there):
                 return
         elif receivers := [each for each in self.ports.find(there, target) if each.remote in (None, source)]:
-            if len(receivers[0].inbox) < INBOX_MAX:
-                receivers[0].inbox.append((source, target, event.content))
+            receiver = max(
+                reversed(receivers), key=lambda each: (bool(each.remote), each.local.address != ANY)
+            )
+            if len(receiver.inbox) < INBOX_MAX:
+                receiver.inbox.append((source, target, event.content))
                 event.done_ns = self._scheduler.now_ns
-                receivers[0].set_readable()
+                receiver.set_readable()
             return
         if sender.remote == target and links.carries(there, here):
             sender.error = errno.ECONNREFUSED

@@ -8,7 +8,13 @@ from test_excuses import S, exited, tell
 
 from sunder.harness.judging.verdicts import judge
 
-GAP = {"node": "n1", "text": "db asked for io_uring", "symptom": "Function not implemented", "at_ns": 3 * S}
+GAP = {
+    "node": "n1",
+    "text": "db asked for io_uring",
+    "symptom": "Function not implemented",
+    "at_ns": 3 * S,
+    "last_ns": 3 * S,
+}
 
 
 @pytest.mark.parametrize(
@@ -28,12 +34,17 @@ def test_a_gap_explains_only_the_exit_that_has_it(seen: Any, verdict: str) -> No
 
 
 @pytest.mark.parametrize(
-    ("text", "verdict"),
-    [("panic: function not implemented", "unknown"), ("panic: index out of range", "invalid")],
+    ("text", "at", "verdict"),
+    [
+        ("panic: function not implemented", 4, "unknown"),
+        ("panic: function not implemented", 2, "invalid"),
+        ("panic: function not implemented", 20, "invalid"),
+        ("panic: index out of range", 4, "invalid"),
+    ],
 )
-def test_a_gap_explains_an_alarm_only_if_that_quotes_its_error(text: str, verdict: str) -> None:
-    alarm = observe(8, "logs", {"n1": [{"line": 1, "kind": "crash", "text": text}]})
-    history = tell(alarm, observe(9, "processes", {"gaps": [GAP]}), guarantees={"logs": True})
+def test_a_gap_explains_an_alarm_only_if_that_soon_quotes_its_error(text: str, at: int, verdict: str) -> None:
+    alarm = observe(28, "logs", {"n1": [{"line": 1, "kind": "crash", "text": text, "at_ns": at * S}]})
+    history = tell(alarm, observe(29, "processes", {"gaps": [GAP]}), guarantees={"logs": True})
     assert judge(history).verdict == verdict
 
 

@@ -142,7 +142,7 @@ class DenseRound(Round):
         if not isinstance(step.fault, Disruption) or step.fault.family == MAINTENANCE:
             return
         if not self._is_quiet:
-            self._bursts.flow(self._bursts.usual_gap_ns)
+            self._bursts.flow(self._bursts.usual_gap_ns)  # this also ends the special mix of a burst
         elif isinstance(step.fault, AtFailpoint):  # a thread reaches most failpoints only while clients work
             self._bursts.flow(self._election_ns // 8)
         await self._await(lambda _: self.session.nemesis.lanes.is_last_step_done)

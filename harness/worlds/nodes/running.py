@@ -527,16 +527,20 @@ class NodesWorld:
         )
 
     def _convert_gap_time(self, gap: alarms.Gap) -> alarms.Gap:
-        return msgspec.structs.replace(gap, at_ns=gap.at_ns - (self._started_ns or 0))
+        zero_ns = self._started_ns or 0
+        return msgspec.structs.replace(gap, at_ns=gap.at_ns - zero_ns, last_ns=gap.last_ns - zero_ns)
 
     def _convert_exit_times(self, ended: alarms.Exit) -> alarms.Exit:
         """Returns an exit with the times of the run."""
         zero_ns = self._started_ns or 0
         has_served = ended.running_ns > self._answered_ns and not (ended.is_job or ended.program)
         early = alarms.PEERS_READY if has_served else alarms.PEERS_STARTING
-        gap = self._watched[ended.node].find_gap(ended)
-        if gap and gap.at_ns < zero_ns <= ended.at_ns:  # the node has served in spite of it
-            gap = None
+        node = self._watched[ended.node]
+        gap = node.find_gap(ended)
+        if gap and any(
+            each.text == gap.text and each.at_ns < zero_ns <= ended.at_ns for each in node.list_gaps()
+        ):
+            gap = None  # the node has become ready in spite of it
         return msgspec.structs.replace(
             ended,
             gap=gap and self._convert_gap_time(gap),

@@ -38,3 +38,8 @@ def test_a_deadlock_ends_with_its_seed(tmp_path: Path) -> None:
 
 def test_a_missing_program_is_no_failure_of_a_seed() -> None:
     assert "./missing.test is no program" in refused(["exec", "./missing.test"])
+
+
+@pytest.mark.slow
+def test_a_failure_names_the_gap_that_may_explain_it(tmp_path: Path) -> None:
+    assert "cat asked for /proc/slabinfo" in python(*EXEC, "cat", "/proc/slabinfo", at=tmp_path).stderr

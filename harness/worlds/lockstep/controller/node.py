@@ -220,4 +220,4 @@ class SimulatedNode(RunningNode):
 
 
 def _convert_gap(gap: lockstep.Gap) -> Gap:
-    return Gap(gap.node, gap.text, gap.symptom, gap.at_ns)
+    return Gap(gap.node, gap.text, gap.symptom, gap.at_ns, gap.last_ns)
