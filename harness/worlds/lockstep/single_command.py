@@ -19,6 +19,7 @@ from sunder.harness.worlds.lockstep.blueprint import RESOLVER
 from sunder.lockstep import Command, End, Machine, Run, Start, SupervisorDied, find_wrong_system, start_run
 
 NODE, ADDRESS = "n1", "10.0.0.1"
+NSSWITCH = "/etc/nsswitch.conf"
 OUTPUT = "output"
 
 
@@ -63,6 +64,9 @@ def _plan(words: Sequence[str]) -> Start:
     mounts, links = roots.mount_with_tmp([Path.cwd(), Path(program).resolve().parent])
     hosts = f"127.0.0.1 localhost\n{ADDRESS} {NODE}\n".encode()
     files = roots.list_users([]) | RESOLVER | {"/etc/hosts": hosts}
+    files[NSSWITCH] = files[NSSWITCH].replace(
+        b"hosts: files", b"hosts: files dns"
+    )  # tests bring their own DNS servers
     environment = inputs.list_variables()
     del environment["PYTHONHASHSEED"]  # the order of sets makes tests flaky, so the seed chooses it
     return Start(
