@@ -154,8 +154,15 @@ class Supervisor(Protocol):
         """Returns the writes of the Antithesis SDK since the last call, each with its file."""
         ...
 
-    def list_written(self, node: str, *, with_logs: bool = False) -> list[FileInfo]:
-        """Returns the files to which the node has written."""
+    def list_logs(self, node: str) -> list[FileInfo]:
+        """Returns the log files that a node has written."""
+        ...
+
+    def list_stores(self, node: str, since_ns: int) -> list[str]:
+        """Returns the files in which a node may have stored data since this time.
+
+        Leaves out logs, deleted files, and files that a process wrote in one go.
+        """
         ...
 
     def write_control(self, node: str, pid: int, kind: str, place: str, line: str) -> str:
@@ -256,9 +263,5 @@ class ServerInfo(NamedTuple):
 
 class FileInfo(NamedTuple):
     path: str
-    written_ns: int
-    """The time of the last write."""
-    is_log: bool
     is_stderr: bool
     pieces: Pieces
-    """Empty unless the file is a log, and the request has `with_logs`."""

@@ -24,6 +24,7 @@ from sunder.harness.config.registry import (
     DATABASES,
     DEFAULTS,
     WORLDS,
+    find_world,
     fitting,
     options_of_system,
     usual_system,
@@ -39,6 +40,7 @@ from sunder.harness.judging.verdicts import must_be_obligations
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.worlds.simulator.world import needs_real_nodes
 from sunder.history.old_words import translate_settings
+from sunder.models.disk.file_systems import DEFAULT_FILE_SYSTEM
 from sunder.nemeses.fault import FAMILY
 from sunder.workloads import WORKLOADS
 
@@ -140,7 +142,16 @@ def read_saved_settings(written: Mapping[str, Any], *, source: str) -> Settings:
         isinstance(name := kept.get("world"), str) and name not in WORLDS
     ):  # its plugin declares the other keys
         kept = {key: value for key, value in kept.items() if key in list_options()}
-    return screen_settings(settings_of(read(kept, source)))
+    settings = settings_of(read(kept, source))
+    if "file_system" not in kept and uses_file_system(settings):  # the run is older than these two settings
+        settings = msgspec.structs.replace(settings, file_system="ext4", synced_start=False)
+    return screen_settings(settings)
+
+
+def uses_file_system(s: Settings) -> bool:
+    """Whether real nodes may lose power. Only then do `file_system` and `synced_start` matter."""
+    loses_power = "power" in s.nemesis or "power-loss" in (s.faults or "")
+    return loses_power and not find_world(s.world).simulated
 
 
 def variables(environment: Mapping[str, str]) -> dict[str, str]:
@@ -430,6 +441,8 @@ def encode_settings(s: Settings) -> dict[str, Any]:
         o for o in list_options().values() if o.field in s.__struct_fields__ or o.key in dict(s.of_world)
     )
     content = {o.key: o.form.write(v) for o in known if (v := s.get(o)) is not None}
+    if s.file_system == DEFAULT_FILE_SYSTEM and not uses_file_system(s):
+        del content["file_system"]
     return {**content, "options": written_options(s)}
 
 

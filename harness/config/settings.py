@@ -7,6 +7,7 @@ import msgspec
 from sunder.harness.common.options import Help, Option, Pattern, Phrase
 from sunder.history import limits
 from sunder.history.op import BUILT_IN
+from sunder.models.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
 
 SEED_MAX = 2**63 - 1
 
@@ -207,6 +208,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             name="known-error",
             by_file=True,
         ),
+    ] = None
+    file_system: Annotated[
+        FileSystemName,
+        Help("real nodes: what a power loss may destroy; linux: whatever ext4, XFS or btrfs can lose"),
+    ] = DEFAULT_FILE_SYSTEM
+    synced_start: Annotated[
+        bool | None,
+        Help("real nodes: sync the disks once after the cluster has formed, as most runs do"),
     ] = None
 
     withheld: tuple[tuple[str, str], ...] = ()

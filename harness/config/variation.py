@@ -28,6 +28,8 @@ from sunder.nemeses.fault import FAMILY
 FAMILIES_MAX = 4
 """The maximum number of families that the seed chooses. In most runs, maintenance comes on top."""
 UNMAINTAINED_EVERY = 4
+UNSYNCED_START_EVERY = 4
+"""Many databases never sync a file of their first start. Some runs must find this, but it must not end all of them."""
 
 REAL_ELECTION_NS_MIN = 500_000_000
 """With a shorter election timeout, a busy machine would depose leaders without any fault."""
@@ -49,7 +51,12 @@ def draw_settings(settings: Settings) -> Settings:
         drawn = replace(
             drawn, time_seconds=round(drawn.time_seconds * _scale_time(drawn, settings, choices), 3)
         )
-    return _draw_families(drawn, draw) if ALL in drawn.nemesis else drawn
+    if ALL in drawn.nemesis:
+        drawn = _draw_families(drawn, draw)
+    is_free = settings.synced_start is None and ALL in (*settings.nemesis, *(settings.vary or ()))
+    if is_free and configuration.uses_file_system(drawn) and draw.one_in(UNSYNCED_START_EVERY, "unsynced"):
+        drawn = replace(drawn, synced_start=False)
+    return drawn
 
 
 def list_choices(settings: Settings) -> dict[str, tuple[Any, ...]]:

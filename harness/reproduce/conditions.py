@@ -76,12 +76,22 @@ def find_conditions(settings: Settings, schedule: Schedule) -> Conditions:
     known = options_of_system(settings.system) or {}
     preset = configuration.settings_of(configuration.defaults(settings.preset, settings.world)).options
     own = [pair for pair in configuration.screen_settings(settings).options if pair not in preset]
+    tuning = {name: known[name].text(value) for name, value in sorted(read_tuning(schedule).items())}
+    if risks_first_files(settings, schedule):
+        tuning["unsynced_start"] = "true"
     return Conditions(
         faults=tuple(sorted(list_faults(schedule))),
-        tuning={name: known[name].text(value) for name, value in sorted(read_tuning(schedule).items())},
+        tuning=tuning,
         options={name: known[name].text(value) for name, value in own if not known[name].is_tuning},
         nodes=len(schedule.nodes) - settings.spares,
         protections={name: faults for name in read_tuning(schedule) if (faults := known[name].protects_from)},
+    )
+
+
+def risks_first_files(settings: Settings, schedule: Schedule) -> bool:
+    """Whether a power loss may destroy what the nodes wrote before the cluster had formed."""
+    return settings.synced_start is False and any(
+        name.startswith("power-loss") for name in list_faults(schedule)
     )
 
 

@@ -13,6 +13,7 @@ from sunder.harness.common.errors import MachineProblem
 from sunder.harness.common.tasks import from_each
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.processes import Controlled
+from sunder.models.disk.file_systems import BEYOND_EXT4
 from sunder.models.disk.requests import DiskAnswer, DiskRequest
 from sunder.nemeses import fault as faults
 from sunder.nemeses.disk import DiskFault
@@ -125,7 +126,8 @@ class DiskFaults:
         verified = await self._files(nodes) != cached if lost else at_risk
         after = await self._probe(nodes, "unsynced")
         dead = all(seen["process"] == "dead" for seen in after.values())
-        return before, after, verified and dead, lost
+        kinds = ", ".join(sorted({kind for answer in answers.values() for kind in answer.beyond_ext4}))
+        return before, {**after, BEYOND_EXT4: kinds} if kinds else after, verified and dead, lost
 
     async def _wait_for_write(self, nodes: tuple[str, ...]) -> None:
         """Waits for a short time until a node has unsynced writes. Otherwise, a power loss would rarely lose any."""

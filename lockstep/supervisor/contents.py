@@ -21,7 +21,7 @@ from sunder.lockstep.supervisor.scheduler import (
     Thread,
     spread,
 )
-from sunder.models.disk.journal import JOURNAL_BYTES_MAX, File, Inode
+from sunder.models.disk.journal import JOURNAL_BYTES_MAX, File, Inode, list_pages
 
 
 class RegularFiles(OpenFile):
@@ -67,17 +67,19 @@ class RegularFiles(OpenFile):
                 file.write_back()
         if transfer.offset < 0:
             os.lseek(descriptor.fd, at + done, os.SEEK_SET)
-        return self._write_synced(thread, descriptor, done) if flags & os.O_DSYNC else done
+        return self._write_synced(thread, descriptor, done, at) if flags & os.O_DSYNC else done
 
-    def sync(self, thread: Thread, key: Key, descriptor: Descriptor | None) -> Blocking:
-        """Syncs one file or folder, through a descriptor or a mapping. Takes 0.2 to 3.2 ms, as on a fast disk."""
+    def sync(
+        self, thread: Thread, key: Key, descriptor: Descriptor | None, pages: range | None = None
+    ) -> Blocking:
+        """Syncs one file or folder, or only these `pages`, through a descriptor or a mapping. Takes 0.2 to 3.2 ms, as on a fast disk."""
         path = name_file(descriptor) if descriptor else "a mapped file"
         event = self._scheduler.capture.add(Event(self._scheduler.now_ns, "sync", thread.node.name, path))
-        if not (result := (yield from self._sync(thread, key, descriptor))):
+        if not (result := (yield from self._sync(thread, key, descriptor, pages))):
             event.done_ns = self._scheduler.now_ns
         return result
 
-    def _sync(self, thread: Thread, key: Key, descriptor: Descriptor | None) -> Blocking:
+    def _sync(self, thread: Thread, key: Key, descriptor: Descriptor | None, pages: range | None) -> Blocking:
         disk, inode = self.find_journal(key)
         if disk is None or inode is None:
             yield from self._scheduler.stall(self.draw_sync_ns(thread.node))
@@ -88,7 +90,7 @@ class RegularFiles(OpenFile):
             }
             result = -errno.EIO
         else:
-            result = yield from disk.sync([inode], self.draw_sync_ns(thread.node))
+            result = yield from disk.sync([inode], self.draw_sync_ns(thread.node), pages)
         # Linux reports a failure once to each descriptor that was open at the time.
         known = thread.process.descriptors
         own = {
@@ -102,9 +104,11 @@ class RegularFiles(OpenFile):
     def draw_sync_ns(self, node: Node) -> int:
         return spread(self._scheduler.get_stream("disk", node.name), 200 * US, 4)
 
-    def _write_synced(self, thread: Thread, descriptor: Descriptor, done: int | None = None) -> Blocking:
+    def _write_synced(
+        self, thread: Thread, descriptor: Descriptor, done: int | None = None, at: int = 0
+    ) -> Blocking:
         done = thread.execute() if done is None else done
-        return (yield from self.sync(thread, descriptor.key, descriptor)) or done
+        return (yield from self.sync(thread, descriptor.key, descriptor, list_pages(at, done))) or done
 
 
 def _list_numbers(process: Process, key: Key) -> list[int]:

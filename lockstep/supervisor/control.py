@@ -274,12 +274,12 @@ class Control:
     def take_assertions(self, node: str) -> list[tuple[str, bytes]]:
         return self._kernel.outputs.assertions.pop(self._nodes[node], [])
 
-    def list_written(self, node: str, *, with_logs: bool = False) -> list[FileInfo]:
-        found: list[FileInfo] = []
-        for each in self._kernel.outputs.files.get(self._nodes[node], {}).values():
-            pieces = each.pieces if with_logs and each.is_log else []
-            found.append(FileInfo(each.path, each.last_ns, each.is_log, each.is_stderr, pieces))
-        return found
+    def list_logs(self, node: str) -> list[FileInfo]:
+        files = self._kernel.outputs.files.get(self._nodes[node], {}).values()
+        return [FileInfo(each.path, each.is_stderr, each.pieces) for each in files if each.is_log]
+
+    def list_stores(self, node: str, since_ns: int) -> list[str]:
+        return self._kernel.outputs.list_stores(self._nodes[node], since_ns)
 
     def write_control(self, node: str, pid: int, kind: str, place: str, line: str) -> str:
         own, content = self._nodes[node], f"{line}\n".encode()

@@ -115,8 +115,8 @@ class Descriptor(Watched):
 
     @property
     def path(self) -> str:
-        """The path at which the node sees the file."""
-        return os.readlink(f"/proc/self/fd/{self.fd}")
+        """The path at which the node sees the file, or "" if it is longer than PATH_MAX."""
+        return linux.read_path(f"/proc/self/fd/{self.fd}")
 
     def blocks(self, flags: int = 0) -> bool:
         """Whether a call with these flags waits, instead of returning EAGAIN."""

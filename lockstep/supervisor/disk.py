@@ -6,7 +6,6 @@ The journal and the faults are those of models/disk, which real nodes use too.
 from __future__ import annotations
 
 import os
-import stat
 from collections.abc import Callable, Generator, Iterable
 from contextlib import chdir, contextmanager
 from pathlib import Path
@@ -16,9 +15,10 @@ from sunder.lockstep.supervisor.clock import SECOND
 from sunder.lockstep.supervisor.scheduler import Blocking, Node, Scheduler, Wait
 from sunder.models.disk.control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control
 from sunder.models.disk.faults import Faults
-from sunder.models.disk.journal import File, Inode
+from sunder.models.disk.journal import PAGE_BYTES, File, Inode, list_blocks
+from sunder.models.disk.names import Folder
 from sunder.models.disk.requests import DiskAnswer, DiskRequest
-from sunder.models.disk.tree import Folder, Tree, list_blocks
+from sunder.models.disk.tree import Tree, open_inode
 
 
 class JournaledTree(Tree):
@@ -34,20 +34,24 @@ class JournaledTree(Tree):
         changed = [(folder, name, new) for folder, name, new in names if folder.live.get(name) is not new]
         if changed:
             folder, name, new = changed[-1]
-            if isinstance(new, File) and name in folder.live:
-                new.sync(new.last)  # as in `rename`
             self._change(new or folder.live[name], *changed)
+
+    def notice_nameless(self, fd: int) -> File:
+        """Begins the journal of a file that may get its first name later. The caller must keep the result until then."""
+        self._identify(file := File(os.open(f"/proc/self/fd/{fd}", os.O_RDWR)))
+        return file
 
     def _open(self, folder: Folder, name: str) -> Inode | None:
         try:
-            status = os.stat(name, dir_fd=folder.fd, follow_symlinks=False)
+            opened = open_inode(name, folder)
         except FileNotFoundError:
             return None
-        if (inode := self.find_inode(status.st_ino)) is None and stat.S_ISDIR(status.st_mode):
-            self._identify(inode := Folder(os.open(name, os.O_RDONLY, dir_fd=folder.fd)))
-        elif inode is None and stat.S_ISREG(status.st_mode):
-            self._identify(inode := File(os.open(name, os.O_RDWR, dir_fd=folder.fd)))
-        return inode
+        if known := self.find_inode(os.fstat(opened.fd).st_ino):
+            # A nameless file was opened through the node's mount, and `link` cannot cross mounts.
+            known.fd, opened.fd = opened.fd, known.fd
+            return known
+        self._identify(opened)
+        return opened
 
     def _load(self) -> None:
         self._numbers = WeakValueDictionary[int, Inode]()
@@ -99,7 +103,7 @@ class Disk:
         for file in mapped:
             for at, block in list_blocks(file.fd):
                 if block != (old := self._shadows[file].get(at, b"").ljust(len(block), b"\0")):
-                    file.notice_write(at, block, old)
+                    _notice_pages(file, at, block, old)
         try:
             yield
         finally:
@@ -116,8 +120,11 @@ class Disk:
             file.fail_sync(file.last)
         return True
 
-    def sync(self, inodes: list[Inode], duration_ns: int) -> Blocking:
-        """Makes the earlier changes of these files and folders durable, when the time is over. Waits while the power is cut."""
+    def sync(self, inodes: list[Inode], duration_ns: int, pages: range | None = None) -> Blocking:
+        """Makes the earlier changes of these files and folders durable, when the time is over. Waits while the power is cut.
+
+        `pages` limits the sync to a part of the content.
+        """
         with self.changing(*inodes):
             changes, files = self.tree.changes, {each: each.last for each in inodes if isinstance(each, File)}
         self.faults.late += bool(self.faults.slow_ns)
@@ -125,7 +132,10 @@ class Disk:
         while self.power_cut:
             yield Wait(interrupted=None)
         for file, last in files.items():
-            file.sync(last)
+            if pages is None:
+                file.sync(last)
+            else:
+                file.sync_pages(last, pages)
         for inode in inodes:
             self.tree.sync(inode, changes)
         return 0
@@ -154,3 +164,11 @@ class Disk:
             self._repeat(expire, interval_s)
 
         self._scheduler.call_at(self._scheduler.now_ns + round(interval_s * SECOND), run)
+
+
+def _notice_pages(file: File, offset: int, new: bytes, old: bytes) -> None:
+    """Adds one write for each page that has changed."""
+    for at in range(0, len(new), PAGE_BYTES):
+        page = slice(at, at + PAGE_BYTES)
+        if new[page] != old[page]:
+            file.notice_write(offset + at, new[page], old[page])

@@ -10,13 +10,14 @@ import mmap
 import os
 import stat
 from collections.abc import Generator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import PurePosixPath
+from weakref import WeakKeyDictionary
 
 from sunder.lockstep.supervisor import linux
-from sunder.lockstep.supervisor.clock import SCRATCH, SECOND
+from sunder.lockstep.supervisor.clock import SCRATCH, SECOND, US
 from sunder.lockstep.supervisor.contents import RegularFiles
-from sunder.lockstep.supervisor.descriptors import Descriptors
+from sunder.lockstep.supervisor.descriptors import Descriptor, Descriptors
 from sunder.lockstep.supervisor.disk import Disk
 from sunder.lockstep.supervisor.futexes import list_shared_mappings
 from sunder.lockstep.supervisor.linux import AT_FDCWD
@@ -30,15 +31,20 @@ from sunder.lockstep.supervisor.scheduler import (
     Thread,
 )
 from sunder.lockstep.supervisor.tracee import NUMBER, RDX, RSI, Address, Long
-from sunder.models.disk.journal import File
-from sunder.models.disk.tree import Folder
+from sunder.models.disk.journal import ALLOCATION_MODES, KEEP_SIZE, File, list_pages, punch_hole
+from sunder.models.disk.names import USER, Folder
 from sunder.models.syscalls import Call
 
-KEEP_SIZE, MS_SYNC, NO_FOLLOW = 1, 4, 0x100
+MS_SYNC, NO_FOLLOW = 4, 0x100
+PATH_MAX, IDS = 4096, 1 << 32
 UTIME_NOW, UTIME_OMIT = (1 << 30) - 1, (1 << 30) - 2
 EXT4, BLOCKS = 0xEF53, 1 << 24
 INVENTED = "/dev/.proc"
 """The file that a program really opens when it asks for an invented one."""
+
+Times = list[tuple[int, int]]
+"""The times of the last access and of the last modification, each as seconds and nanoseconds."""
+NOW: Times = [(0, UTIME_NOW)] * 2
 
 
 class Files:
@@ -50,6 +56,8 @@ class Files:
         self.disks: dict[Node, Disk] = {}
         self.opened: dict[Node, dict[str, None]] = {}
         """The paths that each node has tried to read or to execute."""
+        self._nameless = WeakKeyDictionary[Descriptor, File]()
+        """Keeps the journals of the files that were opened with O_TMPFILE."""
 
     def add_disk(self, node: Node, disk: Disk) -> None:
         self.disks[node] = self._regular.disks[disk.device] = disk
@@ -84,6 +92,8 @@ class Files:
         path = self._resolve(thread, folder, name)
         if "proc/" in path and (plain := "/" + os.path.normpath(path).lstrip("/")).startswith("/proc/"):
             return self._open_proc(thread, plain, flags)
+        if flags & os.O_TMPFILE == os.O_TMPFILE:
+            return self._open_nameless(thread)
         if not flags & (os.O_CREAT | os.O_TRUNC):
             self.opened[thread.node][path] = None
             return None
@@ -93,6 +103,14 @@ class Files:
         result = thread.execute() if old else self._change_names(thread, path)
         if result >= 0 and (flags & os.O_TRUNC or not old):
             self._metadata.touch(thread.node, self._descriptors.find(thread, result).key)
+        return result
+
+    def _open_nameless(self, thread: Thread) -> int:
+        if (result := thread.execute()) >= 0:
+            descriptor = self._descriptors.find(thread, result)
+            self._metadata.touch(thread.node, descriptor.key)
+            if disk := self._regular.disks.get(descriptor.key[0]):
+                self._nameless[descriptor] = disk.tree.notice_nameless(descriptor.fd)
         return result
 
     def _open_proc(self, thread: Thread, path: str, flags: int) -> int | None:
@@ -111,13 +129,21 @@ class Files:
         return thread.execute_other(Call.openat, AT_FDCWD, SCRATCH, flags)
 
     def _resolve(self, thread: Thread, folder: int, name: Address) -> str:
-        """Returns the absolute path in the node's root. It may still contain links."""
+        """Returns the absolute path in the node's root. It may still contain links.
+
+        If that would be too long for the kernel, returns a relative path that begins in the real /proc.
+        """
         path = thread.memory.read_text(name) if name else ""
         if path.startswith("/"):
             return path
-        if folder == AT_FDCWD:
-            return os.path.join(os.readlink(f"/proc/{thread.tid}/cwd"), path)
-        base = self._descriptors.find(thread, folder).path
+        link = (
+            f"{thread.tid}/cwd"
+            if folder == AT_FDCWD
+            else f"self/fd/{self._descriptors.find(thread, folder).fd}"
+        )
+        base = linux.read_path(f"/proc/{link}")
+        if not base or len(os.fsencode(f"{base}/{path}")) >= PATH_MAX:
+            base = link
         return os.path.join(base, path) if path else base
 
     # Names
@@ -126,7 +152,13 @@ class Files:
         return self.change_name_at(thread, AT_FDCWD, name)
 
     def change_name_at(self, thread: Thread, folder: int, name: Address) -> int:
-        return self._change_names(thread, self._resolve(thread, folder, name))
+        """Makes a call that creates or removes a file of any kind."""
+        path = self._resolve(thread, folder, name)
+        if not (failed := self._change_names(thread, path)) and (
+            made := _find_key(thread.node, path, os.O_NOFOLLOW)
+        ):
+            self._metadata.touch(thread.node, made)
+        return failed
 
     def rename(self, thread: Thread, old: Address, new: Address) -> int:
         return self.renameat(thread, AT_FDCWD, old, AT_FDCWD, new)
@@ -137,19 +169,16 @@ class Files:
         )
 
     def link(self, thread: Thread, old: Address, new: Address) -> int:
-        return self.change_name(thread, new)
+        return self.linkat(thread, AT_FDCWD, old, AT_FDCWD, new)
 
     def linkat(self, thread: Thread, source: int, old: Address, target: int, new: Address) -> int:
-        return self.change_name_at(thread, target, new)
+        return self._change_names(thread, self._resolve(thread, target, new))
 
     def symlink(self, thread: Thread, content: Address, name: Address) -> int:
         return self.symlinkat(thread, content, AT_FDCWD, name)
 
     def symlinkat(self, thread: Thread, content: Address, folder: int, name: Address) -> int:
-        path = self._resolve(thread, folder, name)
-        if (parent := _find_key(thread.node, os.path.dirname(path))) and parent[0] in self._regular.disks:
-            return -errno.EPERM  # the journal knows only files and folders, as on real nodes
-        return self._change_names(thread, path)
+        return self.change_name_at(thread, folder, name)
 
     def _change_names(self, thread: Thread, *paths: str) -> int:
         """Makes the current call, which creates, removes or renames these paths."""
@@ -189,12 +218,23 @@ class Files:
         descriptor = self._descriptors.find(thread, number)
         if descriptor.kind != stat.S_IFREG or not descriptor.flags & os.O_ACCMODE or offset < 0 or size <= 0:
             return None
-        if mode & ~KEEP_SIZE:
-            return -errno.EOPNOTSUPP if descriptor.key[0] in self._regular.disks else None
-        grows = not mode and offset + size > os.fstat(descriptor.fd).st_size
+        if mode not in ALLOCATION_MODES:
+            return -errno.EOPNOTSUPP
+        grows = not mode & KEEP_SIZE and offset + size > os.fstat(descriptor.fd).st_size
         if grows and self._resize(thread, descriptor.key, offset + size) is None:
             os.ftruncate(descriptor.fd, offset + size)
+        if mode & ~KEEP_SIZE:
+            self._zero(thread, descriptor, offset, size)
         return 0
+
+    def _zero(self, thread: Thread, descriptor: Descriptor, offset: int, size: int) -> None:
+        self._metadata.touch(thread.node, descriptor.key)
+        disk, file = self._regular.find_journal(descriptor.key)
+        if disk and isinstance(file, File):
+            with disk.changing(file):
+                file.zero(offset, size)
+        else:
+            punch_hole(descriptor.fd, offset, size)
 
     def _resize(self, thread: Thread, key: Key, size: int) -> int | None:
         self._metadata.touch(thread.node, key)
@@ -228,15 +268,16 @@ class Files:
             disk.notice_mapping(file, is_writable=is_writable)
 
     def msync(self, thread: Thread, address: Address, size: Long, flags: int) -> Blocking:
-        keys = _list_mapped(thread.process, address, size) if flags & MS_SYNC else []
-        for key in keys:
-            if failed := (yield from self._regular.sync(thread, key, None)):
+        if (failed := thread.execute()) or not flags & MS_SYNC:  # the kernel checks the arguments
+            return failed
+        for key, pages in _list_mapped(thread.process, address, size):
+            if failed := (yield from self._regular.sync(thread, key, None, pages)):
                 return failed
-        return 0 if keys else None
+        return 0
 
     def mprotect(self, thread: Thread, address: Address, size: Long, rights: int) -> None:
         is_relevant = rights & mmap.PROT_WRITE and thread.node in self.disks
-        for key in _list_mapped(thread.process, address, size) if is_relevant else ():
+        for key, _ in _list_mapped(thread.process, address, size) if is_relevant else ():
             self._notice_mapping(key, is_writable=True)
 
     # Attributes
@@ -271,30 +312,87 @@ class Files:
         if (key := self._find_key_at(thread, folder, name, flags)) is None:
             return 0 if thread.memory.read_text(name).startswith(("/dev/", "/proc/")) else -errno.ENOENT
         known = self._metadata.find(thread.node, key)
-        known.user, known.group = known.user if user == -1 else user, known.group if group == -1 else group
+        known.user = known.user if user == -1 else user % IDS
+        known.group = known.group if group == -1 else group % IDS
         return 0
 
-    def utimensat(self, thread: Thread, folder: int, name: Address, times: Address, flags: int) -> int | None:
-        seconds, rest_ns = thread.memory.unpack("16xqq", times) if times else (0, UTIME_NOW)
-        if rest_ns != UTIME_OMIT and (key := self._find_key_at(thread, folder, name, flags)):
-            self._metadata.touch(thread.node, key)
-            if rest_ns != UTIME_NOW:
-                self._metadata.find(thread.node, key).changed_ns = seconds * SECOND + rest_ns
-        return None
+    def utime(self, thread: Thread, name: Address, times: Address) -> int:
+        pairs = [(each, 0) for each in thread.memory.unpack("qq", times)] if times else NOW
+        return self._set_times(thread, self._find_key_at(thread, AT_FDCWD, name, 0), pairs)
+
+    def utimes(self, thread: Thread, name: Address, times: Address) -> int:
+        return self.futimesat(thread, AT_FDCWD, name, times)
+
+    def futimesat(self, thread: Thread, folder: int, name: Address, times: Address) -> int:
+        return self._set_times(
+            thread, self._find_key_at(thread, folder, name, 0), _read_times(thread, times, US)
+        )
+
+    def utimensat(self, thread: Thread, folder: int, name: Address, times: Address, flags: int) -> int:
+        return self._set_times(
+            thread, self._find_key_at(thread, folder, name, flags), _read_times(thread, times, 1)
+        )
+
+    def _set_times(self, thread: Thread, key: Key | None, times: Times) -> int:
+        if (failed := thread.execute()) or key is None:
+            return failed
+        known, now_ns = self._metadata.find(thread.node, key), self._metadata.read_clock_ns(thread.node)
+        known.accessed_ns, known.modified_ns = (
+            {UTIME_NOW: now_ns, UTIME_OMIT: old_ns}.get(rest_ns, seconds * SECOND + rest_ns)
+            for (seconds, rest_ns), old_ns in zip(times, (known.accessed_ns, known.modified_ns), strict=True)
+        )
+        known.changed_ns = now_ns
+        return 0
+
+    # Extended attributes
+
+    def getxattr(self, thread: Thread, file: Long, attribute: Address) -> int | None:
+        return None if thread.memory.read_text(attribute).startswith(USER) else -errno.EOPNOTSUPP
+
+    def listxattr(self, thread: Thread, file: Long, address: Address, room: Long) -> int:
+        """Sorts the names, because kernels differ in their order."""
+        if (size := thread.execute()) <= 0 or not room:
+            return size
+        names = sorted(thread.memory.read(address, size).split(b"\0"))
+        content = b"".join(name + b"\0" for name in names if name.startswith(USER.encode()))
+        thread.memory.write(address, content.ljust(size, b"\0"))
+        return len(content)
+
+    def change_xattr(self, thread: Thread, name: Address, attribute: Address) -> int:
+        """Also serves the calls that follow no link. They fail for a link, and so change nothing."""
+        return self._change_xattr(thread, self._find_key_at(thread, AT_FDCWD, name, 0), attribute)
+
+    def change_open_xattr(self, thread: Thread, number: int, attribute: Address) -> int:
+        return self._change_xattr(thread, self._descriptors.find(thread, number).key, attribute)
+
+    def _change_xattr(self, thread: Thread, key: Key | None, attribute: Address) -> int:
+        if not thread.memory.read_text(attribute).startswith(USER):
+            return -errno.EOPNOTSUPP
+        disk, inode = self._regular.find_journal(key) if key else (None, None)
+        with disk.tree.changing_attributes(inode) if disk and inode else nullcontext():
+            return thread.execute()
 
     def _find_key_at(self, thread: Thread, folder: int, name: Address, flags: int) -> Key | None:
         if not (name and thread.memory.read_text(name)):
-            return self._descriptors.find(thread, folder).key
+            return None if folder == AT_FDCWD else self._descriptors.find(thread, folder).key
         return _find_key(
             thread.node, self._resolve(thread, folder, name), os.O_NOFOLLOW if flags & NO_FOLLOW else 0
         )
 
 
-def _list_mapped(process: Process, address: Address, size: int) -> list[Key]:
-    """Returns the files that have a shared mapping in this range of memory."""
-    mappings = list_shared_mappings(process)
+def _read_times(thread: Thread, address: Address, unit_ns: int) -> Times:
+    if not address:
+        return NOW
+    accessed, accessed_rest, modified, modified_rest = thread.memory.unpack("4q", address)
+    return [(accessed, accessed_rest * unit_ns), (modified, modified_rest * unit_ns)]
+
+
+def _list_mapped(process: Process, address: Address, size: int) -> list[tuple[Key, range]]:
+    """Returns the files that have a shared mapping in this range of memory, each with its pages there."""
     return [
-        *dict.fromkeys(key for start, end, _, key in mappings if start < address + size and address < end)
+        (key, list_pages(offset + first - start, last - first))
+        for start, end, offset, key in list_shared_mappings(process)
+        if (first := max(start, address)) < (last := min(end, address + size))
     ]
 
 
@@ -308,10 +406,13 @@ def _opening(node: Node, path: str, flags: int) -> Generator[int]:
 
 
 def _find_key(node: Node, path: str, flags: int = 0) -> Key | None:
-    """Returns None if the node has no such file."""
+    """Returns None if the node has no such file. `path` is as `_resolve` returns it."""
     try:
-        with _opening(node, path, os.O_PATH | flags) as fd:
-            status = os.fstat(fd)
+        if path.startswith("/"):
+            with _opening(node, path, os.O_PATH | flags) as fd:
+                status = os.fstat(fd)
+        else:
+            status = os.stat(f"/proc/{path}", follow_symlinks=not flags & os.O_NOFOLLOW)
     except OSError:
         return None
     return status.st_dev, status.st_ino

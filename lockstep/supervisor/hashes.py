@@ -11,7 +11,7 @@ from xxhash import xxh3_64
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.kernel import Kernel
 from sunder.lockstep.supervisor.sandbox import Sandbox
-from sunder.models.disk.tree import list_blocks
+from sunder.models.disk.journal import list_blocks
 
 
 def trace_data(kernel: Kernel, sandbox: Sandbox) -> None:
@@ -20,7 +20,7 @@ def trace_data(kernel: Kernel, sandbox: Sandbox) -> None:
     for name in scheduler.nodes:
         folder = sandbox.find_data(name)
         for path in sorted(Path(below, each) for below, _, files in os.walk(folder) for each in files):
-            if stat.S_ISREG(path.lstat().st_mode):
+            if os.path.isfile(path) and not path.is_symlink():
                 text = f"leaves {str(path.relative_to(folder))!a}: hash {_hash_blocks(path)}"
                 scheduler.trace.add(scheduler.now_ns, name, text)
 

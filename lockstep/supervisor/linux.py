@@ -1,6 +1,7 @@
 """The calls of the real kernel that Python's standard library lacks. All numbers are those of x86-64."""
 
 import ctypes
+import errno
 import os
 from collections.abc import Sequence
 
@@ -86,6 +87,16 @@ def open_in_root(root: int, path: str, flags: int, mode: int = 0) -> int:
     in_root = 0x10
     how = (ctypes.c_uint64 * 3)(flags | os.O_CLOEXEC, mode, in_root)
     return call(Call.openat2, root, path, ctypes.addressof(how), ctypes.sizeof(how))
+
+
+def read_path(link: str) -> str:
+    """Returns the target of a link in /proc, or "" if it is longer than PATH_MAX."""
+    try:
+        return os.readlink(link)
+    except OSError as problem:
+        if problem.errno != errno.ENAMETOOLONG:
+            raise
+        return ""
 
 
 def read_proc(tid: int, name: str) -> str:

@@ -33,13 +33,16 @@ class Attributes:
     number: int
     changed_ns: int | None = None
     """The node's wall clock at the last change."""
+    modified_ns: int | None = None
+    accessed_ns: int | None = None
+    """Reads do not change this time, as with the mount option `noatime`."""
     user: int | None = None
     """None for a file that nobody has given away. It belongs to whoever asks."""
     group: int | None = None
 
 
 class Metadata:
-    """`began_ns` is a real time. Files that are older come from the host, and keep their dates."""
+    """`began_ns` is a real time. Regular files that are older come from the host, and keep their dates."""
 
     def __init__(self, scheduler: Scheduler, began_ns: int) -> None:
         self._scheduler = scheduler
@@ -55,7 +58,13 @@ class Metadata:
         return known[key]
 
     def touch(self, node: Node, key: Key) -> None:
-        self.find(node, key).changed_ns = node.clock.read_ns(REALTIME, self._scheduler.now_ns)
+        known = self.find(node, key)
+        known.changed_ns = known.modified_ns = self.read_clock_ns(node)
+        if known.accessed_ns is None:
+            known.accessed_ns = known.changed_ns
+
+    def read_clock_ns(self, node: Node) -> int:
+        return node.clock.read_ns(REALTIME, self._scheduler.now_ns)
 
     def repair_stat(self, thread: Thread, address: Address) -> int:
         """Makes the current call, which writes a `struct stat` to this address."""
@@ -64,14 +73,16 @@ class Metadata:
         device, inode, links, mode, _, _, special, size, *_, seconds, rest_ns, _, _ = STAT.unpack(
             thread.memory.read(address, STAT.size)
         )
-        known, changed_ns = self.find(thread.node, (device, inode)), seconds * SECOND + rest_ns
-        if known.changed_ns is not None or changed_ns >= self.began_ns:
-            changed_ns = EPOCH_NS if known.changed_ns is None else known.changed_ns
+        known, first_ns = self.find(thread.node, (device, inode)), seconds * SECOND + rest_ns
+        if first_ns >= self.began_ns or not stat.S_ISREG(mode):
+            first_ns = EPOCH_NS
         if stat.S_ISDIR(mode):
             size, links = BLOCK_BYTES, min(links, 1)  # 1 says that the number of subfolders is unknown
         user = thread.users[1] if known.user is None else known.user
         group = thread.groups[1] if known.group is None else known.group
-        blocks, times = -(-size // BLOCK_BYTES) * 8, divmod(changed_ns, SECOND) * 3
+        blocks, times = -(-size // BLOCK_BYTES) * 8, list[int]()
+        for time_ns in (known.accessed_ns, known.modified_ns, known.changed_ns):
+            times += divmod(first_ns if time_ns is None else time_ns, SECOND)
         thread.memory.write(
             address,
             STAT.pack(

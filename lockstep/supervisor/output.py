@@ -6,15 +6,21 @@ import os
 import stat
 import sys
 from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
+from functools import cache, partial
 
 from sunder.history.capture import WRITE_BYTES_MAX, Event
 from sunder.lockstep.protocol import Machine
 from sunder.lockstep.requests import Pieces
+from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.descriptors import Descriptor
 from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread
 from sunder.models.logs import BYTES_MAX, HEAD_BYTES, is_log
+
+ONE_OFF_NS = 100_000_000
+"""A process writes a file such as a cache or a PID file within this time, and then leaves it alone."""
 
 
 @dataclass(eq=False)
@@ -27,6 +33,8 @@ class WrittenFile:
     """All of a log. Of any other file, only the beginning."""
     size: int = 0
     last_ns: int = 0
+    is_ongoing: bool = False
+    """Whether its process has been writing to this path for longer than ONE_OFF_NS."""
 
 
 class Outputs:
@@ -34,6 +42,8 @@ class Outputs:
         self._scheduler = scheduler
         self.machines: dict[Node, Machine] = {}
         self.files: dict[Node, dict[tuple[int, int], WrittenFile]] = {}
+        self._first_writes_ns: dict[tuple[int, str], int] = {}
+        """When each process first wrote to each path."""
         self._for_assertions: set[tuple[Node, str]] = set()
         self.assertions: dict[Node, list[tuple[str, bytes]]] = {}
         """The writes of the Antithesis SDK that the controller has not taken yet, each with its file."""
@@ -55,6 +65,16 @@ class Outputs:
     def notice_write(self, thread: Thread, descriptor: Descriptor, content: bytes) -> None:
         is_stderr = thread.process.descriptors.get(2) is descriptor and thread.process.job.is_program
         self._keep(thread.node, descriptor, content, is_stderr=is_stderr)
+        file, now_ns = self._find(thread.node, descriptor), self._scheduler.now_ns
+        first_ns = self._first_writes_ns.setdefault((thread.process.pid, file.path), now_ns)
+        file.is_ongoing = now_ns - first_ns > ONE_OFF_NS
+
+    def list_stores(self, node: Node, since_ns: int) -> list[str]:
+        """Implements the request of this name."""
+        list_keys = cache(partial(_list_keys, node))
+        files = self.files.get(node, {}).items()
+        busy = {key: f.path for key, f in files if f.is_ongoing and f.last_ns > since_ns and not f.is_log}
+        return sorted({path for key, path in busy.items() if key in list_keys(os.path.dirname(path))})
 
     def write_control(
         self, node: Node, descriptor: Descriptor, kind: str, place: str, content: bytes
@@ -116,6 +136,15 @@ class Outputs:
 def name_file(descriptor: Descriptor) -> str:
     """Returns the current path of a file, as valid Unicode."""
     return descriptor.path.encode(errors="replace").decode()
+
+
+def _list_keys(node: Node, folder: str) -> set[tuple[int, int]]:
+    """Returns the device and the inode of each file in a folder, so that a renamed file is found too."""
+    with suppress(OSError), ExitStack() as stack:
+        stack.callback(os.close, fd := linux.open_in_root(node.root, folder, os.O_DIRECTORY))
+        found = (os.lstat(name, dir_fd=fd) for name in os.listdir(fd))
+        return {(each.st_dev, each.st_ino) for each in found}
+    return set()
 
 
 def _pass_on(content: bytes) -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Protocol
 
 from sunder.models.disk.faults import Faults
+from sunder.models.disk.file_systems import RULES
 from sunder.models.disk.journal import Draws
 from sunder.models.disk.requests import DiskAnswer, DiskRequest
 from sunder.models.disk.tree import Tree, digests
@@ -61,6 +62,10 @@ class Control:
         match request.do:
             case "probe":
                 pass
+            case "set-file-system":
+                layer.tree.rules = RULES[request.file_system]
+            case "sync":
+                layer.tree.sync_all()
             case "release":
                 layer.power_cut = False
                 layer.release()
@@ -71,7 +76,9 @@ class Control:
                 lost = layer.tree.power_loss(Draws(*request.seed), written_back=request.written_back)
                 layer.power_cut = False
                 counts = {"writes": lost.writes, "torn": lost.torn, "names": lost.names}
-                return DiskAnswer(lost=counts, losses=lost.files[:DAMAGED_FILES_MAX])
+                return DiskAnswer(
+                    lost=counts, losses=lost.files[:DAMAGED_FILES_MAX], beyond_ext4=sorted(lost.beyond_ext4)
+                )
             case "fail-fsync":
                 faults.fsyncs_to_fail = 1
             case "slow-fsync":

@@ -4,17 +4,32 @@ The real file always contains all writes. The journal lists the writes that are 
 each of them replaced. A power loss undoes all writes in the journal, and then repeats a random subset of them.
 """
 
+import ctypes
 import errno
 import hashlib
 import os
+from collections.abc import Iterator
+from itertools import takewhile
+
+from sunder.models.disk.file_systems import RENAMED_CONTENT
 
 SECTOR_BYTES = 512
+PAGE_BYTES = 4096
 READ_BYTES = 4096
 """The size of an unreadable sector."""
 
 JOURNAL_BYTES_MAX = 64 << 20
 """The maximum size of a file's journal. If it would grow further, its writes become durable, as if the kernel had
 written them to disk."""
+
+BLOCK = 1 << 16
+"""The number of bytes that `list_blocks` reads at a time."""
+
+KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE = 1, 2, 16
+ALLOCATION_MODES = (0, KEEP_SIZE, PUNCH_HOLE | KEEP_SIZE, ZERO_RANGE, ZERO_RANGE | KEEP_SIZE)
+"""The modes of `fallocate` that ext4, XFS and btrfs all have."""
+
+_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Draws:
@@ -35,6 +50,8 @@ class Lost:
         self.writes = self.torn = self.names = 0
         self.files: list[str] = []
         """What happened to each damaged file, in words."""
+        self.beyond_ext4: set[str] = set()
+        """The kinds of these losses that ext4 would have prevented."""
 
 
 class Write:
@@ -43,7 +60,7 @@ class Write:
     If `new` is None, the file is truncated at `offset`. `size` is the size of the file before the change.
     """
 
-    __slots__ = ("lost", "new", "offset", "old", "size")
+    __slots__ = ("lost", "new", "offset", "old", "size", "synced_pages")
 
     def __init__(self, offset: int, new: bytes | None, old: bytes, size: int) -> None:
         self.offset = offset
@@ -52,14 +69,30 @@ class Write:
         self.size = size
         self.lost = False
         """Whether a failed fsync dropped this write. Reads still return such a write, but it never becomes durable."""
+        self.synced_pages: tuple[int, ...] = ()
+        """The pages that a sync of a range has made durable."""
+
+    @property
+    def pages(self) -> range:
+        """A change of the size counts as one page."""
+        return list_pages(self.offset, len(self.new or b"") or 1)
+
+    @property
+    def has_synced_pages_only(self) -> bool:
+        return bool(self.synced_pages) and len(self.synced_pages) == len(self.pages)
 
 
 class Inode:
-    """An open file or directory. It is closed when nothing refers to it any more."""
+    """An open file of any kind, such as a symbolic link. It is closed when nothing refers to it any more."""
 
     def __init__(self, fd: int) -> None:
         self.fd = fd
         self.id = 0
+
+    @property
+    def path(self) -> str:
+        """Leads to the inode itself, even if it is a symbolic link."""
+        return f"/proc/self/fd/{self.fd}"
 
     def __del__(self) -> None:
         os.close(self.fd)
@@ -82,6 +115,8 @@ class File(Inode):
         """The number of writes before the last sync."""
         self.aged = 0
         """The number of writes at the last call of `expire`."""
+        self.renamed = 0
+        """The number of writes when the file last replaced another one."""
         self.journal_bytes = 0
         self.unreadable: set[int] = set()
 
@@ -92,7 +127,7 @@ class File(Inode):
 
     @property
     def unsynced(self) -> int:
-        return self.last - self.synced
+        return sum(not write.has_synced_pages_only for write in self.writes[self.synced - self.applied :])
 
     def read(self, size: int, offset: int) -> bytes:
         """Reads from the real file. Raises OSError (EIO) if a sector is unreadable."""
@@ -128,6 +163,27 @@ class File(Inode):
             self._add(Write(size, b"", b"", self.size))
         self.size = size
 
+    def zero(self, offset: int, size: int) -> None:
+        """Turns a range into a hole, without changing the size of the file."""
+        for at, block in list_blocks(self.fd, offset):
+            if at >= offset + size:
+                break
+            start = max(at, offset)
+            if (old := block[start - at : offset + size - at]).strip(b"\0"):
+                self.notice_write(start, bytes(len(old)), old)
+        punch_hole(self.fd, offset, size)
+        if self.journal_bytes > JOURNAL_BYTES_MAX:
+            self.write_back()
+
+    def sync_pages(self, upto: int, pages: range) -> None:
+        """Does the same as `sync`, but only for these pages and for changes of the size."""
+        fresh = self.writes[self.synced - self.applied : max(0, upto - self.applied)]
+        for write in fresh:
+            if not write.has_synced_pages_only:
+                old = {*write.synced_pages}
+                write.synced_pages = tuple(n for n in write.pages if n in pages or n in old or not write.new)
+        self.sync(self.synced + len([*takewhile(lambda write: write.has_synced_pages_only, fresh)]))
+
     def sync(self, upto: int) -> None:
         """Makes the first `upto` writes durable, except those that a failed fsync dropped."""
         self.synced = max(self.synced, upto)
@@ -151,7 +207,7 @@ class File(Inode):
         """Simulates a failed sync, which drops writes. Returns the number of dropped writes."""
         fresh = self.writes[max(0, self.synced - self.applied) : upto - self.applied]
         for write in fresh:
-            write.lost = True
+            write.lost = not write.has_synced_pages_only
         self.synced = max(self.synced, upto)
         return len(fresh)
 
@@ -165,9 +221,10 @@ class File(Inode):
         dropped, torn = lost.writes, lost.torn
         self._undo()
         for number, write in enumerate(writes, start=first):
+            harmed = lost.writes + lost.torn
             if write.lost:
                 lost.writes += 1
-            elif number < synced or mood == 1:
+            elif number < synced or write.has_synced_pages_only or mood == 1:
                 self._redo(write)
             elif mood == 0 or not draws.below(3, "write", name, number):
                 lost.writes += 1
@@ -175,6 +232,10 @@ class File(Inode):
                 lost.torn += self._tear(write, draws, name, number)
             else:
                 self._redo(write)
+            if lost.writes + lost.torn > harmed:
+                self._redo_synced_pages(write)
+                if synced <= number < self.renamed:
+                    lost.beyond_ext4.add(RENAMED_CONTENT)
         harm = {"drops": lost.writes - dropped, "tears": lost.torn - torn}
         if what := " and ".join(f"{verb} {count}" for verb, count in harm.items() if count):
             lost.files.append(f"{what} of the last {len(writes)} writes to {name}")
@@ -186,7 +247,9 @@ class File(Inode):
         if any(write.lost for write in writes):
             self._undo()
             for write in writes:
-                if not write.lost:
+                if write.lost:
+                    self._redo_synced_pages(write)
+                else:
                     self._redo(write)
         self.applied = self.synced = self.applied + len(writes)
         self.writes, self.journal_bytes = [], 0
@@ -218,6 +281,12 @@ class File(Inode):
             self.size = max(self.size, write.offset)
             os.ftruncate(self.fd, self.size)
 
+    def _redo_synced_pages(self, write: Write) -> None:
+        for page in write.synced_pages:
+            start = max(write.offset, page * PAGE_BYTES)
+            part = (write.new or b"")[start - write.offset : (page + 1) * PAGE_BYTES - write.offset]
+            self._redo(Write(start, part, b"", self.size))
+
     def _tear(self, write: Write, draws: Draws, name: str, number: int) -> bool:
         """Writes only some sectors of this write to the file, chosen at random. Returns whether a sector was left out."""
         new = write.new or b""
@@ -231,6 +300,29 @@ class File(Inode):
                 missing = True
             start = stop
         return missing
+
+
+def list_pages(offset: int, size: int) -> range:
+    """Returns the numbers of the pages that a range of bytes touches."""
+    return range(offset // PAGE_BYTES, -(-(offset + size) // PAGE_BYTES))
+
+
+def list_blocks(fd: int, at: int = 0) -> Iterator[tuple[int, bytes]]:
+    """Yields each block of a file with its offset, except those in holes and those before `at`."""
+    while True:
+        try:
+            at = os.lseek(fd, at, os.SEEK_DATA) // BLOCK * BLOCK
+        except OSError as problem:
+            if problem.errno == errno.ENXIO:  # no data follows
+                return
+            raise
+        yield at, os.pread(fd, BLOCK, at)
+        at += BLOCK
+
+
+def punch_hole(fd: int, offset: int, size: int) -> None:
+    if _libc.fallocate(fd, PUNCH_HOLE | KEEP_SIZE, ctypes.c_int64(offset), ctypes.c_int64(size)):
+        raise OSError(ctypes.get_errno(), "cannot punch a hole")
 
 
 def _find_last_hole(fd: int, at: int) -> int:

@@ -3,9 +3,13 @@
 from dataclasses import dataclass, field
 from typing import Literal
 
+from sunder.models.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
+
 Action = Literal[
     "probe",  # changes nothing
     "digests",  # computes the checksum of each file
+    "set-file-system",  # chooses what a power loss may destroy
+    "sync",  # makes everything durable
     "cut-power",  # makes all syncs wait until the next `release` or `lose-unsynced`
     "release",  # makes the waiting syncs fail
     "lose-unsynced",  # drops the unsynced writes
@@ -27,6 +31,8 @@ class DiskRequest:
     do: Action
     seed: tuple[int | str, ...] = ()
     """Decides all random choices."""
+    file_system: FileSystemName = DEFAULT_FILE_SYSTEM
+    """The model that `set-file-system` chooses."""
     written_back: bool = False
     """`lose-unsynced` drops only a random subset, as if the kernel had written a part of its page cache."""
     wiped: bool = False
@@ -58,6 +64,8 @@ class DiskAnswer:
     """`lose-unsynced` counts the lost changes of each kind."""
     losses: list[str] = field(default_factory=list[str])
     """`lose-unsynced` says in words what has happened to some of the files."""
+    beyond_ext4: list[str] = field(default_factory=list[str])
+    """`lose-unsynced` lists the kinds of its losses that ext4 would have prevented."""
     copied: bool = False
     """Whether the copy of `snapshot` is complete."""
     damaged: list[str] = field(default_factory=list[str])

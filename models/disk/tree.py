@@ -9,16 +9,25 @@ import os
 import shutil
 import stat
 from bisect import bisect
-from collections.abc import Generator, Iterator
+from collections.abc import Collection, Generator, Iterator
 from contextlib import contextmanager, suppress
 from fnmatch import fnmatch
 from itertools import accumulate
 from pathlib import Path
-from typing import NamedTuple
 from weakref import WeakValueDictionary
 from zlib import crc32
 
-from sunder.models.disk.journal import READ_BYTES, Draws, File, Inode, Lost
+from sunder.models.disk.file_systems import DEFAULT_FILE_SYSTEM, OLDER_NAMES, RULES
+from sunder.models.disk.journal import READ_BYTES, Draws, File, Inode, Lost, list_blocks
+from sunder.models.disk.names import (
+    Change,
+    Folder,
+    Name,
+    add_required,
+    read_attributes,
+    select_synced,
+    write_attributes,
+)
 
 NEW = ".sunder-new"
 """A temporary directory for rebuilding the tree after a power loss."""
@@ -26,27 +35,10 @@ NEW = ".sunder-new"
 CHANGES_MAX = 4096
 """The maximum number of unsynced name changes. If there are more, the oldest ones become durable."""
 
-BLOCK = 1 << 16
-"""The number of bytes that checksums read at a time."""
+HELD_BYTES_MAX = 64 << 20
+"""A deleted file takes space until its deletion is durable. This limit keeps such files from filling the disk."""
 
 ROOT = 1
-
-
-class Folder(Inode):
-    """A directory. `live` contains its current names, and `durable` those that would survive a power loss."""
-
-    def __init__(self, fd: int) -> None:
-        super().__init__(fd)
-        self.live: dict[str, Inode] = {}
-        self.durable: dict[str, Inode] = {}
-
-
-class Change(NamedTuple):
-    """A file or directory that was created, renamed or removed. The change is not durable yet."""
-
-    inode: Inode
-    names: tuple[tuple[Folder, str, Inode | None], ...]
-    """The changed names, each as (folder, name, inode). The inode is None if the name was removed."""
 
 
 class Tree:
@@ -56,18 +48,16 @@ class Tree:
     """
 
     def __init__(self) -> None:
+        self.rules = RULES[DEFAULT_FILE_SYSTEM]
         self.pending: list[Change] = []
-        self._settled = 0
-        """The number of name changes that were removed from `pending`."""
-        self._aged = 0
-        """The number of name changes at the last call of `expire_names`."""
+        self.changes = 0
+        """The number of name changes so far."""
+        self._kept_by_ext4 = 0
+        """The number of name changes that would be durable on ext4."""
+        self._aged = [0]
+        """The number of name changes at each of the last calls of `expire_names`."""
         self._last_id = ROOT
         self._load()
-
-    @property
-    def changes(self) -> int:
-        """The number of name changes so far."""
-        return self._settled + len(self.pending)
 
     # Names
 
@@ -91,7 +81,14 @@ class Tree:
         self._change(made, (folder, name, made))
         return made
 
-    def link(self, folder: Folder, name: str, file: File) -> None:
+    def make_symlink(self, folder: Folder, name: str, target: str) -> Inode:
+        os.symlink(target, name, dir_fd=folder.fd)
+        made = open_inode(name, folder)
+        self._identify(made)
+        self._change(made, (folder, name, made))
+        return made
+
+    def link(self, folder: Folder, name: str, file: Inode) -> None:
         """Gives the file an additional name."""
         _link(file, name, folder)
         self._change(file, (folder, name, file))
@@ -106,9 +103,15 @@ class Tree:
         os.rename(name, new, src_dir_fd=folder.fd, dst_dir_fd=target.fd)
         if old is inode:
             return  # both names already refer to the same file, so POSIX requires that nothing changes
-        if old is not None and isinstance(inode, File):
-            inode.sync(inode.last)  # ext4 also writes a file's content before the file replaces another file
         self._change(inode, (folder, name, None), (target, new, inode))
+
+    @contextmanager
+    def changing_attributes(self, inode: Inode) -> Generator[None]:
+        """Surrounds a change of the real file's extended attributes."""
+        old = read_attributes(inode)
+        yield
+        if read_attributes(inode) != old:
+            self._change(inode, old_attributes=old)
 
     def expire_writes(self) -> None:
         """Makes the writes durable that already existed when this method was last called. This simulates how the kernel
@@ -119,36 +122,54 @@ class Tree:
                 inode.expire()
 
     def expire_names(self) -> None:
-        """Makes the name changes durable that already existed when this method was last called. This simulates how file
-        systems regularly write old changes to disk.
-        """
-        self._settle(self._aged)
-        self._aged = self.changes
+        """Makes old name changes durable, as file systems regularly do. Each call ends one of `commit_intervals`."""
+        self._notice_ext4_commit(self._aged[-1])
+        self._settle(self._list_pending(self._aged[0]))
+        self._aged = [*self._aged, self.changes][-self.rules.commit_intervals :]
 
     def sync(self, inode: Inode, upto: int) -> None:
-        """Makes the name changes of a file or directory durable. Considers only the first `upto` changes of the tree.
+        """Makes the name changes durable that a sync of this file or directory covers, among the first `upto`."""
+        own = [each for each in self._list_pending(upto) if inode is each.inode or inode in each.folders]
+        if own:
+            self._settle(select_synced(self._list_pending(own[-1].number), inode, self.rules))
+            self._notice_ext4_commit(own[-1].number)
 
-        Earlier name changes of other files become durable too, because ext4 and XFS write name changes in order.
-        """
-        last = 0
-        for number, change in enumerate(self.pending, start=self._settled + 1):
-            if number <= upto and inode in (change.inode, *(folder for folder, _, _ in change.names)):
-                last = number
-        self._settle(last)
+    def sync_all(self) -> None:
+        self._settle(self.pending)
+        for _, file in self._files(live=True):
+            file.sync(file.last)
 
-    def _change(self, inode: Inode, *names: tuple[Folder, str, Inode | None]) -> None:
-        """Records a name change that was already made in the real directory."""
+    def _notice_ext4_commit(self, upto: int) -> None:
+        """Notes that ext4 would now keep the first `upto` changes. The other models follow if that frees much space."""
+        self._kept_by_ext4 = max(self._kept_by_ext4, upto)
+        older = self._list_pending(upto)
+        files = {old for change in older for old in change.old_inodes if isinstance(old, File)}
+        if sum(file.size for file in files) > HELD_BYTES_MAX:
+            self._settle(older)
+
+    def _list_pending(self, upto: int) -> list[Change]:
+        return self.pending[: bisect(self.pending, upto, key=lambda change: change.number)]
+
+    def _change(self, inode: Inode, *names: Name, old_attributes: dict[str, bytes] | None = None) -> None:
+        """Records a change that was already made in the real directory."""
+        old = [folder.live[name] for folder, name, _ in names if name in folder.live]
+        if isinstance(inode, File) and any(each is not inode for each in old):
+            inode.renamed = inode.last
+            if self.rules.syncs_on_replace:
+                inode.sync(inode.last)
         for folder, name, new in names:
             _set(folder.live, name, new)
-        self.pending.append(Change(inode, names))
-        self._settle(self.changes - CHANGES_MAX)
+        self.changes += 1
+        self.pending.append(Change(self.changes, inode, names, old, old_attributes))
+        self._settle(self.pending[:-CHANGES_MAX])
 
-    def _settle(self, upto: int) -> None:
-        """Makes the first `upto` name changes durable."""
-        while self._settled < upto:
-            for folder, name, new in self.pending.pop(0).names:
+    def _settle(self, changes: Collection[Change]) -> None:
+        """Makes these pending changes durable."""
+        for change in sorted(changes, key=lambda change: change.number):
+            self.pending.remove(change)
+            self._kept_by_ext4 = max(self._kept_by_ext4, change.number)
+            for folder, name, new in change.names:
                 _set(folder.durable, name, new)
-            self._settled += 1
 
     # Faults
 
@@ -164,22 +185,33 @@ class Tree:
         return sum(file.unsynced for _, file in self._files(live=False))
 
     def power_loss(self, draws: Draws, *, written_back: bool) -> Lost:
-        """Simulates a power loss. A random subset of the unsynced writes survives. Name changes survive if they
-        happened before a random moment.
-        """
+        """Simulates a power loss. A random part of the unsynced writes and name changes survives."""
         lost = Lost()
-        self._settle(self._settled + draws.below(len(self.pending) + 1, "names"))
+        self._settle(self._draw_survivors(draws))
         lost.names = len(self.pending)
+        if self._list_pending(self._kept_by_ext4):
+            lost.beyond_ext4.add(OLDER_NAMES)
+        for change in reversed(self.pending):
+            if change.old_attributes is not None:
+                write_attributes(change.inode, change.old_attributes)
         for file, path in {file: path for path, file in self._files(live=False)}.items():
             file.lose(draws, path, written_back, lost)
         os.mkdir(NEW)
-        _build(self.root, NEW)
+        _build(self.root, _open_folder(NEW, self.root))
         _clear(NEW)
         for entry in os.listdir(NEW):
             os.rename(f"{NEW}/{entry}", entry)
         os.rmdir(NEW)
         self._reload()
         return lost
+
+    def _draw_survivors(self, draws: Draws) -> Collection[Change]:
+        early = self.pending[: draws.below(len(self.pending) + 1, "names")]
+        if self.rules.commits_in_order:
+            return early
+        return add_required(
+            early, {each for each in early if draws.below(3, "name", each.number)}, self.rules
+        )
 
     def snapshot(self, copy: Path) -> None:
         """Copies all files to `copy`, including unsynced writes."""
@@ -262,7 +294,7 @@ class Tree:
 
     def _reload(self) -> None:
         unreadable = {os.fstat(file.fd).st_ino: file.unreadable for _, file in self._files(live=False)}
-        self._settle(self.changes)
+        self._settle(self.pending)
         self._load()
         for _, file in self._files(live=True):
             file.unreadable = unreadable.get(os.fstat(file.fd).st_ino, set())
@@ -280,13 +312,9 @@ class Tree:
             folder = folders.pop()
             for entry in os.scandir(folder.fd):
                 with _skipping_changed():
-                    if entry.is_dir(follow_symlinks=False):
-                        inode = _open_folder(entry.name, folder)
+                    inode = open_inode(entry.name, folder)
+                    if isinstance(inode, Folder):
                         folders.append(inode)
-                    elif entry.is_file(follow_symlinks=False):
-                        inode = _open_file(entry.name, folder, os.O_RDWR)
-                    else:
-                        continue
                     self._identify(inode)
                     folder.live[entry.name] = folder.durable[entry.name] = inode
 
@@ -309,6 +337,12 @@ def digests(folder: str) -> dict[str, str]:
                 elif entry.is_file(follow_symlinks=False):
                     file = _open_file(entry.name, opened)
                     found[place + entry.name] = f"{file.size} bytes, {checksum(file.fd):08x}"
+                    if attributes := read_attributes(file):
+                        found[place + entry.name] += f", attributes {crc32(ascii(attributes).encode()):08x}"
+                elif entry.is_symlink():
+                    found[place + entry.name] = (
+                        f"0 bytes, link to {os.readlink(entry.name, dir_fd=opened.fd)!a}"
+                    )
     return dict(sorted(found.items()))
 
 
@@ -321,26 +355,25 @@ def checksum(fd: int) -> int:
     return found
 
 
-def list_blocks(fd: int) -> Iterator[tuple[int, bytes]]:
-    """Yields each block of a file with its offset, except those in holes."""
-    at = 0
-    while True:
-        try:
-            at = os.lseek(fd, at, os.SEEK_DATA) // BLOCK * BLOCK
-        except OSError as problem:
-            if problem.errno == errno.ENXIO:  # no data follows
-                return
-            raise
-        yield at, os.pread(fd, BLOCK, at)
-        at += BLOCK
-
-
 def _open_path(path: str) -> Folder:
     return Folder(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
 
 
 # The node may replace a file or directory with a link at any moment, and the link could lead out of the node. So open
 # each name relative to its open directory, and never follow a link.
+
+
+def open_inode(name: str, parent: Folder) -> Inode:
+    """Opens an entry of any kind. A regular file can then be written."""
+    inode = _open_entry(name, parent)
+    mode = os.fstat(inode.fd).st_mode
+    if stat.S_ISDIR(mode):
+        return _open_folder(name, parent)
+    return _open_file(name, parent, os.O_RDWR) if stat.S_ISREG(mode) else inode
+
+
+def _open_entry(name: str, parent: Folder) -> Inode:
+    return Inode(os.open(name, os.O_PATH | os.O_CLOEXEC | os.O_NOFOLLOW, dir_fd=parent.fd))
 
 
 def _open_folder(name: str, parent: Folder) -> Folder:
@@ -374,27 +407,25 @@ def _set(names: dict[str, Inode], name: str, inode: Inode | None) -> None:
         names[name] = inode
 
 
-def _link(file: File, name: str, folder: Folder) -> None:
+def _link(file: Inode, name: str, folder: Folder) -> None:
     # The source is a symbolic link in /proc. Python follows the link only if `dst_dir_fd` is given.
-    os.link(f"/proc/self/fd/{file.fd}", name, dst_dir_fd=folder.fd)
+    os.link(file.path, name, dst_dir_fd=folder.fd)
 
 
-def _build(folder: Folder, path: str) -> None:
-    """Fills the empty directory `path` with the durable names and files of the folder."""
-    made = Folder(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
+def _build(folder: Folder, target: Folder) -> None:
+    """Fills an empty directory with the durable names and files of the folder."""
     for name, inode in folder.durable.items():
-        status = os.fstat(inode.fd)
         if isinstance(inode, Folder):
-            os.mkdir(f"{path}/{name}")
-            _build(inode, f"{path}/{name}")
-        elif isinstance(inode, File) and status.st_nlink:
-            _link(inode, name, made)
-            continue
+            os.mkdir(name, dir_fd=target.fd)
+            made = _open_folder(name, target)
+            _build(inode, made)
+            _copy_attributes(inode, made)
+        elif os.fstat(inode.fd).st_nlink:  # a file without a name cannot be linked
+            _link(inode, name, target)
         elif isinstance(inode, File):
-            # A file without a name cannot be linked, so copy its content.
-            Path(path, name).write_bytes(os.pread(inode.fd, inode.size, 0))
-        os.chown(f"{path}/{name}", status.st_uid, status.st_gid)
-        os.chmod(f"{path}/{name}", stat.S_IMODE(status.st_mode))
+            _copy_file(inode, name, target)
+        else:
+            _copy_special(inode, name, target)
 
 
 def _flip(file: File, start: int, size: int, bits: int) -> None:
@@ -425,21 +456,30 @@ def _copy_entry(
     elif status.st_ino in links:
         _link(links[status.st_ino], name, target)
     elif stat.S_ISREG(status.st_mode):
-        file = _open_file(name, source)
-        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
-        copy = File(os.open(name, flags, dir_fd=target.fd))
-        for at, block in list_blocks(file.fd):
-            os.pwrite(copy.fd, block, at)
-        os.ftruncate(copy.fd, os.fstat(file.fd).st_size)
-        _copy_attributes(file, copy)
+        copy = _copy_file(_open_file(name, source), name, target)
         if status.st_nlink > 1:
             links[status.st_ino] = copy
     else:
-        if stat.S_ISLNK(status.st_mode):
-            os.symlink(os.readlink(name, dir_fd=source.fd), name, dir_fd=target.fd)
-        else:
-            os.mknod(name, status.st_mode, status.st_rdev, dir_fd=target.fd)
-        os.chown(name, status.st_uid, status.st_gid, dir_fd=target.fd, follow_symlinks=False)
+        _copy_special(_open_entry(name, source), name, target)
+
+
+def _copy_file(file: File, name: str, target: Folder) -> File:
+    copy = File(os.open(name, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, dir_fd=target.fd))
+    for at, block in list_blocks(file.fd):
+        os.pwrite(copy.fd, block, at)
+    os.ftruncate(copy.fd, os.fstat(file.fd).st_size)
+    _copy_attributes(file, copy)
+    return copy
+
+
+def _copy_special(inode: Inode, name: str, target: Folder) -> None:
+    """Copies a symbolic link, a pipe, a socket or a device."""
+    status = os.fstat(inode.fd)
+    if stat.S_ISLNK(status.st_mode):
+        os.symlink(os.readlink("", dir_fd=inode.fd), name, dir_fd=target.fd)
+    else:
+        os.mknod(name, status.st_mode, status.st_rdev, dir_fd=target.fd)
+    os.chown(name, status.st_uid, status.st_gid, dir_fd=target.fd, follow_symlinks=False)
 
 
 def _copy_attributes(source: Inode, target: Inode) -> None:

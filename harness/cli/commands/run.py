@@ -36,6 +36,7 @@ from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.results import coverage, next_steps, output, tally
 from sunder.harness.results.explanation import explain_worst
+from sunder.harness.results.file_system import describe_file_system
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.report import agreement, costs
 from sunder.harness.results.running import Interrupted, run_in_folder
@@ -43,7 +44,7 @@ from sunder.harness.results.wording import count
 
 GROUPS = {
     "What to test": "system options client plugin_names workload checkers waive fail_fast vary preset planted_bug",
-    "Faults": "nemesis rounds nemesis_interval faults dense failpoints creeping_rot unrestricted",
+    "Faults": "nemesis rounds nemesis_interval faults dense failpoints file_system synced_start creeping_rot unrestricted",
     "Limits": "outage_max convergence_max memory_max disk_max files_max latency_max alarm_lines known_lines known_errors",
     "Clients": "time recovery_time rate concurrency keys hold preload",
     "Where it runs": "world nodes spares hosts compose roles containers leave_running",
@@ -305,6 +306,8 @@ def print_result(recording: Recording, result: Result, *, as_json: bool) -> None
         screen.prose(f"controls {coverage.describe_controls(history)}")
     if failed := coverage.describe_errors(result.checks, is_brief=result.verdict is not Valid.UNKNOWN):
         screen.prose(f"errors   {failed}")
+    if disk := describe_file_system(history, result.verdict):
+        screen.prose(f"disk     {disk}")
     counted = tally.make_tally(result.checks)
     for word, said in (
         ("writes", tally.describe_writes(counted)),

@@ -19,6 +19,7 @@ from sunder.harness.core.spec.fault import Fault
 from sunder.harness.core.spec.parts import Replication, Timing, Tolerance
 from sunder.harness.core.spec.world import World
 from sunder.history.op import MAINTENANCE
+from sunder.models.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
 from sunder.models.draws import Draws
 from sunder.nemeses.base import Family
 from sunder.nemeses.draw import Draw
@@ -90,6 +91,11 @@ class Test:
     """Whether to damage the disks of all nodes one after another, and then restart all nodes."""
     unrestricted: bool = False
     """Whether faults may destroy every copy of a write."""
+    file_system: FileSystemName = DEFAULT_FILE_SYSTEM
+    """What a power loss may destroy on real nodes. `linux` loses whatever one of ext4, XFS and btrfs can lose. `ext4` is
+    kinder, and `posix` is harsher."""
+    synced_start: bool = True
+    """Whether the disks of real nodes are synced once after the cluster has formed."""
 
     rate: float = 100.0
     """The operations per second, over all clients. With `math.inf`, clients make no pauses, as with `--rate max`."""

@@ -18,6 +18,7 @@ from sunder.harness.core.spec.parts import Backups, Deployment, Replication, Tol
 from sunder.harness.core.spec.planning import list_targets
 from sunder.harness.core.spec.test import Test
 from sunder.history.op import BACKUP, MAINTENANCE
+from sunder.models.disk.file_systems import RULES
 from sunder.nemeses.fault import FAMILIES, FAMILY
 from sunder.nemeses.membership import MEMBERS_MIN
 from sunder.workloads import REGISTER, WORKLOADS
@@ -141,6 +142,8 @@ def _of_faults(test: Test) -> Iterator[str]:
         yield "--dense plans its own rounds: leave it out, or choose random faults with --rounds 0"
     if test.dense and (test.outage_max_seconds or is_long(test)):
         yield "--dense sends few requests between its faults: add --no-dense to soaks, and to runs with --outage-max"
+    if test.file_system not in RULES:
+        yield f"there is no file system {test.file_system!r}: choose one of {', '.join(RULES)}"
     if test.creeping_rot and families != {"rot", "kill"}:
         yield "creeping-rot needs the faults rot and kill: add --nemesis rot,kill"
 

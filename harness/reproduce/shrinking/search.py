@@ -23,7 +23,7 @@ from sunder.harness.core.spec.declaration import list_refused_faults
 from sunder.harness.core.spec.parts import Replication
 from sunder.harness.core.spec.planning import families_in
 from sunder.harness.judging.result import Failure
-from sunder.harness.reproduce.conditions import MILDER, list_faults
+from sunder.harness.reproduce.conditions import MILDER, list_faults, risks_first_files
 from sunder.harness.reproduce.inputs import Input, with_families_of
 from sunder.harness.reproduce.shrinking import edits, excerpts
 from sunder.harness.reproduce.shrinking.edits import without
@@ -182,6 +182,9 @@ class Search:
             any(self._replace_kind(name, each) for each in milder)
         if {"kill", "power-loss"} <= {*list_faults(self.best)}:  # the kill may only have to take a node away
             self._replace_kind("kill", "power-loss")
+        if risks_first_files(self.settings, self.best):
+            synced = replace(self.best, config={**self.best.config, "synced_start": True})
+            self._try(synced, "a synced start", replace(self.settings, synced_start=True))
         self._reset_settings(edits.list_tuning(self.best))
 
     def _replace_kind(self, name: str, other: str) -> bool:

@@ -13,6 +13,7 @@ from sunder.harness.core.logs import log_lines
 from sunder.harness.core.samples import Sample
 from sunder.harness.judging.result import Result, order_checks
 from sunder.harness.results import coverage, tally
+from sunder.harness.results.file_system import describe_file_system
 from sunder.harness.results.next_steps import Step
 from sunder.harness.results.report import agreement, client_operations, costs, progress, sections, selection
 from sunder.harness.results.report.charts import fault_spans, metrics, nodes
@@ -186,6 +187,7 @@ def _summary(result: Result, run: RunData, environment: Mapping[str, Any], steps
         "operations": f"{run.timeline.tally().total:,}"
         + (", with sunder's own reads" if "final" in run.history.phases else ""),
         "faults": _faults(run),
+        "disk": describe_file_system(run.history, result.verdict) or None,
         "tested": coverage.in_words(run.history, result.obligations, result.checks),
         "controls": coverage.describe_controls(run.history),
         "down": costs.in_words(cost) if (cost := costs.read_costs(result.checks)) else None,

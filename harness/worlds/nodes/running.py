@@ -43,6 +43,7 @@ from sunder.harness.worlds.nodes.diagnosis import ALWAYS, select_mechanisms
 from sunder.harness.worlds.nodes.health_checks import await_health, list_unhealthy
 from sunder.harness.worlds.nodes.log_files import lost_at
 from sunder.harness.worlds.nodes.mechanism import Mechanism
+from sunder.harness.worlds.nodes.mechanisms.disks import Disks
 from sunder.harness.worlds.nodes.mechanisms.failpoints import Failpoints
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode
 from sunder.harness.worlds.nodes.observer import observe
@@ -56,6 +57,8 @@ from sunder.history import alarms
 from sunder.history.cluster_state import EXITED, ClusterState
 from sunder.history.generator import NEVER
 from sunder.history.recorder import Recorder
+from sunder.models.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
+from sunder.models.disk.requests import DiskRequest
 from sunder.nemeses.client import ClientFault
 from sunder.nemeses.disk import MendDisk
 from sunder.nemeses.failpoint import FailpointFault, PowerLossAtFailpoint
@@ -93,6 +96,8 @@ class NodesWorld:
         supporting: tuple[str, ...] = (),
         families: tuple[str, ...] = (),
         failpoints: tuple[str, ...] = (),
+        file_system: FileSystemName = DEFAULT_FILE_SYSTEM,
+        synced_start: bool = True,
         begin: Callable[[Mapping[str, RunningNode]], Awaitable[None]] | None = None,
         clients: ClientProcesses | None = None,
         open_pool: Callable[[RunningWorld, PoolOutput], Pool | None] = lambda world, output: None,
@@ -107,6 +112,8 @@ class NodesWorld:
         """
         self.seed = seed
         self._failpoints = failpoints
+        self._file_system: FileSystemName = file_system
+        self._synced_start = synced_start
         self.provider = provider
         self.nodes = tuple(nodes)
         self._all = (*self.nodes, *supporting)
@@ -227,6 +234,9 @@ class NodesWorld:
                 ]
                 for each in self._mechanisms:
                     await each.set_up()
+                await self._prepare_power_losses(
+                    DiskRequest("set-file-system", file_system=self._file_system)
+                )
                 await concurrently(self._start_node(node) for node in self._nodes.values())
         except TimeoutError:
             late = [node for node in self._nodes.values() if node.obstacle]
@@ -253,8 +263,15 @@ class NodesWorld:
             node.start_order = self._order
         self._unhealthy = await list_unhealthy(self.list_watched())
         await self._notice_restarts()  # some databases keep exiting until the other nodes are ready
+        if self._synced_start:
+            await self._prepare_power_losses(DiskRequest("sync"))
         await concurrently(node.announce_run() for node in self._nodes.values())
         self._started_ns = time.monotonic_ns()
+
+    async def _prepare_power_losses(self, request: DiskRequest) -> None:
+        for each in self._mechanisms:
+            if isinstance(each, Disks) and "power" in self._families:
+                await each.prepare_power_losses(request)
 
     def _select_mechanisms(self, families: tuple[str, ...]) -> list[type[Mechanism]]:
         return select_mechanisms(families)

@@ -93,6 +93,8 @@ class RealWorld(World):
             failpoints=tuple(test.failpoints),
             supporting=test.supporting_nodes,
             families=test.needed_families,
+            file_system=test.file_system,
+            synced_start=test.synced_start,
             begin=begin,
             clients=clients,
             open_pool=partial(open_pool, cluster, clients),

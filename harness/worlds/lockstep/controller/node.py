@@ -158,8 +158,7 @@ class SimulatedNode(RunningNode):
     async def written_outside(self) -> list[str]:
         spared = tuple(f"{each.rstrip('/')}/" for each in (self.program.directory, *NO_DATA))
         since_ns = time.monotonic_ns() - RECENT_NS
-        recent = (each for each in supervisor.list_written(self.name) if each.written_ns > since_ns)
-        return sorted({each.path for each in recent if not (each.is_log or each.path.startswith(spared))})
+        return [path for path in supervisor.list_stores(self.name, since_ns) if not path.startswith(spared)]
 
     # The output
 

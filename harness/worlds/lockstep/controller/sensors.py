@@ -61,7 +61,7 @@ class SimulatedLogFiles(LogFiles):
     def outputs(self, zero_ns: int) -> dict[str, Output]:
         pieces: dict[str, Pieces] = {}
         is_stderr: dict[str, bool] = {}
-        for file in supervisor.list_written(self._node, with_logs=True):
+        for file in supervisor.list_logs(self._node):
             if not file.pieces:
                 continue
             if sum(len(piece) for _, piece in file.pieces) >= BYTES_MAX:

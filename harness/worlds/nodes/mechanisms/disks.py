@@ -110,6 +110,11 @@ class Disks(Mechanism):
             effect_ns_max=3_000_000_000,
         )
 
+    async def prepare_power_losses(self, request: DiskRequest) -> None:
+        """Sends a request to all disks, if they can lose power."""
+        if self.supported["power"].mechanism:
+            await concurrently(self._send(node, request) for node in self.nodes.values())
+
     def _below(self, limit: int, *identity: object) -> int:
         return Draws(self.seed()).below(limit, *identity)
 

@@ -17,6 +17,7 @@ from sunder.harness.core.spec.running_world import Support, Unsupported
 from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
+from sunder.models.disk.file_systems import BEYOND_EXT4
 from sunder.models.draws import Draws
 from sunder.models.failpoints.calls import match_any
 from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
@@ -145,7 +146,7 @@ class Failpoints(Mechanism):
             return Evidence(True, MECHANISM, injected_ns, self.now_ns(), {}, after)
         crashed = await crash()
         after[node.name] = await node.state()
-        after |= {UNCONFIRMED: crashed.after[UNCONFIRMED]} if UNCONFIRMED in crashed.after else {}
+        after |= {key: crashed.after[key] for key in (UNCONFIRMED, BEYOND_EXT4) if key in crashed.after}
         # A power loss at a failpoint counts even if everything was synced there.
         was_alive = "dead" not in str(crashed.before[node.name])
         verified, mechanism = was_alive and after[node.name] == "dead", f"{MECHANISM}; {crashed.mechanism}"

@@ -209,6 +209,27 @@ assert len(os.listdir(".")) == 303
 """)
 
 
+def test_links_holes_and_attributes_work_and_need_a_sync(layer: Mounted) -> None:
+    layer.run("""
+import ctypes
+fd = make("log", b"abc")
+os.symlink("log", "current")
+os.lchown("current", 7, 8)
+os.setxattr("current", "user.kept", b"1")
+os.setxattr(fd, "user.gone", b"")
+os.removexattr(fd, "user.gone")
+os.fsync(fd)
+names()
+assert not ctypes.CDLL(None).fallocate(fd, 3, ctypes.c_long(1), ctypes.c_long(1))
+assert open("current").read() == "a\\0c"
+""")
+    layer.lose()
+    layer.run("""
+assert (os.lstat("current").st_uid, os.stat("current").st_uid, open("current").read()) == (7, 0, "abc")
+assert (os.listxattr("log"), os.getxattr("log", "user.kept")) == (["user.kept"], b"1")
+""")
+
+
 def test_after_a_failed_fsync_the_writes_are_lost_with_the_power(layer: Mounted) -> None:
     layer.ask("fail-fsync")
     layer.run("""

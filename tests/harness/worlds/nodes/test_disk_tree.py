@@ -14,20 +14,24 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from sunder.models.disk.file_systems import RULES
 from sunder.models.disk.journal import Draws, File, Lost
-from sunder.models.disk.tree import Folder, Tree, checksum, digests
+from sunder.models.disk.names import Folder
+from sunder.models.disk.tree import Tree, checksum, digests
 
 SECTOR = 512
 
 
 @contextmanager
 def directory() -> Iterator[Tree]:
-    """A tree over an empty directory, which is also the current directory."""
+    """A tree with the rules of ext4 over an empty directory, which is also the current directory."""
     before = os.getcwd()
     with tempfile.TemporaryDirectory() as folder:
         os.chdir(folder)
         try:
-            yield Tree()
+            tree = Tree()
+            tree.rules = RULES["ext4"]
+            yield tree
         finally:
             os.chdir(before)
 

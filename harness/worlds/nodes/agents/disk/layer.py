@@ -19,8 +19,9 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from sunder.models.disk.faults import Faults
-from sunder.models.disk.journal import JOURNAL_BYTES_MAX, File, Inode
-from sunder.models.disk.tree import Folder, Tree
+from sunder.models.disk.journal import ALLOCATION_MODES, JOURNAL_BYTES_MAX, KEEP_SIZE, PUNCH_HOLE, File, Inode
+from sunder.models.disk.names import USER, Folder, read_attributes
+from sunder.models.disk.tree import Tree
 
 from . import fuse
 
@@ -52,6 +53,8 @@ class Layer:
             1: self._lookup,
             3: self._getattr,
             4: self._setattr,
+            5: self._readlink,
+            6: self._symlink,
             9: self._mkdir,
             10: self._unlink,
             11: self._unlink,  # rmdir
@@ -63,6 +66,10 @@ class Layer:
             17: self._statfs,
             18: self._release,
             20: self._fsync,
+            21: self._setxattr,
+            22: self._getxattr,
+            23: self._listxattr,
+            24: self._removexattr,
             26: self._init,
             27: self._opendir,
             28: self._readdir,
@@ -203,7 +210,7 @@ class Layer:
         if valid & fuse.MODE:
             os.fchmod(inode.fd, stat.S_IMODE(mode))
         if valid & (fuse.UID | fuse.GID):
-            os.fchown(inode.fd, uid if valid & fuse.UID else -1, gid if valid & fuse.GID else -1)
+            os.chown(inode.path, uid if valid & fuse.UID else -1, gid if valid & fuse.GID else -1)
         if valid & (fuse.ATIME | fuse.MTIME | fuse.ATIME_NOW | fuse.MTIME_NOW):
             now, was = time.time_ns(), os.fstat(inode.fd)
             times = [was.st_atime_ns, was.st_mtime_ns]
@@ -211,7 +218,7 @@ class Layer:
                 times[0] = now if valid & fuse.ATIME_NOW else atime * 1_000_000_000 + atime_ns
             if valid & (fuse.MTIME | fuse.MTIME_NOW):
                 times[1] = now if valid & fuse.MTIME_NOW else mtime * 1_000_000_000 + mtime_ns
-            os.utime(inode.fd, ns=(times[0], times[1]))
+            os.utime(inode.path, ns=(times[0], times[1]))
         return fuse.ATTR_OUT.pack(0, 0, 0) + self._attributes(inode)
 
     def _mkdir(self, unique: int, node: int, body: memoryview) -> bytes:
@@ -219,6 +226,15 @@ class Layer:
         made = self.tree.make_folder(self._find(Folder, node), _name(body[8:]), mode & ~umask & 0o7777)
         os.fchown(made.fd, *self._caller)
         return self._entry(made)
+
+    def _symlink(self, unique: int, node: int, body: memoryview) -> bytes:
+        name, target = map(os.fsdecode, bytes(body).split(b"\0")[:2])
+        made = self.tree.make_symlink(self._find(Folder, node), name, target)
+        os.chown(made.path, *self._caller)
+        return self._entry(made)
+
+    def _readlink(self, unique: int, node: int, body: memoryview) -> bytes:
+        return os.readlink(b"", dir_fd=self._find(Inode, node).fd)
 
     def _unlink(self, unique: int, node: int, body: memoryview) -> bytes:
         self.tree.unlink(self._find(Folder, node), _name(body))
@@ -232,7 +248,7 @@ class Layer:
 
     def _link(self, unique: int, node: int, body: memoryview) -> bytes:
         (old,) = struct.unpack_from("<Q", body)
-        file = self._find(File, old)
+        file = self._find(Inode, old)
         self.tree.link(self._find(Folder, node), _name(body[8:]), file)
         return self._entry(file)
 
@@ -247,7 +263,7 @@ class Layer:
         said = bytearray()
         for number, (name, inode) in enumerate(entries[offset:], start=offset + 1):
             encoded = os.fsencode(name)
-            kind = stat.S_IFREG if isinstance(inode, File) else stat.S_IFDIR
+            kind = stat.S_IFMT(os.fstat(inode.fd).st_mode)
             entry = fuse.DIRENT.pack(inode.id, number, len(encoded), kind >> 12) + encoded
             entry += bytes(-len(entry) % 8)
             if len(said) + len(entry) > size:
@@ -268,6 +284,29 @@ class Layer:
             fuse.NAME_BYTES_MAX,
             found.f_frsize,
         )
+
+    # Extended attributes
+
+    def _setxattr(self, unique: int, node: int, body: memoryview) -> bytes:
+        size, flags = struct.unpack_from("<II", body)
+        inode = self._find(Inode, node)
+        with self.tree.changing_attributes(inode):
+            os.setxattr(inode.path, _attribute_name(body[8:]), body[len(body) - size :], flags)
+        return b""
+
+    def _removexattr(self, unique: int, node: int, body: memoryview) -> bytes:
+        inode = self._find(Inode, node)
+        with self.tree.changing_attributes(inode):
+            os.removexattr(inode.path, _attribute_name(body))
+        return b""
+
+    def _getxattr(self, unique: int, node: int, body: memoryview) -> bytes:
+        name = _attribute_name(body[8:])
+        return _fit(os.getxattr(self._find(Inode, node).path, name), body)
+
+    def _listxattr(self, unique: int, node: int, body: memoryview) -> bytes:
+        names = read_attributes(self._find(Inode, node))
+        return _fit(b"".join(os.fsencode(name) + b"\0" for name in names), body)
 
     # Contents
 
@@ -306,11 +345,13 @@ class Layer:
     def _fallocate(self, unique: int, node: int, body: memoryview) -> bytes:
         handle, offset, length, mode, _ = fuse.FALLOCATE_IN.unpack_from(body)
         file = self._find(File, node, handle)
-        if mode & ~fuse.KEEP_SIZE:
+        if mode not in ALLOCATION_MODES:
             raise OSError(errno.EOPNOTSUPP, "")
-        grown = max(0, offset + length - file.size)
+        grown = 0 if mode & PUNCH_HOLE else max(0, offset + length - file.size)
         self.faults.take_room(grown, whole=True)
-        if grown and not mode & fuse.KEEP_SIZE:
+        if mode & ~KEEP_SIZE:
+            file.zero(offset, length)
+        if grown and not mode & KEEP_SIZE:
             file.truncate(offset + length)
         return b""
 
@@ -364,6 +405,20 @@ class Layer:
         return fuse.INIT_OUT.pack(
             7, min(minor, 38), readahead, flags & fuse.FLAGS, 16, 12, fuse.WRITE_BYTES_MAX, 1, pages, 0, 0, 0
         )
+
+
+def _fit(content: bytes, body: memoryview) -> bytes:
+    """Answers a request that begins with the size of its buffer. Without a buffer, it asks for the size."""
+    (room,) = struct.unpack_from("<I", body)
+    if 0 < room < len(content):
+        raise OSError(errno.ERANGE, "")
+    return content if room else struct.pack("<II", len(content), 0)
+
+
+def _attribute_name(body: memoryview) -> str:
+    if not (name := _name(body)).startswith(USER):
+        raise OSError(errno.EOPNOTSUPP, "")
+    return name
 
 
 def _name(body: memoryview) -> str:

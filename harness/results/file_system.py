@@ -1,0 +1,36 @@
+"""Says which model of a file system a run had, and which real one can lose what its power losses have lost."""
+
+from sunder.checkers.health.faults import seen_after
+from sunder.checkers.verdict import Valid
+from sunder.history.history import History
+from sunder.models.disk.file_systems import BEYOND_EXT4, OLDER_NAMES, RENAMED_CONTENT
+
+
+def describe_file_system(history: History, verdict: Valid) -> str:
+    """Returns "" if no real node has lost power."""
+    config = history.header.config
+    losses = [op for op in history.nemesis if op.f in ("power-loss", "power-loss-at-failpoint")]
+    if history.header.simulated or not (losses and (name := config.get("file_system"))):
+        return ""
+    is_synced = config.get("synced_start") is not False
+    parts = [f"file system {name}, {'synced' if is_synced else 'not synced'} after the cluster formed"]
+    if verdict is Valid.INVALID:
+        parts += _explain(name, ", ".join(str(seen_after(op).get(BEYOND_EXT4, "")) for op in losses))
+        if not is_synced:
+            parts.append("--synced-start spares the files of the first start")
+    return "; ".join(parts)
+
+
+def _explain(name: str, kinds: str) -> list[str]:
+    if name == "posix" and OLDER_NAMES in kinds:
+        return [
+            "unsynced names were lost, as POSIX allows",
+            "--file-system linux loses only what ext4, XFS or btrfs can",
+        ]
+    texts = {
+        RENAMED_CONTENT: "a renamed file lost its unsynced content, as it can on XFS",
+        OLDER_NAMES: "names were lost because their folder was not synced, as they can be on btrfs",
+    }
+    if found := [text for kind, text in texts.items() if kind in kinds]:
+        return [*found, "--file-system ext4 is kinder"]
+    return ["even the kindest choice, --file-system ext4, can lose what these power losses lost"]

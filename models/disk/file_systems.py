@@ -1,0 +1,45 @@
+"""The models of a file system. They differ in what survives a power loss although the program has not synced it.
+
+Decision 015 has the source of each rule.
+"""
+
+from typing import Literal, NamedTuple
+
+FileSystemName = Literal["ext4", "linux", "posix"]
+
+DEFAULT_FILE_SYSTEM: FileSystemName = "linux"
+"""Loses whatever one of ext4, XFS and btrfs can lose."""
+
+RENAMED_CONTENT, OLDER_NAMES = "renamed content", "older names"
+"""The kinds of losses that ext4 prevents."""
+
+BEYOND_EXT4 = "beyond ext4"
+"""The entry in the evidence of a power loss that lists these kinds."""
+
+
+class Rules(NamedTuple):
+    """What a file system does beyond POSIX."""
+
+    syncs_on_replace: bool = False
+    """A file's content becomes durable when a rename lets it replace another file."""
+    syncs_earlier_names: bool = False
+    """A sync that makes a name durable does the same for all earlier names, in any folder."""
+    syncs_own_name: bool = False
+    """A sync of a file or folder makes its own name durable, and those of the new folders above it."""
+    commits_in_order: bool = False
+    """Names that nobody syncs become durable in the order of their changes."""
+    commit_intervals: int = 5
+    """A name becomes durable without a sync after this many whole intervals of 5 seconds."""
+
+
+RULES: dict[FileSystemName, Rules] = {
+    "ext4": Rules(
+        syncs_on_replace=True,
+        syncs_earlier_names=True,
+        syncs_own_name=True,
+        commits_in_order=True,
+        commit_intervals=1,
+    ),
+    "linux": Rules(syncs_own_name=True, commits_in_order=True),
+    "posix": Rules(),
+}

@@ -1,0 +1,92 @@
+"""Changes of names, and which of them become durable together. Extended attributes are treated like names."""
+
+import os
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from sunder.models.disk.file_systems import Rules
+from sunder.models.disk.journal import Inode
+
+USER = "user."
+"""The only namespace of extended attributes that programs get. The others would show the host."""
+
+
+class Folder(Inode):
+    """A directory. `live` contains its current names, and `durable` those that would survive a power loss."""
+
+    def __init__(self, fd: int) -> None:
+        super().__init__(fd)
+        self.live: dict[str, Inode] = {}
+        self.durable: dict[str, Inode] = {}
+
+
+Name = tuple[Folder, str, Inode | None]
+"""A name in a folder, and what it refers to. None if it was removed."""
+
+
+@dataclass(eq=False)
+class Change:
+    """A file or directory was created, renamed or removed, or got other attributes. The change is not durable yet."""
+
+    number: int
+    inode: Inode
+    names: tuple[Name, ...]
+    old_inodes: list[Inode]
+    """What the names referred to before."""
+    old_attributes: dict[str, bytes] | None
+
+    def __post_init__(self) -> None:
+        self.folders = {folder for folder, _, _ in self.names}
+        self.subjects = {self.inode, *self.old_inodes, *((folder, name) for folder, name, _ in self.names)}
+        """Changes with a common subject become durable in their order."""
+
+    @property
+    def detaches_folder(self) -> bool:
+        """Whether a folder was removed, replaced, or moved to another one."""
+        staying = [new for _, _, new in self.names] if len(self.folders) == 1 else []
+        return any(isinstance(old, Folder) and old not in staying for old in self.old_inodes)
+
+
+def select_synced(changes: Sequence[Change], inode: Inode, rules: Rules) -> Collection[Change]:
+    """Returns the changes that a sync of this file or folder makes durable. The last of `changes` concerns it."""
+    if rules.syncs_earlier_names:
+        return changes
+    own = {each for each in changes if each.inode is inode and (rules.syncs_own_name or not each.names)}
+    # btrfs also logs the folders in which the file has lost a name, and the new folders inside a logged one.
+    folders = {inode, *(folder for each in own if inode in each.old_inodes for folder in each.folders)}
+    while inside := {each for each in changes if each.folders & folders} - own:
+        own |= inside
+        if rules.syncs_own_name:
+            folders |= {each.inode for each in inside}
+    return add_required(changes, own, rules)
+
+
+def add_required(changes: Sequence[Change], chosen: Collection[Change], rules: Rules) -> set[Change]:
+    """Returns the chosen changes, and the earlier ones without which the tree would be damaged."""
+    found, subjects = set[Change](), set[object]()
+    for at, change in reversed([*enumerate(changes)]):
+        if change in chosen or change.subjects & subjects:
+            found.add(change)
+            if change.detaches_folder:
+                return found.union(changes[:at])
+            subjects |= change.subjects
+            if rules.syncs_own_name or len(change.folders) > 1:
+                subjects |= change.folders
+    return found
+
+
+def read_attributes(inode: Inode) -> dict[str, bytes]:
+    """Returns the extended attributes, sorted by name."""
+    with suppress(OSError):  # links have none, and neither has a tmpfs before Linux 6.6
+        names = sorted(name for name in os.listxattr(inode.fd) if name.startswith(USER))
+        return {name: os.getxattr(inode.fd, name) for name in names}
+    return {}
+
+
+def write_attributes(inode: Inode, attributes: dict[str, bytes]) -> None:
+    """Replaces all extended attributes."""
+    for name in read_attributes(inode):
+        os.removexattr(inode.fd, name)
+    for name, value in attributes.items():
+        os.setxattr(inode.fd, name, value)

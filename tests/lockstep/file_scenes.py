@@ -1,0 +1,181 @@
+"""Scenes with files. Each runs in an empty folder, and returns what it has seen.
+
+file_scenes.py real       plays PLAIN on this kernel
+file_scenes.py control    plays PLAIN and SIMULATED on a node in lockstep
+"""
+
+import ctypes
+import errno
+import json
+import mmap
+import os
+import socket
+import sys
+import time
+from pathlib import Path
+
+LIBC = ctypes.CDLL(None)
+PAGE, CONTROL = 4096, ("10.0.0.254", 9)
+PUNCH_HOLE, ZERO_RANGE, UTIME_OMIT = 3, 16, (1 << 30) - 2
+UTIME, UTIMES = 132, 235
+
+
+def attempt(function, *arguments):
+    try:
+        return function(*arguments)
+    except OSError as problem:
+        return errno.errorcode[problem.errno]
+
+
+def make(name, content=b"", flags=os.O_CREAT):
+    os.write(file := os.open(name, flags | os.O_RDWR), content)
+    return file
+
+
+def allocate(file, mode, offset, size):
+    assert not LIBC.fallocate(file, mode, ctypes.c_long(offset), ctypes.c_long(size))
+
+
+def both_times_can_be_set_in_every_way():
+    def after(function, first, *times):
+        assert not function(first, b"file", (ctypes.c_long * 4)(*times), 0)
+        return os.stat("file").st_atime_ns, os.stat("file").st_mtime_ns
+
+    make("file")
+    return [
+        after(LIBC.syscall, UTIME, 1, 2),
+        after(LIBC.syscall, UTIMES, 3, 4, 5, 6),
+        after(LIBC.utimensat, os.open(".", 0), 7, 8, 0, UTIME_OMIT),
+    ]
+
+
+def msync_checks_its_arguments():
+    return attempt(mmap.mmap(make("file", bytes(PAGE)), PAGE).flush, 1, 5)
+
+
+def a_path_may_be_longer_than_path_max():
+    for _ in range(25):
+        os.mkdir("x" * 200)
+        os.chdir("x" * 200)
+    make("file", b"deep")
+    os.utime("file", (1, 2))
+    return os.listdir(), Path("file").read_text(), os.stat("file").st_mtime
+
+
+def ask_disk(do, **details):
+    with socket.create_connection(CONTROL, timeout=9) as controller:
+        controller.sendall(json.dumps({"do": do, **details}).encode() + b"\n")
+        controller.recv(1)
+
+
+def lose_power():
+    folder = os.getcwd()
+    ask_disk("lose-unsynced", seed=[1])
+    os.chdir(folder)
+
+
+def an_owner_may_have_a_large_id():
+    os.fchown(file := make("file"), 2**31, 2**32 - 2)
+    return os.fstat(file)[4:6]
+
+
+def no_time_comes_from_the_host():
+    time.sleep(100)
+    os.mkdir("new")
+    others = {os.stat(each).st_mtime for each in ("/dev/null", "/usr/lib", os.eventfd(0))}
+    return round(time.time() - os.stat("new").st_mtime), len(others)
+
+
+def msync_keeps_only_its_range():
+    os.fsync(file := make("file", b"o" * 4 * PAGE))
+    mapping = mmap.mmap(file, 3 * PAGE, offset=PAGE)
+    mapping[:] = b"n" * 3 * PAGE
+    mapping.flush(PAGE, PAGE)
+    lose_power()
+    return Path("file").read_text()[::PAGE]
+
+
+def a_write_that_syncs_itself_keeps_only_its_pages():
+    os.fsync(file := make("file", b"o" * 3 * PAGE))
+    os.pwrite(file, b"n" * 3 * PAGE, 0)
+    os.pwritev(file, [b"x"], PAGE + 1, os.RWF_DSYNC)
+    lose_power()
+    return Path("file").read_text()[::PAGE]
+
+
+def a_new_name_syncs_no_content():
+    folder = os.open(".", 0)
+    os.fsync(make("renamed", b"old"))
+    make("next", b"new")
+    os.rename("next", "renamed")
+    os.link(f"/proc/self/fd/{make('.', b'new', os.O_TMPFILE)}", "linked", dst_dir_fd=folder)
+    os.fsync(folder)
+    lose_power()
+    return Path("renamed").read_text(), Path("linked").read_text()
+
+
+def holes_need_a_sync():
+    allocate(file := make("file", b"abc"), ZERO_RANGE, 2, 2)
+    os.fsync(file)
+    allocate(file, PUNCH_HOLE, 0, 1)
+    before = Path("file").read_text()
+    lose_power()
+    return before, Path("file").read_text()
+
+
+def synced_links_and_attributes_survive():
+    os.symlink("target", "link")
+    for name in ("user.b", "user.a", "user.c"):
+        os.setxattr(".", name, b"1")
+    os.removexattr(".", "user.c")
+    os.fsync(os.open(".", 0))
+    lose_power()
+    lose_power()
+    return os.readlink("link"), os.listxattr("."), os.getxattr(".", "user.a").decode()
+
+
+PLAIN = (both_times_can_be_set_in_every_way, msync_checks_its_arguments, a_path_may_be_longer_than_path_max)
+SIMULATED = (
+    an_owner_may_have_a_large_id,
+    no_time_comes_from_the_host,
+    msync_keeps_only_its_range,
+    a_write_that_syncs_itself_keeps_only_its_pages,
+    a_new_name_syncs_no_content,
+    holes_need_a_sync,
+    synced_links_and_attributes_survive,
+)
+
+
+def play(*scenes):
+    top, seen = Path.cwd(), {}
+    for scene in scenes:
+        (top / scene.__name__).mkdir()
+        os.chdir(top / scene.__name__)
+        seen[scene.__name__] = scene()
+    print(json.dumps(seen))
+
+
+def control():
+    import threading
+
+    from sunder.lockstep import Command, Machine, connect, mount_machine
+    from sunder.models.disk.requests import DiskRequest
+
+    def relay():
+        while True:
+            with listener.accept()[0] as node, node.makefile() as lines:
+                supervisor.ask_disk("a", DiskRequest(**json.loads(lines.readline())))
+
+    supervisor, listener, (mounts, links) = connect(), socket.create_server(CONTROL), mount_machine()
+    threading.Thread(target=relay, daemon=True).start()
+    parts = {"mounts": (*mounts,), "links": links, "files": {"/scenes.py": Path(__file__).read_bytes()}}
+    supervisor.add_node(Machine(name="a", address="10.0.0.1", data="/data", has_disk_faults=True, **parts))
+    words = (os.path.realpath(sys.executable), "-S", "/scenes.py", "node")
+    job, _ = supervisor.start("a", Command(words=words, folder="/data"))
+    print(supervisor.wait(job).output.decode(), end="")
+
+
+if __name__ == "__main__":
+    {"real": lambda: play(*PLAIN), "node": lambda: play(*PLAIN, *SIMULATED), "control": control}[
+        sys.argv[1]
+    ]()

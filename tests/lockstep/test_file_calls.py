@@ -1,0 +1,27 @@
+"""The system calls of files, on a disk that can lose power."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import file_scenes
+import pytest
+from supervised import supervise
+
+
+@pytest.mark.slow
+def test_files_behave_as_in_linux(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    real = subprocess.check_output([sys.executable, file_scenes.__file__, "real"], cwd=tmp_path)
+    supervise(sys.executable, file_scenes.__file__, "control")
+    printed = capfd.readouterr().err
+    assert printed.startswith("{"), printed
+    assert json.loads(printed) == json.loads(real) | {
+        "an_owner_may_have_a_large_id": [2**31, 2**32 - 2],
+        "no_time_comes_from_the_host": [0, 1],
+        "msync_keeps_only_its_range": "oono",
+        "a_write_that_syncs_itself_keeps_only_its_pages": "ono",
+        "a_new_name_syncs_no_content": ["", ""],
+        "holes_need_a_sync": ["\0b\0\0", "ab\0\0"],
+        "synced_links_and_attributes_survive": ["target", ["user.a", "user.b"], "1"],
+    }
