@@ -116,6 +116,16 @@ def make_folders(root: int, path: str) -> int:
     return open_in_root(root, path, os.O_PATH | os.O_DIRECTORY)
 
 
+def read_path(link: str) -> str:
+    """Returns the target of a link in /proc, or "" if it is longer than PATH_MAX."""
+    try:
+        return os.readlink(link)
+    except OSError as problem:
+        if problem.errno != errno.ENAMETOOLONG:
+            raise
+        return ""
+
+
 def read_proc(tid: int, name: str) -> str:
     """Returns a file about a thread from the real /proc."""
     with open(f"/proc/{tid}/{name}", "rb", buffering=0) as file:
