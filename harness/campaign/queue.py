@@ -17,6 +17,9 @@ TURN_JOBS = 4
 """The number of ordinary jobs between two jobs with a planted bug, at the start of a campaign. So even a campaign that ends
 early has tested some planted bugs."""
 
+QUICK_SECONDS = 1
+"""Jobs this short fill the gaps between others. All longer ones take turns, so that no world crowds out another."""
+
 Group = tuple[str | None, str, str, str]
 """The planted bug, the system and the world of a job. The last part is its workload, if that has a share of the time."""
 
@@ -72,14 +75,15 @@ class Queue:
         """Removes the next job and returns it with the number of the attempt.
 
         `hosted` contains the planted bugs that free workers have already loaded. In each sweep, jobs with these bugs
-        come first. `worlds` are the worlds in which a job may start now. If `eager` is True, the slowest worlds
-        come first.
+        come first. `worlds` are the worlds in which a job may start now. If `eager` is True, quick jobs
+        come last.
         """
 
-        def rank(group: Group) -> tuple[float, float, bool, int]:
+        def rank(group: Group) -> tuple[bool, float, bool, int]:
             (planted_bug, _, world, _), (number, place, _, _) = group, self._groups[group][0]
             turn = self._weigh_time(group) if self._shares and number != _RETRY else number
-            return -find_world(world).attempt_seconds if eager else 0, turn, planted_bug not in hosted, place
+            is_quick = find_world(world).attempt_seconds <= QUICK_SECONDS
+            return eager and is_quick, turn, planted_bug not in hosted, place
 
         waiting = sorted((group for group, jobs in self._groups.items() if jobs), key=rank)
         group = next((each for each in waiting if each[2] in worlds), None)

@@ -23,7 +23,7 @@ from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.worker import Request, work
 from sunder.harness.config.configuration import resolve
-from sunder.harness.config.registry import DATABASES
+from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import Settings
 from sunder.history.history import History, Operation
 from sunder.history.journal import read_journal
@@ -321,6 +321,18 @@ def test_workloads_share_the_time_of_a_campaign_although_their_jobs_cost_differe
         queue.charge(job, seconds := 100 if job.settings.workload == "api" else 10)
         spent[job.settings.workload] += seconds
     assert spent == {workload: round(3000 * share) for (_, workload), share in plan.shares.items()}
+
+
+def test_containers_get_only_their_share_although_several_workers_are_free(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for world in ("docker", "lockstep"):
+        monkeypatch.setattr(find_world(world), "why_unavailable", staticmethod(lambda: ""))
+    monkeypatch.setattr(unaimed, "count_cores", lambda: 2)
+    plan = unaimed.make_plan("etcd", "20m", None, print, tries=False)
+    queue = Queue([*plan.jobs().values()], plan.shares)
+    taken = [queue.take((), eager=True) for _ in range(100)]
+    assert 5 <= [each and each[0].settings.world for each in taken].count("docker") <= 15
 
 
 def test_a_short_campaign_leaves_out_a_heavy_workload_and_names_the_budget_that_it_needs() -> None:
