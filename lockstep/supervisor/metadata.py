@@ -121,8 +121,8 @@ class Metadata:
                 status = os.stat(name, dir_fd=fd, follow_symlinks=False)
             except OSError:  # it has just been deleted, or is a link that only the node can read
                 continue
-            if name == "__pycache__" and status.st_mtime_ns < self.began_ns:  # see bytecode.py
-                continue
+            if name == "__pycache__" and (status.st_dev, status.st_ino) not in self._known.get(node, ()):
+                continue  # it is the host's: see bytecode.py
             number, text = self.find(node, (status.st_dev, status.st_ino)).number, os.fsencode(name)
             size = (19 + len(text)) // 8 * 8 + 8
             head = struct.pack(
