@@ -21,6 +21,7 @@ from sunder.lockstep.supervisor.descriptors import Descriptor, Descriptors
 from sunder.lockstep.supervisor.disk import Disk
 from sunder.lockstep.supervisor.fifos import Fifos
 from sunder.lockstep.supervisor.futexes import list_shared_mappings
+from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.linux import AT_FDCWD
 from sunder.lockstep.supervisor.metadata import BLOCK_BYTES, Key, Metadata
 from sunder.lockstep.supervisor.procfs import ProcFiles
@@ -235,7 +236,7 @@ class Files:
         if descriptor.kind != stat.S_IFREG or not descriptor.flags & os.O_ACCMODE or offset < 0 or size <= 0:
             return None
         if mode not in ALLOCATION_MODES:
-            return -errno.EOPNOTSUPP
+            raise Missing(f"the mode {mode} of fallocate", errno.EOPNOTSUPP)
         grows = not mode & KEEP_SIZE and offset + size > os.fstat(descriptor.fd).st_size
         if grows and self._resize(thread, descriptor.key, offset + size) is None:
             os.ftruncate(descriptor.fd, offset + size)
@@ -363,6 +364,7 @@ class Files:
     # Extended attributes
 
     def getxattr(self, thread: Thread, file: Long, attribute: Address) -> int | None:
+        """Other attributes fail as on a file system without ACLs and security labels."""
         return None if thread.memory.read_text(attribute).startswith(USER) else -errno.EOPNOTSUPP
 
     def listxattr(self, thread: Thread, file: Long, address: Address, room: Long) -> int:
@@ -383,7 +385,7 @@ class Files:
 
     def _change_xattr(self, thread: Thread, key: Key | None, attribute: Address) -> int:
         if not thread.memory.read_text(attribute).startswith(USER):
-            return -errno.EOPNOTSUPP
+            raise Missing("an extended attribute outside `user.`", errno.EOPNOTSUPP)
         disk, inode = self._regular.find_journal(key) if key else (None, None)
         with disk.tree.changing_attributes(inode) if disk and inode else nullcontext():
             return thread.execute()
