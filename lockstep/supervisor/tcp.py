@@ -56,7 +56,7 @@ class TcpSocket(InternetSocket):
     def __init__(self, node: Node, family: int) -> None:
         super().__init__(node, family)
         self.state: Literal["new", "listening", "connecting", "connected", "failed"] = "new"
-        self.key = 0, 0
+        self.key: tuple[int, int] = 0, 0
         """The real device and inode of a listener."""
         self.is_called = False
         """Whether another node has made this connection."""
