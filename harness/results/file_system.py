@@ -2,14 +2,17 @@
 
 from sunder.checkers.health.faults import seen_after
 from sunder.checkers.verdict import Valid
-from sunder.history.history import History
+from sunder.history.history import History, Malformed
 from sunder.models.disk.file_systems import BEYOND_EXT4, OLDER_NAMES, RENAMED_CONTENT
 
 
 def describe_file_system(history: History, verdict: Valid) -> str:
     """Returns "" if no real node has lost power."""
     config = history.header.config
-    losses = [op for op in history.nemesis if op.f in ("power-loss", "power-loss-at-failpoint")]
+    try:
+        losses = [op for op in history.nemesis if op.f in ("power-loss", "power-loss-at-failpoint")]
+    except Malformed:  # the verdict reports that
+        return ""
     if history.header.simulated or not (losses and (name := config.get("file_system"))):
         return ""
     is_synced = config.get("synced_start") is not False
