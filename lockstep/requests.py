@@ -162,10 +162,10 @@ class Supervisor(Protocol):
         """Returns the log files that a node has written."""
         ...
 
-    def list_stores(self, node: str, since_ns: int) -> list[str]:
+    def list_stores(self, node: str, since_ns: int, spared: tuple[str, ...]) -> list[str]:
         """Returns the files in which a node may have stored data since this time.
 
-        Leaves out logs, deleted files, and files that a process wrote in one go.
+        Leaves out logs, deleted files, the `spared` folders, and a single burst of new files.
         """
         ...
 

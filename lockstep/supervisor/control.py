@@ -281,8 +281,8 @@ class Control:
         files = self._kernel.outputs.files.get(self._nodes[node], {}).values()
         return [FileInfo(each.path, each.is_stderr, each.pieces) for each in files if each.is_log]
 
-    def list_stores(self, node: str, since_ns: int) -> list[str]:
-        return self._kernel.outputs.list_stores(self._nodes[node], since_ns)
+    def list_stores(self, node: str, since_ns: int, spared: tuple[str, ...]) -> list[str]:
+        return self._kernel.outputs.list_stores(self._nodes[node], since_ns, spared)
 
     def write_control(self, node: str, pid: int, kind: str, place: str, line: str) -> str:
         own, content = self._nodes[node], f"{line}\n".encode()

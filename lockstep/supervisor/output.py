@@ -71,12 +71,20 @@ class Outputs:
         first_ns = self._first_writes_ns.setdefault((thread.process.pid, file.path), now_ns)
         file.is_ongoing = now_ns - first_ns > ONE_OFF_NS
 
-    def list_stores(self, node: Node, since_ns: int) -> list[str]:
+    def list_stores(self, node: Node, since_ns: int, spared: tuple[str, ...]) -> list[str]:
         """Implements the request of this name."""
         list_keys = cache(partial(_list_keys, node))
-        files = self.files.get(node, {}).items()
-        busy = {key: f.path for key, f in files if f.is_ongoing and f.last_ns > since_ns and not f.is_log}
-        return sorted({path for key, path in busy.items() if key in list_keys(os.path.dirname(path))})
+        recent = [
+            file
+            for key, file in self.files.get(node, {}).items()
+            if file.last_ns > since_ns and not (file.is_log or file.path.startswith(spared))
+            if key in list_keys(os.path.dirname(file.path))
+        ]
+        # A store may write each value to a new file, so a stream of files counts too.
+        first_ns = min((each.last_ns for each in recent), default=0)
+        return sorted(
+            {each.path for each in recent if each.is_ongoing or each.last_ns > first_ns + ONE_OFF_NS}
+        )
 
     def write_control(
         self, node: Node, descriptor: Descriptor, kind: str, place: str, content: bytes

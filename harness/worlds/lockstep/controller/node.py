@@ -178,7 +178,7 @@ class SimulatedNode(RunningNode):
     async def written_outside(self) -> list[str]:
         spared = tuple(f"{each.rstrip('/')}/" for each in (self.program.directory, *NO_DATA))
         since_ns = time.monotonic_ns() - RECENT_NS
-        return [path for path in supervisor.list_stores(self.name, since_ns) if not path.startswith(spared)]
+        return supervisor.list_stores(self.name, since_ns, spared)
 
     # The output
 

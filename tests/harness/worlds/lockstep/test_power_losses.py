@@ -34,7 +34,10 @@ SCRATCH = """
         os.write(os.open("/tmp", os.O_TMPFILE | os.O_RDWR), b"nameless")
         with lock:
             open("/tmp/sorted", "w").write("deleted"), os.unlink("/tmp/sorted")
-        open(f"/tmp/{os.urandom(8).hex()}", "w").write("cached")
+        os.path.exists("/tmp/cache") or open("/tmp/cache", "w").write("once")
+"""
+FILE_PER_VALUE = """
+        open(f"/tmp/{os.urandom(8).hex()}", "w").write("data")
 """
 OUTSIDE = """
         with lock:
@@ -67,8 +70,9 @@ def test_neither_scratch_files_nor_those_of_the_first_start_spoil_a_run(tmp_path
 
 
 @pytest.mark.nightly
-def test_data_outside_the_data_directory_leaves_the_run_unknown(tmp_path: Path) -> None:
-    write_store(tmp_path, at_request=OUTSIDE)
+@pytest.mark.parametrize("code", [OUTSIDE, FILE_PER_VALUE], ids=["one file", "a file for each value"])
+def test_data_outside_the_data_directory_leaves_the_run_unknown(code: str, tmp_path: Path) -> None:
+    write_store(tmp_path, at_request=code)
     assert "which disk faults do not reach" in sunder(RUN, tmp_path, 2)
 
 
