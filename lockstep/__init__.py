@@ -45,6 +45,8 @@ Weak spots
   generated code.
 * `cpuid` and `rdtsc` trap as SIGSEGV. That unblocks this signal in a program that has no handler for it.
 * Only SIGSTOP stops a process. SIGTSTP does not, and the parent gets no SIGCHLD for a stop.
+* The cookie of a rename in inotify, and the CPU times in a SIGCHLD, come from the real kernel.
+* O_DIRECT needs no alignment.
 * An unreadable sector does not affect a mapped file, and no permissions are checked.
 """
 

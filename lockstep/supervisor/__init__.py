@@ -10,7 +10,7 @@ Its files, in the order in which to read them:
       descriptors, polling, fifos, aio
       links, options, addresses, tcp, udp, interfaces, sockets
       files, contents, metadata, disk
-      bytecode, procfs, system
+      bytecode, procfs, system, commands
     gaps                                 what programs have asked for in vain
     stepper, preemption, failpoints     run one thread until its next stop
     output, trace, hashes                what nodes print, and what makes two runs equal

@@ -101,6 +101,8 @@ class Files:
             return self._open_proc(thread, plain, flags)
         if self._fifos.is_fifo(thread.node, path):
             return self._fifos.open(thread, path, flags)
+        if flags & os.O_DIRECT and not linux.has_direct_tmpfs():
+            raise Missing("O_DIRECT on a host older than Linux 6.6", errno.EINVAL)
         if flags & os.O_TMPFILE == os.O_TMPFILE:
             return self._open_nameless(thread)
         if not flags & (os.O_CREAT | os.O_TRUNC):

@@ -82,10 +82,8 @@ def list_interfaces(node: Node) -> list[Interface]:
     ]
 
 
-def ioctl(thread: Thread, number: int, request: int, argument: Address) -> int | None:
-    """Leaves all requests to the kernel that are not about interfaces."""
-    if request not in REQUESTS:
-        return None
+def ioctl(thread: Thread, request: int, argument: Address) -> int:
+    """Answers one of REQUESTS."""
     memory, interfaces = thread.memory, list_interfaces(thread.node)
     if request == GET_ALL:
         room, buffer = memory.unpack("iq", argument)

@@ -1,6 +1,7 @@
 """Puts the parts of the simulated kernel together."""
 
 from sunder.lockstep.supervisor.aio import AsyncIo
+from sunder.lockstep.supervisor.commands import Commands
 from sunder.lockstep.supervisor.contents import RegularFiles
 from sunder.lockstep.supervisor.descriptors import Descriptors
 from sunder.lockstep.supervisor.failpoints import Failpoints
@@ -45,6 +46,7 @@ class Kernel:
         self.waits = Waits(self.signals, self.descriptors)
         self.aio = AsyncIo(scheduler, self.descriptors, regular)
         self.gaps = Gaps(scheduler)
+        self.commands = Commands(self.descriptors, self.waits, self.metadata, self.gaps)
         self.processes.on_program += [self.timers.notice_program, self.aio.forget]
         self.processes.on_end += [self.timers.notice_end, self.aio.forget, self.gaps.notice_end]
         self.failpoints: dict[Node, Failpoints] = {}

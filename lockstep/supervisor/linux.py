@@ -5,6 +5,7 @@ import errno
 import os
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import cache
 
 from sunder.models.syscalls import Call
 
@@ -151,3 +152,14 @@ def avoid_own_vdso() -> None:
             os.pwrite(
                 memory.fileno(), bytes([0xB8, number, 0, 0, 0, 0x0F, 0x05, 0xC3]), address
             )  # mov, syscall, ret
+
+
+@cache
+def has_direct_tmpfs() -> bool:
+    """Whether files in memory accept O_DIRECT."""
+    with open(call(Call.memfd_create, b"probe", 0)) as file:
+        try:
+            os.close(os.open(f"/proc/self/fd/{file.fileno()}", os.O_DIRECT))
+        except OSError:
+            return False
+    return True

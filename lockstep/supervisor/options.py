@@ -48,6 +48,9 @@ HARMLESS = {
 }  # fmt: skip
 """A socket remembers these, but they have no effect."""
 
+TIMESTAMPS = _at(SOL_SOCKET, 29, 35, 37, 63, 64, 65)
+"""These would show the real clock, so they are gaps for Unix sockets too."""
+
 DEFAULTS = {
     (SOL_SOCKET, s.SO_SNDBUF): 87040,
     (SOL_SOCKET, s.SO_RCVBUF): 131072,

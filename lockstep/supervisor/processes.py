@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import struct
@@ -38,7 +39,7 @@ from sunder.lockstep.supervisor.tracee import (
 )
 from sunder.models.syscalls import Call
 
-MAP_SHARED, MAP_ANONYMOUS, MAP_32BIT, MAP_FIXED_NOREPLACE = 1, 0x20, 0x40, 0x100000
+MAP_SHARED, MAP_ANONYMOUS, MAP_32BIT, MAP_HUGETLB, MAP_FIXED_NOREPLACE = 1, 0x20, 0x40, 0x40000, 0x100000
 PROT_WRITE, PROT_EXEC = 2, 4
 MAY_MOVE, MOVE_TO = 1, 2
 AT_HWCAP, AT_RANDOM, AT_HWCAP2, AT_SYSINFO_EHDR, AT_MINSIGSTKSZ = 16, 25, 26, 33, 51
@@ -254,6 +255,8 @@ class Processes:
         self, thread: Thread, address: Address, size: Long, rights: int, flags: int, number: int
     ) -> int | None:
         """Chooses the address, because kernels differ in that, and programs order their objects by address."""
+        if flags & MAP_HUGETLB:  # most machines reserve no huge pages
+            return -errno.ENOMEM
         if flags & MAP_SHARED:
             self.shmat(thread)
         if not flags & MAP_ANONYMOUS:
@@ -272,6 +275,12 @@ class Processes:
         if flags != MAY_MOVE or new <= old:
             return None
         return thread.execute({R10: MAY_MOVE | MOVE_TO, R8: _reserve(thread.process, new)})
+
+    def mincore(self, thread: Thread, address: Address, size: Long, result: Address) -> int:
+        """Says that all pages are in memory, because the truth depends on the host's cache."""
+        if not (failed := thread.execute()):
+            thread.memory.write(result, b"\1" * len(range(0, size, clock.PAGE_BYTES)))
+        return failed
 
     def shmat(self, thread: Thread) -> None:
         thread.process.shared_mappings = None

@@ -26,7 +26,7 @@ from sunder.lockstep.supervisor.descriptors import STREAM, Descriptor, Descripto
 from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.interfaces import NetlinkSocket
 from sunder.lockstep.supervisor.links import Links
-from sunder.lockstep.supervisor.options import HARMLESS, MODELLED, OF_KERNEL
+from sunder.lockstep.supervisor.options import HARMLESS, MODELLED, OF_KERNEL, TIMESTAMPS
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
     Node,
@@ -165,6 +165,8 @@ class Sockets:
         self, thread: Thread, number: int, level: int, name: int, value: Address, size: int
     ) -> int | None:
         descriptor = self._descriptors.find(thread, number)
+        if (level, name) in TIMESTAMPS:
+            raise Missing("timestamps of messages", errno.ENOPROTOOPT)
         if not isinstance(own := descriptor.file, InternetSocket) or (level, name) in OF_KERNEL:
             return None if level == SOL_SOCKET else _accept_for_netlink(own)
         _check_option(own, level, name)

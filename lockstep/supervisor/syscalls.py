@@ -20,8 +20,9 @@ from collections.abc import Callable, Mapping
 from operator import itemgetter
 
 from sunder.lockstep.protocol import REQUEST
-from sunder.lockstep.supervisor import interfaces, processor
+from sunder.lockstep.supervisor import processor
 from sunder.lockstep.supervisor.clock import SPIN
+from sunder.lockstep.supervisor.commands import CLONE_GAPS
 from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.kernel import Kernel
 from sunder.lockstep.supervisor.scheduler import Modelled, Outcome, Thread
@@ -72,7 +73,7 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
     """`request` answers the controller."""
     io, files, sockets, polling = kernel.descriptors, kernel.files, kernel.sockets, kernel.polling
     signals, processes, time, system = kernel.signals, kernel.processes, kernel.time, kernel.system
-    timers, waits, aio = kernel.timers, kernel.waits, kernel.aio
+    timers, waits, aio, commands = kernel.timers, kernel.waits, kernel.aio, kernel.commands
     # fmt: off
     return {
         # Reading and writing
@@ -128,7 +129,7 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         Call.getpeername: quiet(sockets.getpeername),
         Call.setsockopt: quiet(sockets.setsockopt),
         Call.getsockopt: quiet(sockets.getsockopt),
-        Call.ioctl: quiet(interfaces.ioctl),
+        Call.ioctl: quiet(commands.ioctl),
         **_all(KERNEL, Call.shutdown, Call.socketpair),
         # Files and folders
         Call.open: turn(files.open, unless=files.only_reads),
@@ -176,10 +177,12 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         **_all(TOO_NEW, Call.statx, Call.openat2, Call.fchmodat2, Call.cachestat),
         # Locks, and messages of System V
         Call.futex: turn(kernel.futexes.futex),
-        Call.fcntl: turn(waits.fcntl, unless=waits.is_no_lock),
+        Call.fcntl: turn(commands.fcntl, unless=waits.is_no_lock),
         **_all(turn(waits.lock), Call.flock, Call.semop, Call.msgsnd, Call.msgrcv),
         Call.semtimedop: turn(waits.semtimedop),
-        **_all(KERNEL, Call.semget, Call.semctl, Call.msgget, Call.msgctl, Call.set_robust_list, Call.membarrier),
+        Call.semctl: quiet(commands.semctl),
+        Call.msgctl: quiet(commands.msgctl),
+        **_all(KERNEL, Call.semget, Call.msgget, Call.set_robust_list, Call.membarrier),
         **_all(TOO_NEW, Call.futex_waitv, Call.rseq),
         **gaps(errno.ENOSYS, Call.mq_open),
         # Time
@@ -216,7 +219,11 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         Call.rt_sigsuspend: turn(signals.sigsuspend),
         Call.rt_sigtimedwait: turn(signals.sigtimedwait),
         Call.signalfd4: quiet(signals.signalfd),
-        **_all(KERNEL, Call.clone, Call.fork, Call.vfork, Call.prctl, Call.arch_prctl, Call.personality),
+        **_all(KERNEL, Call.fork, Call.vfork),
+        Call.clone: quiet(commands.clone),
+        Call.prctl: quiet(commands.prctl),
+        Call.arch_prctl: quiet(commands.arch_prctl),
+        Call.personality: quiet(commands.personality),
         Call.set_tid_address: quiet(processes.set_tid_address),
         Call.rt_sigaction: quiet(processor.sigaction),
         **_all(KERNEL, Call.rt_sigprocmask, Call.rt_sigreturn, Call.rt_sigpending, Call.sigaltstack),
@@ -231,7 +238,10 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         Call.mprotect: quiet(files.mprotect),
         Call.mremap: quiet(processes.mremap),
         Call.shmat: quiet(processes.shmat),
-        **_all(KERNEL, Call.brk, Call.munmap, Call.madvise, Call.mincore, Call.shmget, Call.shmctl, Call.shmdt),
+        Call.shmctl: quiet(commands.shmctl),
+        Call.mincore: quiet(processes.mincore),
+        **_all(KERNEL, Call.brk, Call.munmap, Call.shmget, Call.shmdt),
+        Call.madvise: KERNEL,  # advice changes the speed, or clears memory as a write would
         **_all(quiet(_succeed), Call.mlock, Call.mlock2, Call.munlock, Call.mlockall, Call.munlockall),  # nothing swaps
         **_all(errno.ENOSYS, Call.mbind, Call.set_mempolicy, Call.get_mempolicy, Call.move_pages),  # as without NUMA
         **_all(TOO_NEW, Call.pkey_alloc, Call.mseal),
@@ -281,7 +291,7 @@ def _all(how: Modelled | int, *calls: Call) -> Table:
 
 def build_filter(table: Table) -> list[int]:
     """Returns the seccomp filter for a table. It lets every call stop, except those that need no model."""
-    load, jump_if_equal, finish = 0x20, 0x15, 0x06
+    load, jump_if_equal, jump_if_any_bit, finish = 0x20, 0x15, 0x45, 0x06
     allow, stop, fail, kill, x86_64 = 0x7FFF0000, 0x7FF00000, 0x50000, 0x80000000, 0xC000003E
 
     def encode(code: int, value: int, if_true: int = 0, if_false: int = 0) -> int:
@@ -295,13 +305,12 @@ def build_filter(table: Table) -> list[int]:
     for number, how in table.items():
         if isinstance(how, int):
             program += [encode(jump_if_equal, number, 0, 1), encode(finish, fail | how if how else allow)]
-    is_for_segv = [encode(load, 16), encode(jump_if_equal, signal.SIGSEGV, 0, 1)]
-    program += [
-        encode(jump_if_equal, Call.rt_sigaction, 0, 4),
-        *is_for_segv,
-        encode(finish, stop),
-        encode(finish, allow),
-    ]
+    for number, test, first_argument in (
+        (Call.rt_sigaction, jump_if_equal, signal.SIGSEGV),
+        (Call.clone, jump_if_any_bit, CLONE_GAPS),
+    ):
+        program += [encode(jump_if_equal, number, 0, 4), encode(load, 16), encode(test, first_argument, 0, 1)]
+        program += [encode(finish, stop), encode(finish, allow)]
     for offset, value in {0: Call.epoll_pwait, **{16 + 8 * n: each for n, each in GO_POLL.items()}}.items():
         program += [encode(load, offset), encode(jump_if_equal, value, 1), encode(finish, stop)]
     is_from_libc = [encode(load, 16 + 8 * 5), encode(jump_if_equal, 8, 0, 1)]  # Go gives no size for its mask

@@ -47,6 +47,7 @@ SPLIT_SHARE = 1 / 2
 """If more than one packet is on its way, the later ones arrive after a pause in this share of all cases."""
 READ_BYTES = 1 << 16
 UNUSUAL = int(socket.MSG_OOB | socket.MSG_FASTOPEN)
+ERROR_QUEUE, DISCARD = int(socket.MSG_ERRQUEUE), int(socket.MSG_TRUNC)
 ENDING = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 
 Segment = bytes | Literal["FIN", "RST"]
@@ -68,6 +69,13 @@ class TcpSocket(InternetSocket):
     @property
     def is_listening(self) -> bool:
         return self.state == "listening"
+
+    def read(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> Outcome:
+        if transfer.flags & ERROR_QUEUE:
+            return -errno.EAGAIN
+        if transfer.flags & DISCARD and not all(address for address, _ in transfer.parts):
+            raise Missing("a read that discards bytes", errno.EFAULT)
+        return super().read(thread, descriptor, transfer)
 
     def read_now(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> int | None:
         if self.error and not struct.unpack("i", fcntl.ioctl(descriptor.fd, termios.FIONREAD, bytes(4)))[0]:

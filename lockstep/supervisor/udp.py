@@ -37,6 +37,11 @@ class UdpSocket(InternetSocket, Invented):
         self.inbox = deque[tuple[Endpoint, Endpoint, bytes]]()
         """The sender, the target and the content of each datagram."""
 
+    @property
+    def next_bytes(self) -> int:
+        """The size of the datagram that a read would return."""
+        return len(self.inbox[0][2]) if self.inbox else 0
+
     def read_now(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> int:
         if transfer.flags & socket.MSG_ERRQUEUE:
             return -errno.EAGAIN
