@@ -26,7 +26,7 @@ def note_changes(environment: Mapping[str, Any]) -> None:
             screen.note(f"{name} was changed since this run, so results may differ")
     if (revision := environment.get("revision")) is not None and revision != (now := surroundings.revision()):
         screen.note(
-            f"sunder was at revision {revision} for this run, and is at {now} now: results may differ"
+            f"sunder was at revision {revision} for this run, and is at {now or 'an unknown one'} now: results may differ"
         )
 
 
