@@ -9,11 +9,13 @@ from sunder.models.disk.file_systems import BEYOND_EXT4, OLDER_NAMES, RENAMED_CO
 def describe_file_system(history: History, verdict: Valid) -> str:
     """Returns "" if no real node has lost power."""
     config = history.header.config
+    if history.header.simulated or not (name := config.get("file_system")):
+        return ""
     try:
         losses = [op for op in history.nemesis if op.f in ("power-loss", "power-loss-at-failpoint")]
     except Malformed:  # the verdict reports that
         return ""
-    if history.header.simulated or not (losses and (name := config.get("file_system"))):
+    if not losses:
         return ""
     is_synced = config.get("synced_start") is not False
     parts = [f"file system {name}, {'synced' if is_synced else 'not synced'} after the cluster formed"]
@@ -31,7 +33,7 @@ def _explain(name: str, kinds: str) -> list[str]:
             "--file-system linux loses only what ext4, XFS or btrfs can",
         ]
     texts = {
-        RENAMED_CONTENT: "a renamed file lost its unsynced content, as it can on XFS",
+        RENAMED_CONTENT: "a renamed file lost its unsynced content, as it can on XFS and btrfs",
         OLDER_NAMES: "names were lost because their folder was not synced, as they can be on btrfs",
     }
     if found := [text for kind, text in texts.items() if kind in kinds]:

@@ -26,6 +26,7 @@ from sunder.harness.judging.result import Result
 from sunder.harness.judging.sources import histories_within
 from sunder.harness.results import coverage, output
 from sunder.harness.results.explanation import explain_worst
+from sunder.harness.results.file_system import describe_file_system
 from sunder.history.limits import short
 
 PROGRESS_BYTES = 20_000_000
@@ -146,6 +147,8 @@ def _show(
         if summary := verdict.evidence.get("summary"):
             screen.prose(f"    {'':20} {summary}")
     screen.prose(f"    {'controls':20} {coverage.describe_controls(result.history)}")
+    if disk := describe_file_system(result.history, result.verdict):
+        screen.prose(f"    {'disk':20} {disk}")
     for text in explain_worst(result.checks, result.history, message, result.obligations):
         screen.prose(f"    {text}")
     return exits.OF[result.verdict]

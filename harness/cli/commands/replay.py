@@ -97,10 +97,12 @@ def replay(
     )
     if as_json:
         screen.json(output.project(result, output.REPLAY))
-    elif source.result is None:
-        running.print_verdict(result)
     else:
-        print_comparison(source.result, result)
+        if source.result is None:
+            running.print_verdict(result)
+        else:
+            print_comparison(source.result, result)
+        running.print_file_system(result)
     if result.reproduced is None:
         return exits.OF[result.verdict]
     return exits.VALID if result.reproduced else exits.INVALID

@@ -306,8 +306,7 @@ def print_result(recording: Recording, result: Result, *, as_json: bool) -> None
         screen.prose(f"controls {coverage.describe_controls(history)}")
     if failed := coverage.describe_errors(result.checks, is_brief=result.verdict is not Valid.UNKNOWN):
         screen.prose(f"errors   {failed}")
-    if disk := describe_file_system(history, result.verdict):
-        screen.prose(f"disk     {disk}")
+    print_file_system(result)
     counted = tally.make_tally(result.checks)
     for word, said in (
         ("writes", tally.describe_writes(counted)),
@@ -360,6 +359,12 @@ def print_verdict(result: Result) -> None:
     screen.prose(screen.headline(result.verdict, result.message))
     for text in explain_worst(result.checks, result.history, result.message, result.obligations):
         screen.prose(f"    {text}")
+
+
+def print_file_system(result: Result) -> None:
+    """Prints the line `disk`, if real nodes have lost power."""
+    if disk := describe_file_system(result.history, result.verdict):
+        screen.prose(f"disk     {disk}")
 
 
 def show_plan(settings: Settings) -> int:

@@ -120,6 +120,7 @@ def conclude(
     if settings.nodes < source.settings.nodes:
         screen.prose(f"    on {count(settings.nodes, 'node')} instead of {source.settings.nodes}")
     running.print_verdict(replace(last, obligations=()))  # such a small run leaves many of them open
+    running.print_file_system(last)
     saved, test = shrinking.save(source, settings, last), None
     saved.note_problems()
     if emit is not None:
