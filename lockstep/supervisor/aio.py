@@ -119,7 +119,11 @@ class AsyncIo:
 
     def _perform(self, thread: Thread, descriptor: Descriptor, kind: int, transfer: Transfer) -> Blocking:
         if kind in (FSYNC, FDATASYNC):
-            return (yield from self._regular.sync(thread, descriptor.key, descriptor))
+            return (
+                yield from self._regular.sync(
+                    thread, descriptor.key, descriptor, is_data_only=kind == FDATASYNC
+                )
+            )
         if kind in (READ, READV):
             self._regular.read(thread, descriptor, transfer)  # this raises EIO for a damaged sector
             return transfer.scatter(thread, os.pread(descriptor.fd, transfer.size, transfer.offset))

@@ -62,7 +62,7 @@ class RegularFiles(OpenFile):
                 return None
             fd, at = descriptor.fd, transfer.offset
             return self._write_synced(
-                thread, descriptor, os.write(fd, content) if at < 0 else os.pwrite(fd, content, at)
+                thread, descriptor, flags, os.write(fd, content) if at < 0 else os.pwrite(fd, content, at)
             )
         at = os.lseek(descriptor.fd, 0, os.SEEK_CUR) if transfer.offset < 0 else transfer.offset
         at = file.size if flags & os.O_APPEND else at
@@ -72,19 +72,30 @@ class RegularFiles(OpenFile):
                 file.write_back()
         if transfer.offset < 0:
             os.lseek(descriptor.fd, at + done, os.SEEK_SET)
-        return self._write_synced(thread, descriptor, done, at) if flags & os.O_DSYNC else done
+        return self._write_synced(thread, descriptor, flags, done, at) if flags & os.O_DSYNC else done
 
     def sync(
-        self, thread: Thread, key: Key, descriptor: Descriptor | None, pages: range | None = None
+        self,
+        thread: Thread,
+        key: Key,
+        descriptor: Descriptor | None,
+        pages: range | None = None,
+        *,
+        is_data_only: bool,
     ) -> Blocking:
-        """Syncs one file or folder, or only these `pages`, through a descriptor or a mapping. Takes 0.2 to 3.2 ms, as on a fast disk."""
+        """Syncs one file or folder through a descriptor or a mapping. Takes 0.2 to 3.2 ms, as on a fast disk.
+
+        `pages` and `is_data_only` are as in `Tree.begin_sync`.
+        """
         path = name_file(descriptor) if descriptor else "a mapped file"
         event = self._scheduler.capture.add(Event(self._scheduler.now_ns, "sync", thread.node.name, path))
-        if not (result := (yield from self._sync(thread, key, descriptor, pages))):
+        if not (result := (yield from self._sync(thread, key, descriptor, pages, is_data_only))):
             event.done_ns = self._scheduler.now_ns
         return result
 
-    def _sync(self, thread: Thread, key: Key, descriptor: Descriptor | None, pages: range | None) -> Blocking:
+    def _sync(
+        self, thread: Thread, key: Key, descriptor: Descriptor | None, pages: range | None, is_data_only: bool
+    ) -> Blocking:
         disk, inode = self.find_journal(key)
         if disk is None or inode is None:
             yield from self._scheduler.stall(self.draw_sync_ns(thread.node))
@@ -95,7 +106,9 @@ class RegularFiles(OpenFile):
             }
             result = -errno.EIO
         else:
-            result = yield from disk.sync([inode], self.draw_sync_ns(thread.node), pages)
+            result = yield from disk.sync(
+                [inode], self.draw_sync_ns(thread.node), pages, is_data_only=is_data_only
+            )
         # Linux reports a failure once to each descriptor that was open at the time.
         known = thread.process.descriptors
         own = {
@@ -109,8 +122,12 @@ class RegularFiles(OpenFile):
     def draw_sync_ns(self, node: Node) -> int:
         return spread(self._scheduler.get_stream("disk", node.name), 200 * US, 4)
 
-    def _write_synced(self, thread: Thread, descriptor: Descriptor, done: int, at: int = 0) -> Blocking:
-        return (yield from self.sync(thread, descriptor.key, descriptor, list_pages(at, done))) or done
+    def _write_synced(
+        self, thread: Thread, descriptor: Descriptor, flags: int, done: int, at: int = 0
+    ) -> Blocking:
+        pages, is_data_only = list_pages(at, done), flags & os.O_SYNC != os.O_SYNC
+        failed = yield from self.sync(thread, descriptor.key, descriptor, pages, is_data_only=is_data_only)
+        return failed or done
 
 
 def _list_numbers(process: Process, key: Key) -> list[int]:

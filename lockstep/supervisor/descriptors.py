@@ -68,7 +68,7 @@ class Transfer(Struct, frozen=True):
     message: Address = 0
     """The `msghdr`, if the call has one."""
     file_flags: int = 0
-    """O_DSYNC or O_APPEND, if only this call has them."""
+    """O_DSYNC, O_SYNC or O_APPEND, if only this call has them."""
 
     @property
     def size(self) -> int:
@@ -467,8 +467,10 @@ def forget_all(process: Process) -> None:
 
 def convert_flags(flags: int) -> int:
     """Returns the flags of `open` that mean the same as these flags of `pwritev2`."""
-    return (os.O_DSYNC if flags & (linux.RWF_DSYNC | linux.RWF_SYNC) else 0) | (
-        os.O_APPEND if flags & linux.RWF_APPEND else 0
+    return (
+        (os.O_DSYNC if flags & linux.RWF_DSYNC else 0)
+        | (os.O_SYNC if flags & linux.RWF_SYNC else 0)
+        | (os.O_APPEND if flags & linux.RWF_APPEND else 0)
     )
 
 

@@ -120,24 +120,21 @@ class Disk:
             file.fail_sync(file.last)
         return True
 
-    def sync(self, inodes: list[Inode], duration_ns: int, pages: range | None = None) -> Blocking:
+    def sync(
+        self, inodes: list[Inode], duration_ns: int, pages: range | None = None, *, is_data_only: bool = False
+    ) -> Blocking:
         """Makes the earlier changes of these files and folders durable, when the time is over. Waits while the power is cut.
 
-        `pages` limits the sync to a part of the content.
+        `pages` and `is_data_only` are as in `Tree.begin_sync`.
         """
         with self.changing(*inodes):
-            changes, files = self.tree.changes, {each: each.last for each in inodes if isinstance(each, File)}
+            syncs = [self.tree.begin_sync(each, pages, is_data_only=is_data_only) for each in inodes]
         self.faults.late += bool(self.faults.slow_ns)
         yield from self._scheduler.stall(duration_ns + self.faults.slow_ns)
         while self.power_cut:
             yield Wait(interrupted=None)
-        for file, last in files.items():
-            if pages is None:
-                file.sync(last)
-            else:
-                file.sync_pages(last, pages)
-        for inode in inodes:
-            self.tree.sync(inode, changes)
+        for complete in syncs:
+            complete()
         return 0
 
     def _is_mapped(self, path: str) -> bool:

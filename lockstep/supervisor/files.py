@@ -44,6 +44,8 @@ EXT4, BLOCKS = 0xEF53, 1 << 24
 INVENTED = "/dev/.proc"
 """The file that a program really opens when it asks for an invented one."""
 
+Place = tuple[Key | None, str]
+"""A folder, if it exists, and a name in it."""
 Times = list[tuple[int, int]]
 """The times of the last access and of the last modification, each as seconds and nanoseconds."""
 NOW: Times = [(0, UTIME_NOW)] * 2
@@ -79,7 +81,7 @@ class Files:
             disk, folder = self._regular.find_journal(key) if key else (None, None)
             if disk and isinstance(folder, Folder):
                 disk.tree.notice([(folder, each.name)])
-                disk.tree.sync(folder, disk.tree.changes)
+                disk.tree.sync(folder)
 
     # Opening
 
@@ -110,9 +112,11 @@ class Files:
         old = _find_key(thread.node, path)
         if old and flags & os.O_TRUNC and not flags & os.O_EXCL:
             self._resize(thread, old, 0)
-        result = thread.execute() if old else self._change_names(thread, path)
-        if result >= 0 and (flags & os.O_TRUNC or not old):
-            self._metadata.touch(thread.node, self._descriptors.find(thread, result).key)
+        if (result := thread.execute()) >= 0 and (flags & os.O_TRUNC or not old):
+            descriptor = self._descriptors.find(thread, result)
+            if not old:  # the path may end in a link, whose target is the new name
+                self._notice_names(thread.node, [_find_place(thread.node, descriptor.path or path)])
+            self._metadata.touch(thread.node, descriptor.key)
         return result
 
     def _open_nameless(self, thread: Thread) -> int:
@@ -199,19 +203,20 @@ class Files:
 
     def _change_names(self, thread: Thread, *paths: str) -> int:
         """Makes the current call, which creates, removes or renames these paths."""
-        places = [os.path.split(path.rstrip("/")) for path in paths]
-        parents = [_find_key(thread.node, folder) for folder, _ in places]
-        if (result := thread.execute()) < 0:
-            return result
+        places = [_find_place(thread.node, path) for path in paths]
+        if (result := thread.execute()) >= 0:
+            self._notice_names(thread.node, places)
+        return result
+
+    def _notice_names(self, node: Node, places: list[Place]) -> None:
         journaled: list[tuple[Folder, str]] = []
-        for parent, (_, name) in zip(parents, places, strict=True):
+        for parent, name in places:
             if parent:
-                self._metadata.touch(thread.node, parent)
+                self._metadata.touch(node, parent)
                 _, folder = self._regular.find_journal(parent)
                 journaled += [(folder, name)] if isinstance(folder, Folder) else []
         if journaled:
-            self.disks[thread.node].tree.notice(journaled)
-        return result
+            self.disks[node].tree.notice(journaled)
 
     def getdents(self, thread: Thread, number: int, address: Address, room: int) -> int | None:
         descriptor = self._descriptors.find(thread, number)
@@ -265,11 +270,10 @@ class Files:
 
     def fsync(self, thread: Thread, number: int) -> Outcome:
         descriptor = self._descriptors.find(thread, number)
-        return (
-            self._regular.sync(thread, descriptor.key, descriptor)
-            if descriptor.file is self._regular
-            else None
-        )
+        if descriptor.file is not self._regular:
+            return None
+        is_data_only = thread.registers[NUMBER] == Call.fdatasync
+        return self._regular.sync(thread, descriptor.key, descriptor, is_data_only=is_data_only)
 
     def sync(self, thread: Thread) -> Outcome:
         """No fault makes this call fail, because it could not report that."""
@@ -288,7 +292,7 @@ class Files:
         if (failed := thread.execute()) or not flags & MS_SYNC:  # the kernel checks the arguments
             return failed
         for key, pages in _list_mapped(thread.process, address, size):
-            if failed := (yield from self._regular.sync(thread, key, None, pages)):
+            if failed := (yield from self._regular.sync(thread, key, None, pages, is_data_only=True)):
                 return failed
         return 0
 
@@ -363,9 +367,10 @@ class Files:
 
     # Extended attributes
 
-    def getxattr(self, thread: Thread, file: Long, attribute: Address) -> int | None:
+    def getxattr(self, thread: Thread, file: Long, attribute: Address) -> int:
         """Other attributes fail as on a file system without ACLs and security labels."""
-        return None if thread.memory.read_text(attribute).startswith(USER) else -errno.EOPNOTSUPP
+        is_user = thread.memory.read_text(attribute).startswith(USER)
+        return _execute_xattr(thread) if is_user else -errno.EOPNOTSUPP
 
     def listxattr(self, thread: Thread, file: Long, address: Address, room: Long) -> int:
         """Sorts the names, because kernels differ in their order."""
@@ -388,7 +393,7 @@ class Files:
             raise Missing("an extended attribute outside `user.`", errno.EOPNOTSUPP)
         disk, inode = self._regular.find_journal(key) if key else (None, None)
         with disk.tree.changing_attributes(inode) if disk and inode else nullcontext():
-            return thread.execute()
+            return _execute_xattr(thread)
 
     def _find_key_at(self, thread: Thread, folder: int, name: Address, flags: int) -> Key | None:
         if not (name and thread.memory.read_text(name)):
@@ -396,6 +401,12 @@ class Files:
         return _find_key(
             thread.node, self._resolve(thread, folder, name), os.O_NOFOLLOW if flags & NO_FOLLOW else 0
         )
+
+
+def _execute_xattr(thread: Thread) -> int:
+    if (result := thread.execute()) == -errno.EOPNOTSUPP:
+        raise Missing("an extended attribute that the host refuses (as before Linux 6.6)", errno.EOPNOTSUPP)
+    return result
 
 
 def _read_times(thread: Thread, address: Address, unit_ns: int) -> Times:
@@ -421,6 +432,11 @@ def _opening(node: Node, path: str, flags: int) -> Generator[int]:
         yield fd
     finally:
         os.close(fd)
+
+
+def _find_place(node: Node, path: str) -> Place:
+    folder, name = os.path.split(path.rstrip("/"))
+    return _find_key(node, folder), name
 
 
 def _find_key(node: Node, path: str, flags: int = 0) -> Key | None:

@@ -23,7 +23,7 @@ class Rules(NamedTuple):
     syncs_on_replace: bool = False
     """A file's content becomes durable when a rename lets it replace another file."""
     syncs_earlier_names: bool = False
-    """A sync that makes a name durable does the same for all earlier names, in any folder."""
+    """A sync that commits the journal makes all earlier names durable, in any folder."""
     syncs_own_name: bool = False
     """A sync of a file or folder makes its own name durable, and those of the new folders above it."""
     commits_in_order: bool = False
@@ -38,7 +38,7 @@ RULES: dict[FileSystemName, Rules] = {
         syncs_earlier_names=True,
         syncs_own_name=True,
         commits_in_order=True,
-        commit_intervals=1,
+        commit_intervals=0,
     ),
     "linux": Rules(syncs_own_name=True, commits_in_order=True),
     "posix": Rules(),

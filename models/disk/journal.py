@@ -7,8 +7,9 @@ each of them replaced. A power loss undoes all writes in the journal, and then r
 import ctypes
 import errno
 import hashlib
+import math
 import os
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from itertools import takewhile
 
 from sunder.models.disk.file_systems import RENAMED_CONTENT
@@ -78,6 +79,20 @@ class Write:
         return list_pages(self.offset, len(self.new or b"") or 1)
 
     @property
+    def sectors(self) -> range:
+        """Empty for a change of the size."""
+        if not self.new:
+            return range(0)
+        return range(self.offset // SECTOR_BYTES, -(-(self.offset + len(self.new)) // SECTOR_BYTES))
+
+    @property
+    def is_in_place(self) -> bool:
+        """Whether the write changes neither the size nor the blocks of the file. A page of zeros may be a hole."""
+        if not self.new or len(self.new) > len(self.old):
+            return False
+        return all(any(each[-PAGE_BYTES:]) for each in (self.old, self.new))
+
+    @property
     def has_synced_pages_only(self) -> bool:
         return bool(self.synced_pages) and len(self.synced_pages) == len(self.pages)
 
@@ -126,8 +141,12 @@ class File(Inode):
         return self.applied + len(self.writes)
 
     @property
+    def unsynced_writes(self) -> list[Write]:
+        return [each for each in self.writes[self.synced - self.applied :] if not each.has_synced_pages_only]
+
+    @property
     def unsynced(self) -> int:
-        return sum(not write.has_synced_pages_only for write in self.writes[self.synced - self.applied :])
+        return len(self.unsynced_writes)
 
     def read(self, size: int, offset: int) -> bytes:
         """Reads from the real file. Raises OSError (EIO) if a sector is unreadable."""
@@ -214,28 +233,39 @@ class File(Inode):
     def lose(self, draws: Draws, name: str, written_back: bool, lost: Lost) -> None:
         """Simulates a power loss: each unsynced write may survive, disappear, or survive in part.
 
+        The kernel writes whole sectors. So a sector that misses a write or a truncation misses all later writes too.
         If `written_back` is False, all unsynced writes disappear.
         """
         writes, first, synced = self.writes, self.applied, self.synced
         mood = draws.below(8, "mood", name) if written_back else 0
         dropped, torn = lost.writes, lost.torn
+        stale, stale_from = set[int](), math.inf
         self._undo()
         for number, write in enumerate(writes, start=first):
-            harmed = lost.writes + lost.torn
             if write.lost:
                 lost.writes += 1
-            elif number < synced or write.has_synced_pages_only or mood == 1:
+                self._redo_sectors(write, ())
+                continue
+            if number < synced or write.has_synced_pages_only or mood == 1:
                 self._redo(write)
-            elif mood == 0 or not draws.below(3, "write", name, number):
-                lost.writes += 1
-            elif write.new and not draws.below(2, "torn", name, number):
-                lost.torn += self._tear(write, draws, name, number)
+                continue
+            is_written = mood != 0 and draws.below(3, "write", name, number) != 0
+            kept = {n for n in write.sectors if n < stale_from} - stale if is_written else set[int]()
+            if kept and not draws.below(2, "torn", name, number):
+                kept = {n for n in kept if draws.below(2, "sector", name, number, n)}
+            if is_written and len(kept) == len(write.sectors):
+                self._redo(write)
+                continue
+            self._redo_sectors(write, kept)
+            stale |= {*write.sectors} - kept
+            if write.new is None:
+                stale_from = min(stale_from, write.offset // SECTOR_BYTES)
+            if kept:
+                lost.torn += 1
             else:
-                self._redo(write)
-            if lost.writes + lost.torn > harmed:
-                self._redo_synced_pages(write)
-                if synced <= number < self.renamed:
-                    lost.beyond_ext4.add(RENAMED_CONTENT)
+                lost.writes += 1
+            if number < self.renamed:
+                lost.beyond_ext4.add(RENAMED_CONTENT)
         harm = {"drops": lost.writes - dropped, "tears": lost.torn - torn}
         if what := " and ".join(f"{verb} {count}" for verb, count in harm.items() if count):
             lost.files.append(f"{what} of the last {len(writes)} writes to {name}")
@@ -248,7 +278,7 @@ class File(Inode):
             self._undo()
             for write in writes:
                 if write.lost:
-                    self._redo_synced_pages(write)
+                    self._redo_sectors(write, ())
                 else:
                     self._redo(write)
         self.applied = self.synced = self.applied + len(writes)
@@ -281,25 +311,14 @@ class File(Inode):
             self.size = max(self.size, write.offset)
             os.ftruncate(self.fd, self.size)
 
-    def _redo_synced_pages(self, write: Write) -> None:
-        for page in write.synced_pages:
-            start = max(write.offset, page * PAGE_BYTES)
-            part = (write.new or b"")[start - write.offset : (page + 1) * PAGE_BYTES - write.offset]
-            self._redo(Write(start, part, b"", self.size))
-
-    def _tear(self, write: Write, draws: Draws, name: str, number: int) -> bool:
-        """Writes only some sectors of this write to the file, chosen at random. Returns whether a sector was left out."""
-        new = write.new or b""
-        missing, start, end = False, write.offset, write.offset + len(new)
-        while start < end:
-            stop = min(end, start // SECTOR_BYTES * SECTOR_BYTES + SECTOR_BYTES)
-            if draws.below(2, "sector", name, number, start // SECTOR_BYTES):
-                _put(self.fd, new[start - write.offset : stop - write.offset], start)
-                self.size = max(self.size, stop)
-            else:
-                missing = True
-            start = stop
-        return missing
+    def _redo_sectors(self, write: Write, sectors: Container[int]) -> None:
+        """Repeats only these sectors of a write, and its synced pages."""
+        pages = {*write.synced_pages}
+        for sector in write.sectors:
+            start = max(write.offset, sector * SECTOR_BYTES)
+            if sector in sectors or start // PAGE_BYTES in pages:
+                part = (write.new or b"")[start - write.offset : (sector + 1) * SECTOR_BYTES - write.offset]
+                self._redo(Write(start, part, b"", self.size))
 
 
 def list_pages(offset: int, size: int) -> range:

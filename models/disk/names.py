@@ -35,11 +35,15 @@ class Change:
     old_inodes: list[Inode]
     """What the names referred to before."""
     old_attributes: dict[str, bytes] | None
+    is_synced: bool = False
+    """Whether a sync has covered the change. It is durable once ext4 would have committed it too."""
 
     def __post_init__(self) -> None:
         self.folders = {folder for folder, _, _ in self.names}
         self.subjects = {self.inode, *self.old_inodes, *((folder, name) for folder, name, _ in self.names)}
         """Changes with a common subject become durable in their order."""
+        self.unlinked = {*self.old_inodes} - {new for _, _, new in self.names}
+        """What has lost a name without getting another one."""
 
     @property
     def detaches_folder(self) -> bool:
@@ -49,17 +53,17 @@ class Change:
 
 
 def select_synced(changes: Sequence[Change], inode: Inode, rules: Rules) -> Collection[Change]:
-    """Returns the changes that a sync of this file or folder makes durable. The last of `changes` concerns it."""
+    """Returns the changes that a sync of this file or folder covers."""
     if rules.syncs_earlier_names:
         return changes
-    own = {each for each in changes if each.inode is inode and (rules.syncs_own_name or not each.names)}
+    own = {each for each in changes if inode in each.subjects and (rules.syncs_own_name or not each.names)}
     # btrfs also logs the folders in which the file has lost a name, and the new folders inside a logged one.
     folders = {inode, *(folder for each in own if inode in each.old_inodes for folder in each.folders)}
     while inside := {each for each in changes if each.folders & folders} - own:
         own |= inside
         if rules.syncs_own_name:
             folders |= {each.inode for each in inside}
-    return add_required(changes, own, rules)
+    return add_required(changes, own, rules) if own else ()
 
 
 def add_required(changes: Sequence[Change], chosen: Collection[Change], rules: Rules) -> set[Change]:

@@ -9,7 +9,7 @@ import os
 import shutil
 import stat
 from bisect import bisect
-from collections.abc import Collection, Generator, Iterator
+from collections.abc import Callable, Collection, Generator, Iterator
 from contextlib import contextmanager, suppress
 from fnmatch import fnmatch
 from itertools import accumulate
@@ -123,29 +123,55 @@ class Tree:
 
     def expire_names(self) -> None:
         """Makes old name changes durable, as file systems regularly do. Each call ends one of `commit_intervals`."""
-        self._notice_ext4_commit(self._aged[-1])
+        self._aged = [*self._aged, self.changes][-1 - self.rules.commit_intervals :]
         self._settle(self._list_pending(self._aged[0]))
-        self._aged = [*self._aged, self.changes][-self.rules.commit_intervals :]
+        self._commit(self.changes)
 
-    def sync(self, inode: Inode, upto: int) -> None:
-        """Makes the name changes durable that a sync of this file or directory covers, among the first `upto`."""
-        own = [each for each in self._list_pending(upto) if inode is each.inode or inode in each.folders]
-        if own:
-            self._settle(select_synced(self._list_pending(own[-1].number), inode, self.rules))
-            self._notice_ext4_commit(own[-1].number)
+    def begin_sync(
+        self, inode: Inode, pages: range | None = None, *, is_data_only: bool = False
+    ) -> Callable[[], None]:
+        """Returns a function that completes the sync of a file or directory. The sync covers only earlier changes.
+
+        `pages` limits it to a part of the content. `is_data_only` is true for `fdatasync`, `O_DSYNC` and `msync`.
+        """
+        changes, writes = self.changes, inode.last if isinstance(inode, File) else 0
+        commits = not isinstance(inode, File) or self._needs_commit(inode, is_data_only=is_data_only)
+
+        def complete() -> None:
+            if isinstance(inode, File):
+                if pages is None:
+                    inode.sync(writes)
+                else:
+                    inode.sync_pages(writes, pages)
+            for change in select_synced(self._list_pending(changes), inode, self.rules):
+                change.is_synced = True
+            self._commit(changes if commits else 0)
+
+        return complete
+
+    def sync(self, inode: Inode) -> None:
+        self.begin_sync(inode)()
 
     def sync_all(self) -> None:
         self._settle(self.pending)
         for _, file in self._files(live=True):
             file.sync(file.last)
 
-    def _notice_ext4_commit(self, upto: int) -> None:
-        """Notes that ext4 would now keep the first `upto` changes. The other models follow if that frees much space."""
+    def _needs_commit(self, file: File, *, is_data_only: bool) -> bool:
+        """Whether ext4 commits its journal to sync this file. It does so only if the file's inode has changed."""
+        own = [each for each in self.pending if file in each.subjects and each.number > self._kept_by_ext4]
+        if not is_data_only:
+            return bool(own or file.unsynced)
+        is_new = any(file not in each.old_inodes for each in own)
+        return is_new or not all(each.is_in_place for each in file.unsynced_writes)
+
+    def _commit(self, upto: int) -> None:
+        """Notes that ext4 now keeps the first `upto` changes. Makes the synced ones durable, or all if that frees much space."""
         self._kept_by_ext4 = max(self._kept_by_ext4, upto)
-        older = self._list_pending(upto)
-        files = {old for change in older for old in change.old_inodes if isinstance(old, File)}
-        if sum(file.size for file in files) > HELD_BYTES_MAX:
-            self._settle(older)
+        older = self._list_pending(self._kept_by_ext4)
+        files = {old for change in older for old in change.unlinked if isinstance(old, File)}
+        is_large = sum(file.size for file in files) > HELD_BYTES_MAX
+        self._settle([each for each in older if each.is_synced or is_large])
 
     def _list_pending(self, upto: int) -> list[Change]:
         return self.pending[: bisect(self.pending, upto, key=lambda change: change.number)]
@@ -307,16 +333,19 @@ class Tree:
         self.root = _open_path(".")
         self.root.id = ROOT
         self.ids: WeakValueDictionary[int, Inode] = WeakValueDictionary({ROOT: self.root})
-        folders = [self.root]
+        folders, known = [self.root], dict[int, Inode]()
         while folders:
             folder = folders.pop()
-            for entry in os.scandir(folder.fd):
+            for name in sorted(os.listdir(folder.fd)):
                 with _skipping_changed():
-                    inode = open_inode(entry.name, folder)
+                    inode = open_inode(name, folder)
                     if isinstance(inode, Folder):
                         folders.append(inode)
-                    self._identify(inode)
-                    folder.live[entry.name] = folder.durable[entry.name] = inode
+                    else:  # all names of a file share one journal
+                        inode = known.setdefault(os.fstat(inode.fd).st_ino, inode)
+                    if not inode.id:
+                        self._identify(inode)
+                    folder.live[name] = folder.durable[name] = inode
 
     def _identify(self, inode: Inode) -> None:
         self._last_id += 1

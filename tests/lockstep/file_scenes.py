@@ -68,9 +68,9 @@ def ask_disk(do, **details):
         controller.recv(1)
 
 
-def lose_power():
+def lose_power(seed=1):
     folder = os.getcwd()
-    ask_disk("lose-unsynced", seed=[1])
+    ask_disk("lose-unsynced", seed=[seed])
     os.chdir(folder)
 
 
@@ -134,6 +134,25 @@ def synced_links_and_attributes_survive():
     return os.readlink("link"), os.listxattr("."), os.getxattr(".", "user.a").decode()
 
 
+def a_file_can_be_created_through_a_link():
+    os.symlink("target", "link")
+    os.fsync(make("link", b"kept"))
+    lose_power()
+    return attempt(Path("target").read_text)
+
+
+def only_fsync_keeps_the_name_of_a_recycled_file():
+    def keeps_name(sync, seed):
+        os.fsync(file := make("old", b"old"))
+        os.rename("old", "new")
+        os.pwrite(file, b"new", 0)
+        sync(file)
+        lose_power(seed)
+        return not Path("old").exists()
+
+    return [all(keeps_name(sync, seed) for seed in range(4)) for sync in (os.fsync, os.fdatasync)]
+
+
 PLAIN = (both_times_can_be_set_in_every_way, msync_checks_its_arguments, a_path_may_be_longer_than_path_max)
 SIMULATED = (
     an_owner_may_have_a_large_id,
@@ -143,6 +162,8 @@ SIMULATED = (
     a_new_name_syncs_no_content,
     holes_need_a_sync,
     synced_links_and_attributes_survive,
+    a_file_can_be_created_through_a_link,
+    only_fsync_keeps_the_name_of_a_recycled_file,
 )
 
 

@@ -24,4 +24,14 @@ def test_files_behave_as_in_linux(tmp_path: Path, capfd: pytest.CaptureFixture[s
         "a_new_name_syncs_no_content": ["", ""],
         "holes_need_a_sync": ["\0b\0\0", "ab\0\0"],
         "synced_links_and_attributes_survive": ["target", ["user.a", "user.b"], "1"],
+        "a_file_can_be_created_through_a_link": "kept",
+        "only_fsync_keeps_the_name_of_a_recycled_file": [True, False],
     }
+
+
+@pytest.mark.slow
+def test_an_attribute_that_the_host_refuses_is_a_gap(capfd: pytest.CaptureFixture[str]) -> None:
+    """/proc answers as a tmpfs did before Linux 6.6."""
+    end = supervise(sys.executable, "-S", "-c", "import os; os.setxattr('/proc/self/comm', 'user.a', b'')")
+    assert "Operation not supported" in capfd.readouterr().err
+    assert any("that the host refuses" in each.feature and each.failed_ns for each in end.gaps)

@@ -129,6 +129,13 @@ def test_synced_writes_survive_a_power_loss_and_unsynced_ones_do_not(layer: Moun
     assert layer.run('print(open("log").read(), os.stat("log").st_size)') == "synced 6"
 
 
+def test_only_fsync_keeps_the_new_name_of_an_unchanged_file(layer: Mounted) -> None:
+    layer.run('fd = make("old", b"old"); os.rename("old", "new"); os.fdatasync(fd)')
+    assert layer.ask("probe")["unsynced"] == 1
+    layer.run('os.fsync(os.open("new", os.O_RDWR))')
+    assert layer.ask("probe")["unsynced"] == 0
+
+
 def test_a_program_can_append_after_a_power_loss(layer: Mounted) -> None:
     layer.run('fd = make("log", b"a" * 5000); os.write(fd, b"b" * 5000)')
     layer.lose()

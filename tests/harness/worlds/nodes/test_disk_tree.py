@@ -40,11 +40,6 @@ def lose(tree: Tree, seed: int = 1, *, written_back: bool = True) -> Lost:
     return tree.power_loss(Draws(seed), written_back=written_back)
 
 
-def sync(tree: Tree, file: File) -> None:
-    file.sync(file.last)
-    tree.sync(file, tree.changes)
-
-
 def content(name: str) -> bytes:
     return Path(name).read_bytes()
 
@@ -53,7 +48,7 @@ def test_unsynced_writes_are_lost_if_nothing_was_written_back() -> None:
     with directory() as tree:
         file = tree.create(tree.root, "log", 0o644)
         file.write(0, b"synced")
-        sync(tree, file)
+        tree.sync(file)
         file.write(6, b" and not")
         assert content("log") == b"synced and not"
         assert lose(tree, written_back=False).writes == 1
@@ -65,12 +60,27 @@ def test_any_subset_of_unsynced_writes_may_survive() -> None:
     for seed in range(100):
         with directory() as tree:
             file = tree.create(tree.root, "log", 0o644)
-            sync(tree, file)
+            tree.sync(file)
             for at, letter in enumerate(b"abc"):
-                file.write(at, bytes([letter]))
+                file.write(at * SECTOR, bytes([letter]))
             lose(tree, seed)
-            kept.add(content("log").rstrip(b"\0"))
+            kept.add(content("log")[::SECTOR].rstrip(b"\0"))
     assert {b"", b"a", b"ab", b"abc", b"\0b", b"\0\0c", b"a\0c", b"\0bc"} == kept
+
+
+def test_a_sector_keeps_only_a_content_that_it_once_had() -> None:
+    kept: set[bytes] = set()
+    for seed in range(100):
+        with directory() as tree:
+            file = tree.create(tree.root, "log", 0o644)
+            file.write(0, b"old")
+            tree.sync(file)
+            file.truncate(0)
+            file.write(0, b"a")
+            file.write(1, b"b")
+            lose(tree, seed)
+            kept.add(content("log"))
+    assert kept == {b"old", b"", b"a", b"ab"}
 
 
 def test_a_large_write_is_torn_at_sectors() -> None:
@@ -78,7 +88,7 @@ def test_a_large_write_is_torn_at_sectors() -> None:
     for seed in range(50):
         with directory() as tree:
             file = tree.create(tree.root, "log", 0o644)
-            sync(tree, file)
+            tree.sync(file)
             file.write(100, b"x" * 4 * SECTOR)
             torn += lose(tree, seed).torn
             found = content("log").ljust(100 + 4 * SECTOR, b"\0")[100:]
@@ -103,7 +113,7 @@ def test_a_synced_file_keeps_its_name_and_all_earlier_names() -> None:
         with directory() as tree:
             tree.create(tree.root, "earlier", 0o644)
             file = tree.create(tree.make_folder(tree.root, "inner", 0o755), "log", 0o644)
-            sync(tree, file)
+            tree.sync(file)
             tree.create(tree.root, "later", 0o644)
             assert len(tree.pending) == 1
             lose(tree, seed)
@@ -119,7 +129,7 @@ def test_an_unsynced_deletion_or_replacement_may_be_undone() -> None:
             old.write(0, b"old")
             new.write(0, b"new")
             old.sync(old.last)
-            sync(tree, new)
+            tree.sync(new)
             tree.rename(tree.root, "new", tree.root, "old")
             assert content("old") == b"new"
             lose(tree, seed)
@@ -132,7 +142,7 @@ def test_an_unsynced_deletion_of_a_directory_may_be_undone_with_its_files() -> N
     for seed in range(20):
         with directory() as tree:
             inner = tree.make_folder(tree.root, "inner", 0o755)
-            sync(tree, tree.create(inner, "log", 0o644))
+            tree.sync(tree.create(inner, "log", 0o644))
             tree.unlink(inner, "log")
             tree.unlink(tree.root, "inner")
             lose(tree, seed)
@@ -143,11 +153,11 @@ def test_an_unsynced_deletion_of_a_directory_may_be_undone_with_its_files() -> N
 def test_writes_of_a_failed_fsync_are_visible_until_the_power_fails() -> None:
     with directory() as tree:
         file = tree.create(tree.root, "log", 0o644)
-        sync(tree, file)
+        tree.sync(file)
         file.write(0, b"dropped")
         file.fail_sync(file.last)
         file.write(7, b" kept")
-        sync(tree, file)
+        tree.sync(file)
         assert (content("log"), tree.unsynced) == (b"dropped kept", 0)
         assert lose(tree).writes == 1
         assert content("log") == b"\0" * 7 + b" kept"
@@ -161,10 +171,10 @@ def test_old_writes_and_names_become_durable_without_a_sync() -> None:
         tree.expire_names()
         old.write(0, b"new")
         tree.create(tree.root, "new", 0o644)
-        assert tree.unsynced == 4
+        assert tree.unsynced == 3
         tree.expire_writes()
         tree.expire_names()
-        assert tree.unsynced == 2
+        assert tree.unsynced == 1
         lose(tree, written_back=False)
         assert content("old") == b"old"
 
@@ -175,7 +185,7 @@ def test_a_replaced_file_has_either_its_old_or_its_new_content() -> None:
         with directory() as tree:
             old = tree.create(tree.root, "state", 0o644)
             old.write(0, b"old")
-            sync(tree, old)
+            tree.sync(old)
             tree.create(tree.root, "state.tmp", 0o644).write(0, b"new")
             tree.rename(tree.root, "state.tmp", tree.root, "state")
             lose(tree, seed)
@@ -210,7 +220,7 @@ def test_rot_affects_the_reported_places_and_writing_repairs_bad_sectors() -> No
     with directory() as tree:
         file = tree.create(tree.root, "log", 0o644)
         file.write(0, bytes(2 * 4096))
-        sync(tree, file)
+        tree.sync(file)
         (said,) = tree.rot(1, Draws(1), unreadable=False)
         at = int(said.rpartition(" ")[2])
         assert [place for place, byte in enumerate(content("log")) if byte] == [at]
@@ -247,10 +257,10 @@ def test_only_matching_files_are_damaged() -> None:
 def test_files_without_a_name_are_closed_when_they_are_not_needed() -> None:
     with directory() as tree:
         fd = tree.create(tree.root, "log", 0o644).fd
-        tree.sync(tree.root, tree.changes)
+        tree.sync(tree.root)
         tree.unlink(tree.root, "log")
         assert os.fstat(fd)
-        tree.sync(tree.root, tree.changes)
+        tree.sync(tree.root)
         with pytest.raises(OSError, match="Bad file descriptor"):
             os.fstat(fd)
 
@@ -370,7 +380,7 @@ def test_synced_content_survives_after_any_operations(
                     file.fail_sync(file.last)
                     model.settle("dropped")
                 case ("sync-names",):
-                    tree.sync(tree.root, tree.changes)
+                    tree.sync(tree.root)
                     durable = {each: model for each, (_, model) in live.items()}
                     maybe = {}
                 case ("unlink", _):

@@ -8,9 +8,10 @@ from contextlib import chdir, contextmanager, suppress
 from pathlib import Path
 
 import pytest
+from real_file_systems import START, TABLE, list_changed, list_steps, make_page, read_files
 
 from sunder.models.disk.file_systems import OLDER_NAMES, RULES, FileSystemName
-from sunder.models.disk.journal import Draws, Inode
+from sunder.models.disk.journal import Draws, File, Inode
 from sunder.models.disk.names import Folder
 from sunder.models.disk.tree import Tree
 
@@ -27,6 +28,74 @@ def list_paths() -> str:
     return " ".join(sorted(map(str, Path().rglob("*"))))
 
 
+def find_place(tree: Tree, path: str) -> tuple[Folder, str]:
+    parent, _, name = path.rpartition("/")
+    folder = tree.find(*find_place(tree, parent)) if parent else tree.root
+    assert isinstance(folder, Folder)
+    return folder, name
+
+
+def play(tree: Tree, scene: str) -> None:
+    for action, path, *more in list_steps(scene):
+        folder, name = find_place(tree, path)
+        if action in ("touch", "append") and name not in folder.live:
+            tree.create(folder, name, 0o644)
+        match action, folder.live.get(name, folder):
+            case "append" | "overwrite", File() as file:
+                file.write(file.size if action == "append" else 0, make_page(path, action))
+            case "fsync" | "fdatasync", inode:
+                tree.begin_sync(inode, is_data_only=action == "fdatasync")()
+            case "syncfs", _:
+                tree.sync_all()
+            case "mkdir", _:
+                tree.make_folder(folder, name, 0o755)
+            case "unlink" | "rmdir", _:
+                tree.unlink(folder, name)
+            case "rename", _:
+                tree.rename(folder, name, *find_place(tree, *more))
+            case "link", inode:
+                tree.link(*find_place(tree, *more), inode)
+            case _:
+                assert action == "touch"
+
+
+class WorstLuck(Draws):
+    def below(self, limit: int, *identity: object) -> int:
+        return 0
+
+
+@pytest.mark.parametrize("row", TABLE.read_text().splitlines()[1:], ids=lambda row: row.split(" | ")[0])
+def test_the_models_lose_what_real_file_systems_have_lost(row: str) -> None:
+    """The last column lists the known differences. Decision 015 has their reasons."""
+    scene, *columns, known = row.split(" | ")
+    ext4, xfs, btrfs = ({*each.split()} - {"-"} for each in columns)
+    expected: dict[FileSystemName, set[str]] = {"ext4": ext4, "linux": ext4 | xfs | btrfs}
+    differences: list[str] = []
+    for name, real in expected.items():
+        with open_tree(name) as tree:
+            play(tree, f"{START}, {scene}")
+            files = read_files()
+            tree.power_loss(WorstLuck(), written_back=False)
+            if (lost := list_changed(files)) != real:
+                differences.append(f"{name} is {'kinder' if lost < real else 'harsher'}")
+    assert (", ".join(differences) or "-") == known
+
+
+def test_the_names_of_a_file_still_share_their_writes_after_a_power_loss() -> None:
+    with open_tree("linux") as tree:
+        play(tree, "touch a, link a b, fsync .")
+        tree.power_loss(WorstLuck(), written_back=False)
+        play(tree, "append a, fsync b")
+        assert not tree.power_loss(WorstLuck(), written_back=False).writes
+
+
+def test_a_large_file_can_lose_its_new_name() -> None:
+    with open_tree("linux") as tree:
+        tree.create(tree.root, "old", 0o644).truncate(1 << 30)
+        play(tree, "fsync old, rename old new, touch log, fsync log")
+        assert tree.power_loss(WorstLuck(), written_back=False).names == 1
+
+
 @pytest.mark.parametrize(
     ("name", "expected"),
     [
@@ -40,14 +109,14 @@ def test_the_names_that_the_sync_of_a_file_keeps(name: FileSystemName, expected:
     for seed in range(60):
         with open_tree(name) as tree:
             tree.make_symlink(tree.root, "a", ".gone")
-            tree.sync(tree.create(tree.make_folder(tree.root, "b", 0o755), "log", 0o644), tree.changes)
+            tree.sync(tree.create(tree.make_folder(tree.root, "b", 0o755), "log", 0o644))
             lost = tree.power_loss(Draws(seed), written_back=False)
             found.add(list_paths())
             assert (OLDER_NAMES in lost.beyond_ext4) == (list_paths() != "a b b/log")
     assert found == expected
 
 
-@pytest.mark.parametrize(("name", "intervals"), [("ext4", 1), ("linux", 5)])
+@pytest.mark.parametrize(("name", "intervals"), [("ext4", 0), ("linux", 5)])
 def test_names_become_durable_with_time(name: FileSystemName, intervals: int) -> None:
     with open_tree(name) as tree:
         tree.create(tree.root, "log", 0o644)
@@ -61,7 +130,7 @@ def test_large_deleted_files_do_not_fill_the_disk() -> None:
     with open_tree("linux") as tree:
         tree.create(tree.root, "old", 0o644).truncate(1 << 30)
         tree.unlink(tree.root, "old")
-        tree.sync(tree.create(tree.root, "new", 0o644), tree.changes)
+        tree.sync(tree.create(tree.root, "new", 0o644))
         assert not tree.unsynced
 
 
@@ -71,7 +140,7 @@ def test_only_unsynced_attributes_can_be_lost() -> None:
         with open_tree("linux") as tree:
             file = tree.create(tree.root, "log", 0o644)
             for value in (b"synced", b"unsynced"):
-                tree.sync(file, tree.changes)
+                tree.sync(file)
                 with tree.changing_attributes(file):
                     os.setxattr("log", "user.term", value)
             tree.power_loss(Draws(seed), written_back=False)
@@ -94,7 +163,7 @@ def change_names(tree: Tree, chance: random.Random) -> None:
         lambda: tree.rename(source, old, target, new),
         lambda: tree.link(target, new, chance.choice(inodes)),
         lambda: tree.unlink(source, old),
-        lambda: tree.sync(chance.choice(inodes), tree.changes),
+        lambda: tree.sync(chance.choice(inodes)),
     )
     with suppress(OSError):
         chance.choice(steps)()
@@ -110,7 +179,7 @@ def test_a_path_whose_folders_were_all_synced_survives_after_any_changes(name: F
                 change_names(tree, chance)
             inode, path = tree.root, Path()
             while isinstance(inode, Folder) and inode.live:
-                tree.sync(inode, tree.changes)
+                tree.sync(inode)
                 part, inode = chance.choice([*inode.live.items()])
                 path /= part
             tree.power_loss(Draws(seed), written_back=False)

@@ -34,6 +34,7 @@ FLAGS = 1 << 0 | 1 << 5 | 1 << 12 | 1 << 22
 
 MODE, UID, GID, SIZE, ATIME, MTIME, ATIME_NOW, MTIME_NOW = (1 << bit for bit in (0, 1, 2, 3, 4, 5, 7, 8))
 HANDLE = 1 << 6
+DATA_ONLY = 1
 INVALIDATE_INODE = 2
 
 _libc = ctypes.CDLL(None, use_errno=True)

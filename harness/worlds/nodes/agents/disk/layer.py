@@ -358,24 +358,17 @@ class Layer:
     # Syncs
 
     def _fsync(self, unique: int, node: int, body: memoryview) -> bytes | None:
-        (handle,) = struct.unpack_from("<Q", body)
-        file = self._find(File, node, handle)
-        faults, upto, changes = self.faults, file.last, self.tree.changes
+        handle, flags = struct.unpack_from("<QI", body)
+        file, faults = self._find(File, node, handle), self.faults
         if faults.fsyncs_to_fail and not self.power_cut:
             faults.fsyncs_to_fail -= 1
             faults.failed += 1
-            file.fail_sync(upto)
+            file.fail_sync(file.last)
             raise OSError(errno.EIO, "")
-
-        def sync() -> None:
-            file.sync(upto)
-            self.tree.sync(file, changes)
-
-        return self._sync(unique, sync)
+        return self._sync(unique, self.tree.begin_sync(file, is_data_only=bool(flags & fuse.DATA_ONLY)))
 
     def _fsyncdir(self, unique: int, node: int, body: memoryview) -> bytes | None:
-        folder, upto = self._find(Folder, node), self.tree.changes
-        return self._sync(unique, lambda: self.tree.sync(folder, upto))
+        return self._sync(unique, self.tree.begin_sync(self._find(Folder, node)))
 
     def _sync(self, unique: int, sync: Callable[[], None]) -> bytes | None:
         """Syncs and returns the answer. Returns None if a fault delays the sync."""
