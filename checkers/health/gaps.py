@@ -1,7 +1,8 @@
 """Finds the anomalies that a gap of lockstep may have caused: a feature of Linux that a program asked for in vain.
 
 A gap explains the exit of the process that had just met it, the alarms of that moment, and the outage that follows. It
-also explains an alarm that soon quotes its error. It never explains lost or wrong data. What is explained stays open.
+also explains an alarm or an outage that soon quotes its error. It never explains lost or wrong data.
+What is explained stays open.
 """
 
 from collections.abc import Iterator
@@ -20,6 +21,8 @@ from sunder.history.history import NEVER, History
 
 OF_ERRORS = ("assertion", "crash", "thread", "traceback", "uncaught")
 """The kinds of alarms that a failed call can cause."""
+LAST_WORDS_NS = 100_000_000
+"""A process that dies of an error ends at most this long after it has printed that."""
 
 
 class GapDoubt(NamedTuple):
@@ -34,9 +37,17 @@ class GapDoubt(NamedTuple):
     def text(self) -> str:
         return f"on {self.gap.node}, {self.gap.text} (try --world docker)"
 
+    def has_last_words_of(self, ended: Exit) -> bool:
+        if ended.cause or ended.node != self.gap.node:
+            return False
+        return any(0 <= ended.at_ns - (each.at_ns or 0) <= LAST_WORDS_NS for each in self.alarms)
+
     def explains(self, checker: type[Checker], anomaly: Anomaly) -> bool:
         if checker.finds == "outage":
-            if self.ended is None or self.ended.child:
+            if self.ended is None:
+                end_ns = max((op.end_ns for op in self.history.at(anomaly.proof)), default=NEVER)
+                return self.gap.is_quoted_in(anomaly.message) and end_ns <= self.gap.last_ns + NEAR_NS
+            if self.ended.child:
                 return False
             began_ns = min((op.end_ns for op in self.history.at(anomaly.proof)), default=NEVER)
             is_later = any(op.end_ns >= self.ended.running_ns for op in self.history.at(anomaly.proof))
@@ -52,16 +63,26 @@ def list_doubts(history: History) -> Iterator[GapDoubt]:
     for probe in select_records(history, "processes"):
         with suppress(msgspec.ValidationError):  # a malformed record explains nothing
             seen = msgspec.convert(probe.value, Processes)
+            quoted = [GapDoubt(history, gap, _list_quotes(history, gap)) for gap in reversed(seen.gaps or ())]
             for ended in seen.exits:
                 if gap := ended.gap:
                     yield GapDoubt(history, gap, _list_alarms(history, gap, ended.at_ns), ended)
-            for gap in reversed(seen.gaps or ()):
-                said = _list_alarms(history, gap, gap.last_ns + NEAR_NS)
-                yield GapDoubt(history, gap, [each for each in said if gap.is_quoted_in(each.text)])
+                yield from (each._replace(ended=ended) for each in quoted if each.has_last_words_of(ended))
+            yield from quoted
+
+
+def describe_gaps(history: History) -> str:
+    """Lists what programs have asked for in vain since the clients began."""
+    return "; ".join(dict.fromkeys(each.gap.text for each in list_doubts(history) if each.gap.last_ns > 0))
+
+
+def _list_quotes(history: History, gap: Gap) -> list[Match]:
+    return [each for each in _list_alarms(history, gap, gap.last_ns + NEAR_NS) if gap.is_quoted_in(each.text)]
 
 
 def _list_alarms(history: History, gap: Gap, end_ns: int) -> list[Match]:
     with suppress(Undecidable):
         said = logs.read_scan(history).matches.get(gap.node, [])
-        return [each for each in said if each.kind in OF_ERRORS and gap.at_ns <= (each.at_ns or 0) <= end_ns]
+        errors = (each for each in said if each.kind in OF_ERRORS or (each.kind == "last" and each.where))
+        return [each for each in errors if gap.at_ns <= (each.at_ns or 0) <= end_ns]
     return []

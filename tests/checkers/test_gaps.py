@@ -48,6 +48,14 @@ def test_a_gap_explains_an_alarm_only_if_that_soon_quotes_its_error(text: str, a
     assert judge(history).verdict == verdict
 
 
+@pytest.mark.parametrize(("where", "verdict"), [("db.py:7 in recover", "unknown"), ("", "invalid")])
+def test_a_gap_explains_a_last_traceback_that_quotes_it_but_no_last_warning(where: str, verdict: str) -> None:
+    [ended] = exited(4)["exits"]
+    last = {"line": 1, "kind": "last", "text": GAP["symptom"], "at_ns": ended["at_ns"], "where": where}
+    seen = observe(8, "logs", {"n1": [last]}), observe(9, "processes", exited(4) | {"gaps": [GAP]})
+    assert judge(tell(*seen, guarantees={"crashes": True})).verdict == verdict
+
+
 def test_a_gap_explains_no_lost_write() -> None:
     lost = pair(1, 0, "put", key="k", value=1), pair(6, 0, "get", key="k", value=None)
     history = tell(*lost, observe(9, "processes", exited(4, gap=GAP)), guarantees={"linearizability": True})

@@ -14,6 +14,8 @@ from typing import Any
 
 import click
 
+from sunder.checkers.health.gaps import describe_gaps
+from sunder.checkers.obligations import Status
 from sunder.checkers.verdict import Valid
 from sunder.harness.cli.options import option, with_json, with_plugins
 from sunder.harness.cli.settings_options import WithSettings
@@ -306,6 +308,7 @@ def print_result(recording: Recording, result: Result, *, as_json: bool) -> None
         screen.prose(f"controls {coverage.describe_controls(history)}")
     if failed := coverage.describe_errors(result.checks, is_brief=result.verdict is not Valid.UNKNOWN):
         screen.prose(f"errors   {failed}")
+    _print_gaps(result)
     print_file_system(result)
     counted = tally.make_tally(result.checks)
     for word, said in (
@@ -359,6 +362,17 @@ def print_verdict(result: Result) -> None:
     screen.prose(screen.headline(result.verdict, result.message))
     for text in explain_worst(result.checks, result.history, result.message, result.obligations):
         screen.prose(f"    {text}")
+
+
+def _print_gaps(result: Result) -> None:
+    """Names the gaps of lockstep if nothing explains the errors of clients, or why a node does not serve."""
+    unclear = [
+        each.text
+        for each in result.obligations
+        if each.status is Status.OPEN and each.name.startswith(("errors", "node:"))
+    ]
+    if unclear and (gaps := describe_gaps(result.history)) and not any(gaps in each for each in unclear):
+        screen.prose(f"gaps     {gaps}. If the database needs that, use --world docker")
 
 
 def print_file_system(result: Result) -> None:

@@ -243,9 +243,11 @@ class NodesWorld:
             why = "; ".join(f"{node.name}: {node.obstacle}" for node in late)
             with contextlib.suppress(NodeProblem):
                 why += f"; {await late[0].log_end()}" if late else ""
+            advice = "If this machine is busy, use fewer nodes, or try again later."
+            if gaps := dict.fromkeys(gap.text for node in late for gap in node.list_gaps()):
+                advice = f"Meanwhile, {'; '.join(gaps)}. If the database needs that, use --world docker."
             raise NotReady(
-                f"Not every node was ready after {start_seconds:g} s ({why or 'no answer'}). If this machine is "
-                "busy, use fewer nodes, or try again later."
+                f"Not every node was ready after {start_seconds:g} s ({why or 'no answer'}). {advice}"
             ) from None
         self._answered_ns = time.monotonic_ns()
         await self.provider.check(self._nodes)

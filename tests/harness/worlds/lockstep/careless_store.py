@@ -42,6 +42,13 @@ class Server:
             print(f"no io_uring: {os.strerror(ctypes.get_errno())}")
             if self.mistake == "io-uring-at-start":
                 os.abort()
+        if self.mistake == "io-uring-in-recovery" and not has_io_uring() and self.values:
+            raise OSError(os.strerror(ctypes.get_errno()))
+        while self.mistake == "io-uring-retried" and self.values and not has_io_uring():
+            print(f"cannot recover: {os.strerror(ctypes.get_errno())}")
+            time.sleep(5)
+        if self.mistake == "io-uring-awaited" and not has_io_uring():
+            time.sleep(1000)
         listener = socket.socket()
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, self.mistake != "no-reuseaddr")
         listener.bind(("", PORT))
@@ -58,6 +65,8 @@ class Server:
             self.mistake == "crash-after-probe" or (self.mistake == "io-uring-later" and not has_io_uring())
         ):
             os.abort()
+        if self.mistake == "io-uring-for-requests" and self.requests in range(20, 40) and not has_io_uring():
+            raise ValueError(key)
         if value and self.primary:
             return ask(self.primary, key, *value)
         if value:

@@ -58,10 +58,20 @@ def test_a_server_that_takes_one_read_for_one_message_crashes_without_any_fault(
 
 
 @pytest.mark.parametrize(
-    ("mistake", "code"), [("io-uring-later", exits.UNKNOWN), ("io-uring-at-start", exits.HARNESS_ERROR)]
+    ("mistake", "fault", "code"),
+    [
+        ("io-uring-later", "", exits.UNKNOWN),
+        ("io-uring-for-requests", "", exits.UNKNOWN),
+        ("io-uring-in-recovery", "kill", exits.UNKNOWN),
+        ("io-uring-retried", "kill", exits.UNKNOWN),
+        ("io-uring-at-start", "", exits.HARNESS_ERROR),
+        ("io-uring-awaited", "", exits.HARNESS_ERROR),
+    ],
 )
-def test_a_crash_after_a_gap_names_it_and_accuses_nobody(mistake: str, code: int, tmp_path: Path) -> None:
-    assert "the system call io_uring_setup, which lockstep lacks" in run(mistake, "", code, tmp_path)
+def test_a_failure_after_a_gap_names_it_and_accuses_nobody(
+    mistake: str, fault: str, code: int, tmp_path: Path
+) -> None:
+    assert "the system call io_uring_setup, which lockstep lacks" in run(mistake, fault, code, tmp_path)
 
 
 def test_a_probe_for_a_feature_excuses_no_later_crash(tmp_path: Path) -> None:
