@@ -14,7 +14,7 @@ from socket import SOL_SOCKET
 from typing import Generic, NamedTuple, TypeVar
 
 from sunder.lockstep.supervisor.descriptors import Descriptor, OpenFile
-from sunder.lockstep.supervisor.gaps import Missing
+from sunder.lockstep.supervisor.gaps import IPV6, Missing
 from sunder.lockstep.supervisor.options import DEFAULTS
 from sunder.lockstep.supervisor.scheduler import Node, Thread
 from sunder.lockstep.supervisor.tracee import Address
@@ -37,9 +37,7 @@ class Endpoint(NamedTuple):
         if family == socket.AF_INET6:
             prefix, address = thread.memory.unpack("8x12s4s", name)
             if prefix != MAPPED and any(prefix + address):
-                raise Missing(
-                    "an IPv6 address", errno.EADDRNOTAVAIL, f"[{socket.inet_ntop(family, prefix + address)}]"
-                )
+                raise Missing(IPV6, errno.EADDRNOTAVAIL, f"[{socket.inet_ntop(family, prefix + address)}]")
         elif family != socket.AF_INET:
             raise OSError(errno.EAFNOSUPPORT, "")
         return cls(socket.inet_ntoa(address), int.from_bytes(port, "big"))

@@ -26,7 +26,7 @@ from sunder.models.disk.journal import JOURNAL_BYTES_MAX, File, Inode, list_page
 
 class RegularFiles(OpenFile):
     def __init__(self, scheduler: Scheduler, metadata: Metadata, outputs: Outputs) -> None:
-        self._scheduler, self._metadata, self._outputs = scheduler, metadata, outputs
+        self._scheduler, self._metadata, self.outputs = scheduler, metadata, outputs
         self.disks: dict[int, Disk] = {}
         """The journaled data directories, by their real devices."""
         self._unreported: set[tuple[Process, Key, int]] = set()
@@ -55,7 +55,7 @@ class RegularFiles(OpenFile):
             return None
         content = transfer.gather(thread)
         self._scheduler.trace.add_bytes(self._scheduler.now_ns, node.name, "writes", content)
-        self._outputs.notice_write(thread, descriptor, content)
+        self.outputs.notice_write(thread, descriptor, content)
         disk, file = self.find_journal(descriptor.key)
         if disk is None or not isinstance(file, File) or not content:
             if not flags & os.O_DSYNC:

@@ -13,6 +13,7 @@ import select
 import socket
 import stat
 import struct
+import termios
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
@@ -136,6 +137,10 @@ class Descriptor(Watched):
         """The path at which the node sees the file, or "" if it is longer than PATH_MAX."""
         return linux.read_path(f"/proc/self/fd/{self.fd}")
 
+    @property
+    def unread_bytes(self) -> int:
+        return struct.unpack("i", fcntl.ioctl(self.fd, termios.FIONREAD, bytes(4)))[0]
+
     def blocks(self, flags: int = 0) -> bool:
         """Whether a call with these flags waits, instead of returning EAGAIN."""
         return not (flags & DONT_WAIT or fcntl.fcntl(self.fd, fcntl.F_GETFL) & os.O_NONBLOCK)
@@ -173,7 +178,7 @@ class OpenFile:
     def read(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> Outcome:
         if not descriptor.blocks(transfer.flags) or not transfer.size or descriptor.flags & os.O_WRONLY:
             return self.read_now(thread, descriptor, transfer)
-        if transfer.flags & (WAIT_ALL | PEEK) == WAIT_ALL:
+        if transfer.flags & WAIT_ALL:
             return self._read_all(thread, descriptor, transfer)
         return self._read_later(thread, descriptor, transfer)
 
@@ -219,6 +224,11 @@ class OpenFile:
     def _read_all(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> Blocking:
         if descriptor.socket.type != socket.SOCK_STREAM:
             return (yield from self._read_later(thread, descriptor, transfer))
+        if transfer.flags & PEEK:
+            yield from descriptor.await_events(select.POLLIN)
+            while descriptor.unread_bytes < transfer.size and not descriptor.poll(select.POLLRDHUP):
+                yield Wait(watched=[(descriptor, select.POLLIN)], interrupted=RESTART)
+            return self.read_now(thread, descriptor, transfer)
         content = b""
         try:
             while len(content) < transfer.size:

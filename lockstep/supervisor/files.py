@@ -187,9 +187,11 @@ class Files:
         return self.renameat(thread, AT_FDCWD, old, AT_FDCWD, new)
 
     def renameat(self, thread: Thread, source: int, old: Address, target: int, new: Address) -> int:
-        return self._change_names(
-            thread, self._resolve(thread, source, old), self._resolve(thread, target, new)
-        )
+        path = self._resolve(thread, target, new)
+        if not (failed := self._change_names(thread, self._resolve(thread, source, old), path)):
+            with suppress(OSError), _opening(thread.node, path, os.O_PATH | os.O_NOFOLLOW) as fd:
+                self._regular.outputs.notice_rename(thread, fd)
+        return failed
 
     def link(self, thread: Thread, old: Address, new: Address) -> int:
         return self.linkat(thread, AT_FDCWD, old, AT_FDCWD, new)

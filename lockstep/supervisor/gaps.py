@@ -16,6 +16,8 @@ from sunder.lockstep.supervisor.scheduler import Process, Scheduler
 SURVIVAL_NS = SECOND
 """A process that lives for this long after a gap has survived it."""
 ENDED_BY_OTHERS = (128 + signal.SIGKILL, 128 + signal.SIGTERM)
+IPV6, PIDFD, SPLICE = "an IPv6 address", "the system call pidfd_open", "the system call splice"
+"""Runtimes try these without being asked to, and fall back to IPv4, a plain child, and a copy."""
 
 
 class Missing(OSError):
@@ -44,12 +46,25 @@ class Gaps:
         gap = Gap(process.node.name, process.name, missing.feature, missing.symptom, now_ns, now_ns)
         first = self._first.get((gap.node, gap.text), gap)
         self._first[gap.node, gap.text] = first._replace(last_ns=now_ns)
+        if (
+            gap.feature == SPLICE
+        ):  # it fails for many real files too, so it explains only an alarm that quotes it
+            return
         if gap.text not in survived and gap.text not in self._recent.setdefault(process, {}):
             self._recent[process][gap.text] = gap
             self._scheduler.call_at(
                 now_ns + SURVIVAL_NS,
                 lambda: process.threads and not process.is_stopped and survived.add(gap.text),
             )
+
+    def notice_fallback(self, process: Process, feature: str) -> None:
+        """Notes that a process has got along without a feature."""
+        if recent := self._recent.get(process):
+            self._recent[process] = {text: gap for text, gap in recent.items() if gap.feature != feature}
+
+    def notice_program(self, process: Process) -> None:
+        if process.is_fork and (parent := process.node.threads.get(process.parent_id)):
+            self.notice_fallback(parent.process, PIDFD)
 
     def notice_end(self, process: Process) -> None:
         recent, survived = self._recent.pop(process, {}), self._survived[process.node.is_controller]

@@ -29,6 +29,7 @@ class Kernel:
         """`began_ns` is as for `Metadata`."""
         self.scheduler = scheduler
         self.tracer = Tracer()
+        self.gaps = Gaps(scheduler)
         self.time = Time(scheduler)
         self.system = System(scheduler)
         self.futexes = Futexes(scheduler, self.time)
@@ -36,7 +37,7 @@ class Kernel:
         self.outputs = Outputs(scheduler)
         regular = RegularFiles(scheduler, self.metadata, self.outputs)
         self.descriptors = Descriptors(scheduler, regular)
-        self.sockets = Sockets(scheduler, self.descriptors)
+        self.sockets = Sockets(scheduler, self.descriptors, self.gaps)
         self.proc = ProcFiles(scheduler, self.sockets.ports, self.metadata)
         self.files = Files(self.descriptors, regular, self.metadata, self.proc, Fifos(scheduler))
         self.processes = Processes(scheduler, self.futexes, self.files, self.descriptors, self.tracer)
@@ -45,9 +46,8 @@ class Kernel:
         self.timers = Timers(scheduler, self.time, self.signals, self.descriptors)
         self.waits = Waits(self.signals, self.descriptors)
         self.aio = AsyncIo(scheduler, self.descriptors, regular)
-        self.gaps = Gaps(scheduler)
         self.commands = Commands(self.descriptors, self.waits, self.metadata, self.gaps)
-        self.processes.on_program += [self.timers.notice_program, self.aio.forget]
+        self.processes.on_program += [self.timers.notice_program, self.aio.forget, self.gaps.notice_program]
         self.processes.on_end += [self.timers.notice_end, self.aio.forget, self.gaps.notice_end]
         self.failpoints: dict[Node, Failpoints] = {}
         """The nodes in which a fault waits for a failpoint."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import stat
 import sys
 from collections.abc import Callable
@@ -16,11 +17,13 @@ from sunder.lockstep.protocol import Machine
 from sunder.lockstep.requests import Pieces
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.descriptors import Descriptor
-from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread
+from sunder.lockstep.supervisor.scheduler import Job, Node, Scheduler, Thread
 from sunder.models.logs import BYTES_MAX, HEAD_BYTES, is_log
 
 ONE_OFF_NS = 100_000_000
 """A process writes a file such as a cache or a PID file within this time, and then leaves it alone."""
+MAPPED = re.compile(r"(?m) rw-s [^/\n]+(?!.*/hsperfdata_)(/.+)(?<! \(deleted\))$")
+"""Matches a file that a process can write through memory, except for the counters of a JVM."""
 
 
 @dataclass(eq=False)
@@ -33,8 +36,10 @@ class WrittenFile:
     """All of a log. Of any other file, only the beginning."""
     size: int = 0
     last_ns: int = 0
+    place: str = ""
+    """Its path after all renames."""
     is_ongoing: bool = False
-    """Whether its process has been writing to this path for longer than ONE_OFF_NS."""
+    """Whether its job has been writing to this place for longer than ONE_OFF_NS."""
 
 
 class Outputs:
@@ -42,8 +47,8 @@ class Outputs:
         self._scheduler = scheduler
         self.machines: dict[Node, Machine] = {}
         self.files: dict[Node, dict[tuple[int, int], WrittenFile]] = {}
-        self._first_writes_ns: dict[tuple[int, str], int] = {}
-        """When each process first wrote to each path."""
+        self._first_writes_ns: dict[tuple[Job, str], int] = {}
+        """When each job first wrote to each path."""
         self._for_assertions: set[tuple[Node, str]] = set()
         self.assertions: dict[Node, list[tuple[str, bytes]]] = {}
         """The writes of the Antithesis SDK that the controller has not taken yet, each with its file."""
@@ -67,8 +72,18 @@ class Outputs:
     def notice_write(self, thread: Thread, descriptor: Descriptor, content: bytes) -> None:
         is_stderr = thread.process.descriptors.get(2) is descriptor and thread.process.job.is_program
         self._keep(thread.node, descriptor, content, is_stderr=is_stderr)
-        file, now_ns = self._find(thread.node, descriptor), self._scheduler.now_ns
-        first_ns = self._first_writes_ns.setdefault((thread.process.pid, file.path), now_ns)
+        self._notice_use(thread, self._find(thread.node, descriptor))
+
+    def notice_rename(self, thread: Thread, fd: int) -> None:
+        """`fd` is the supervisor's own descriptor of the file."""
+        status = os.fstat(fd)
+        if file := self.files.get(thread.node, {}).get((status.st_dev, status.st_ino)):
+            file.place = linux.read_path(f"/proc/self/fd/{fd}")
+            self._notice_use(thread, file)
+
+    def _notice_use(self, thread: Thread, file: WrittenFile) -> None:
+        now_ns = self._scheduler.now_ns
+        first_ns = self._first_writes_ns.setdefault((thread.process.job, file.place), now_ns)
         file.is_ongoing = now_ns - first_ns > ONE_OFF_NS
 
     def list_stores(self, node: Node, since_ns: int, spared: tuple[str, ...]) -> list[str]:
@@ -77,14 +92,16 @@ class Outputs:
         recent = [
             file
             for key, file in self.files.get(node, {}).items()
-            if file.last_ns > since_ns and not (file.is_log or file.path.startswith(spared))
-            if key in list_keys(os.path.dirname(file.path))
+            if file.last_ns > since_ns and not (file.is_log or file.place.startswith(spared))
+            if key in list_keys(os.path.dirname(file.place))
         ]
         # A store may write each value to a new file, so a stream of files counts too.
         first_ns = min((each.last_ns for each in recent), default=0)
-        return sorted(
-            {each.path for each in recent if each.is_ongoing or each.last_ns > first_ns + ONE_OFF_NS}
-        )
+        written = {each.place for each in recent if each.is_ongoing or each.last_ns > first_ns + ONE_OFF_NS}
+        mapped = {
+            path for each in node.processes for path in MAPPED.findall(linux.read_proc(each.pid, "maps"))
+        }
+        return sorted(written | {each for each in mapped if not each.startswith(spared)})
 
     def write_control(
         self, node: Node, descriptor: Descriptor, kind: str, place: str, content: bytes
@@ -107,7 +124,7 @@ class Outputs:
         if (file := files.get(descriptor.key)) is None:
             path = descriptor.path
             is_named = any(fnmatchcase(path, each) for each in self.machines[node].logs)
-            file = files[descriptor.key] = WrittenFile(path, is_named)
+            file = files[descriptor.key] = WrittenFile(path, is_named, place=path)
         return file
 
     def _keep(self, node: Node, descriptor: Descriptor, content: bytes, *, is_stderr: bool) -> None:
@@ -149,7 +166,7 @@ def name_file(descriptor: Descriptor) -> str:
 
 
 def _list_keys(node: Node, folder: str) -> set[tuple[int, int]]:
-    """Returns the device and the inode of each file in a folder, so that a renamed file is found too."""
+    """Returns the device and the inode of each file in a folder."""
     with suppress(OSError), ExitStack() as stack:
         stack.callback(os.close, fd := linux.open_in_root(node.root, folder, os.O_DIRECTORY))
         found = (os.lstat(name, dir_fd=fd) for name in os.listdir(fd))

@@ -21,9 +21,9 @@ from sunder.lockstep.supervisor.addresses import (
     route,
     write_name,
 )
-from sunder.lockstep.supervisor.clock import SCRATCH, SECOND
+from sunder.lockstep.supervisor.clock import NEVER, SCRATCH, SECOND
 from sunder.lockstep.supervisor.descriptors import STREAM, Descriptor, Descriptors, OpenFile
-from sunder.lockstep.supervisor.gaps import Missing
+from sunder.lockstep.supervisor.gaps import IPV6, Gaps, Missing
 from sunder.lockstep.supervisor.interfaces import NetlinkSocket
 from sunder.lockstep.supervisor.links import Links
 from sunder.lockstep.supervisor.options import HARMLESS, MODELLED, OF_KERNEL, TIMESTAMPS
@@ -52,11 +52,12 @@ class _Dial(NamedTuple):
     target: Endpoint
     plug_bytes: int
     """A socket is not writable until it is connected. So this many bytes fill its buffer until then."""
+    give_up_ns: int
 
 
 class Sockets:
-    def __init__(self, scheduler: Scheduler, descriptors: Descriptors) -> None:
-        self._scheduler, self._descriptors = scheduler, descriptors
+    def __init__(self, scheduler: Scheduler, descriptors: Descriptors, gaps: Gaps) -> None:
+        self._scheduler, self._descriptors, self._gaps = scheduler, descriptors, gaps
         self.links = Links(scheduler)
         self.connections = Connections(scheduler, self.links)
         self.ports = Ports[TcpSocket]()
@@ -92,6 +93,7 @@ class Sockets:
         if own.local.port:
             return -errno.EINVAL
         self._bind(descriptor, Endpoint.read(thread, name))
+        self._gaps.notice_fallback(thread.process, IPV6)
         return 0
 
     def listen(self, thread: Thread, number: int) -> int | None:
@@ -136,6 +138,7 @@ class Sockets:
             descriptor, own = self._renew(thread, number, descriptor, own)
         if own.state == "new":
             self._dial(descriptor, own, Endpoint.read(thread, name))
+            self._gaps.notice_fallback(thread.process, IPV6)
             if not descriptor.blocks():
                 return -errno.EINPROGRESS
         elif own.state == "connecting" and not descriptor.blocks():
@@ -255,7 +258,8 @@ class Sockets:
         descriptor.socket.send(bytes(plug_bytes))
         wire, _ = self._door.accept()
         wire.setblocking(False)
-        self._send_syn(_Dial(client, wire, there, target, plug_bytes), 0, 0)
+        give_up_ns = self._scheduler.now_ns + client.user_timeout_ns if client.user_timeout_ns else NEVER
+        self._send_syn(_Dial(client, wire, there, target, plug_bytes, give_up_ns), 0, 0)
 
     def _send_syn(self, dial: _Dial, attempt: int, pause_ns: int) -> None:
         here, there, now_ns = dial.client.node, dial.there, self._scheduler.now_ns
@@ -263,15 +267,18 @@ class Sockets:
             impairment = self.links.find_impairment(*link)
             late_ns = impairment.late_ns(now_ns, b"") if impairment else 0
             pause_ns += self.links.draw_delay_ns(*link) + (SECOND if late_ns is None else late_ns)
-        self._scheduler.call_at(now_ns + pause_ns, lambda: self._shake_hands(dial, attempt))
+        self._scheduler.call_at(
+            min(now_ns + pause_ns, dial.give_up_ns), lambda: self._shake_hands(dial, attempt)
+        )
 
     def _shake_hands(self, dial: _Dial, attempt: int) -> None:
-        links, (client, wire, there, target, plug_bytes) = self.links, dial
+        links, (client, wire, there, target, plug_bytes, give_up_ns) = self.links, dial
         poller = select.poll()
         poller.register(wire, 0)
         retries_max = client.get_option(socket.IPPROTO_TCP, socket.TCP_SYNCNT)
         try:
-            if attempt > retries_max or poller.poll(0):  # the program may have given up
+            is_over = attempt > retries_max or self._scheduler.now_ns >= give_up_ns
+            if is_over or poller.poll(0):  # the program may have given up
                 raise TimeoutError(errno.ETIMEDOUT, "")
             if target.address != there.address and not target.is_loopback:  # the node has moved meanwhile
                 raise ConnectionRefusedError(errno.EHOSTUNREACH, "")

@@ -105,7 +105,7 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         Call.io_submit: turn(aio.submit),
         Call.io_getevents: turn(aio.getevents),
         Call.io_cancel: errno.EINVAL,  # Linux cannot cancel a request on a file either
-        Call.splice: errno.EINVAL,  # not every file can be spliced, so programs then copy the bytes themselves
+        **gaps(errno.EINVAL, Call.splice),  # after this error, libraries copy the bytes themselves
         **_all(TOO_NEW, Call.copy_file_range, Call.io_pgetevents),
         **gaps(errno.ENOSYS, Call.tee, Call.vmsplice, Call.io_uring_setup),
         # Waiting for descriptors

@@ -7,12 +7,9 @@ program sends, and writes it to the peer's socket when its time has come. The ti
 from __future__ import annotations
 
 import errno
-import fcntl
 import select
 import socket
-import struct
 import sys
-import termios
 from collections import Counter, deque
 from collections.abc import Sequence
 from contextlib import suppress
@@ -78,7 +75,7 @@ class TcpSocket(InternetSocket):
         return super().read(thread, descriptor, transfer)
 
     def read_now(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> int | None:
-        if self.error and not struct.unpack("i", fcntl.ioctl(descriptor.fd, termios.FIONREAD, bytes(4)))[0]:
+        if self.error and not descriptor.unread_bytes:
             return 0 if self.error == errno.EPIPE else -self.take_error(descriptor)
         if self.state in ("new", "listening"):
             return -errno.ENOTCONN
@@ -113,9 +110,10 @@ class TcpSocket(InternetSocket):
             return -self.take_error(descriptor)
         return (yield from self.write_all(thread, descriptor, transfer))
 
-    def find_patience_ns(self) -> int:
-        """Returns how long sent bytes may stay without an acknowledgement."""
-        return self.get_option(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) * MS or GIVE_UP_NS
+    @property
+    def user_timeout_ns(self) -> int:
+        """Unless it is 0, this limits the waits for a connection, an acknowledgement, a keepalive, and room to send."""
+        return self.get_option(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) * MS
 
 
 class End:
@@ -172,13 +170,18 @@ class End:
         links, there, interval_ns = self._links, self.peer.node, self._get_span_ns(socket.TCP_KEEPINTVL)
         silence_ns = self._get_span_ns(socket.TCP_KEEPIDLE) + unanswered * interval_ns
         is_answered = links.carries(self.node, there) and links.carries(there, self.node)
+        if timeout_ns := self.owner.user_timeout_ns:
+            is_over = unanswered > 0 and silence_ns >= timeout_ns
+        else:
+            is_over = unanswered >= self.owner.get_option(socket.IPPROTO_TCP, socket.TCP_KEEPCNT)
         if self.is_closed or (is_answered and not self.peer.is_closed):
             self._probes, self._heard_ns = False, self._scheduler.now_ns
+        elif self._segments and self._is_scheduled:  # Linux sends no keepalive while it retransmits
+            self._probes = False
+            self.expect_trouble()
         elif is_answered or links.is_rejecting(self.node, there):
             self.abort(errno.ECONNRESET)
-        elif unanswered >= self.owner.get_option(socket.IPPROTO_TCP, socket.TCP_KEEPCNT) or (
-            unanswered and silence_ns >= self.owner.find_patience_ns()
-        ):
+        elif is_over:
             self.abort(errno.ETIMEDOUT)
         else:
             self._scheduler.call_at(self._scheduler.now_ns + interval_ns, lambda: self._probe(unanswered + 1))
@@ -235,6 +238,8 @@ class End:
         self._segments.append((now_ns + delay_ns, segment, self._scheduler.capture.add(event)))
         if len(self._segments) == 1:
             self._schedule(now_ns + delay_ns)
+        elif self._bytes >= self._window_bytes and not self._is_scheduled:
+            self._await_room()
 
     def _release_port(self, *, waits: bool) -> None:
         holders = self._connections.port_holders
@@ -286,7 +291,7 @@ class End:
             self._unanswered_ns = now_ns
         if arrives and now_ns < self._unanswered_ns + RETRANSMIT_NS:  # the sender does not miss an answer yet
             return True
-        give_up_ns = self._unanswered_ns + self.owner.find_patience_ns()
+        give_up_ns = self._unanswered_ns + (self.owner.user_timeout_ns or GIVE_UP_NS)
         if segment == "RST" or links.is_rejecting(self.node, there):
             self.abort(errno.ECONNRESET)
         elif now_ns >= give_up_ns:
@@ -333,10 +338,22 @@ class End:
             if done == room:
                 self._schedule(self._scheduler.now_ns + self._links.draw_delay_ns(self.node, peer.node))
             else:
-                self._scheduler.watch_writing(peer._wire.fileno())
+                self._await_room()
         else:
             event.done_ns = self._scheduler.now_ns
         return done == len(segment)
+
+    def _await_room(self) -> None:
+        received = self.peer.received
+
+        def give_up() -> None:
+            if self.peer.received == received:
+                self.abort(errno.ETIMEDOUT)
+
+        self._scheduler.watch_writing(self.peer._wire.fileno())
+        # A Unix socket is full after a few hundred small writes. A real window takes far more of them.
+        if (timeout_ns := self.owner.user_timeout_ns) and self._bytes >= self._window_bytes:
+            self._scheduler.call_at(self._scheduler.now_ns + timeout_ns, give_up)
 
     def _is_abandoned(self) -> bool:
         """Whether the program has closed its socket, or has shut down both directions."""

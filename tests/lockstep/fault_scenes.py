@@ -94,6 +94,40 @@ def keepalive_times_out(ask):
 
 
 @scene
+def keepalive_rests_while_bytes_are_retransmitted(ask):
+    client = connect(TCP_KEEPIDLE=10, TCP_KEEPINTVL=2, TCP_KEEPCNT=3)
+    ask("partition", links=BOTH_WAYS)
+    client.send(b"x")
+    return time_call(client.recv, 1)
+
+
+@scene
+def the_user_timeout_also_limits_keepalive_connecting_and_a_full_window(ask):
+    full = time_call(connect(TCP_USER_TIMEOUT=3000).sendall, bytes(8 << 20))
+    idle = connect(TCP_KEEPIDLE=2, TCP_KEEPINTVL=1, TCP_KEEPCNT=2, TCP_USER_TIMEOUT=8000)
+    ask("partition", links=BOTH_WAYS)
+    (new := socket.socket()).setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 2000)
+    return time_call(idle.recv, 1), time_call(new.connect, ECHO), full[0]
+
+
+@scene
+def a_node_learns_its_address_from_a_public_one_that_it_cannot_reach(ask):
+    (udp := socket.socket(type=socket.SOCK_DGRAM)).connect(("8.8.8.8", 53))
+    return udp.getsockname()[0], time_call(udp.send, b"x")[0]
+
+
+@scene
+def data_outside_the_data_directory_is_noticed_however_it_is_written(ask):
+    os.makedirs("/tmp/store/new")
+    for number in range(2):
+        time.sleep(0.2)
+        os.system(f"echo >/tmp/store/new/{number}; mv /tmp/store/new/{number} /tmp/store/renamed")
+    os.ftruncate(file := os.open("/tmp/store/mapped", os.O_CREAT | os.O_RDWR), 4)
+    with mmap.mmap(file, 4), mmap.mmap(-1, 4):
+        return ask("list_stores", node="a", since_ns=0, spared=["/data/"])
+
+
+@scene
 def keepalive_finds_a_half_open_connection(ask):
     client = connect(TCP_KEEPIDLE=10)
     ask("partition", links=[["b", "a"]], rejects=True)

@@ -544,6 +544,14 @@ def files_have_sizes_times_and_links():
         )
 
 
+@scene
+def a_peek_can_wait_for_all_bytes():
+    client, server = connect()
+    client.send(b"ab")
+    later(client.send, b"cd")
+    return server.recv(4, socket.MSG_PEEK | socket.MSG_WAITALL).decode(), server.recv(9).decode()
+
+
 def play(name):
     """Runs a scene in a process of its own, so that its handlers and descriptors affect no other."""
     if not (child := os.fork()):

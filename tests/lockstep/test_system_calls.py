@@ -23,6 +23,14 @@ import os, socket
 print(own.getsockname(), os.readlink(f"/proc/self/fd/{own.fileno()}"))
 """
 
+FALLBACKS = """
+import ctypes, os, socket
+socket.socket(socket.AF_INET6).connect_ex(("::1", 1)), socket.socket().bind(("", 0))
+ctypes.CDLL(None).syscall(434, 1, 0), os.system("true")
+ctypes.CDLL(None).splice(0, 0, 0, 0, 0, 0)
+os.abort()
+"""
+
 SPINNING = """
 #include <pthread.h>
 #include <unistd.h>
@@ -73,6 +81,15 @@ def test_a_gap_explains_only_a_failure_that_it_can_have_caused(script: str, is_e
     assert any(each.failed_ns for each in gaps) == is_explained
 
 
+def test_a_gap_explains_no_failure_after_the_program_has_fallen_back() -> None:
+    gaps = supervise(sys.executable, "-Sc", FALLBACKS).gaps
+    assert [(each.feature.split()[-1], each.failed_ns) for each in gaps] == [
+        ("address", None),
+        ("pidfd_open", None),
+        ("splice", None),
+    ]
+
+
 def test_faults_look_to_a_program_as_they_do_in_linux(capfd: pytest.CaptureFixture[str]) -> None:
     """The seconds follow from the defaults of Linux, and from the options that the scenes set."""
     supervise(sys.executable, fault_scenes.__file__)
@@ -83,6 +100,17 @@ def test_faults_look_to_a_program_as_they_do_in_linux(capfd: pytest.CaptureFixtu
         "sending_times_out": ["ETIMEDOUT", 5.0],
         "sending_is_reset": ["ECONNRESET", 0.0],
         "keepalive_times_out": ["ETIMEDOUT", 16.0],
+        "keepalive_rests_while_bytes_are_retransmitted": ["ETIMEDOUT", 925.0],
+        "the_user_timeout_also_limits_keepalive_connecting_and_a_full_window": [
+            ["ETIMEDOUT", 8.0],
+            ["ETIMEDOUT", 2.0],
+            "ETIMEDOUT",
+        ],
+        "a_node_learns_its_address_from_a_public_one_that_it_cannot_reach": ["10.0.0.1", "ENETUNREACH"],
+        "data_outside_the_data_directory_is_noticed_however_it_is_written": [
+            "/tmp/store/mapped",
+            "/tmp/store/renamed",
+        ],
         "keepalive_finds_a_half_open_connection": ["ECONNRESET", 10.0],
         "a_machine_without_power_neither_closes_nor_refuses": [
             ["ETIMEDOUT", 127.0],

@@ -50,7 +50,8 @@ def test_a_start_script_runs_what_the_shell_would(
     venv.create(own := tmp_path_factory.mktemp("installed"), symlinks=True)
     shutil.copy("/bin/bash", own / "bin/tac")
     write_script(own / "bin/start", "echo $0; tac -c 'echo own'; python3 -c 'import sys; print(sys.prefix)'")
-    log, recorded = run(tmp_path, PLAIN, "start", PATH=f"{own}/bin:{os.defpath}")
+    write_script(own / "bin/settings", "program=start")
+    log, recorded = run(tmp_path, PLAIN, ". settings; $program", PATH=f"{own}/bin:{os.defpath}")
     assert log.splitlines()[:3] == [f"{own}/bin/start", "own", str(own)]
     assert f"{own}/bin/tac" in recorded["inputs"]
 
