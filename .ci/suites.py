@@ -27,8 +27,9 @@ from sunder.harness.common import exits
 HERE = Path(__file__).resolve().parent
 PYTHON = os.path.realpath(sys.executable)
 
-GO = "internal/poll net os os/exec os/signal sync syscall time"
-CPYTHON = "epoll fcntl mmap os poll posix select selectors signal socket threading time"
+GO = "internal/poll net net/http os os/exec os/signal path/filepath sync syscall time"
+CPYTHON = """epoll fcntl fileio glob mmap os pathlib poll posix resource select selectors shutil signal socket
+subprocess tempfile threading time wait3 wait4"""
 SUITES = [*(f"go:{each}" for each in GO.split()), *(f"py:test_{each}" for each in CPYTHON.split())]
 PERCENT_MIN = 98.5
 

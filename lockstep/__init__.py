@@ -37,7 +37,7 @@ Weak spots
 * A race between two plain instructions is found only within some thousand instructions after a system call.
 * A seed belongs to one version of all files that the run reads. The run folder has their hashes.
 * Python still reads existing `.pyc` files in an image, and if it ignores its environment, as with `-I`.
-* Listings leave out each `__pycache__` of the host or an image, so `rm -r` fails for the folder above it.
+* Listings leave out each `__pycache__` of the host or an image.
 * Nodes can reach the host's Unix sockets on a file system that overlays do not support.
 * A driver may act differently if it orders objects by address. Objects in Python get numbers instead, but only if
   their class was imported with the user's plugin, and not under faults on clients.

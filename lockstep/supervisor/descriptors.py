@@ -69,13 +69,17 @@ class Transfer(Struct, frozen=True):
     """The `msghdr`, if the call has one."""
     file_flags: int = 0
     """O_DSYNC or O_APPEND, if only this call has them."""
+    content: bytes = b""
+    """The bytes to write, if they come from a file and not from `parts`."""
 
     @property
     def size(self) -> int:
         return sum(size for _, size in self.parts)
 
     def gather(self, thread: Thread) -> bytes:
-        return b"".join([thread.memory.read(address, size) for address, size in self.parts if size])
+        return self.content or b"".join(
+            [thread.memory.read(address, size) for address, size in self.parts if size]
+        )
 
     def scatter(self, thread: Thread, content: bytes) -> int:
         """Copies as much as fits into the thread's buffers, and returns how many bytes that are."""
@@ -445,8 +449,26 @@ class Descriptors:
                 thread, source, Transfer([(0, size)], thread.memory.unpack("q", offset)[0] if offset else -1)
             )
         if descriptor.file is self._regular:
-            return -errno.EINVAL  # programs then copy the bytes themselves, and the disk sees them
+            return self._copy(thread, descriptor, source, offset, size)
         return descriptor.file.write_once(thread, descriptor) if descriptor.blocks() else None
+
+    def _copy(
+        self, thread: Thread, target: Descriptor, source: Descriptor, offset: Address, size: int
+    ) -> Blocking:
+        """Treats `sendfile` to a regular file as a write, so that the disk sees the bytes."""
+        if source.kind != stat.S_IFREG or target.flags & os.O_APPEND or size < 0:
+            return -errno.EINVAL
+        at = thread.memory.unpack("q", offset)[0] if offset else os.lseek(source.fd, 0, os.SEEK_CUR)
+        content = os.pread(source.fd, min(size, max(0, os.fstat(source.fd).st_size - at)), at)
+        outcome = target.file.write(thread, target, Transfer([], content=content)) if content else 0
+        done = outcome if outcome is None or isinstance(outcome, int) else (yield from outcome)
+        if done is None or done < 0:
+            return done
+        if offset:
+            thread.memory.pack("q", offset, at + done)
+        else:
+            os.lseek(source.fd, at + done, os.SEEK_SET)
+        return done
 
     def getrandom(self, thread: Thread, address: Address, size: Long) -> int:
         return Transfer([(address, size)]).scatter(thread, draw_bytes(self._scheduler, thread, size))

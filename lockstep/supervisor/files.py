@@ -32,12 +32,12 @@ from sunder.lockstep.supervisor.scheduler import (
     Process,
     Thread,
 )
-from sunder.lockstep.supervisor.tracee import NUMBER, RDX, RSI, Address, Long
+from sunder.lockstep.supervisor.tracee import NUMBER, RDI, RDX, RSI, Address, Long
 from sunder.models.disk.journal import ALLOCATION_MODES, KEEP_SIZE, File, list_pages, punch_hole
 from sunder.models.disk.names import USER, Folder
 from sunder.models.syscalls import Call
 
-MS_SYNC, NO_FOLLOW = 4, 0x100
+MS_SYNC, NO_FOLLOW, REMOVE_FOLDER = 4, 0x100, 0x200
 PATH_MAX, IDS = 4096, 1 << 32
 UTIME_NOW, UTIME_OMIT = (1 << 30) - 1, (1 << 30) - 2
 EXT4, BLOCKS = 0xEF53, 1 << 24
@@ -128,15 +128,7 @@ class Files:
             return None
         if flags & os.O_ACCMODE:
             return -errno.EACCES
-        with _opening(thread.node, os.path.dirname(INVENTED), os.O_PATH) as folder:
-            with suppress(FileNotFoundError):  # a program may still read the previous one
-                os.unlink(os.path.basename(INVENTED), dir_fd=folder)
-            with open(
-                os.open(os.path.basename(INVENTED), os.O_WRONLY | os.O_CREAT | os.O_EXCL, dir_fd=folder), "wb"
-            ) as file:
-                file.write(os.fsencode(content))
-        thread.memory.write(SCRATCH, f"{INVENTED}\0".encode())
-        return thread.execute_other(Call.openat, AT_FDCWD, SCRATCH, flags)
+        return thread.execute_other(Call.openat, AT_FDCWD, _invent(thread, content), flags)
 
     def _resolve(self, thread: Thread, folder: int, name: Address) -> str:
         """Returns the absolute path in the node's root. It may still contain links.
@@ -169,6 +161,17 @@ class Files:
         ):
             self._metadata.touch(thread.node, made)
         return failed
+
+    def rmdir(self, thread: Thread, name: Address) -> int:
+        return self.unlinkat(thread, AT_FDCWD, name, REMOVE_FOLDER)
+
+    def unlinkat(self, thread: Thread, folder: int, name: Address, flags: int) -> int:
+        if flags & REMOVE_FOLDER:
+            path = self._resolve(thread, folder, name)
+            with suppress(OSError), _opening(thread.node, path, os.O_DIRECTORY | os.O_NOFOLLOW) as fd:
+                if os.fstat(fd).st_dev not in self._regular.disks:  # a journal must see each change
+                    self._metadata.remove_hidden(thread.node, fd)
+        return self.change_name_at(thread, folder, name)
 
     def mknod(self, thread: Thread, name: Address) -> int:
         return self.mknodat(thread, AT_FDCWD, name)
@@ -299,11 +302,16 @@ class Files:
 
     # Attributes
 
-    def stat(self, thread: Thread, file: Long, result: Address) -> int:
+    def stat(self, thread: Thread, name: Address, result: Address) -> int:
+        changes = {RDI: _invent(thread, "")} if self._proc.is_invented(thread, name) else {}
+        return self._metadata.repair_stat(thread, result, changes)
+
+    def fstat(self, thread: Thread, number: int, result: Address) -> int:
         return self._metadata.repair_stat(thread, result)
 
     def fstatat(self, thread: Thread, folder: int, name: Address, result: Address) -> int:
-        return self._metadata.repair_stat(thread, result)
+        changes = {RSI: _invent(thread, "")} if self._proc.is_invented(thread, name) else {}
+        return self._metadata.repair_stat(thread, result, changes)
 
     def statfs(self, thread: Thread, file: Long, result: Address) -> int:
         """Shows a large disk that is half full, unless a fault has filled it."""
@@ -396,6 +404,18 @@ class Files:
         return _find_key(
             thread.node, self._resolve(thread, folder, name), os.O_NOFOLLOW if flags & NO_FOLLOW else 0
         )
+
+
+def _invent(thread: Thread, content: str) -> Address:
+    """Makes a file with this content, and returns the address of its path."""
+    parent, name = os.path.split(INVENTED)
+    with _opening(thread.node, parent, os.O_PATH) as folder:
+        with suppress(FileNotFoundError):  # a program may still read the previous one
+            os.unlink(name, dir_fd=folder)
+        with open(os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o444, dir_fd=folder), "wb") as file:
+            file.write(os.fsencode(content))
+    thread.memory.write(SCRATCH, f"{INVENTED}\0".encode())
+    return SCRATCH
 
 
 def _read_times(thread: Thread, address: Address, unit_ns: int) -> Times:

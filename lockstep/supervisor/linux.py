@@ -3,6 +3,7 @@
 import ctypes
 import errno
 import os
+import signal
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -68,6 +69,12 @@ def prctl(option: int, value: int) -> None:
 
 def turn_off_random_addresses() -> None:
     call(Call.personality, ADDR_NO_RANDOMIZE)
+
+
+def reset_signal_actions() -> None:
+    """Stops ignoring any signal. That includes those which the C library keeps for itself."""
+    for number in {*range(1, signal.NSIG)} - {signal.SIGKILL, signal.SIGSTOP}:
+        call(Call.rt_sigaction, number, bytes(32), 0, 8)
 
 
 def install_filter(instructions: Sequence[int]) -> None:

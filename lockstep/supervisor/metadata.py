@@ -7,9 +7,13 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import stat
 import struct
+from bisect import bisect
+from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from sunder.lockstep.protocol import EPOCH_NS
 from sunder.lockstep.supervisor.clock import SECOND
@@ -23,7 +27,7 @@ Key = tuple[int, int]
 STAT = struct.Struct("QQQIII4xQqqqqqqqqq")
 DEVICE = os.makedev(8, 0)
 BLOCK_BYTES = 4096
-ENTRIES_MAX = 1 << 24
+PYCACHE = "__pycache__"
 LISTINGS_KEPT = 1_000
 """Later listings are forgotten at their end, so `seekdir` cannot return to them."""
 
@@ -41,6 +45,15 @@ class Attributes:
     group: int | None = None
 
 
+class Listing(NamedTuple):
+    """The entries of a folder that a program has begun to read. The position of its descriptor names the next one."""
+
+    start: int
+    end: int
+    """The next listing starts right after this position, because some file systems allow only 31 bits."""
+    entries: list[bytes]
+
+
 class Metadata:
     """`began_ns` is a real time. Regular files that are older come from the host, and keep their dates."""
 
@@ -48,8 +61,7 @@ class Metadata:
         self._scheduler = scheduler
         self.began_ns = began_ns
         self._known: dict[Node, dict[Key, Attributes]] = {}
-        self._listings: dict[Node, list[list[bytes]]] = {}
-        """The entries of each folder that a program has begun to read. The position of its descriptor names both."""
+        self._listings: dict[Node, list[Listing]] = {}
 
     def find(self, node: Node, key: Key) -> Attributes:
         known = self._known.setdefault(node, {})
@@ -66,9 +78,9 @@ class Metadata:
     def read_clock_ns(self, node: Node) -> int:
         return node.clock.read_ns(REALTIME, self._scheduler.now_ns)
 
-    def repair_stat(self, thread: Thread, address: Address) -> int:
-        """Makes the current call, which writes a `struct stat` to this address."""
-        if failed := thread.execute():
+    def repair_stat(self, thread: Thread, address: Address, changes: Mapping[int, int] = {}) -> int:
+        """Makes the current call, which writes a `struct stat` to this address. `changes` is as for `execute`."""
+        if failed := thread.execute(changes):
             return failed
         device, inode, links, mode, _, _, special, size, *_, seconds, rest_ns, _, _ = STAT.unpack(
             thread.memory.read(address, STAT.size)
@@ -95,25 +107,36 @@ class Metadata:
         self, thread: Thread, fd: int, address: Address, room: int, only: list[str] | None
     ) -> int:
         """Answers `getdents64` in the order of the names. `only` limits them."""
-        number, index = divmod(os.lseek(fd, 0, os.SEEK_CUR), ENTRIES_MAX)
-        listings = self._listings.setdefault(thread.node, [[]])
-        if not number:
-            number = len(listings)
-            listings.append(self._list(thread.node, fd, only, number))
-        entries, content = listings[number] if number < len(listings) else [], bytearray()
+        listings = self._listings.setdefault(thread.node, [Listing(0, 0, [])])
+        if not (position := os.lseek(fd, 0, os.SEEK_CUR)):
+            position = listings[-1].end + 1
+            entries = self._list(thread.node, fd, only, position)
+            listings.append(Listing(position, position + len(entries), entries))
+        number = bisect(listings, position, key=lambda each: each.start) - 1
+        start, _, entries = listings[number]
+        index, content = position - start, bytearray()
         while index < len(entries) and len(content) + len(entries[index]) <= room:
             content += entries[index]
             index += 1
-        os.lseek(fd, number * ENTRIES_MAX + index, os.SEEK_SET)
+        os.lseek(fd, start + index, os.SEEK_SET)
         if content:
             thread.memory.write(address, content)
         elif index < len(entries):
             return -errno.EINVAL
-        elif LISTINGS_KEPT < number < len(listings):
-            listings[number] = []
+        elif number > LISTINGS_KEPT:
+            entries.clear()
         return len(content)
 
-    def _list(self, node: Node, fd: int, only: list[str] | None, listing: int) -> list[bytes]:
+    def remove_hidden(self, node: Node, fd: int) -> None:
+        """Empties a folder that looks empty to the node."""
+        if os.listdir(fd) == [PYCACHE] and self._is_hidden(node, PYCACHE, os.lstat(PYCACHE, dir_fd=fd)):
+            shutil.rmtree(PYCACHE, dir_fd=fd)
+
+    def _is_hidden(self, node: Node, name: str, status: os.stat_result) -> bool:
+        """Listings leave out the compiled Python of the host (bytecode.py)."""
+        return name == PYCACHE and (status.st_dev, status.st_ino) not in self._known.get(node, ())
+
+    def _list(self, node: Node, fd: int, only: list[str] | None, start: int) -> list[bytes]:
         """Returns the entries of a folder as `struct linux_dirent64`. Each names the position of the next one."""
         entries: list[bytes] = []
         for name in [".", "..", *sorted(os.listdir(fd) if only is None else only)]:
@@ -121,16 +144,12 @@ class Metadata:
                 status = os.stat(name, dir_fd=fd, follow_symlinks=False)
             except OSError:  # it has just been deleted, or is a link that only the node can read
                 continue
-            if name == "__pycache__" and (status.st_dev, status.st_ino) not in self._known.get(node, ()):
-                continue  # it is the host's: see bytecode.py
+            if self._is_hidden(node, name, status):
+                continue
             number, text = self.find(node, (status.st_dev, status.st_ino)).number, os.fsencode(name)
             size = (19 + len(text)) // 8 * 8 + 8
             head = struct.pack(
-                "QqHB",
-                number,
-                listing * ENTRIES_MAX + len(entries) + 1,
-                size,
-                stat.S_IFMT(status.st_mode) >> 12,
+                "QqHB", number, start + len(entries) + 1, size, stat.S_IFMT(status.st_mode) >> 12
             )
             entries.append((head + text).ljust(size, b"\0"))
         return entries

@@ -107,6 +107,20 @@ class ProcFiles:
         thread.memory.write(result, target.ljust(size, b"\0"))
         return len(target)
 
+    def access(self, thread: Thread, name: Address, rights: int) -> int | None:
+        if not self.is_invented(thread, name):
+            return None
+        return -errno.EACCES if rights & ~os.R_OK else 0
+
+    def faccessat(self, thread: Thread, folder: int, name: Address, rights: int) -> int | None:
+        return self.access(thread, name, rights)
+
+    def is_invented(self, thread: Thread, name: Address) -> bool:
+        """Whether this is the absolute path of a file that only `render` has. Raises Missing as that does."""
+        path = thread.memory.read_text(name) if name else ""
+        before, _, below = os.path.normpath(path).partition("/proc/")
+        return not (before or _OF_PROCESS.fullmatch(below)) and self.render(thread, below) is not None
+
     def render(self, thread: Thread, name: str) -> str | None:
         """Returns the content of a file below /proc, or None if the real one may be opened. Raises OSError."""
         if not name:
@@ -212,6 +226,7 @@ def _describe(thread: Thread, file: str) -> str:
             n: "\t".join(map(str, (*ids, ids[1])))
             for n, ids in (("Uid", thread.users), ("Gid", thread.groups))
         }
+        fields |= {name: status[name] for name in ("SigPnd", "ShdPnd", "SigBlk", "SigIgn", "SigCgt")}
         fields |= dict.fromkeys(("VmPeak", "VmSize", "VmHWM", "VmRSS"), f"{PROCESS_KB} kB")
         return "".join(f"{name}:\t{value}\n" for name, value in fields.items())
     stack = (

@@ -34,7 +34,8 @@ from sunder.lockstep.supervisor.scheduler import Node
 from sunder.lockstep.supervisor.tracee import CONT, EXEC, OPTIONS, SEIZE, Tracer
 from sunder.models.syscalls import Call
 
-DEVICES = ("null", "zero", "full", "random", "urandom")
+DEVICES = ("null", "zero", "full", "random", "urandom", "tty")
+"""Nobody can open `tty`, because each job starts a session without a terminal."""
 LINKS = {"/dev/fd": "/proc/self/fd"} | {
     f"/dev/{name}": f"/proc/self/fd/{number}" for number, name in enumerate(("stdin", "stdout", "stderr"))
 }
@@ -47,14 +48,6 @@ FOLDERS = ("/tmp", "/var/tmp", "/var/log", "/run/lock", "/root", "/dev/shm")
 LIMITS = {resource.RLIMIT_NOFILE: 16_384, resource.RLIMIT_STACK: 8 << 20, resource.RLIMIT_CORE: 0}
 KEPT_RIGHTS = (0, 1, 3, 4, 5, 6, 7, 8, 10)
 """The capabilities of a root in a container that a single user can have: for files, signals and ids."""
-SIGNALS_OF_PYTHON = (
-    signal.SIGPIPE,
-    signal.SIGXFSZ,
-    signal.SIGINT,
-    signal.SIGHUP,
-    signal.SIGQUIT,
-    signal.SIGTERM,
-)
 
 
 class Obstacle(Exception):
@@ -305,8 +298,7 @@ def _become_program(
         os.setsid()
         os.makedirs(command.folder, exist_ok=True)
         os.chdir(command.folder)
-        for number in SIGNALS_OF_PYTHON:
-            signal.signal(number, signal.SIG_DFL)
+        linux.reset_signal_actions()
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         for kind, wanted in LIMITS.items():
             hard = resource.getrlimit(kind)[1]

@@ -62,6 +62,13 @@ def a_path_may_be_longer_than_path_max():
     return os.listdir(), Path("file").read_text(), os.stat("file").st_mtime
 
 
+def sendfile_copies_between_files():
+    source, target = make("source", b"abcdef"), make("target")
+    os.lseek(source, 3, os.SEEK_SET)
+    sizes = [os.sendfile(target, source, *each) for each in ((1, 2), (None, 99), (None, 99))]
+    return sizes, Path("target").read_text()
+
+
 def ask_disk(do, **details):
     with socket.create_connection(CONTROL, timeout=9) as controller:
         controller.sendall(json.dumps({"do": do, **details}).encode() + b"\n")
@@ -114,6 +121,15 @@ def a_new_name_syncs_no_content():
     return Path("renamed").read_text(), Path("linked").read_text()
 
 
+def sendfile_needs_a_sync():
+    source, target = make("source", b"keptlost"), make("target")
+    os.sendfile(target, source, 0, 4)
+    os.fsync(target)
+    os.sendfile(target, source, 4, 4)
+    lose_power()
+    return Path("target").read_text()
+
+
 def holes_need_a_sync():
     allocate(file := make("file", b"abc"), ZERO_RANGE, 2, 2)
     os.fsync(file)
@@ -134,13 +150,19 @@ def synced_links_and_attributes_survive():
     return os.readlink("link"), os.listxattr("."), os.getxattr(".", "user.a").decode()
 
 
-PLAIN = (both_times_can_be_set_in_every_way, msync_checks_its_arguments, a_path_may_be_longer_than_path_max)
+PLAIN = (
+    both_times_can_be_set_in_every_way,
+    msync_checks_its_arguments,
+    a_path_may_be_longer_than_path_max,
+    sendfile_copies_between_files,
+)
 SIMULATED = (
     an_owner_may_have_a_large_id,
     no_time_comes_from_the_host,
     msync_keeps_only_its_range,
     a_write_that_syncs_itself_keeps_only_its_pages,
     a_new_name_syncs_no_content,
+    sendfile_needs_a_sync,
     holes_need_a_sync,
     synced_links_and_attributes_survive,
 )

@@ -508,6 +508,23 @@ def a_listing_continues_where_it_was():
 
 
 @scene
+def open_descriptors_can_be_listed_again_and_again():
+    return len({frozenset(os.listdir("/proc/self/fd")) for _ in range(130)})
+
+
+@scene
+def a_file_of_proc_can_be_examined_before_it_is_opened():
+    status, rights = os.stat("/proc/meminfo"), (os.F_OK, os.R_OK, os.X_OK)
+    return status.st_mode, status.st_size, [os.access("/proc/meminfo", each) for each in rights]
+
+
+@scene
+def a_new_session_has_no_terminal():
+    os.setsid()
+    return attempt(os.open, "/dev/tty", os.O_WRONLY)
+
+
+@scene
 def a_device_without_events_can_be_waited_for():
     return lasts(SHORT_S, select.select, [], [], [os.open(os.devnull, os.O_RDONLY)], SHORT_S)
 

@@ -22,6 +22,7 @@ def test_files_behave_as_in_linux(tmp_path: Path, capfd: pytest.CaptureFixture[s
         "msync_keeps_only_its_range": "oono",
         "a_write_that_syncs_itself_keeps_only_its_pages": "ono",
         "a_new_name_syncs_no_content": ["", ""],
+        "sendfile_needs_a_sync": "kept",
         "holes_need_a_sync": ["\0b\0\0", "ab\0\0"],
         "synced_links_and_attributes_survive": ["target", ["user.a", "user.b"], "1"],
     }

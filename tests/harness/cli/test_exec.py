@@ -1,6 +1,7 @@
 """`sunder exec` finds a seed with which a command fails, and repeats it."""
 
 import shlex
+import signal
 import sys
 from pathlib import Path
 
@@ -43,3 +44,21 @@ def test_a_missing_program_is_no_failure_of_a_seed() -> None:
 @pytest.mark.slow
 def test_a_failure_names_the_gap_that_may_explain_it(tmp_path: Path) -> None:
     assert "cat asked for /proc/slabinfo" in python(*EXEC, "cat", "/proc/slabinfo", at=tmp_path).stderr
+
+
+@pytest.mark.slow
+def test_a_folder_with_a_hidden_cache_can_be_removed(tmp_path: Path) -> None:
+    (cache := tmp_path / "package" / "__pycache__").mkdir(parents=True)
+    (cache / "module.pyc").touch()
+    done = python(*EXEC, "sh", "-c", "ls package; rm -r package", at=tmp_path)
+    assert (done.returncode, done.stdout) == (0, "") and (cache / "module.pyc").exists()
+
+
+@pytest.mark.slow
+def test_the_command_inherits_no_ignored_signal(tmp_path: Path) -> None:
+    before = signal.signal(signal.SIGUSR2, signal.SIG_IGN)
+    try:
+        done = python(*EXEC, "grep", "SigIgn", "/proc/self/status", at=tmp_path)
+    finally:
+        signal.signal(signal.SIGUSR2, before)
+    assert done.stdout.split() == ["SigIgn:", "0" * 16]
