@@ -13,6 +13,7 @@ import select
 import socket
 import stat
 import struct
+import sys
 import termios
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -454,26 +455,49 @@ class Descriptors:
         self, thread: Thread, number: int, source_number: int, offset: Address, size: Long
     ) -> Outcome:
         descriptor, source = self.find(thread, number), self.find(thread, source_number)
+        if descriptor.file is self._regular:
+            return self._copy(thread, descriptor, source, offset, size)
         if source.file is self._regular:  # this raises EIO for a damaged sector
             source.file.read(
                 thread, source, Transfer([(0, size)], thread.memory.unpack("q", offset)[0] if offset else -1)
             )
-        if descriptor.file is self._regular:
-            return self._copy(thread, descriptor, source, offset, size)
         return descriptor.file.write_once(thread, descriptor) if descriptor.blocks() else None
 
+    def copy_file_range(
+        self, thread: Thread, source_number: int, offset: Address, number: int, to: Address, size: Long
+    ) -> Outcome:
+        target, source = self.find(thread, number), self.find(thread, source_number)
+        if not target.kind == source.kind == stat.S_IFREG or target.flags & os.O_APPEND:
+            return None  # the kernel refuses this
+        return self._copy(thread, target, source, offset, size & sys.maxsize, to)
+
     def _copy(
-        self, thread: Thread, target: Descriptor, source: Descriptor, offset: Address, size: int
+        self,
+        thread: Thread,
+        target: Descriptor,
+        source: Descriptor,
+        offset: Address,
+        size: int,
+        to: Address = 0,
     ) -> Blocking:
-        """Treats `sendfile` to a regular file as a write, so that the disk sees the bytes."""
+        """Treats a copy to a regular file as a write, so that the disk sees it. `offset` and `to` may point to positions."""
         if source.kind != stat.S_IFREG or target.flags & os.O_APPEND or size < 0:
             return -errno.EINVAL
+        if not target.flags & os.O_ACCMODE:
+            return -errno.EBADF
         at = thread.memory.unpack("q", offset)[0] if offset else os.lseek(source.fd, 0, os.SEEK_CUR)
         content = os.pread(source.fd, min(size, max(0, os.fstat(source.fd).st_size - at)), at)
-        outcome = target.file.write(thread, target, Transfer([], content=content)) if content else 0
+        source.file.read(
+            thread, source, Transfer([(0, len(content))], at)
+        )  # this raises EIO for a damaged sector
+        there = thread.memory.unpack("q", to)[0] if to else -1
+        outcome = target.file.write(thread, target, Transfer([], there, content=content)) if content else 0
         done = outcome if outcome is None or isinstance(outcome, int) else (yield from outcome)
-        if done is None or done < 0:
+        if done is None:  # the kernel copies only within one of the host's file systems
+            done = os.pwrite(target.fd, content, there) if to else os.write(target.fd, content)
+        if done < 0:
             return done
+        thread.memory.pack("q", to, there + done)
         if offset:
             thread.memory.pack("q", offset, at + done)
         else:

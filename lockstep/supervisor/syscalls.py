@@ -92,6 +92,7 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         Call.sendto: turn(io.sendto),
         Call.sendmsg: turn(io.sendmsg),
         Call.sendfile: turn(io.sendfile),
+        Call.copy_file_range: turn(io.copy_file_range),
         Call.close: quiet(io.close),
         Call.dup2: quiet(io.dup2),
         Call.dup3: quiet(io.dup2),
@@ -106,7 +107,7 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         Call.io_getevents: turn(aio.getevents),
         Call.io_cancel: errno.EINVAL,  # Linux cannot cancel a request on a file either
         **gaps(errno.EINVAL, Call.splice),  # after this error, libraries copy the bytes themselves
-        **_all(TOO_NEW, Call.copy_file_range, Call.io_pgetevents),
+        Call.io_pgetevents: TOO_NEW,
         **gaps(errno.ENOSYS, Call.tee, Call.vmsplice, Call.io_uring_setup),
         # Waiting for descriptors
         Call.poll: turn(polling.poll),

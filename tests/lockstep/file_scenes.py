@@ -66,6 +66,7 @@ def sendfile_copies_between_files():
     source, target = make("source", b"abcdef"), make("target")
     os.lseek(source, 3, os.SEEK_SET)
     sizes = [os.sendfile(target, source, *each) for each in ((1, 2), (None, 99), (None, 99))]
+    sizes += [os.copy_file_range(source, target, 2, *each) for each in ((0, 1), (4,), ())]
     return sizes, Path("target").read_text()
 
 
@@ -125,7 +126,7 @@ def sendfile_needs_a_sync():
     source, target = make("source", b"keptlost"), make("target")
     os.sendfile(target, source, 0, 4)
     os.fsync(target)
-    os.sendfile(target, source, 4, 4)
+    os.sendfile(target, source, 4, 2), os.copy_file_range(source, target, 2, 6)
     lose_power()
     return Path("target").read_text()
 
