@@ -46,7 +46,8 @@ class GapDoubt(NamedTuple):
         if checker.finds == "outage":
             if self.ended is None:
                 end_ns = max((op.end_ns for op in self.history.at(anomaly.proof)), default=NEVER)
-                return self.gap.is_quoted_in(anomaly.message) and end_ns <= self.gap.last_ns + NEAR_NS
+                is_quoted = self.gap.node in anomaly.message and self.gap.is_quoted_in(anomaly.message)
+                return is_quoted and self.gap.at_ns <= end_ns <= self.gap.last_ns + NEAR_NS
             if self.ended.child:
                 return False
             began_ns = min((op.end_ns for op in self.history.at(anomaly.proof)), default=NEVER)

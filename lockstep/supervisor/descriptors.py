@@ -53,6 +53,8 @@ WAIT_FOR_ONE = 0x10000
 CONTROL, LENGTH, MESSAGE_BYTES = 32, 56, 64
 """Where an `mmsghdr` has its control messages and its result, and its size. It begins with an `msghdr`."""
 RANDOM_DEVICES = (os.makedev(1, 8), os.makedev(1, 9))
+COPY_BYTES_MAX = 1 << 26
+"""A larger copy between files is short, as in Linux above 2 GB."""
 RANDOM_BYTES_MAX = 1 << 25
 
 
@@ -160,9 +162,11 @@ class Descriptor(Watched):
         finally:
             fcntl.fcntl(self.fd, fcntl.F_SETFL, flags)
 
-    def await_events(self, events: int, timeout_error: int = errno.EAGAIN) -> Generator[Wait, None, None]:
+    def await_events(
+        self, events: int, timeout_error: int = errno.EAGAIN, *, bytes_min: int = 0
+    ) -> Generator[Wait, None, None]:
         """Waits for POLLIN or POLLOUT. Raises OSError after the socket's time limit for this direction."""
-        if self.poll(events):
+        if self._is_ready(events, bytes_min):
             return
         span_ns = 0
         if self.kind == stat.S_IFSOCK:
@@ -172,9 +176,12 @@ class Descriptor(Watched):
         until_ns = self.scheduler.now_ns + span_ns if span_ns else NEVER
         while self.scheduler.now_ns < until_ns:
             yield Wait(until_ns, [(self, events)], RESTART_UNLESS_HANDLED if span_ns else RESTART)
-            if self.poll(events):
+            if self._is_ready(events, bytes_min):
                 return
         raise OSError(timeout_error, "")
+
+    def _is_ready(self, events: int, bytes_min: int) -> bool:
+        return bool(self.poll(select.POLLRDHUP if bytes_min and self.unread_bytes < bytes_min else events))
 
 
 class OpenFile:
@@ -231,8 +238,8 @@ class OpenFile:
             return (yield from self._read_later(thread, descriptor, transfer))
         if transfer.flags & PEEK:
             yield from descriptor.await_events(select.POLLIN)
-            while descriptor.unread_bytes < transfer.size and not descriptor.poll(select.POLLRDHUP):
-                yield Wait(watched=[(descriptor, select.POLLIN)], interrupted=RESTART)
+            with suppress(Interrupted, BlockingIOError):
+                yield from descriptor.await_events(select.POLLIN, bytes_min=transfer.size)
             return self.read_now(thread, descriptor, transfer)
         content = b""
         try:
@@ -464,10 +471,17 @@ class Descriptors:
         return descriptor.file.write_once(thread, descriptor) if descriptor.blocks() else None
 
     def copy_file_range(
-        self, thread: Thread, source_number: int, offset: Address, number: int, to: Address, size: Long
+        self,
+        thread: Thread,
+        source_number: int,
+        offset: Address,
+        number: int,
+        to: Address,
+        size: Long,
+        flags: int,
     ) -> Outcome:
         target, source = self.find(thread, number), self.find(thread, source_number)
-        if not target.kind == source.kind == stat.S_IFREG or target.flags & os.O_APPEND:
+        if flags or not target.kind == source.kind == stat.S_IFREG or target.flags & os.O_APPEND:
             return None  # the kernel refuses this
         return self._copy(thread, target, source, offset, size & sys.maxsize, to)
 
@@ -486,7 +500,7 @@ class Descriptors:
         if not target.flags & os.O_ACCMODE:
             return -errno.EBADF
         at = thread.memory.unpack("q", offset)[0] if offset else os.lseek(source.fd, 0, os.SEEK_CUR)
-        content = os.pread(source.fd, min(size, max(0, os.fstat(source.fd).st_size - at)), at)
+        content = os.pread(source.fd, min(size, COPY_BYTES_MAX), at)
         source.file.read(
             thread, source, Transfer([(0, len(content))], at)
         )  # this raises EIO for a damaged sector

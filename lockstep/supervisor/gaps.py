@@ -46,9 +46,7 @@ class Gaps:
         gap = Gap(process.node.name, process.name, missing.feature, missing.symptom, now_ns, now_ns)
         first = self._first.get((gap.node, gap.text), gap)
         self._first[gap.node, gap.text] = first._replace(last_ns=now_ns)
-        if (
-            gap.feature == SPLICE
-        ):  # it fails for many real files too, so it explains only an alarm that quotes it
+        if gap.feature == SPLICE:  # it fails for many real files too, so it explains only what quotes it
             return
         if gap.text not in survived and gap.text not in self._recent.setdefault(process, {}):
             self._recent[process][gap.text] = gap

@@ -101,7 +101,10 @@ class Outputs:
         mapped = {
             path for each in node.processes for path in MAPPED.findall(linux.read_proc(each.pid, "maps"))
         }
-        return sorted(written | {each for each in mapped if not each.startswith(spared)})
+        return sorted(
+            written
+            | {each for each in mapped if not (each.startswith(spared) or self._is_named_log(node, each))}
+        )
 
     def write_control(
         self, node: Node, descriptor: Descriptor, kind: str, place: str, content: bytes
@@ -123,9 +126,11 @@ class Outputs:
         files = self.files.setdefault(node, {})
         if (file := files.get(descriptor.key)) is None:
             path = descriptor.path
-            is_named = any(fnmatchcase(path, each) for each in self.machines[node].logs)
-            file = files[descriptor.key] = WrittenFile(path, is_named, place=path)
+            file = files[descriptor.key] = WrittenFile(path, self._is_named_log(node, path), place=path)
         return file
+
+    def _is_named_log(self, node: Node, path: str) -> bool:
+        return any(fnmatchcase(path, each) for each in self.machines[node].logs)
 
     def _keep(self, node: Node, descriptor: Descriptor, content: bytes, *, is_stderr: bool) -> None:
         file = self._find(node, descriptor)

@@ -54,9 +54,9 @@ def quiet(model: Callable[..., Outcome]) -> Modelled:
     return turn(model, unless=True)
 
 
-def gaps(error: int, *calls: Call) -> Table:
+def gaps(error: int, *calls: Call, symptom: str = "") -> Table:
     def refuse(thread: Thread) -> int:
-        raise Missing(f"the system call {Call(thread.registers[NUMBER]).name}", error)
+        raise Missing(f"the system call {Call(thread.registers[NUMBER]).name}", error, symptom)
 
     return _all(quiet(refuse), *calls)
 
@@ -106,7 +106,7 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         Call.io_submit: turn(aio.submit),
         Call.io_getevents: turn(aio.getevents),
         Call.io_cancel: errno.EINVAL,  # Linux cannot cancel a request on a file either
-        **gaps(errno.EINVAL, Call.splice),  # after this error, libraries copy the bytes themselves
+        **gaps(errno.EINVAL, Call.splice, symptom="splice"),  # libraries then copy the bytes themselves
         Call.io_pgetevents: TOO_NEW,
         **gaps(errno.ENOSYS, Call.tee, Call.vmsplice, Call.io_uring_setup),
         # Waiting for descriptors

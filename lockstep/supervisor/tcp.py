@@ -347,6 +347,8 @@ class End:
         received = self.peer.received
 
         def give_up() -> None:
+            if self.peer.received == received and not self._is_scheduled:
+                self._deliver()  # a Unix socket reports room only when it is nearly empty
             if self.peer.received == received:
                 self.abort(errno.ETIMEDOUT)
 

@@ -6,7 +6,6 @@ import errno
 import socket
 import struct
 from collections import deque
-from ipaddress import IPv4Address
 from itertools import count
 from socket import IPPROTO_IP, IPPROTO_IPV6
 
@@ -98,11 +97,11 @@ class Datagrams:
         self._numbers = count()
 
     def connect(self, sender: UdpSocket, target: Endpoint) -> None:
-        """Accepts a public address, because programs learn their own one in this way. To send there still fails."""
-        if IPv4Address(target.address).is_global:
-            address, sender.remote = sender.node.address, target
-        else:
+        """Accepts any address, because programs learn their own one in this way. To send there may still fail."""
+        try:
             _, address, sender.remote = route(self._scheduler.nodes, sender.node, target)
+        except OSError:
+            address, sender.remote = sender.node.address, target
         if not sender.local.port:
             self.ports.bind(sender, Endpoint(address))
 

@@ -90,7 +90,8 @@ class Write:
         """Whether the write changes neither the size nor the blocks of the file. A page of zeros may be a hole."""
         if not self.new or len(self.new) > len(self.old):
             return False
-        return all(any(each[-PAGE_BYTES:]) for each in (self.old, self.new))
+        starts = range(-(self.offset % PAGE_BYTES), len(self.old), PAGE_BYTES)
+        return any(self.new) and all(any(self.old[max(0, at) : at + PAGE_BYTES]) for at in starts)
 
     @property
     def has_synced_pages_only(self) -> bool:

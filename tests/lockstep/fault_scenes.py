@@ -111,6 +111,20 @@ def the_user_timeout_also_limits_keepalive_connecting_and_a_full_window(ask):
 
 
 @scene
+def the_user_timeout_spares_a_slow_reader(ask):
+    listener = socket.create_server(("127.0.0.1", 0))
+    writer, (reader, _) = socket.create_connection(listener.getsockname()), listener.accept()
+    writer.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 1000)
+
+    def read_slowly():
+        while reader.recv(12_000):
+            time.sleep(0.1)
+
+    threading.Thread(target=read_slowly, daemon=True).start()
+    return time_call(writer.sendall, bytes(3 << 20))[0]
+
+
+@scene
 def a_node_learns_its_address_from_a_public_one_that_it_cannot_reach(ask):
     (udp := socket.socket(type=socket.SOCK_DGRAM)).connect(("8.8.8.8", 53))
     return udp.getsockname()[0], time_call(udp.send, b"x")[0]

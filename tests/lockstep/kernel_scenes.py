@@ -566,7 +566,9 @@ def a_peek_can_wait_for_all_bytes():
     client, server = connect()
     client.send(b"ab")
     later(client.send, b"cd")
-    return server.recv(4, socket.MSG_PEEK | socket.MSG_WAITALL).decode(), server.recv(9).decode()
+    enough = server.recv(4, socket.MSG_PEEK | socket.MSG_WAITALL)
+    server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("qq", 0, 1000))
+    return enough.decode(), server.recv(9, socket.MSG_PEEK | socket.MSG_WAITALL).decode()
 
 
 def play(name):

@@ -106,6 +106,7 @@ def test_faults_look_to_a_program_as_they_do_in_linux(capfd: pytest.CaptureFixtu
             ["ETIMEDOUT", 2.0],
             "ETIMEDOUT",
         ],
+        "the_user_timeout_spares_a_slow_reader": None,
         "a_node_learns_its_address_from_a_public_one_that_it_cannot_reach": ["10.0.0.1", "ENETUNREACH"],
         "data_outside_the_data_directory_is_noticed_however_it_is_written": [
             "/tmp/store/mapped",

@@ -45,7 +45,7 @@ def plan_folder(programs: Mapping[str, Path]) -> tuple[dict[str, str], dict[str,
     for name, file in programs.items():
         place, start = f"{PROGRAMS}/{name}", f'exec {shlex.quote(str(file))} "$@"'
         if _is_script(file):
-            sourced = f'[ "${{0##*/}}" = {shlex.quote(name)} ] || {{ . {shlex.quote(str(file))}; return; }}'
+            sourced = f'[ "${{BASH_SOURCE-}}" = "$0" ] || {{ . {shlex.quote(str(file))}; return; }}'
             scripts[place] = f"#!/bin/bash\n{sourced}\n{real_path} {start}\n"
         elif (file.parent.parent / "pyvenv.cfg").exists():
             scripts[place] = f"#!/bin/sh\n{start}\n"
