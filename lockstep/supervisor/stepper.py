@@ -62,6 +62,7 @@ POLLING = {
     SPIN,
 }
 """The calls that may be part of a loop that polls."""
+JOB_CONTROL = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 OF_SUPERVISOR = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 """If a model gets one of these errors, the supervisor is at its limit, and not the program."""
 
@@ -249,5 +250,7 @@ class Stepper:
             return "reads the clock in a loop"
         if number == signal.SIGTRAP and failpoints and failpoints.notice_trap(thread):
             return "reaches a failpoint" if thread.call else ""
+        if number in JOB_CONTROL:
+            self._kernel.gaps.add(thread.process, Missing("a stop by job control", errno.EINVAL, "SIGTSTP"))
         thread.signal = number
         return f"gets signal {number}"

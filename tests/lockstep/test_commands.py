@@ -25,6 +25,7 @@ GAPS = {
     "libc.recv(tcp.fileno(), None, 1, socket.MSG_TRUNC)": (-1, "a read that discards bytes"),
     "libc.ioctl(tcp.fileno(), termios.TIOCOUTQ, room)": (0, "the number of unacknowledged bytes"),
     "libc.fcntl(tcp.fileno(), fcntl.F_SETFL, os.O_ASYNC)": (0, "SIGIO for a thread that waits"),
+    "libc.kill(os.getpid(), 20)": (0, "a stop by job control"),
 }
 
 MODELS = """
