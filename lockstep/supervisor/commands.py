@@ -36,7 +36,7 @@ PRCTL_TOO_NEW = {
 }
 FCNTL_OF_KERNEL = {
     *range(fcntl.F_GETSIG + 1), 15, 16,  # copies, flags, locks and owners
-    fcntl.F_DUPFD_CLOEXEC, fcntl.F_OFD_GETLK, fcntl.F_OFD_SETLK, fcntl.F_OFD_SETLKW, fcntl.F_GETLEASE,
+    fcntl.F_DUPFD_CLOEXEC, fcntl.F_OFD_GETLK, fcntl.F_OFD_SETLK, fcntl.F_OFD_SETLKW, fcntl.F_GETLEASE, fcntl.F_NOTIFY,
     *range(1031, 1037),  # the sizes of pipes, seals, and hints for the disk
 }
 IOCTL_TYPES_OF_KERNEL = {
@@ -75,7 +75,7 @@ class Commands:
     def fcntl(self, thread: Thread, number: int, command: int, argument: Address) -> Outcome:
         if command not in FCNTL_OF_KERNEL:
             raise Missing(f"the command {command} of fcntl", errno.EINVAL, "fcntl")
-        if command == fcntl.F_SETFL and argument & os.O_ASYNC:
+        if command == fcntl.F_NOTIFY or (command == fcntl.F_SETFL and argument & os.O_ASYNC):
             self._approximate(thread, "SIGIO for a thread that waits")
         return self._waits.fcntl(thread, number, command, argument)
 

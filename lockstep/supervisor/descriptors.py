@@ -37,6 +37,7 @@ from sunder.lockstep.supervisor.scheduler import (
     Watched,
 )
 from sunder.lockstep.supervisor.tracee import (
+    NUMBER,
     RDI,
     RESTART,
     RESTART_UNLESS_HANDLED,
@@ -505,6 +506,10 @@ class Descriptors:
             thread, source, Transfer([(0, len(content))], at)
         )  # this raises EIO for a damaged sector
         there = thread.memory.unpack("q", to)[0] if to else -1
+        if target.key == source.key and thread.registers[NUMBER] == Call.copy_file_range:
+            distance = at - (there if to else os.lseek(target.fd, 0, os.SEEK_CUR))
+            if abs(distance) < len(content):
+                return -errno.EINVAL
         outcome = target.file.write(thread, target, Transfer([], there, content=content)) if content else 0
         done = outcome if outcome is None or isinstance(outcome, int) else (yield from outcome)
         if done is None:  # the kernel copies only within one of the host's file systems
