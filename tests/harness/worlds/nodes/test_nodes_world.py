@@ -167,6 +167,9 @@ def test_the_log_says_why_a_node_never_became_ready(
         async def log_end(self) -> str:
             return "its log says: etcdctl: command not found"
 
+        def list_gaps(self) -> list[object]:
+            return []
+
     async def machine(_: FakeNodes, node: str, _program: object) -> FakeNode:
         return Late(node)
 
