@@ -1,11 +1,14 @@
 """A gap of lockstep explains a failure that it can have caused, and nothing else."""
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from test_error_ledger import observe, pair
 from test_excuses import S, exited, tell
 
+from sunder.checkers.health.gaps import list_doubts
+from sunder.checkers.registry import find_checker
 from sunder.harness.judging.verdicts import judge
 
 GAP = {
@@ -60,3 +63,22 @@ def test_a_gap_explains_no_lost_write() -> None:
     lost = pair(1, 0, "put", key="k", value=1), pair(6, 0, "get", key="k", value=None)
     history = tell(*lost, observe(9, "processes", exited(4, gap=GAP)), guarantees={"linearizability": True})
     assert judge(history).verdict == "invalid"
+
+
+@pytest.mark.parametrize(
+    ("message", "at", "is_explained"),
+    [
+        ("n1 says: Function not implemented", 4, True),
+        ("n1 says: Function not implemented", 1, False),
+        ("n1 says: Function not implemented", 20, False),
+        ("n2 says: Function not implemented", 4, False),
+        ("n1 says: no leader", 4, False),
+    ],
+)
+def test_a_gap_explains_an_outage_only_if_that_soon_quotes_it(
+    message: str, at: int, is_explained: bool
+) -> None:
+    history = tell(pair(at, 0, "get", key="k"), observe(29, "processes", {"gaps": [GAP]}))
+    outage: Any = SimpleNamespace(message=message, proof=(history.client[-1].index,))
+    [doubt] = list_doubts(history)
+    assert doubt.explains(find_checker("availability"), outage) == is_explained
