@@ -1,6 +1,6 @@
 """What a run starts with, and what it leaves. The supervisor and its caller exchange both as files in one folder."""
 
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -22,6 +22,10 @@ BYTECODE = "/dev/.bytecode"
 
 START, END, TRACE = "start", "end", "lockstep-trace.gz"
 """The supervisor reads the first file, and writes the others."""
+
+GoMode = Literal["full", "lean", "serial"]
+"""How programs in Go run. With `lean`, their monitor thread sleeps longer, and few calls on sockets can end a turn.
+With `serial`, they also see only one core. Both cost less CPU, and try fewer orders of threads."""
 
 
 class Mount(msgspec.Struct, frozen=True):
@@ -55,6 +59,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     """Patterns for the files that are logs for certain."""
     assertion_folders: tuple[str, ...] = ()
     """All files in these folders have assertions of the Antithesis SDK."""
+    go_mode: GoMode = "full"
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True):

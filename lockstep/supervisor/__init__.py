@@ -13,6 +13,7 @@ Its files, in the order in which to read them:
       bytecode, procfs, system, commands
     gaps                                 what programs have asked for in vain
     stepper, preemption, failpoints     run one thread until its next stop
+    go                                   saves stops in programs that are written in Go
     output, trace, hashes                what nodes print, and what makes two runs equal
     cores                                core dumps
     sandbox, control, __main__           build the nodes, and answer the controller's requests

@@ -128,6 +128,7 @@ class Sandbox:
             root,
             own_clock,
             machine.name == CONTROLLER,
+            machine.go_mode,
         )
 
     def start(self, node: Node, command: Command, streams: Mapping[int, int]) -> tuple[int, int | None]:

@@ -21,6 +21,7 @@ from weakref import ref
 from msgspec import Struct
 
 from sunder.history.capture import Capture
+from sunder.lockstep.protocol import GoMode
 from sunder.lockstep.supervisor.clock import BOOT_NS, NEVER, US, Clock
 from sunder.lockstep.supervisor.trace import Trace
 from sunder.lockstep.supervisor.tracee import (
@@ -50,6 +51,7 @@ class Node:
     """The node's root folder, opened."""
     clock: Clock
     is_controller: bool
+    go_mode: GoMode
     processes: list[Process] = field(default_factory=list["Process"])
     threads: dict[int, Thread] = field(default_factory=dict[int, "Thread"])
     """The threads by the ids that the node sees."""
@@ -117,6 +119,11 @@ class Process:
     auxiliary_vector: bytes = b""
     segv_action: bytes = b""
     """Its `struct sigaction` for SIGSEGV, if it has a handler (processor.py)."""
+    is_lean: bool = False
+    """Whether it is written in Go, and may save stops (go.py)."""
+    monitor: Thread | None = None
+    checks_due: int = 0
+    """How many of the monitor's next sleeps must be short."""
 
 
 class Scheduling(NamedTuple):

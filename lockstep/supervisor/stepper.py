@@ -14,7 +14,7 @@ from typing import Any
 
 from sunder.history.capture import Event
 from sunder.lockstep.protocol import BEGIN_NS, Start
-from sunder.lockstep.supervisor import preemption, processor
+from sunder.lockstep.supervisor import go, preemption, processor
 from sunder.lockstep.supervisor.clock import NOW, READINGS_LEFT, SPIN, US
 from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.kernel import Kernel
@@ -47,6 +47,8 @@ SWITCH_SHARE = 1 / 8
 BUSY_TURNS = 12
 """A thread that has had this many turns without waiting stalls too, for up to 10 ms. Otherwise, time would hardly pass."""
 QUIET_CALLS_MAX = 100_000
+SHORTCUTS_MAX = 16
+"""In one turn of a lean process, this many reads and writes of sockets may take a shortcut, and no time."""
 
 MAY_END = {Call.exit, Call.exit_group, Call.execve, Call.execveat}
 ENDS_TURN = {*MAY_END, Call.kill}
@@ -106,6 +108,7 @@ class Stepper:
         scheduler, random, registers = self._scheduler, self._random.random, thread.registers
         clock, quiet_calls = thread.node.clock, 0
         preemption_share = 0 if thread.node.is_controller else self._preemption_share
+        shortcuts = SHORTCUTS_MAX if thread.process.is_lean else 0
         while self._finish_call(thread):
             if thread.process.is_stopped:  # by its own call
                 return True
@@ -115,6 +118,9 @@ class Stepper:
             status = self._resume(
                 thread, number, preemption_share > 0 and not quiet_calls and random() < preemption_share
             )
+            while shortcuts and status >> 16 == SECCOMP and go.take_shortcut(thread):
+                shortcuts, number = shortcuts - 1, registers[NUMBER]
+                status = self._resume(thread, number, walks=False)
             scheduler.now_ns = clock.page[NOW]
             if status >> 16 == SECCOMP:
                 if (number := registers[NUMBER]) not in self._table:
@@ -168,6 +174,8 @@ class Stepper:
                 ):
                     wait = call.throw(Interrupted())
                 self._scheduler.block(thread, wait)
+                if thread.process.is_lean:
+                    go.notice_wait(self._scheduler, thread, wait)
                 thread.turns = 0
                 return False
         except StopIteration as end:

@@ -10,6 +10,7 @@ import errno
 import os
 from resource import RUSAGE_CHILDREN, RUSAGE_SELF, RUSAGE_THREAD
 
+from sunder.lockstep.supervisor import go
 from sunder.lockstep.supervisor.clock import SECOND, US
 from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.processor import CORES
@@ -90,7 +91,8 @@ class System:
         return 0
 
     def sched_getaffinity(self, thread: Thread, tid: int, size: Long, result: Address) -> int:
-        thread.memory.pack("q", result, _find(thread, tid).scheduling.cores & ALL_CORES)
+        cores = _find(thread, tid).scheduling.cores & ALL_CORES
+        thread.memory.pack("q", result, go.limit_cores(thread, size, cores))
         return 8
 
     def sched_setaffinity(self, thread: Thread, tid: int, size: Long, mask: Address) -> int:

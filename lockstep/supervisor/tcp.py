@@ -56,6 +56,8 @@ class TcpSocket(InternetSocket):
         self.state: Literal["new", "listening", "connecting", "connected", "failed"] = "new"
         self.key: tuple[int, int] = 0, 0
         """The real device and inode of a listener."""
+        self.end: End | None = None
+        """Its end of the connection, while that is open."""
         self.is_called = False
         """Whether another node has made this connection."""
         self.is_reported = False
@@ -138,11 +140,21 @@ class End:
         self._heard_ns = self._scheduler.now_ns
         self.is_closed = self._probes = False
         self._scheduler.watch(wire.fileno(), self._notice)
+        owner.end = self
 
     @property
     def is_established(self) -> bool:
         """Whether neither end has begun to close the connection."""
         return not any(each.is_closed or each._has_sent_all for each in (self, self.peer))
+
+    def try_send(self, content: bytes) -> bool:
+        """Sends bytes in place of the program. Returns False if there is no room, or if it has shut its socket down."""
+        self._read()  # earlier bytes come first
+        if self._has_sent_all or self._bytes >= self._window_bytes:
+            return False
+        self.node.packets_sent += 1
+        self._send(content)
+        return True
 
     def abort(self, error: int) -> None:
         """Ends the connection at this end. The peer learns of that when it next sends."""
@@ -190,7 +202,7 @@ class End:
         return max(1, self.owner.get_option(socket.IPPROTO_TCP, option)) * SECOND
 
     def _close(self) -> None:
-        self.is_closed = True
+        self.is_closed, self.owner.end = True, None
         self._scheduler.unwatch(self._wire.fileno())
         self._wire.close()
         del self._connections.ends[self]
@@ -211,10 +223,6 @@ class End:
             except ConnectionResetError:  # the program has closed the socket without reading all
                 self._send("RST")
                 return
-            if content:
-                self._scheduler.trace.add_bytes(
-                    self._scheduler.now_ns, self.node.name, f"sends to {self.peer.node.name}", content
-                )
             is_abrupt = events & select.EPOLLHUP and self.owner.lingers_not
             self._send(content or ("RST" if is_abrupt else "FIN"))
             if events and not events & ENDING and len(content) < READ_BYTES:  # nothing is left
@@ -233,6 +241,10 @@ class End:
             self._release_port(waits=segment == "FIN" and not self._has_received_all)
         self._bytes += size
         kind, content = ("tcp", segment) if isinstance(segment, bytes) else (segment, b"")
+        if content:
+            self._scheduler.trace.add_bytes(
+                now_ns, self.node.name, f"sends to {self.peer.node.name}", content
+            )
         route = self.peer.owner.remote or self.owner.local, self.owner.remote or self.peer.owner.local
         event = Event(now_ns, kind, self.node.name, self.peer.node.name, content, None, route)
         self._segments.append((now_ns + delay_ns, segment, self._scheduler.capture.add(event)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 
+from sunder.lockstep.supervisor import go
 from sunder.lockstep.supervisor.clock import NEVER, SECOND, US
 from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.scheduler import (
@@ -94,6 +95,8 @@ class Time:
         check_timer_clock(clock_id)
         end_ns = read_span_ns(thread, span)
         if not flags & IS_ABSOLUTE:
+            if thread.process.is_lean:
+                yield from go.nap(self._scheduler, thread, end_ns)
             span_ns = end_ns if end_ns >= SHORT_SLEEP_NS else spread(self._random, SHORT_SLEEP_NS, 3)
             clock_id, end_ns = MONOTONIC, self._scheduler.now_ns + span_ns
         try:

@@ -229,12 +229,13 @@ def _plan_controller(test: Test, shared: Path, folders: list[Path]) -> Start:
     mounts, links = roots.mount_with_tmp([*folders, *map(Path, needed)])
     mounts.append(Mount(messages.FOLDER, (str(shared),), writes_through=True))
     environment = inputs.list_variables() | {"PYTHONPATH": os.pathsep.join(paths)}
-    calls = getattr(test.world, "preempt", 0)
     return Start(
         seed=test.seed,
         stall_share=stalls.draw_stall_share(test.seed),
-        preemption_share=1 / calls if calls else stalls.draw_preemption_share(test.seed),
-        machine=Machine(name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links),
+        preemption_share=stalls.choose_preemption_share(test),
+        machine=Machine(
+            name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links, go_mode="serial"
+        ),
         command=Command(
             words=(sys.executable, "-P", "-m", PROGRAM), environment=environment, folder=os.getcwd()
         ),

@@ -22,7 +22,13 @@ class ImagePrograms(Launcher):
     def begin(self) -> None:
         files = {path: supervisor.read_file(CONTROLLER, path) for path in RESOLVER_FILES}
         supervisor.add_node(
-            Machine(name=CLIENTS, address=CLIENTS_ADDRESS, mounts=self._blueprint.mounts, files=files),
+            Machine(
+                name=CLIENTS,
+                address=CLIENTS_ADDRESS,
+                mounts=self._blueprint.mounts,
+                files=files,
+                go_mode="serial",
+            ),
         )
         self._has_begun = True
 

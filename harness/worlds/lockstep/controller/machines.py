@@ -23,6 +23,7 @@ from sunder.harness.worlds.lockstep.controller.mechanisms import (
 )
 from sunder.harness.worlds.lockstep.controller.node import SimulatedNode
 from sunder.harness.worlds.lockstep.controller.sensors import split_lines
+from sunder.harness.worlds.lockstep.stalls import choose_go_mode
 from sunder.harness.worlds.lockstep.supports import SUPPORTS
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode, connection_problem
@@ -77,6 +78,7 @@ class Machines(Provider):
             has_disk_faults=has_data and bool({*SimulatedDisks.families} & {*self._test.needed_families}),
             logs=tuple(str(PurePosixPath(FOLDER, each)) for each in program.logs),
             assertion_folders=(ASSERTIONS,),
+            go_mode=choose_go_mode(self._test),
         )
         supervisor.add_node(machine)
         made = SimulatedNode(node, machine.address, program, blueprint, has_data=has_data)
