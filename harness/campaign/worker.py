@@ -28,13 +28,16 @@ from sunder.harness.campaign.reach import (
 from sunder.harness.campaign.small_runs import Order
 from sunder.harness.common.child import serve_parent
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.options import Phrase
 from sunder.harness.common.processes import exit_with_parent
 from sunder.harness.config import configuration, plugins
+from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import draw_settings
 from sunder.harness.core import samples
 from sunder.harness.core.execution import LateMistake
+from sunder.harness.core.spec.live_judging import wants_windows
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce.determinism import SAME, SecondProcess
@@ -55,7 +58,7 @@ SECOND_RUN_SHARE = 0.05
 result of the first one would be lost."""
 
 SECOND_RUN_SECONDS = 10
-"""If both runs of a job take longer than this, further failures of its system do not run twice."""
+"""If both runs of a job take longer than this, or run real programs, further failures of its system do not run twice."""
 
 GARBAGE_OBJECTS = 200_000
 """How many new objects start a garbage collection. With Python's default, collections slow short runs down."""
@@ -123,6 +126,7 @@ def work(
             settings = prefer_new_failpoints(draw_settings(add_missing_fault(settings, database)), database)
         else:
             settings = draw_settings(settings)
+        settings = _end_at_first_proof(settings, request.shrinking.muted)
         if request.runs is not None and not find_world(settings.world).simulated:
             recording = Recording.begin(settings, campaign=request.runs)
         result: Result = execute(settings, folder=recording and recording.folder)
@@ -200,6 +204,16 @@ def work(
     )
 
 
+def _end_at_first_proof(settings: Settings, muted: frozenset[str]) -> Settings:
+    """Lets a job fail fast, unless it would then need windows. In the simulator, the rest of a job costs little."""
+    if not settings.dense or find_world(settings.world).simulated:
+        return settings
+    fast = msgspec.structs.replace(
+        settings, fail_fast=True, go_on_after=tuple(map(Phrase, sorted(muted))) or None
+    )
+    return settings if wants_windows(make_test(fast)) else fast
+
+
 def answering(execute_name: str) -> Callable[[Request], FinishedJob]:
     """Loads everything that a request needs, and returns the function that runs a request."""
     execute = pkgutil.resolve_name(execute_name)
@@ -221,7 +235,8 @@ def answering(execute_name: str) -> Callable[[Request], FinishedJob]:
         if request.twice is False and subject in repeating:
             request = msgspec.structs.replace(request, twice=None)
         done = work(request, execute, second, rare)
-        if done.result.again == SAME and done.result.seconds > SECOND_RUN_SECONDS:
+        is_slow = done.result.seconds > SECOND_RUN_SECONDS or not find_world(request.settings.world).simulated
+        if done.result.again == SAME and is_slow:
             repeating.add(subject)
         return done
 

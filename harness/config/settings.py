@@ -193,6 +193,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     fail_fast: Annotated[
         bool | None, Help("stop at the first anomaly; docker: keep the nodes as they are then", by_file=True)
     ] = None
+    go_on_after: Annotated[
+        tuple[Phrase, ...] | None,
+        Help("a fingerprint at which `--dense --fail-fast` does not stop; may be repeated", by_file=True),
+    ] = None
     alarm_lines: Annotated[
         tuple[Pattern, ...] | None,
         Help("a log line that fails the test; may be repeated", name="alarm-line", by_file=True),

@@ -18,11 +18,12 @@ from sunder.harness.common.errors import UsageError, describe_error
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
-from sunder.harness.core.spec.live_judging import is_judged_live
+from sunder.harness.core.spec.live_judging import has_judge, is_judged_live
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
 from sunder.harness.judging import run_files
 from sunder.harness.judging.live import LiveJudge
+from sunder.harness.judging.prefix_judge import PrefixJudge
 from sunder.harness.judging.result import Recorded, Result, build_result
 from sunder.harness.judging.verdicts import Failure, Judged, judge
 from sunder.history.journal import read_journal, read_text
@@ -60,7 +61,7 @@ def run(
     """
     began = perf_counter()
     with ExitStack() as stack:
-        if folder is None and is_judged_live(test):  # the judge reads the history from a file
+        if folder is None and has_judge(test):  # the judge reads the history from a file
             folder = stack.enter_context(scratch.folder("run"))
         live = stack.enter_context(start_judge(test, folder))
         recorded = _record_in_world(test, folder, progress, live)
@@ -79,10 +80,13 @@ def run(
 
 
 @contextmanager
-def start_judge(test: Test, folder: Path | None) -> Generator[JudgeProcess | None]:
-    """If the run is judged while it lasts, starts the process that does this. Raises Stopped after Ctrl-C."""
-    if folder is None or not is_judged_live(test):
+def start_judge(test: Test, folder: Path | None) -> Generator[JudgeProcess | PrefixJudge | None]:
+    """If the run is judged while it lasts, starts its judge. One of windows raises Stopped after Ctrl-C."""
+    if folder is None or not has_judge(test):
         yield None
+        return
+    if not is_judged_live(test):
+        yield PrefixJudge(folder / run_files.HISTORY, test.go_on_after)
         return
     from sunder.harness.judging.judge_process import JudgeProcess
 
@@ -117,16 +121,16 @@ def _record_in_world(
         if folder is None or not has_operations(folder / run_files.HISTORY):
             raise
         return Recorded(
-            journal=b"" if live else read_text(folder / run_files.HISTORY),
+            journal=b"" if live and is_judged_live(test) else read_text(folder / run_files.HISTORY),
             errors=(describe_error(problem),),
             is_partial=True,
             mistake=str(problem) if isinstance(problem, UsageError) else "",
         )
 
 
-def _judge(test: Test, recorded: Recorded, live: JudgeProcess | None) -> Judged:
+def _judge(test: Test, recorded: Recorded, live: JudgeProcess | PrefixJudge | None) -> Judged:
     failure = _find_failure(recorded)
-    if live is not None:
+    if live is not None and not isinstance(live, PrefixJudge):
         return live.conclude(failure)
     history = read_journal(recorded.journal)
     return Judged(judge(history, failure=failure, witnesses=test.observes), history)

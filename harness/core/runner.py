@@ -32,10 +32,12 @@ async def run_rounds(session: Session) -> None:
         async with participants.running():
             await load.start()
             while await load.run_round():
-                await examiner.settle(participants)
+                await session.unless_stopped(examiner.settle(participants))
             await load.finish()
 
-        if session.stopping.is_set():  # the user wants to examine a failure in the cluster as it is
+        if (
+            session.stopping.is_set()
+        ):  # a failure is proved, and the user may want to examine the cluster as it is
             await observation.stop(wait=False)
             session.world.keep()
             return

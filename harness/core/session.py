@@ -24,7 +24,7 @@ from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.inspector import Inspector
-from sunder.harness.core.spec.live_judging import is_long
+from sunder.harness.core.spec.live_judging import is_long, wants_windows
 from sunder.harness.core.spec.parts import Diagnostics, Replication
 from sunder.harness.core.spec.planning import Seeds, list_seeds, plan_faults
 from sunder.harness.core.spec.progress import Progress
@@ -84,6 +84,11 @@ class Session:
     @property
     def world(self) -> RunningWorld:
         return self.cluster.world
+
+    @property
+    def has_windows(self) -> bool:
+        """Whether the judge gives the verdict, one window at a time."""
+        return bool(self.header.windows)
 
     @property
     def is_soak(self) -> bool:
@@ -147,6 +152,19 @@ class Session:
                 **self.recorder.counts,
             )
             self.progress(progress)
+
+    async def unless_stopped(self, work: Coroutine[Any, Any, None]) -> None:
+        """Does some work, but cancels it when the first failure stops a search."""
+        if self.judge is None or self.has_windows:
+            return await work
+        working = self.world.spawn(work, name="work")
+        stopped = self.world.spawn(self.stopping.wait(), name="stopped")
+        stopped.add_done_callback(lambda _: working.cancel())
+        try:
+            await asyncio.wait([working])
+        finally:
+            stopped.cancel()
+        return None if working.cancelled() else working.result()
 
     @asynccontextmanager
     async def repeating(self, *steps: Callable[[], Awaitable[bool]], pause_ns: int) -> AsyncGenerator[None]:
@@ -229,7 +247,7 @@ class Session:
             "run_id": summary.run_id,
         }
         return Recorded(
-            journal=b"" if self.judge else self.journal.bytes(),
+            journal=b"" if self.has_windows else self.journal.bytes(),
             is_cut=self.journal.is_cut,
             trace=summary.trace,
             capture=summary.capture,
@@ -288,11 +306,11 @@ def open_session(
         implied = [family for family in test.needed_families if family not in test.families]
         _require_support(cluster, supports | {family: world.support(family) for family in implied})
     header = _make_header(test, world.nodes, supports)
-    if judge is not None:
+    if has_windows := judge is not None and wants_windows(test):
         header = msgspec.structs.replace(header, windows=True)
     journal = MemoryJournal(header) if folder is None else Journal(folder / run_files.HISTORY, header)
     recorder = Recorder(journal, world.now_ns)
-    keys = Keys(test, is_judged_live=judge is not None)
+    keys = Keys(test, is_judged_live=has_windows)
     journal.listener = keys.note
     world.report_to(recorder)
     inspector = Diagnostics.of(cluster.database).inspector(cluster, recorder)

@@ -152,6 +152,8 @@ class JudgeProcess:
                 case "nodes":
                     judge.judge_nodes()
                     pipe.send(Findings(self._anomaly))
+                case "suspicion":  # auditors stand in for the final reads of windows
+                    pipe.send(Findings())
                 case "unsettled":
                     pipe.send(Findings(self._anomaly, unsettled=judge.list_unsettled()))
                 case "latest":

@@ -1,4 +1,4 @@
-"""The interface of the judge of a run that is judged while it lasts. judge_process.py implements it.
+"""The interface of the judge of a run that is judged while it lasts. judge_process.py and prefix_judge.py implement it.
 
 A run knows only this interface, so a world that runs the controller elsewhere can pass the questions on.
 """
@@ -11,9 +11,9 @@ from sunder.history.op import Op
 
 DISK_FULL = "The disk is full, so the rest of the run could not be judged. Free some space."
 
-Question = Literal["anomaly", "nodes", "unsettled", "latest"]
+Question = Literal["anomaly", "nodes", "suspicion", "unsettled", "latest"]
 """`anomaly` judges the complete windows and the lasting keys, and `nodes` the exits and alarms.
-The others ask for their field of `Findings`."""
+`suspicion` asks the checkers that need the final reads to be sure. The others ask for their field of `Findings`."""
 
 
 class Findings(msgspec.Struct, frozen=True):

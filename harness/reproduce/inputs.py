@@ -303,6 +303,8 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
     settings = settings_from(
         configuration.merge_settings(configuration.values(source.settings), {**overrides, "world": world})
     )
+    if settings.dense and world != source.settings.world:  # failing fast may need windows there
+        settings = msgspec.structs.replace(settings, fail_fast=None, go_on_after=None)
     configuration.check_names(settings)
     configuration.check_world_settings(settings)
     test = make_test(settings, source.schedule)

@@ -28,7 +28,7 @@ class Plan:
         self._lag_ns = 0
         self._settled_ns = 0
         """The planned end of the latest round that has begun to settle."""
-        self._is_settling = False
+        self.is_settling = False
 
     # Steps
 
@@ -63,12 +63,16 @@ class Plan:
         """Lets the present round be the last one."""
         del self.steps[self.position + len(self.next_round[0]) + 1 :]
 
+    def drop_remaining(self) -> None:
+        """Lets the round that has just settled be the last one."""
+        del self.steps[self.position :]
+
     # Time
 
     @property
     def now_ns(self) -> int:
         """The present time of the plan. It never goes back before the end of the last round."""
-        if self._is_settling:
+        if self.is_settling:
             return self._settled_ns
         return max(self._settled_ns, self._run_ns() - self._lag_ns)
 
@@ -96,9 +100,9 @@ class Plan:
     def begin_settle(self) -> TimedFault:
         """Takes the step that ends a round. The time of the plan stands still until `end_settle`."""
         step = self.steps[self.take()]
-        self._settled_ns, self._is_settling = step.time, True
+        self._settled_ns, self.is_settling = step.time, True
         return step
 
     def end_settle(self) -> None:
-        self._is_settling = False
+        self.is_settling = False
         self.align(self._settled_ns, self._run_ns())

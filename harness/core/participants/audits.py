@@ -44,7 +44,7 @@ class _Retired(NamedTuple):
 class Audits(Participant):
     @classmethod
     def is_needed(cls, session: Session) -> bool:
-        return session.judge is not None
+        return session.has_windows
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)

@@ -10,12 +10,18 @@ from contextlib import asynccontextmanager
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
 from sunder.harness.judging.live import Question
+from sunder.history.generator import SECOND
 
 ASK_EVERY_NS = 249_999_999
 """It is no round number, because faults often begin at round times, and a replay could change the order of the two."""
 
+GROWTH = 1.2
+"""Without windows, each question costs as much as the whole history. So it must have grown this much in events or in time."""
+
 
 class FailFast(Participant):
+    _due_events = _due_ns = 0.0
+
     @classmethod
     def is_needed(cls, session: Session) -> bool:
         return session.test.fail_fast and session.judge is not None
@@ -26,17 +32,31 @@ class FailFast(Participant):
             yield
 
     async def end_round(self) -> None:
-        """Crashes and alarms count only now, because the rest of their round may excuse them."""
         session = self.session
         await session.world.processes(recovered=False)
         await session.alarms.poll()
-        if session.alarms.has_news:
-            session.alarms.has_news = False
-            await self._stop_if_found("nodes")
+        await self._judge_nodes()
+        if not session.has_windows:
+            await self._stop_if_found("anomaly")
+            if session.nemesis.plan.remaining and (await session.ask_judge("suspicion")).anomaly:
+                session.nemesis.plan.drop_remaining()  # the final reads decide
 
     async def _await_anomaly(self) -> bool:
-        await self._stop_if_found("anomaly")
+        session, now_ns = self.session, self.session.world.now_ns()
+        if session.has_windows or session.keys.events > self._due_events or now_ns > self._due_ns:
+            self._due_events, self._due_ns = GROWTH * session.keys.events, GROWTH * now_ns + SECOND
+            await self._stop_if_found("anomaly")
+        if session.nemesis.plan.is_settling and not session.has_windows:  # it may wait for a dead node
+            if not session.test.world.pacing.polls_nodes:
+                await session.alarms.poll()
+            await self._judge_nodes()
         return False
+
+    async def _judge_nodes(self) -> None:
+        """Crashes and alarms count only after the faults of their round, which may excuse them."""
+        if self.session.alarms.has_news:
+            self.session.alarms.has_news = False
+            await self._stop_if_found("nodes")
 
     async def _stop_if_found(self, question: Question) -> None:
         if (await self.session.ask_judge(question)).anomaly:

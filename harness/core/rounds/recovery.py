@@ -84,7 +84,7 @@ async def _compare_keys(
 
 
 async def _read_recent_history(session: Session) -> History:
-    if session.judge is None:
+    if not session.has_windows:
         return read_journal(session.journal.bytes())
     return Excerpt(session.header, (await session.ask_judge("latest")).latest)
 

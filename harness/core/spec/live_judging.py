@@ -31,8 +31,18 @@ def is_long(test: Test) -> bool:
 
 
 def is_judged_live(test: Test) -> bool:
-    """Whether the run of this test is judged while it lasts."""
-    return (test.fail_fast or is_long(test)) and test.schedule is None and not explain_obstacle(test)
+    """Whether the run of this test is judged in windows while it lasts."""
+    return wants_windows(test) and test.schedule is None and not explain_obstacle(test)
+
+
+def wants_windows(test: Test) -> bool:
+    """Windows need other keys, and lose some figures. So a search in simulated time fails fast without them."""
+    return is_long(test) or (test.fail_fast and not (test.dense and test.world.deterministic))
+
+
+def has_judge(test: Test) -> bool:
+    """Whether the run has a `LiveJudge`, with windows or without."""
+    return is_judged_live(test) or (test.fail_fast and test.schedule is None and not wants_windows(test))
 
 
 def explain_obstacle(test: Test) -> str:
@@ -63,7 +73,9 @@ def _list_checkers(test: Test) -> list[str]:
 
 def find_problems(test: Test) -> Iterator[str]:
     """Yields the reasons why a test cannot be judged as the user wants, or does not fit into the memory."""
-    if test.schedule is not None or is_judged_live(test):
+    if test.go_on_after and (wants_windows(test) or not test.fail_fast) and test.schedule is None:
+        yield "--go-on-after needs a short run with --fail-fast and --dense, in simulated time: leave it out"
+    if test.schedule is not None or has_judge(test):
         return
     if test.fail_fast:
         yield f"--fail-fast judges the run while it lasts, but {explain_obstacle(test)}: leave it out"

@@ -120,6 +120,8 @@ class Test:
     """The maximum for the 99th percentile of the latency of a node's successful operations."""
     fail_fast: bool = False
     """Whether the first anomaly ends the run. Containers then stay as they are, until `sunder reap` removes them."""
+    go_on_after: Sequence[str] = ()
+    """The fingerprints of failures at which `fail_fast` does not stop a dense run in simulated time."""
 
     seed: int = field(default_factory=lambda: secrets.randbits(31))
     """Decides every random choice."""
@@ -142,6 +144,7 @@ class Test:
             "waive",
             "reseed",
             "failpoints",
+            "go_on_after",
             "alarm_lines",
             "known_lines",
             "known_errors",
