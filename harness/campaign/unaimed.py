@@ -131,7 +131,7 @@ def _simulate_time(
 
 def _try(settings: Settings) -> str:
     """Returns why a short run without faults proves nothing, or ""."""
-    result = run_settings(replace(settings, nemesis=(), time_seconds=1, rate=30, seed=1))
+    result = run_settings(replace(settings, nemesis=(), time_seconds=1, rate=30, seed=1), lean=True)
     return "" if result.verdict != "harness-error" and result.history.answered else result.message
 
 

@@ -16,6 +16,7 @@ from sunder.harness.planted_bugs.apply import FROZEN
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
 from sunder.lockstep import BYTECODE, End
 
+OWN_FOLDER = os.path.join(Path(__file__).resolve().parents[3], "")
 PACKAGE = re.compile(r".*/(?:site-packages|dist-packages|sunder/site)/([^/.-]+)|.*/lib/(python[\d.]+)/")
 JAVA = re.compile(r"(/usr/lib/jvm/[^/]+)/|.*\.jar$")
 IRRELEVANT = re.compile(
@@ -74,7 +75,7 @@ def _name_group(path: str) -> str:
         return f"the Python package {package[1]}" if package[1] else package[2]
     if java := JAVA.match(path):
         return java[1] or f"the jars in {os.path.dirname(path)}"
-    own = Path(path).resolve().is_relative_to(Path(__file__).resolve().parents[3])
+    own = os.path.realpath(path).startswith(OWN_FOLDER)
     if (
         own
         and re.search(r"/(checkers|harness|history|lockstep|models|nemeses|store|sunder|workloads)/", path)

@@ -53,7 +53,7 @@ from sunder.lockstep import (
 )
 from sunder.nemeses.schedule import encode_schedule
 
-PROGRAM = "sunder.harness.worlds.lockstep.controller.main"
+PROGRAM = "sunder.harness.worlds.lockstep.boot"
 
 
 def record(

@@ -6,6 +6,7 @@ import gc
 import os
 import random
 import sys
+import time
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 
@@ -21,6 +22,7 @@ from sunder.harness.core.session import open_session
 from sunder.harness.core.smoke_test import try_database
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.planning import Seeds, list_seeds
+from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
 from sunder.harness.judging.live import Findings, Question
 from sunder.harness.worlds.client_programs.client import HELLOS
@@ -34,6 +36,8 @@ from sunder.harness.worlds.lockstep.messages import Answer, Event, Job
 from sunder.harness.worlds.lockstep.world import Lockstep
 from sunder.harness.worlds.nodes.client_processes import Launcher, ProcessClient, Surroundings
 from sunder.nemeses.schedule import load_schedule
+
+PROGRESS_GAP_S = 0.02
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -67,6 +71,17 @@ class _OutsideJudge:
 
     def ask(self, question: Question) -> Findings:
         return msgspec.json.decode(supervisor.tell(msgspec.json.encode(question)), type=Findings)
+
+
+class _ProgressReporter:
+    """Leaves out reports that follow each other closely. A run makes one for each of its own reads."""
+
+    _due = 0.0
+
+    def __call__(self, progress: Progress) -> None:
+        if (now := time.monotonic()) >= self._due:
+            self._due = now + PROGRESS_GAP_S
+            _tell(progress)
 
 
 def main() -> None:
@@ -105,7 +120,9 @@ def _answer(job: Job, folder: Path) -> Answer:
         )
     judge = _OutsideJudge() if job.has_judge else None
     return Answer(
-        recorded=open_session(cluster, folder, _tell, _follow_seeds(test), judge).record(run_rounds)
+        recorded=open_session(cluster, folder, _ProgressReporter(), _follow_seeds(test), judge).record(
+            run_rounds
+        )
     )
 
 
@@ -137,7 +154,3 @@ def _follow_seeds(test: Test) -> Seeds:
 
 def _tell(event: Event) -> None:
     supervisor.tell(msgspec.json.encode(event))
-
-
-if __name__ == "__main__":
-    main()
