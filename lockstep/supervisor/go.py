@@ -1,7 +1,7 @@
 """Saves stops in programs that are written in Go, as far as the `go_mode` of their machine allows.
 
-Go's monitor thread wakes up all the time, to see whether another thread is stuck in a system call. The supervisor knows
-that anyway. So the monitor naps until it happens, or for as long as it sleeps in a calm program.
+Go's monitor thread wakes up all the time, to see whether another thread is busy, or stuck in a system call. The
+supervisor knows that anyway, so the monitor naps until it happens.
 
 Most other stops are reads and writes of healthy connections, which need little of their model.
 """
@@ -9,22 +9,23 @@ Most other stops are reads and writes of healthy connections, which need little 
 from collections.abc import Generator
 
 from sunder.lockstep.supervisor.clock import MS, US
-from sunder.lockstep.supervisor.scheduler import Scheduler, Thread, Wait
+from sunder.lockstep.supervisor.scheduler import Monitor, Scheduler, Thread, Wait
 from sunder.lockstep.supervisor.tcp import BUFFER_BYTES_MIN, TcpSocket
-from sunder.lockstep.supervisor.tracee import NUMBER, RDI, RDX, RSI
+from sunder.lockstep.supervisor.tracee import NUMBER, RDI, RDX, RIP, RSI
 from sunder.models.syscalls import Call
 
 MASK_BYTES = 8192
 """Go's runtime begins by asking for its cores with a mask of this size. C libraries use smaller ones."""
-FIRST_SLEEP_NS, NAP_NS = 20 * US, 10 * MS
-"""The shortest and the longest sleep of the monitor."""
+FIRST_SLEEP_NS, LONGEST_SLEEP_NS = 20 * US, 10 * MS
+"""The shortest and the longest sleep that the monitor asks for."""
+NAP_NS = 100 * MS
 CHECKS = 2
 """The monitor must see a thread in the same call this often. Then it lets another thread run the goroutines."""
-IDLE = {Call.futex, Call.epoll_pwait, Call.nanosleep, Call.sched_yield}
-"""The calls in which the runtime itself waits."""
 STUCK_NS = 2 * MS
 """A shorter wait would mostly end before these checks."""
-READ, WRITE = int(Call.read), int(Call.write)
+POLL_EVENTS, RUNTIME_BYTES = 128, 4096
+"""The runtime polls for this many events. The code of its other waits lies this close together."""
+READ, WRITE, POLL = map(int, (Call.read, Call.write, Call.epoll_pwait))
 
 
 def limit_cores(thread: Thread, mask_bytes: int, cores: int) -> int:
@@ -40,19 +41,36 @@ def nap(scheduler: Scheduler, thread: Thread, sleep_ns: int) -> Generator[Wait, 
     """Makes a sleep in a lean process longer, if it is the monitor's."""
     process = thread.process
     if process.monitor is None and sleep_ns == FIRST_SLEEP_NS:
-        process.monitor = thread
-    if process.monitor is thread:
-        if not process.checks_due:
-            yield Wait(scheduler.now_ns + NAP_NS - sleep_ns)
-        process.checks_due = max(0, process.checks_due - 1)
+        process.monitor = Monitor(thread, thread.registers[RIP])
+    if (monitor := process.monitor) and monitor.thread is thread:
+        if not monitor.checks_due:
+            is_stuck = any(each.wait and not _is_idle(each, monitor) for each in process.threads)
+            yield Wait(scheduler.now_ns + (LONGEST_SLEEP_NS if is_stuck else NAP_NS) - sleep_ns)
+        monitor.checks_due = max(0, monitor.checks_due - 1)
 
 
-def notice_wait(scheduler: Scheduler, thread: Thread, wait: Wait) -> None:
-    """Ends the monitor's nap if a thread has begun to wait for something such as its disk."""
-    is_stuck = thread.registers[NUMBER] not in IDLE and wait.until_ns > scheduler.now_ns + STUCK_NS
-    if is_stuck and (monitor := thread.process.monitor):
-        thread.process.checks_due = CHECKS
-        scheduler.wake(monitor)
+def notice_wait(scheduler: Scheduler, thread: Thread, monitor: Monitor, wait: Wait) -> None:
+    """Alerts the monitor if threads wait long for something such as their disk, and do not poll the network in between."""
+    if not _is_idle(thread, monitor):
+        monitor.stuck_ns += wait.until_ns - scheduler.now_ns
+        if monitor.stuck_ns > STUCK_NS:
+            alert(scheduler, monitor)
+    elif thread.registers[NUMBER] == POLL:
+        monitor.stuck_ns = 0
+
+
+def alert(scheduler: Scheduler, monitor: Monitor) -> None:
+    """Ends the monitor's nap."""
+    monitor.checks_due, monitor.stuck_ns = CHECKS, 0
+    scheduler.wake(monitor.thread)
+
+
+def _is_idle(thread: Thread, monitor: Monitor) -> bool:
+    """Whether the runtime itself waits, and not a goroutine or a library in C."""
+    registers = thread.registers
+    if registers[NUMBER] == POLL:
+        return registers[RDX] == POLL_EVENTS
+    return abs(registers[RIP] - monitor.code) < RUNTIME_BYTES
 
 
 def take_shortcut(thread: Thread) -> bool:

@@ -38,6 +38,8 @@ class Polling:
         self, thread: Thread, number: int, events: Address, length: int, timeout_ms: int, mask: Address
     ) -> Blocking:
         descriptor = self._descriptors.find(thread, number)
+        if timeout_ms > 1 and thread.process.is_lean:
+            timeout_ms += 1  # Go rounds down, and would wake up only to wait for one more millisecond
         until_ns = self._find_end_ns(thread, NEVER if timeout_ms < 0 else timeout_ms * MS)
         while not descriptor.poll(POLLIN):
             if self._scheduler.now_ns >= until_ns:

@@ -121,9 +121,20 @@ class Process:
     """Its `struct sigaction` for SIGSEGV, if it has a handler (processor.py)."""
     is_lean: bool = False
     """Whether it is written in Go, and may save stops (go.py)."""
-    monitor: Thread | None = None
+    monitor: Monitor | None = None
+
+
+@dataclass(eq=False)
+class Monitor:
+    """The monitor thread of a lean process."""
+
+    thread: Thread
+    code: Address
+    """Where it sleeps."""
     checks_due: int = 0
-    """How many of the monitor's next sleeps must be short."""
+    """How many of its next sleeps must be short."""
+    stuck_ns: int = 0
+    """How long goroutines have waited in system calls since the last poll or alert."""
 
 
 class Scheduling(NamedTuple):

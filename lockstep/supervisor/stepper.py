@@ -91,6 +91,8 @@ class Stepper:
             thread.turns += 1
             if not thread.turns % BUSY_TURNS:
                 scheduler.suspend(thread, min(8 * thread.turns, 10_000) * US)
+                if monitor := thread.process.monitor:
+                    go.alert(scheduler, monitor)
             elif self._random.random() < self._stall_share and not thread.node.is_controller:
                 scheduler.suspend(thread, stall_ns := spread(self._random, 200 * US, 8))
                 text = b"thread %d gets no CPU for %.1f ms" % (thread.local_id, stall_ns / 1e6)
@@ -174,8 +176,8 @@ class Stepper:
                 ):
                     wait = call.throw(Interrupted())
                 self._scheduler.block(thread, wait)
-                if thread.process.is_lean:
-                    go.notice_wait(self._scheduler, thread, wait)
+                if monitor := thread.process.monitor:
+                    go.notice_wait(self._scheduler, thread, monitor, wait)
                 thread.turns = 0
                 return False
         except StopIteration as end:

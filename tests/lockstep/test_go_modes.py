@@ -11,7 +11,7 @@ from sunder.lockstep import TRACE, Command, GoMode, Machine, Start, mount_machin
 PROGRAM = """
 package main
 
-import ("io"; "net"; "runtime"; "syscall"; "time")
+import ("io"; "net"; "runtime"; "sync/atomic"; "syscall"; "time")
 
 func main() {
 	listener, _ := net.Listen("tcp4", "127.0.0.1:80")
@@ -38,6 +38,13 @@ func main() {
 	go syscall.Write(pipe[1], []byte{1})
 	syscall.Read(pipe[0], echo) // with one core, only the monitor can let the writer run
 	isPrompt := time.Since(began) < 5*time.Millisecond
+
+	var isDone atomic.Bool
+	go isDone.Store(true)
+	for !isDone.Load() { // and only the monitor can preempt this loop
+		syscall.Write(pipe[1], nil)
+	}
+	isPrompt = isPrompt && time.Since(began) < 50*time.Millisecond
 	println(runtime.NumCPU(), inOrder, isPrompt, reset.(*net.OpError).Err.Error(), closed.(*net.OpError).Err.Error())
 }
 """
@@ -58,6 +65,7 @@ def test_each_mode_needs_fewer_steps_and_gives_the_same_answers(
         supervise(Start(seed=1, machine=machine, command=Command(words=(f"{place}/main",))), folder, print)
         seen = "true true read: connection reset by peer write: broken pipe"
         assert capfd.readouterr().err == f"{cores} {seen}\n"
-        return gzip.decompress((folder / TRACE).read_bytes()).count(b" thread ")
+        trace = gzip.decompress((folder / TRACE).read_bytes())
+        return trace.count(b" thread ") - trace.count(b": write")  # most writes are those of the loop
 
     assert count_steps("full", cores=2) > count_steps("lean", cores=2) > count_steps("serial", cores=1)
