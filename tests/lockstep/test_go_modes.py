@@ -1,4 +1,4 @@
-"""A program in Go needs fewer steps on a serial machine, and sees the same except for its cores."""
+"""A program in Go needs fewer steps on a lean or serial machine, and sees the same except for its cores."""
 
 import gzip
 import subprocess
@@ -68,4 +68,6 @@ def test_each_mode_needs_fewer_steps_and_gives_the_same_answers(
         trace = gzip.decompress((folder / TRACE).read_bytes())
         return trace.count(b" thread ") - trace.count(b": write")  # most writes are those of the loop
 
-    assert count_steps("full", cores=2) > count_steps("lean", cores=2) > count_steps("serial", cores=1)
+    assert count_steps("full", cores=2) > 1.5 * max(
+        count_steps("lean", cores=2), count_steps("serial", cores=1)
+    )
