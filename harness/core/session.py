@@ -159,11 +159,12 @@ class Session:
             return await work
         working = self.world.spawn(work, name="work")
         stopped = self.world.spawn(self.stopping.wait(), name="stopped")
-        stopped.add_done_callback(lambda _: working.cancel())
         try:
-            await asyncio.wait([working])
+            await asyncio.wait([working, stopped], return_when=asyncio.FIRST_COMPLETED)
         finally:
+            working.cancel()
             stopped.cancel()
+        await asyncio.wait([working])
         return None if working.cancelled() else working.result()
 
     @asynccontextmanager

@@ -37,7 +37,9 @@ def is_judged_live(test: Test) -> bool:
 
 def wants_windows(test: Test) -> bool:
     """Windows need other keys, and lose some figures. So a search in simulated time fails fast without them."""
-    return is_long(test) or (test.fail_fast and not (test.dense and test.world.deterministic))
+    # A history that ends during a restore may look wrong.
+    can_do_without = test.dense and test.world.deterministic and BACKUP not in test.families
+    return is_long(test) or (test.fail_fast and not can_do_without)
 
 
 def has_judge(test: Test) -> bool:

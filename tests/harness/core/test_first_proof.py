@@ -7,6 +7,7 @@ import pytest
 from log_store import LogStore
 
 import sunder
+from sunder.checkers.registry import CHECKERS
 from sunder.harness.campaign.worker import Request, Shrinking, work
 from sunder.harness.config.configuration import resolve
 from sunder.harness.results.tally import read_agreement
@@ -58,6 +59,14 @@ def test_a_search_does_not_wait_for_a_stuck_node_after_its_proof() -> None:
     settle = next(op for op in result.history.nemesis if op.f == "settle")
     assert result.verdict == "invalid" and result.history.last_ns < settle.invoke.time + 5 * SECOND
     assert settle.complete is None
+
+
+@pytest.mark.slow
+def test_a_checker_that_needs_the_final_reads_gets_them_early(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(CHECKERS["linearizability"], "needs_final_reads", True)
+    result = search(LogStore(reads="local"), time_seconds=60)
+    assert result.verdict == "invalid" and "final" in result.history.phases
+    assert result.history.last_ns < 30 * SECOND
 
 
 @pytest.mark.parametrize(("world", "fails_fast"), [("lockstep", True), ("docker", None), ("sim", None)])
