@@ -44,6 +44,7 @@ Weak spots
 * Without a trap for `cpuid`, programs see the real processor. `rdrand` is then patched in memory, but not in
   generated code.
 * `cpuid` and `rdtsc` trap as SIGSEGV. That unblocks this signal in a program that has no handler for it.
+* A watchlist shows to a program that reads its own code. If a thread blocks SIGILL, it also resets that signal.
 * Only SIGSTOP stops a process. SIGTSTP does not, and the parent gets no SIGCHLD for a stop.
 * The cookie of a rename in inotify, and the CPU times in a SIGCHLD, come from the real kernel.
 * O_DIRECT needs no alignment.
@@ -68,6 +69,7 @@ from sunder.lockstep.protocol import (
     Machine,
     Mount,
     Start,
+    Watchlist,
 )
 from sunder.lockstep.requests import Pieces, Supervisor
 from sunder.lockstep.wire import connect
@@ -93,6 +95,7 @@ __all__ = [
     "Start",
     "Supervisor",
     "SupervisorDied",
+    "Watchlist",
     "connect",
     "find_cache",
     "find_wrong_system",

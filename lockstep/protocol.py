@@ -80,6 +80,13 @@ class Dump(msgspec.Struct, frozen=True):
     folder: str
 
 
+class Watchlist(msgspec.Struct, frozen=True):
+    """Asks which functions the servers of these nodes call, apart from those that are `reached`. It changes no run."""
+
+    nodes: tuple[str, ...]
+    reached: frozenset[str] = frozenset()
+
+
 class Start(msgspec.Struct, frozen=True, kw_only=True):
     """Describes a run. With the same files, the same description gives the same run."""
 
@@ -92,6 +99,7 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
     """The run ends when its command does. Unless its name is CONTROLLER, it is an ordinary node, and the only one."""
     command: Command
     dump: Dump | None = None
+    watchlist: Watchlist | None = None
 
 
 class Gap(NamedTuple):
@@ -126,6 +134,8 @@ class End(msgspec.Struct, frozen=True, kw_only=True):
     """The node, the path and the hash of each file from outside that a program has read."""
     hides_processor: bool = True
     gaps: list[Gap] = []
+    functions: dict[str, bool] | None = None
+    """With a watchlist: whether each function was called, by its program and its name, such as `etcd/wal.Open`."""
     refusal: str = ""
     """What a node has done that lockstep cannot model, as a sentence without its period."""
     obstacle: str = ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -23,7 +24,12 @@ from sunder.lockstep import (
 )
 
 
-def supervise(*words: str | Path, seed: int = 1, **variables: str) -> End:
+def supervise(
+    *words: str | Path,
+    seed: int = 1,
+    change: Callable[[Start], Start] = lambda start: start,
+    **variables: str,
+) -> End:
     """What the program prints goes to the standard error of this process."""
     mounts, links = lockstep.mount_machine([ROOT, *map(Path, (sys.prefix, sys.base_prefix, *sys.path))])
     mounts += [Mount(str(each.parent), (str(each.parent),)) for each in words[:1] if isinstance(each, Path)]
@@ -46,7 +52,7 @@ def supervise(*words: str | Path, seed: int = 1, **variables: str) -> End:
         command=Command(words=(*map(str, words),), environment=environment, folder=str(ROOT)),
     )
     with scratch.folder("lockstep") as folder:
-        end = lockstep.supervise(start, folder, print)
+        end = lockstep.supervise(change(start), folder, print)
     if end.obstacle:
         pytest.fail(f"lockstep cannot {end.obstacle} here: run `sunder doctor --world lockstep`")
     return end

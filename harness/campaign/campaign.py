@@ -24,8 +24,10 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import grouping, pool, small_runs
+from sunder.harness.campaign.avoidance import Avoidance
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.dask import ClusterLost
+from sunder.harness.campaign.functions import Functions
 from sunder.harness.campaign.green_runs import GreenRuns
 from sunder.harness.campaign.jobs import DATABASE, FinishedJob, Job
 from sunder.harness.campaign.outcomes import causes
@@ -54,6 +56,10 @@ BUILD_RESERVE_SECONDS = 3600.0
 """A search in the user's repository needs builds and real nodes. So the reserve grows to this share of the budget, but
 only up to this time. Five sixths of it are for the search."""
 
+SHORT_SECONDS, SHORT_SHRINKING_SHARE = 600.0, 1 / 3
+"""Below this budget, the reserve is too short for such a search. So if the campaign chooses its own jobs, the first new
+failure ends them. Shrinking may take this share of the rest."""
+
 
 class RunningCampaign:
     """A campaign in progress. `results` runs the remaining jobs, and `finish` marks it as complete."""
@@ -68,17 +74,7 @@ class RunningCampaign:
         """
         self.plan = plan
         self.compares = compares or plan.repository is not None
-        self.shrinking = Shrinking(
-            failure_seconds=plan.shrink_seconds,
-            total_seconds=plan.budget_seconds and RESERVE * plan.budget_seconds,
-            planted=plan.planted,
-            muted=frozenset(
-                name_symptom(each)
-                for name, note in plan.notes.items()
-                if note.muted or note.known_until
-                for each in note.list_fingerprints(name)
-            ),
-        )
+        self.shrinking = _plan_shrinking(plan)
         self.revision = plan.repository.revision() if plan.repository else revision()
         self.run_jobs = run_jobs or pool.run_jobs
         self.end = inf
@@ -92,18 +88,7 @@ class RunningCampaign:
         """Why the campaign stopped early, and what to do. Empty if the campaign did not stop early."""
         self.unsaved: FinishedJob | None = None
         """The result that did not fit on the disk, if there is one."""
-        try:
-            plan.folder.mkdir(parents=True, exist_ok=True)
-            self.lock = lock(plan.folder)
-        except OSError as problem:
-            raise UsageError(
-                f"cannot write {plan.folder}: {problem.strerror}: choose another folder with --runs"
-            ) from None
-        try:
-            self.outcomes = Outcomes(plan.folder / DATABASE, plan.planted)
-        except BaseException:
-            self.lock.close()
-            raise
+        self.lock, self.outcomes = _open_folder(plan)
         last = self.outcomes.last()
         continued = last if resume else None
         if last is not None and last.finished is None:
@@ -120,6 +105,10 @@ class RunningCampaign:
         )
         self.failed_at = -inf if failed else inf
         """The time of the campaign's first failure, on the monotonic clock."""
+        self.hurried_at = inf
+        """The time at which a new failure has ended the jobs of a short campaign."""
+        self.compares_versions = compares
+        """If so, the other version may have the failure too, so the jobs must go on."""
         if self.untested != self.outcomes.find_untested_systems(self.campaign):
             self.outcomes.set_untested(self.campaign, self.untested)
         self.searches = bool(self.compares or plan.repositories or self.outcomes.bugs(self.campaign))
@@ -130,7 +119,11 @@ class RunningCampaign:
             jobs.pop(key, None)
         self.left = len(jobs)
         """The number of jobs that can run, but have no result yet."""
-        self.queue = Queue([*jobs.values()], plan.shares)
+        self.functions = Functions.load(plan.folder, self.campaign.id)
+        self.avoidance = Avoidance()
+        # Jobs that the user has listed must all run. On other machines, a seed may choose other faults.
+        may_skip = plan.shares and self.run_jobs is pool.run_jobs
+        self.queue = Queue([*jobs.values()], plan.shares, self.avoidance.count_skipped if may_skip else None)
         self.tally = Tally(
             total=inf if plan.shares else self.total,
             counts=self.outcomes.counts(self.campaign, final=True),
@@ -180,6 +173,7 @@ class RunningCampaign:
                     backlog=self.backlog,
                     shrinking=self.shrinking,
                     seconds_left=lambda: self.search_start - time.monotonic(),
+                    list_reached=self.functions.list_reached,
                 )
             ) as running:
                 for done in map(self._without_folder, running):
@@ -203,13 +197,15 @@ class RunningCampaign:
         budget_seconds = self.plan.budget_seconds or 0
         for_builds = min(BUILD_RESERVE * budget_seconds, BUILD_RESERVE_SECONDS) if self.plan.repository else 0
         reserve_seconds = max(RESERVE * budget_seconds, for_builds)
-        return min(self.end, max(self.end - reserve_seconds, self.failed_at))
+        return min(self.end, self.hurried_at, max(self.end - reserve_seconds, self.failed_at))
 
     @property
     def search_start(self) -> float:
         """The time at which running jobs are stopped, so that the search for causes can begin."""
         if self.end == inf or not self.searches:
             return self.end
+        if self.shrinking.is_hurried:
+            return self.jobs_end + (self.end - self.jobs_end) * SHORT_SHRINKING_SHARE
         return self.jobs_end + (self.end - self.jobs_end) * (1 / 6 if self.plan.repository else 1 / 2)
 
     def is_late(self) -> bool:
@@ -241,20 +237,30 @@ class RunningCampaign:
             self.left -= dropped
             self.tally.total -= dropped
         try:
-            self.outcomes.record(self.campaign, done)
+            self.outcomes.record(self.campaign, self.avoidance.add(done))
             if stops:
                 self.outcomes.set_untested(self.campaign, self.untested)
         except sqlite3.OperationalError as problem:
             raise not_written(self.outcomes.path, problem) from None
         self.green_runs.add(done)
+        self.functions.add(done)
         self.left -= 1
         if Shrinking(planted=self.plan.planted).covers(s, result):
             self.failed_at = min(self.failed_at, time.monotonic())
+            if self.shrinking.is_hurried and not self.compares_versions and self._is_new(result):
+                self.hurried_at = min(self.hurried_at, time.monotonic())
         self.tally.add(result.verdict, done.job.settings.planted_bug)
         if result.verdict is Valid.INVALID and done.job.settings.planted_bug is None and result.folder:
             # Make the link `latest` point to the last failure that was not caused by a planted bug.
             with contextlib.suppress(OSError):
                 point_latest(self.plan.folder, result.folder)
+
+    def _is_new(self, result: Result) -> bool:
+        """Whether a job has a symptom that is neither muted, nor that of a bug from an earlier campaign."""
+        bugs = self.outcomes.bugs(self.campaign).values()
+        old = (bug for bug in bugs if self.outcomes.since(bug).id < self.campaign.id)
+        known = {name_symptom(each) for bug in old for each in (bug.failure, *bug.fingerprints)}
+        return not {*map(name_symptom, result.fingerprints)} <= known | self.shrinking.muted
 
     def finish(self) -> bool:
         """Marks the campaign as finished if no job is left to run, or if its time is over.
@@ -273,6 +279,38 @@ class RunningCampaign:
     def close(self) -> None:
         self.outcomes.close()
         self.lock.close()
+
+
+def _plan_shrinking(plan: Plan) -> Shrinking:
+    is_short = bool(plan.shares) and (plan.budget_seconds or inf) < SHORT_SECONDS
+    return Shrinking(
+        is_hurried=is_short and plan.repository is not None and plan.shrink_seconds is None,
+        failure_seconds=plan.shrink_seconds,
+        total_seconds=plan.budget_seconds and RESERVE * plan.budget_seconds,
+        planted=plan.planted,
+        muted=frozenset(
+            name_symptom(each)
+            for name, note in plan.notes.items()
+            if note.muted or note.known_until
+            for each in note.list_fingerprints(name)
+        ),
+    )
+
+
+def _open_folder(plan: Plan) -> tuple[IO[bytes], Outcomes]:
+    """Returns the lock of the campaign's folder, and its database."""
+    try:
+        plan.folder.mkdir(parents=True, exist_ok=True)
+        held = lock(plan.folder)
+    except OSError as problem:
+        raise UsageError(
+            f"cannot write {plan.folder}: {problem.strerror}: choose another folder with --runs"
+        ) from None
+    try:
+        return held, Outcomes(plan.folder / DATABASE, plan.planted)
+    except BaseException:
+        held.close()
+        raise
 
 
 def lock(folder: Path) -> IO[bytes]:

@@ -82,6 +82,7 @@ def write_page(running: campaigns.RunningCampaign, progress: str) -> None:
     """Writes the page of a campaign that has not ended yet."""
     with tolerating(running.plan.folder):
         now = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
+        running.functions.save(running.plan.folder)
         pages.write(running.plan.folder, summarise_campaign(running), running.outcomes, f"{now}: {progress}")
         running.green_runs.save(running.plan.folder)
 
@@ -165,6 +166,7 @@ def write_summaries(
             exports.METRICS: exports.metrics(summarised),
         }
         run_folder.write_files(plan.folder, files)
+        running.functions.save(plan.folder)
         pages.write(plan.folder, summarised, running.outcomes)
         running.green_runs.save(plan.folder)
 

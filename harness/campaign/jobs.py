@@ -106,6 +106,10 @@ class FinishedJob(msgspec.Struct, frozen=True, omit_defaults=True):
     """Acknowledged and lost writes, siblings, and convergence times (harness/results/tally.py)."""
     coverage: dict[str, int] = {}
     """The coverage goals, which a campaign should reach at least once, and how often this job reached each."""
+    functions: dict[str, bool] | None = None
+    """As in `Recorded`."""
+    drawn: tuple[str, ...] = ()
+    """The families of faults and the settings that the seed has chosen."""
     proved: tuple[str, ...] = ()
     """The obligations that a valid or invalid job has met."""
     gaps: tuple[str, ...] = ()

@@ -118,7 +118,7 @@ class Worker:
         )
         if seconds > 0:
             for_operations = OPERATIONS_SHARE * min(seconds, left / (1 + others))
-            order = Order(str(task.folder), task.fingerprint, seconds, for_operations)
+            order = Order(str(task.folder), task.fingerprint, seconds, for_operations, limits.is_hurried)
             shrunk = self.run(Request(settings=task.job.settings, failure=order)).result
             self.shrunk_seconds += time.monotonic() - began
             if shrunk.verdict is Valid.HARNESS_ERROR and not self._stopped:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.config.registry import WORLDS, find_world
@@ -33,9 +33,17 @@ _RETRY = -1
 class Queue:
     """The jobs that still have to run. Jobs with the same planted bug, system and world wait in one group."""
 
-    def __init__(self, jobs: Sequence[Job] = (), shares: Shares | None = None) -> None:
-        """Queues the jobs, roughly in the given order. With `shares`, the group comes next that is furthest behind its share."""
-        self._shares = shares
+    def __init__(
+        self,
+        jobs: Sequence[Job] = (),
+        shares: Shares | None = None,
+        count_skipped: Callable[[Iterator[Job]], int] | None = None,
+    ) -> None:
+        """Queues the jobs, roughly in the given order. With `shares`, the group comes next that is furthest behind its share.
+
+        `count_skipped` gets the jobs of this group, and says how many of them to drop first. It must leave one.
+        """
+        self._shares, self._count_skipped = shares, count_skipped
         self._begun, self._ended = Counter[Group](), Counter[Group]()
         self._seconds: dict[Group, float] = {}
         seeds = len({job.settings.seed for job in jobs})
@@ -93,7 +101,11 @@ class Queue:
         if self._shares and find_world(group[2]).attempt_seconds > find_world(waiting[0][2]).attempt_seconds:
             return None
         self._begun[group] += 1
-        _, _, job, attempt = self._groups[group].popleft()
+        jobs = self._groups[group]
+        if self._count_skipped and jobs[0][0] != _RETRY:
+            for _ in range(self._count_skipped(job for _, _, job, _ in jobs)):
+                jobs.popleft()
+        _, _, job, attempt = jobs.popleft()
         return job, attempt
 
     def charge(self, job: Job, seconds: float) -> None:

@@ -11,7 +11,9 @@ from msgspec.structs import replace
 from sunder.checkers.health.expected import disruptions
 from sunder.checkers.health.faults import CANDIDATES, description, family_of, seen_after
 from sunder.checkers.health.maintenance import group_attempts
+from sunder.checkers.obligations import decide
 from sunder.harness.common.options import Phrase
+from sunder.harness.config.configuration import list_variables
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world, options_of_system
 from sunder.harness.config.settings import ALL, SIZES, Settings
@@ -23,6 +25,7 @@ from sunder.models.draws import Draws
 from sunder.nemeses.target import LEADER
 
 FAULT, OPERATION, FAILPOINT, SETTING = "fault", "maintenance", "failpoint", "setting"
+AVOIDED = "avoided"
 
 KINDS = {
     FAULT: "Faults",
@@ -30,6 +33,7 @@ KINDS = {
     FAILPOINT: "Failpoints",
     LEADER: "Leaders that were hit",
     SETTING: "Settings",
+    AVOIDED: "Avoided to get past a failure",
     "": "Coverage goals",
 }
 """The word before the colon in the name of a coverage goal, with the title of its group."""
@@ -113,13 +117,50 @@ def measure_coverage(asked: Settings, drawn: Settings, result: Result) -> dict[s
     found |= Counter(f"{FAILPOINT}: {name}" for name in families.get(FAILPOINT, {}).get("failpoints", ()))
     aimed = (description(op).get("nodes", ()) for op in steps if op.invoke.meta.get("aim") == LEADER)
     found |= Counter(f"{LEADER}: {nodes[0]}" for nodes in aimed if len(nodes) == 1)
-    options = options_of_system(drawn.system) or {}
     for name, values in list_choices(asked).items():
-        used = getattr(drawn, name) if name in SIZES else dict(drawn.options).get(name, options[name].default)
+        used = _get_value(drawn, name)
         found |= {
             f"{SETTING}: {name}={_write(each)}": each == used and result.history.answered for each in values
         }
     return {name: int(count) for name, count in found.items()}
+
+
+def list_drawn(asked: Settings, drawn: Settings) -> tuple[str, ...]:
+    """Returns the families that the seed has chosen, and the value of each setting that may vary, such as `nodes=5`."""
+    families = [each for each in drawn.nemesis if each not in asked.nemesis]
+    settings = [
+        f"{name}={_write(_get_value(drawn, name))}" for name in list_variables(asked.system) if asked.vary
+    ]
+    if drawn.synced_start != asked.synced_start:
+        settings.append("synced_start=False")
+    return (*families, *settings)
+
+
+def _get_value(settings: Settings, name: str) -> object:
+    if name in SIZES:
+        return getattr(settings, name)
+    return dict(settings.options).get(name, (options_of_system(settings.system) or {})[name].default)
+
+
+def judge_job(asked: Settings, result: Result) -> Result:
+    """Returns the result of a run as that of a job. Its seed may choose a family in vain, if another one has an effect.
+
+    The family stays among the job's gaps, so another job must prove it.
+    """
+    if result.verdict != "unknown":
+        return result
+    families = {
+        "restore" if each == BACKUP else f"fault:{each}": each for each in result.history.header.families
+    }
+    drawn = {name for name, each in families.items() if ALL in asked.nemesis and each not in asked.nemesis}
+    met, gaps = [each.name for each in result.obligations if each.status == "met"], list_gaps(result)
+    if not (gaps and drawn.issuperset(gaps)) or families.keys().isdisjoint(met):
+        return result
+    excused = {**result.history.header.waived, **dict.fromkeys(gaps, "other jobs must prove it")}
+    verdict = decide(met, result.checks, excused).verdict
+    idle = " and ".join(families[each] for each in gaps)
+    message = f"{verdict}: all checks passed, but {idle} had no effect. This run alone is unknown, so other jobs must make up for that"
+    return replace(result, verdict=verdict, message=message)
 
 
 def list_proved(result: Result) -> tuple[str, ...]:

@@ -23,7 +23,7 @@ from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.small_runs import Backlog
 from sunder.harness.campaign.worker import Request, Shrinking
-from sunder.harness.config.registry import WORLDS
+from sunder.harness.config.registry import WORLDS, find_world
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.attempts import Build
 from sunder.harness.reproduce.determinism import EXECUTE, SAME
@@ -86,6 +86,8 @@ class Scheduler(ABC):
     shrinking: Shrinking = field(default_factory=Shrinking)
     seconds_left: Callable[[], float] = lambda: inf
     """A function that returns the time until `is_late`."""
+    list_reached: Callable[[str], frozenset[str] | None] = lambda system: None
+    """A function that returns the functions of a system that jobs have reached, or None if they shall record none."""
 
     runs_max: Mapping[str, int] = field(
         default_factory=lambda: {name: WORLDS[name].runs_max() for name in WORLDS}
@@ -149,6 +151,7 @@ class Scheduler(ABC):
 
     def build_request(self, job: Job) -> Request:
         twice = None if self.again is None else job.is_sampled(self.again)
+        records = find_world(job.settings.world).records_functions
         return Request(
             settings=job.settings,
             runs=self.runs,
@@ -156,6 +159,7 @@ class Scheduler(ABC):
             branches=self.branches,
             shrinking=self.shrinking,
             seconds_left=self.seconds_left(),
+            reached=self.list_reached(job.settings.system) if records else None,
         )
 
     def startable(self) -> set[str]:

@@ -27,6 +27,7 @@ from sunder.harness.judging import failure_names, run_files
 from sunder.harness.reproduce import emitting, inputs, shrinking
 from sunder.harness.reproduce.conditions import Conditions, find_conditions
 from sunder.harness.reproduce.inputs import Input
+from sunder.harness.reproduce.repetition import count_copies
 from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import environment, run_folder, wording
 from sunder.harness.results.recording import Recording
@@ -117,11 +118,12 @@ def write_conditions(run: Path, settings: Settings, schedule: Schedule) -> None:
 
 
 def count_events(run: Path) -> float:
-    """Returns the number of operations and faults in a small run, or infinity if it is damaged."""
+    """Returns the number of operations and faults in one copy of a small run, or infinity if it is damaged."""
     try:
-        return len(load_schedule(run / run_files.SCHEDULE).events)
+        schedule = load_schedule(run / run_files.SCHEDULE)
     except Malformed:
         return inf
+    return len(schedule.events) // count_copies(schedule)
 
 
 def list_related(run: Path) -> list[str]:
@@ -230,6 +232,7 @@ class Order(msgspec.Struct, frozen=True):
     fingerprint: str
     seconds: float
     operations_seconds: float
+    is_hurried: bool = False
 
 
 def shrink(order: Order, settings: Settings) -> None:
@@ -239,6 +242,8 @@ def shrink(order: Order, settings: Settings) -> None:
     """
     job, own = Path(order.folder), configuration.own_settings(settings)
     folder = folder_of(job, order.fingerprint)
+    if order.is_hurried and is_small(folder):
+        return  # a new run would lose the attempts that the search for commits has saved
     sources = [inputs.read(job)]
     if is_small(folder):  # continue where an earlier command ran out of time
         with suppress(UsageError):
@@ -247,7 +252,13 @@ def shrink(order: Order, settings: Settings) -> None:
         for signature, failure in source.signatures().items():
             if failure_names.fingerprint(settings.system, *signature) == order.fingerprint:
                 small, shrunk = shrinking.shrink(
-                    source, own, [failure], order.seconds, None, order.operations_seconds
+                    source,
+                    own,
+                    [failure],
+                    order.seconds,
+                    None,
+                    order.operations_seconds,
+                    is_hurried=order.is_hurried,
                 )
                 _save(sources[-1], small, shrunk, folder)
                 if shrunk.interrupted:
@@ -261,6 +272,8 @@ def _save(source: Input, settings: Settings, shrunk: Shrunk, folder: Path) -> No
     shutil.rmtree(folder, ignore_errors=True)  # an earlier command may have run out of time
     folder.mkdir()
     events = ", ".join(wording.count(n, kind) for kind, n in kinds(shrunk.schedule).items())
+    if shrunk.copies > 1:
+        events += f", repeated {shrunk.copies} times"
     around = {**environment.describe(settings.system), "shrunk_from": source.name, EVENTS: events}
     recording = Recording(
         folder, msgspec.structs.replace(settings, seed=shrunk.result.seed), around, is_replay=True

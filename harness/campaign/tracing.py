@@ -43,6 +43,7 @@ from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.attempts import Build
 from sunder.harness.reproduce.conditions import Conditions
 from sunder.harness.reproduce.confidence import Rate
+from sunder.harness.reproduce.repetition import count_copies
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import correct_reports
 from sunder.history.history import Malformed
@@ -518,7 +519,7 @@ def _find_shapes(
                 alike = (run.name, *sorted(small_runs.kinds(schedule)), *had.words)
                 if of_branch:
                     alike = (*alike, str(finding.configuration))
-                similar[alike].append((len(schedule.events), run, finding))
+                similar[alike].append((len(schedule.events) // count_copies(schedule), run, finding))
         elif run_files.find_history(job).is_file():
             # One configuration can draw many kinds of faults.
             alike = (finding.fingerprint, str(finding.configuration), *had.faults)

@@ -33,7 +33,7 @@ from sunder.harness.reproduce.series import Series, find_baseline, is_rarer, mak
 from sunder.harness.results import run_folder
 from sunder.history.op import OWN_SYSTEMS
 
-PASSES_MIN = 3
+PASSES_MIN = 2
 """The smallest number of attempts after which the search takes a commit for good."""
 
 STEPS = tuple(1 << n for n in range(20))

@@ -20,6 +20,8 @@ from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.jobs import DATABASE, FinishedJob, Job, fail_job
 from sunder.harness.campaign.reach import (
     add_missing_fault,
+    judge_job,
+    list_drawn,
     list_gaps,
     list_proved,
     measure_coverage,
@@ -75,6 +77,8 @@ class Shrinking(msgspec.Struct, frozen=True, kw_only=True):
     """The planted bug that counts as a real one."""
     muted: frozenset[str] = frozenset()
     """The symptoms of the bugs that are muted or known. Only shrinking can tell a new bug from them."""
+    is_hurried: bool = False
+    """Whether a search for commits follows, and time is short. Any short run that fails often is then enough."""
 
     def covers(self, settings: Settings, result: Result) -> bool:
         """Returns whether a job has failures that can be shrunk."""
@@ -104,6 +108,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     seconds_left: float | None = None
     """How long the campaign still waits for the answer."""
     shrinking: Shrinking = Shrinking()
+    reached: frozenset[str] | None = None
+    """As in `Test`."""
 
 
 def work(
@@ -129,7 +135,8 @@ def work(
         settings = _end_at_first_proof(settings, request.shrinking.muted)
         if request.runs is not None and not find_world(settings.world).simulated:
             recording = Recording.begin(settings, campaign=request.runs)
-        result: Result = execute(settings, folder=recording and recording.folder)
+        watching = {} if request.reached is None else {"reached": request.reached}
+        result: Result = execute(settings, folder=recording and recording.folder, **watching)
         if rare is not None and (found := rare.failing_branch(settings, result, request.branches, execute)):
             settings, result = found
             if recording is not None:
@@ -171,6 +178,7 @@ def work(
     # After a harness error, don't measure outages, because they may not be the database's fault.
     cost = None if result.verdict is Valid.HARNESS_ERROR else costs.read_costs(result.checks)
     agreed = None if result.verdict is Valid.HARNESS_ERROR else read_measured_agreement(result.checks)
+    gaps, result = list_gaps(result), judge_job(request.settings, result)
     brief = Result(
         verdict=result.verdict,
         message=f"{result.message} (with --reseed {configuration.list_options()['reseed'].text(settings.reseed)})"
@@ -197,7 +205,9 @@ def work(
         tally={} if result.verdict is Valid.HARNESS_ERROR else make_tally(result.checks),
         coverage=measure_coverage(request.settings, settings, result),
         proved=list_proved(result),
-        gaps=list_gaps(result),
+        gaps=gaps,
+        functions=result.recorded.functions,
+        drawn=list_drawn(request.settings, settings),
         templates=tuple(sorted(list_templates(result.history, result.recorded.logs)))
         if result.verdict is Valid.VALID
         else (),

@@ -157,7 +157,8 @@ def option(
 
     `varies` lists values that change no guarantee, such as thresholds that a short run reaches. With `--vary`, the seed
     chooses among them and the default. If the default is known to fail under some faults, such as `power-loss`, and these
-    values must not, list the faults in `protects_from`. Shrinking then keeps the option as long as it keeps such a fault.
+    values must not, list the faults in `protects_from`. Shrinking then keeps the option as long as it keeps such a fault,
+    and the seed does not combine the default with one.
 
     The option of a world is a flag of its own, such as `--zone`. `name` replaces the attribute's name there, and `metavar`
     stands for the value in the help.

@@ -38,6 +38,10 @@ def run_settings(
     folder: Path | None = None,
     progress: Callable[[Progress], None] | None = None,
     lean: bool = False,
+    reached: frozenset[str] | None = None,
 ) -> Result:
     """Builds a test and runs it."""
-    return execution.run(build_test(settings, schedule, lean=lean), folder=folder, progress=progress)
+    test = build_test(settings, schedule, lean=lean)
+    return execution.run(
+        test if reached is None else replace(test, reached=reached), folder=folder, progress=progress
+    )

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_test
+from sunder.harness.config.registry import options_of_system
 from sunder.harness.config.settings import ALL, SIZES, Settings
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
@@ -23,7 +24,7 @@ from sunder.history.old_words import first_name_of
 from sunder.history.op import MAINTENANCE
 from sunder.models.draws import Draws
 from sunder.nemeses.dense import list_lots, pair_families
-from sunder.nemeses.fault import FAMILY
+from sunder.nemeses.fault import FAMILY, FAMILY_OF
 
 FAMILIES_MAX = 4
 """The maximum number of families that the seed chooses. In most runs, maintenance comes on top."""
@@ -47,6 +48,9 @@ def draw_settings(settings: Settings) -> Settings:
     for name, values in (choices := list_choices(settings)).items():
         changed = _change(drawn, name, values[draw(name) % len(values)])
         drawn = changed if _is_possible(changed) else drawn
+    for name, families in _list_exposed(drawn).items():
+        if not families.isdisjoint(settings.nemesis):
+            drawn = _protect(drawn, name, choices)
     if drawn.dense:
         drawn = replace(
             drawn, time_seconds=round(drawn.time_seconds * _scale_time(drawn, settings, choices), 3)
@@ -76,8 +80,35 @@ def list_choices(settings: Settings) -> dict[str, tuple[Any, ...]]:
 
 
 def list_families(settings: Settings) -> tuple[str, ...]:
-    """Returns the families of faults that are possible for this database, in this world, on this machine."""
-    return _list_families(replace(settings, seed=0, vary=None))
+    """Returns the families of faults that are possible for this database, in this world, on this machine.
+
+    Leaves out those that an option's default is known not to survive, unless they are named, or the option can vary.
+    """
+    safest = settings
+    for name in _list_exposed(settings):
+        safest = _protect(safest, name, list_choices(settings))
+    unsafe = set[str]().union(*_list_exposed(safest).values()).difference(settings.nemesis)
+    return tuple(each for each in _list_families(replace(settings, seed=0, vary=None)) if each not in unsafe)
+
+
+def _list_exposed(settings: Settings) -> dict[str, set[str]]:
+    """Returns the options that are at an unsafe default, each with the families from which other values protect."""
+    # A failpoint cuts the power only in a run that has this family too.
+    return {
+        name: {
+            FAMILY_OF.get(fault, fault)
+            for fault in option.protects_from
+            if fault != "power-loss-at-failpoint"
+        }
+        for name, option in (options_of_system(settings.system) or {}).items()
+        if option.protects_from and dict(settings.options).get(name, option.default) == option.default
+    }
+
+
+def _protect(settings: Settings, name: str, choices: Mapping[str, Sequence[Any]]) -> Settings:
+    """Gives an option a safe value, if the seed could choose one."""
+    changed = (_change(settings, name, each) for each in choices.get(name, ()))
+    return next((each for each in changed if name not in _list_exposed(each)), settings)
 
 
 @lru_cache(maxsize=256)  # asking the machine takes a moment

@@ -48,6 +48,8 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     """The messages and disk events of a red run, if the world sees them."""
     coverage: dict[str, bool] = {}
     """The coverage goals of the simulator, and whether this run reached each."""
+    functions: dict[str, bool] | None = None
+    """The database's own functions apart from `Test.reached`, and whether each was called. None if they were not recorded."""
 
 
 class Attempts(msgspec.Struct, frozen=True, kw_only=True):

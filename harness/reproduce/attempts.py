@@ -256,7 +256,9 @@ def _answer(request: _Request, answers: Path) -> None:
     settings = inputs.settings_in(source, own.get("world", source.settings.world), own)
     settings = replace(settings, planted_bug=(planted and planted.planted_bug) or None)
     assert source.result is not None, source.name
-    result = replace(source.result, history=source.read_history() or source.result.history)
+    result = replace(
+        source.result, history=source.read_history() or source.result.history, repeated=source.schedule
+    )
     original = Original.of(result, is_shrunk="shrunk_from" in source.environment)
     make = original.prepare(inputs.retune(source, own), settings, resource_limits.SECONDS)
     for number in request.numbers:

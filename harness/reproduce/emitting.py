@@ -56,7 +56,7 @@ def measure(settings: Settings, shrunk: Shrunk, folder: Path, seconds: float) ->
     """Returns how often a shrunk run fails with new seeds. Saves the attempts in its folder, for `sunder fixed`."""
     assert shrunk.result is not None, shrunk
     original, end = Original.of(shrunk.result, is_shrunk=True), time.monotonic() + seconds
-    schedule = races.multiply(shrunk.schedule, find_world(settings.world))
+    schedule = races.multiply(shrunk.played, find_world(settings.world))
     make = original.prepare(Input(name=str(folder), settings=settings, schedule=schedule), settings)
 
     def go_on(_: int) -> bool:
@@ -82,7 +82,7 @@ def write_test(
     """
     result, wanted, rate = shrunk.result, shrunk.failure, rate or Rate()
     assert result is not None, shrunk
-    content: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(_bare(shrunk.schedule)))
+    content: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(_bare(shrunk.played)))
     shown = [(v.checker, a) for v in result.checks for a in v.anomalies if v.judged]
     # Prefer an anomaly on the wanted key. On real nodes, the failure may appear on another key.
     alike = [a for checker, a in shown if (checker, a.kind) == wanted[:2]]

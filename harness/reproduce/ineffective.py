@@ -2,17 +2,28 @@
 
 from sunder.checkers.health.faults import faults_without_effect
 from sunder.harness.judging.result import Result
+from sunder.harness.reproduce.repetition import count_copies
 from sunder.history.history import Operation
 from sunder.history.op import NEMESIS
 from sunder.nemeses.fault import FAMILY_OF
 
 
 def find_ineffective_faults(result: Result) -> dict[int, str]:
-    """Returns the names of the faults without a measurable effect. Faults are numbered from 1 in order of time."""
+    """Returns the names of the faults without a measurable effect. Faults are numbered from 1 in order of time.
+
+    If the schedule has several copies of a fault, the first stands for all, and one with an effect is enough.
+    """
     own = (o for o in result.history.harness_operations if o.process == NEMESIS)
-    made = (o for o in own if o.f in FAMILY_OF and o.parent is None)
+    made = [o for o in own if o.f in FAMILY_OF and o.parent is None]
     idle = faults_without_effect(result.history)
-    return {number: o.f for number, o in enumerate(made, 1) if o.index in idle and not _found_all_synced(o)}
+    steps = len(made)
+    if result.repeated and (copies := count_copies(result.repeated)) > 1:
+        steps = (len(result.repeated.faults) + 1) // copies
+    return {
+        place + 1: first.f
+        for place, first in enumerate(made[:steps])
+        if all(o.index in idle and not _found_all_synced(o) for o in made[place::steps])
+    }
 
 
 def had_nothing_to_lose(result: Result) -> bool:

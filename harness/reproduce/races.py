@@ -33,9 +33,7 @@ def multiply(schedule: Schedule, world: type[World]) -> Schedule:
     """
     ops = sorted(schedule.ops, key=lambda o: (o.time, o.order))
     workload = find_workload(schedule.workload)
-    if world.deterministic or schedule.faults or not ops or not workload.empty_at_first:
-        return schedule
-    if any(o.key is None and o.f != "txn" for o in ops):
+    if world.deterministic or schedule.faults or not can_change_keys(schedule):
         return schedule
     copies = OPERATIONS_MAX // workload.calls_per_operation // len(ops)
     if copies < 2:
@@ -46,18 +44,12 @@ def multiply(schedule: Schedule, world: type[World]) -> Schedule:
     length_ns, step = times[-1] + GAP_NS, ops_step(schedule)
 
     def move_operation(op: TimedOp, time: int, turn: int) -> TimedOp:
-        renamed = (
-            {"key": f"{op.key}-{turn}"}
-            if op.key is not None
-            else {"value": with_suffix("txn", (op.value,), f"-{turn}")[0]}
-        )
         return msgspec.structs.replace(
-            op,
+            change_keys(op, turn),
             time=time + turn * length_ns,
             thread=(op.thread + turn) % schedule.concurrency,
             order=op.order + turn * step,
             after=tuple(order + turn * step for order in op.after),
-            **renamed,
         )
 
     return msgspec.structs.replace(
@@ -70,6 +62,19 @@ def multiply(schedule: Schedule, world: type[World]) -> Schedule:
         keys=tuple(f"{key}-{turn}" for turn in range(copies) for key in schedule.keys),
         end=0,
     )
+
+
+def can_change_keys(schedule: Schedule) -> bool:
+    """Whether a schedule has operations, and they would do the same on other keys."""
+    have_keys = all(o.key is not None or o.f == "txn" for o in schedule.ops)
+    return bool(schedule.ops) and have_keys and find_workload(schedule.workload).empty_at_first
+
+
+def change_keys(op: TimedOp, turn: int) -> TimedOp:
+    """Moves an operation to the keys of the copy with this number."""
+    if op.key is None:
+        return msgspec.structs.replace(op, value=with_suffix("txn", (op.value,), f"-{turn}")[0])
+    return msgspec.structs.replace(op, key=f"{op.key}-{turn}")
 
 
 def ops_step(schedule: Schedule) -> int:

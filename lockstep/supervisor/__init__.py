@@ -15,6 +15,6 @@ Its files, in the order in which to read them:
     stepper, preemption, failpoints     run one thread until its next stop
     go                                   saves stops in programs that are written in Go
     output, trace, hashes                what nodes print, and what makes two runs equal
-    cores                                core dumps
+    cores, coverage                      core dumps, and the functions that have run
     sandbox, control, __main__           build the nodes, and answer the controller's requests
 """

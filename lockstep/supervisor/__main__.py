@@ -21,6 +21,7 @@ from sunder.lockstep import protocol
 from sunder.lockstep.protocol import BEGIN_NS, CONTROLLER, TRUE_OFFSET_NS, End, Start
 from sunder.lockstep.supervisor import cores, hashes, linux, processor, sandbox
 from sunder.lockstep.supervisor.control import Control
+from sunder.lockstep.supervisor.coverage import Coverage
 from sunder.lockstep.supervisor.kernel import Kernel
 from sunder.lockstep.supervisor.scheduler import Scheduler, Thread
 from sunder.lockstep.supervisor.stepper import Stepper
@@ -51,6 +52,9 @@ def supervise(start: Start, folder: Path) -> End:
             dump.wall_ns - TRUE_OFFSET_NS,
             lambda: dump.node in nodes and cores.dump(nodes[dump.node], Path(dump.folder)),
         )
+    if coverage := start.watchlist and Coverage(start.watchlist):
+        kernel.processes.on_program.insert(0, coverage.notice_program)  # failpoints come on top
+        kernel.tracer.notice_invalid = coverage.notice_invalid
     _tune()
     control.add_node(start.machine)
     if start.machine.name != CONTROLLER:
@@ -71,6 +75,7 @@ def supervise(start: Start, folder: Path) -> End:
         capture=kernel.scheduler.capture.encode(),
         inputs=control.inputs + hashes.hash_inputs(kernel),
         gaps=kernel.gaps.list_all(),
+        functions=coverage.functions if coverage else None,
         hides_processor=kernel.processes.hides_processor,
     )
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 
 from sunder.history.capture import Event
+from sunder.lockstep.supervisor.coverage import keep_watching
 from sunder.lockstep.supervisor.processes import list_program
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
@@ -64,6 +65,7 @@ class Failpoints:
         self.notice_end(process)
         if process in list_program(self._node) and not self._has_left:
             self._programs[process] = functions.Process(process.pid)
+            keep_watching(process, self._programs[process].code)
             self._set_breakpoints(self._programs[process])
 
     def notice_end(self, process: Process) -> None:

@@ -32,6 +32,7 @@ from sunder.lockstep.supervisor.tracee import (
     Tracer,
 )
 from sunder.models.draws import Draws
+from sunder.models.failpoints.functions import Function
 
 FIRST_MAPPING = 0x6000_0000_0000
 READING = select.EPOLLIN | select.EPOLLRDNORM | select.EPOLLPRI | select.EPOLLRDHUP | select.EPOLLET
@@ -52,6 +53,8 @@ class Node:
     clock: Clock
     is_controller: bool
     go_mode: GoMode
+    weather_ns: Sequence[int] = ()
+    """Equally likely delays of its syncs, and of its messages to other nodes that have weather."""
     processes: list[Process] = field(default_factory=list["Process"])
     threads: dict[int, Thread] = field(default_factory=dict[int, "Thread"])
     """The threads by the ids that the node sees."""
@@ -119,6 +122,8 @@ class Process:
     auxiliary_vector: bytes = b""
     segv_action: bytes = b""
     """Its `struct sigaction` for SIGSEGV, if it has a handler (processor.py)."""
+    watched: dict[Address, Function] = field(default_factory=dict[Address, Function])
+    """The functions that had not run yet when its program started (coverage.py)."""
     is_lean: bool = False
     """Whether it is written in Go, and may save stops (go.py)."""
     monitor: Monitor | None = None

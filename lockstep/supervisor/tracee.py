@@ -7,7 +7,7 @@ import errno
 import os
 import signal
 import struct
-from collections.abc import Generator, Mapping
+from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
@@ -23,6 +23,7 @@ OPTIONS = 0x10009F
 FORK, VFORK, CLONE, EXEC, SECCOMP, INTERRUPTION = 1, 2, 3, 4, 7, 128
 """The events of ptrace. They are in the third byte of a status."""
 AT_RETURN = (signal.SIGTRAP | 0x80) << 8 | 0x7F
+AT_INVALID = signal.SIGILL << 8 | 0x7F
 ALL_THREADS = 0x40000000
 
 RBX, R10, R9, R8, RAX, RCX, RDX, RSI, RDI, NUMBER, RIP, FLAGS, RSP = (
@@ -70,6 +71,8 @@ class Tracer:
         """The thread that `tick` has interrupted, because it may be waiting in a loop."""
         self.computed_ns = 0
         """The CPU time that it has used since its last stop."""
+        self.notice_invalid: Callable[[Tracee], bool] = lambda thread: False
+        """Gets a thread that has met an invalid instruction, and returns whether it shall try again (coverage.py)."""
         self._early: dict[int, int] = {}
         """The statuses that arrived while another thread was awaited."""
         self._awaited = 0
@@ -190,9 +193,13 @@ class Tracee:
 
     def resume(self, how: int = CONT, signal_number: int = 0, pid: int = 0) -> int:
         """Lets the thread run until its next stop, and returns its status. `pid` is as for `Tracer.wait`."""
-        ptrace(how, self.tid, 0, signal_number)
-        status = self.tracer.wait(self.tid, pid)
-        ptrace(GETREGS, self.tid, 0, self._address)
+        while True:
+            ptrace(how, self.tid, 0, signal_number)
+            status = self.tracer.wait(self.tid, pid)
+            ptrace(GETREGS, self.tid, 0, self._address)
+            if status != AT_INVALID or not self.tracer.notice_invalid(self):
+                break
+            signal_number = 0
         self.is_before_call = status >> 16 == SECCOMP
         return status
 

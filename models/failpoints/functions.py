@@ -23,6 +23,12 @@ _WRAPPER = re.compile(r"(ba|da|a)?sh|busybox|sleep|tee|cat|tini|dumb-init|docker
 _INTERPRETER = re.compile(r"(python|ruby|perl|node|java|beam)[\d.]*(smp)?")
 """Matches the programs whose functions are not those of the database."""
 
+_GENERATED = re.compile(r"([.-](func|range|deferwrap|gowrap|)\d+|-fm|\.cold)$|·dwrap·")
+"""Matches closures, wrappers and parts of functions. The compiler has named them, and may never use them."""
+
+_GO_BUILD = bytes.fromhex("3077af0c9274080241e1c107e6d618e6") + b"path\t"
+"""In a Go program, these bytes come before the import path of `main`."""
+
 
 class Function(NamedTuple):
     name: str
@@ -157,8 +163,8 @@ class Code:
         except (OSError, OverflowError):
             return b""
 
-    def set_breakpoints(self, addresses: Collection[int]) -> None:
-        self._write(dict.fromkeys(addresses, BREAKPOINT))
+    def set_breakpoints(self, addresses: Collection[int], instruction: int = BREAKPOINT) -> None:
+        self._write(dict.fromkeys(addresses, instruction))
 
     def remove_breakpoints(self, addresses: Collection[int]) -> None:
         self._write({at: self.functions[at].first_byte for at in addresses})
@@ -190,12 +196,30 @@ class Process:
 
     def __init__(self, pid: int) -> None:
         """Raises OSError if the process has exited."""
-        path = f"/proc/{pid}/exe"
-        name, file = os.path.basename(os.readlink(path)), os.stat(path)
-        self.has_failpoints = not _WRAPPER.fullmatch(name)
-        key = file.st_dev, file.st_ino, file.st_mtime_ns
-        if key not in _programs:
-            _programs[key] = (
-                read_functions(path) if self.has_failpoints and not _INTERPRETER.fullmatch(name) else {}
-            )
-        self.code = Code(pid, _programs[key])
+        self.has_failpoints = not _WRAPPER.fullmatch(os.path.basename(os.readlink(f"/proc/{pid}/exe")))
+        self.code = Code(pid, _read_program(pid))
+
+
+def _read_program(pid: int) -> dict[int, Function]:
+    path = f"/proc/{pid}/exe"
+    name, file = os.path.basename(os.readlink(path)), os.stat(path)
+    key = file.st_dev, file.st_ino, file.st_mtime_ns
+    if key not in _programs:
+        _programs[key] = (
+            {} if _WRAPPER.fullmatch(name) or _INTERPRETER.fullmatch(name) else read_functions(path)
+        )
+    return _programs[key]
+
+
+def read_own_functions(pid: int) -> dict[int, Function]:
+    """Like `read_functions`, for the program of a process. Leaves out libraries in Go, and what the compiler has added."""
+    with open(f"/proc/{pid}/exe", "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as image:
+        found = image.find(_GO_BUILD)
+        main = _read_text(image, found + len(_GO_BUILD)).partition("\n")[0] if found >= 0 else ""
+    own = ("", shorten_go_name(f"{main}/main.main")[1])
+    is_unknown = main in ("", "command-line-arguments")
+    return {
+        at: each
+        for at, each in _read_program(pid).items()
+        if (is_unknown or each.publisher in own) and not _GENERATED.search(each.name)
+    }

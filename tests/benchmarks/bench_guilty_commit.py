@@ -3,7 +3,7 @@
     python tests/benchmarks/bench_guilty_commit.py FOLDER [SCENE...]
 
 Makes a repository from examples/go-store in FOLDER for each scene, and runs a short campaign in it. By default, it plays
-all scenes. It needs Docker and Go. The exit code is 1 if a scene ends in the wrong way.
+all scenes. It needs Go, and Docker except for `unaimed`. The exit code is 1 if a scene ends in the wrong way.
 """
 
 from __future__ import annotations
@@ -110,6 +110,16 @@ def campaign(folder: Path, before: int) -> bool:
     return project.campaign() == (1, [guilty])
 
 
+def unaimed_campaign(folder: Path) -> bool:
+    """One of five commits removes the fsync. The campaign has five minutes on one core, and chooses its own jobs."""
+    project = Project(folder)
+    project.results = folder / "runs" / "kv"
+    project.change_harmlessly(2)
+    guilty = project.change(*NO_FSYNC)
+    project.change_harmlessly(2)
+    return project.campaign("--plugin", "sunder.yaml", "--budget", "5m", "--workers", "1") == (1, [guilty])
+
+
 def campaign_in_compose(folder: Path) -> bool:
     project = Project(folder, IN_COMPOSE, COMPOSE_FILES)
     _, guilty = (project.change(*change) for change in WALL_CLOCK)
@@ -134,6 +144,7 @@ SCENES = {
     "campaign-1": lambda folder: campaign(folder, before=6),
     "campaign-2": lambda folder: campaign(folder, before=2),
     "campaign-3": lambda folder: campaign(folder, before=9),
+    "unaimed": unaimed_campaign,
     "compose": campaign_in_compose,
     "guilty": lambda folder: pull_request(folder, is_harmless=False, main_has_bug=False),
     "harmless": lambda folder: pull_request(folder, is_harmless=True, main_has_bug=False),

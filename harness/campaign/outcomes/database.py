@@ -12,8 +12,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.verdict import PRECEDENCE, Valid, and_more
+from sunder.harness.campaign.avoidance import FREE_EVERY
 from sunder.harness.campaign.jobs import NOT_IDENTITY, FinishedJob, Job, anonymous, without_release
 from sunder.harness.campaign.outcomes import causes, schema
+from sunder.harness.campaign.reach import AVOIDED
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.settings import Settings
@@ -499,6 +501,7 @@ class Outcomes:
 
         Others make up for a job if it has only gaps, and each of them is proved by as many jobs as have missed it.
         An invalid job counts too if no job proves one of its gaps. Otherwise, a known bug would hide them.
+        The gaps of a valid job are families that its seed has chosen. Any job of the system may prove these.
         """
         # With min(), SQLite takes the other columns from the row with the minimum.
         rows = self._ask(
@@ -512,8 +515,10 @@ class Outcomes:
         )
         hidden = self._ask(
             "SELECT label, obligation, min(seed) FROM gap JOIN job USING (campaign, configuration, seed)"
-            " WHERE campaign = ? AND verdict = 'invalid' AND planted_bug IS NULL AND (campaign, configuration, obligation)"
-            " NOT IN (SELECT campaign, configuration, obligation FROM proof) GROUP BY 1",
+            " WHERE campaign = ? AND verdict IN ('valid', 'invalid') AND planted_bug IS NULL AND NOT EXISTS ("
+            "   SELECT 1 FROM proof p JOIN configuration c ON c.id = p.configuration"
+            "   WHERE p.campaign = gap.campaign AND p.obligation = gap.obligation"
+            "   AND (c.id = gap.configuration OR verdict = 'valid' AND c.system = job.system)) GROUP BY 1",
             campaign.id,
         )
         return {
@@ -625,12 +630,15 @@ class Outcomes:
         """Returns the chance that all jobs since the bug's last campaign would miss it, if it were as frequent as before.
 
         It is 0 if one of its failed jobs has run again in the simulator, or if it has made no job invalid.
+        If a campaign has avoided some faults or settings, only the share of its jobs counts that avoids nothing.
         """
         failed, before, after, repeated = self._ask(
             "WITH failed AS (SELECT DISTINCT campaign, digest, seed FROM finding JOIN job USING (campaign, configuration, seed)"
             "   WHERE bug = ? AND verdict = 'invalid'),"
-            " seen AS (SELECT count(*) AS jobs, min(campaign) AS earliest, max(campaign) AS latest FROM failed)"
-            " SELECT jobs, total(campaign BETWEEN earliest AND latest), total(campaign > latest),"
+            " seen AS (SELECT count(*) AS jobs, min(campaign) AS earliest, max(campaign) AS latest FROM failed),"
+            f" avoiding AS (SELECT campaign FROM coverage WHERE name LIKE '{AVOIDED}: %')"
+            " SELECT jobs, total(campaign BETWEEN earliest AND latest),"
+            f"   total((campaign > latest) * iif(campaign IN avoiding, {1 / FREE_EVERY}, 1)),"
             "   total(campaign > latest AND world = 'sim' AND (digest, seed) IN (SELECT digest, seed FROM failed))"
             f" FROM job, seen WHERE configuration IN ({self._list_affected(bug)}) AND verdict IN ('valid', 'invalid')",
             bug.id,

@@ -76,6 +76,8 @@ def rest(s: Summary) -> str:
         parts.append(
             f"a new bug may hide in {count(matched, 'failure')} matched to known or muted bugs without shrinking"
         )
+    if avoided := [f"{name} ({count(jobs, 'job')})" for name, jobs in s.avoided.items()]:
+        parts.append(f"avoided to get past a failure: {join_items(avoided, NAMED_MAX)}")
     if s.waived:
         parts.append(f"waived: {', '.join(s.waived)}")
     if s.undecided:

@@ -17,6 +17,7 @@ import msgspec
 
 from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign import reach, small_runs
+from sunder.harness.campaign.functions import Functions
 from sunder.harness.campaign.outcomes import exports, message
 from sunder.harness.campaign.outcomes.database import Bug, Campaign, LongestOutage, Outcomes, Row, run_name
 from sunder.harness.campaign.outcomes.summary import (
@@ -27,6 +28,7 @@ from sunder.harness.campaign.outcomes.summary import (
     replay_command,
     total,
 )
+from sunder.harness.campaign.outcomes.unreached import render_unreached
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.results import run_folder, tally, unusual
@@ -72,6 +74,7 @@ def write(folder: Path, s: Summary, outcomes: Outcomes, progress: str = "") -> N
         *(_bug(entry, message.distinct_title(entry.bug, s), folder) for entry in s.entries),
         _render_data(s),
         _render_coverage(s),
+        render_unreached(s, Functions.load(folder, s.campaign.id)),
         _outages(s),
         _trend(campaigns, tallies, outcomes),
         lists={"jobs": _jobs(outcomes, s), "campaigns": _campaigns(campaigns, tallies, outcomes)},
@@ -208,7 +211,7 @@ def _render_reach(s: Summary) -> Markup | None:
             rows.append(
                 {
                     "Kind": title,
-                    "Total": "" if kind in (reach.SETTING, "") else f"{own.total():,}",
+                    "Total": "" if kind in (reach.SETTING, reach.AVOIDED, "") else f"{own.total():,}",
                     "How often": join_items(
                         [f"{name} ({times:,})" for name, times in order if times], REACHED_SHOWN
                     )

@@ -154,6 +154,12 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         return [name for name in self.never if reach.split_name(name)[0] in reach.REQUIRED]
 
     @property
+    def avoided(self) -> dict[str, int]:
+        """The faults and settings that jobs have avoided because of a frequent failure, each with the number of these jobs."""
+        named = ((*reach.split_name(goal), jobs) for goal, jobs in Counter(self.coverage).most_common())
+        return {name: jobs for kind, name, jobs in named if kind == reach.AVOIDED}
+
+    @property
     def red(self) -> list[Entry]:
         """The bugs that make the campaign fail, because they are not `accepted`."""
         return [entry for entry in self.entries if not entry.accepted]

@@ -119,6 +119,8 @@ def conclude(
         screen.prose(f"    with the option {name} = {value}")
     if settings.nodes < source.settings.nodes:
         screen.prose(f"    on {count(settings.nodes, 'node')} instead of {source.settings.nodes}")
+    if shrunk.copies > 1:
+        screen.prose(f"    repeated {shrunk.copies} times on new keys, because some seeds miss the failure")
     running.print_verdict(replace(last, obligations=()))  # such a small run leaves many of them open
     running.print_file_system(last)
     saved, test = shrinking.save(source, settings, last), None

@@ -132,6 +132,8 @@ class Test:
     """The recorded operations and faults of an earlier run, which this test repeats."""
     lean: bool = False
     """Whether to skip everything that the verdict on the clients' operations does not need."""
+    reached: frozenset[str] | None = None
+    """The functions that earlier jobs of a campaign have reached. With them, the run records which others it reaches."""
     name: str = ""
     """The name in the history. By default, it is made from the names of the database and the workload."""
     config: Mapping[str, Any] = field(default_factory=dict[str, Any])

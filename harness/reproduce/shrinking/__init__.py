@@ -19,11 +19,15 @@ from sunder.harness.config.registry import DATABASES, find_world, fitting
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce import inputs
+from sunder.harness.reproduce.repetition import repeat_in_rounds
 from sunder.harness.reproduce.shrinking.oracle import Failing, Oracle
 from sunder.harness.reproduce.shrinking.search import Search
 from sunder.harness.results.recording import Recording
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
 from sunder.nemeses.schedule import Schedule
+
+FREQUENCY_SHARE = 0.2
+"""The share of the time for making the smallest schedule fail with most seeds."""
 
 SIMULATOR_SEEDS = 8
 """With how many seeds the simulator tries a run that has failed in another world."""
@@ -47,6 +51,13 @@ class Shrunk(msgspec.Struct, frozen=True, kw_only=True):
     interrupted: bool = False
     why: str = ""
     """What happened instead of the failure, if it did not appear again."""
+    copies: int = 1
+    """How often a run repeats the schedule, so that it fails with most seeds."""
+
+    @property
+    def played(self) -> Schedule:
+        """The schedule with all its copies."""
+        return repeat_in_rounds(self.schedule, self.copies)
 
 
 def shrink(
@@ -56,6 +67,8 @@ def shrink(
     budget_seconds: float,
     world: str | None = None,
     operations_seconds: float | None = None,
+    *,
+    is_hurried: bool = False,
 ) -> tuple[Settings, Shrunk]:
     """Shrinks a run in `world`. By default, that is the simulator or, if the run does not fail there, its own world.
 
@@ -65,6 +78,7 @@ def shrink(
     `budget_seconds`, the search ends. After an interrupt, returns the smallest schedule so far.
 
     A campaign must above all know what a failure needs. It gives `operations_seconds`, the time for all that follows.
+    If it `is_hurried`, the first part that fails when it is repeated is enough.
     """
     end = time.monotonic() + budget_seconds
     can_simulate = not needs_real_nodes(DATABASES[source.settings.system])
@@ -80,7 +94,9 @@ def shrink(
             return settings, Shrunk(schedule=source.schedule, attempts=SIMULATOR_SEEDS, why=moved)
         screen.note(f"the simulator does not show the failure: {moved}")
     settings = inputs.settings_in(source, world or source.settings.world, own)
-    return _search(inputs.retune(source, own), settings, wanted[0], end, operations_seconds)
+    return _search(
+        inputs.retune(source, own), settings, wanted[0], end, operations_seconds, is_hurried=is_hurried
+    )
 
 
 def _move_to_simulator(
@@ -105,7 +121,13 @@ def _move_to_simulator(
 
 
 def _search(
-    source: inputs.Input, settings: Settings, wanted: Failure, end: float, operations_seconds: float | None
+    source: inputs.Input,
+    settings: Settings,
+    wanted: Failure,
+    end: float,
+    operations_seconds: float | None,
+    *,
+    is_hurried: bool = False,
 ) -> tuple[Settings, Shrunk]:
     """Shrinks a run in the world of these settings, until the time `end` on the monotonic clock."""
     began, world = time.monotonic(), find_world(settings.world)
@@ -113,24 +135,35 @@ def _search(
     with screen.line() as show:
         oracle = Oracle(world, wanted[0], source.find_signature(wanted), show, end)
         search = Search(oracle, source, wanted, settings, source.pace(settings.world))
-        if operations_seconds is not None:
-            search.find_needs_first(operations_seconds)
-        before = copy(search)
-        search.reduce()
-        if not search.confirm():  # only abridged runs fail, so begin again without them
-            search, before.interrupted = before, search.interrupted
-            search.reduce()
+        if not (is_hurried and world.repeats_rounds and search.find_frequent_part()):
+            reserve_seconds = FREQUENCY_SHARE * (end - began) if world.repeats_rounds else 0
+            oracle.until = end - reserve_seconds
+            search = _minimise(search, operations_seconds)
+            if world.repeats_rounds:
+                search.make_frequent(min(end, time.monotonic() + reserve_seconds))
     return search.settings, Shrunk(
         schedule=search.best,
         attempts=oracle.count,
         result=search.found and search.found.result,
         failure=search.failure,
         minimal=search.minimal,
+        copies=search.copies,
         knows_needs=search.knows_needs or search.minimal,
         instead=search.instead,
         interrupted=search.interrupted,
         why=f"it failed in none of {oracle.count} attempts in {time.monotonic() - began:.0f} s",
     )
+
+
+def _minimise(search: Search, operations_seconds: float | None) -> Search:
+    if operations_seconds is not None:
+        search.find_needs_first(operations_seconds)
+    before = copy(search)
+    search.reduce()
+    if not search.confirm():  # only abridged runs fail, so begin again without them
+        search, before.interrupted = before, search.interrupted
+        search.reduce()
+    return search
 
 
 def save(source: inputs.Input, settings: Settings, result: Result) -> Recording:

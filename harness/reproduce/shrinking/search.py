@@ -24,7 +24,14 @@ from sunder.harness.core.spec.parts import Replication
 from sunder.harness.core.spec.planning import families_in
 from sunder.harness.judging.result import Failure
 from sunder.harness.reproduce.conditions import MILDER, list_faults, risks_first_files
+from sunder.harness.reproduce.confidence import Rate, attempts_needed
 from sunder.harness.reproduce.inputs import Input, with_families_of
+from sunder.harness.reproduce.repetition import (
+    COPIES_MAX,
+    count_copies,
+    count_failed_copies,
+    repeat_in_rounds,
+)
 from sunder.harness.reproduce.shrinking import edits, excerpts
 from sunder.harness.reproduce.shrinking.edits import without
 from sunder.harness.reproduce.shrinking.guesses import Guesses, select_rounds
@@ -34,6 +41,9 @@ from sunder.nemeses.schedule import Schedule
 
 GAIN_MIN = 10
 """A guess must remove this many events."""
+
+STREAK = 4
+"""A schedule fails often enough if this many new seeds in a row fail."""
 
 WITNESS_SHARE, NEIGHBOURS_SHARE, ROUNDS_SHARE, NEEDS_SHARE, NEEDS_FIRST_SHARE = 0.35, 0.2, 0.5, 0.2, 2 / 3
 """The share of the remaining time for each step that later ones can do without."""
@@ -51,6 +61,8 @@ class Search:
     best: Schedule
     found: Failing | None = None
     """The run in which `best` has failed. None until a schedule has failed again."""
+    copies: int = 1
+    """How often this run has repeated `best`."""
     minimal: bool = False
     knows_needs: bool = False
     interrupted: bool = False
@@ -109,6 +121,55 @@ class Search:
                     return True
                 self.oracle.check_time()
         return found.has_witness
+
+    # Failing with most seeds
+
+    def make_frequent(self, until: float) -> None:
+        """Repeats the best schedule in several rounds, if a new seed misses the failure. This is the last step."""
+        if self.interrupted or self.found is None or repeat_in_rounds(self.best, COPIES_MAX) is self.best:
+            return
+        self.oracle.until = until
+        with self._interruptible(), suppress(BudgetSpent):
+            if not self._is_frequent():
+                any(self._repeat(self.best, number) for number in self._count_turns())
+
+    def find_frequent_part(self) -> bool:
+        """Keeps the first likely part that fails with many copies. Returns whether the search is over."""
+        if not (self.source and (anomaly := self._read_anomaly())):
+            return False
+        test, history = make_test(self.settings, self.best), self.source.read_history()
+        moved = excerpts.list_excerpts(test, self.best, history, anomaly) if history else []
+        likeliest = sorted(moved, key=lambda each: -len(each.faults))[:1]
+        with self._interruptible(), suppress(BudgetSpent):
+            return any(self._repeat(each) for each in chain(likeliest, select_rounds(self.best, anomaly)))
+        return True
+
+    def _is_frequent(self) -> bool:
+        for number in range(1, 1 + STREAK):
+            self.oracle.check_time()
+            if not self.oracle.once(self.settings, self.best, self._describe("a new seed"), number):
+                return False
+        return True
+
+    def _repeat(self, part: Schedule, number: int = 0) -> bool:
+        """Keeps a part if it fails with many copies. Their rate says how many of them most seeds need."""
+        if not (self._try_copies(part, COPIES_MAX, number) and self.found):
+            return False
+        rate = Rate(count_failed_copies(self.found.result, self.failure[0]), self.copies)
+        if (needed := attempts_needed(rate.likely)) < self.copies:
+            self._try_copies(self.best, needed)
+        return True
+
+    def _try_copies(self, part: Schedule, copies_max: int, number: int = 0) -> bool:
+        self.oracle.check_time()
+        played = repeat_in_rounds(part, copies_max)
+        copies, settings = count_copies(played) // count_copies(part), with_families_of(self.settings, part)
+        if found := self.oracle.once(
+            settings, played, f"{len(part.events)} operations and faults in {copies} copies", number
+        ):
+            self.found, self.settings, self.failure = found, settings, found.failure
+            self.best, self.copies = replace(part, seed=found.schedule.seed), copies
+        return found is not None
 
     # Finding a part that fails
 

@@ -48,6 +48,7 @@ from sunder.lockstep import (
     Mount,
     Start,
     SupervisorDied,
+    Watchlist,
     find_wrong_system,
     supervise,
 )
@@ -109,7 +110,12 @@ def record(
         end.capture, answer.recorded.environment.get("began_ns", EPOCH_NS) - TRUE_OFFSET_NS
     )
     return msgspec.structs.replace(
-        answer.recorded, capture=captured, trace=end.trace, environment=environment, is_cut=is_cut
+        answer.recorded,
+        capture=captured,
+        trace=end.trace,
+        environment=environment,
+        is_cut=is_cut,
+        functions=end.functions,
     )
 
 
@@ -231,6 +237,7 @@ def _plan_controller(test: Test, shared: Path, folders: list[Path]) -> Start:
     environment = inputs.list_variables() | {"PYTHONPATH": os.pathsep.join(paths)}
     return Start(
         seed=test.seed,
+        watchlist=None if test.reached is None else Watchlist(test.nodes, test.reached),
         stall_share=stalls.draw_stall_share(test.seed),
         preemption_share=stalls.choose_preemption_share(test),
         machine=Machine(

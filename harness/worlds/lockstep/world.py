@@ -36,6 +36,8 @@ class Lockstep(ContainerWorld):
     confirmed_in = "docker"
     compares_with = "first-difference"
     dumps_cores = True
+    records_functions = True
+    repeats_rounds = True
     measures = ()
     pacing = Pacing(stretch_max=1, readers_max=1)
 

@@ -325,6 +325,8 @@ def test_a_resumed_campaign_continues_with_the_partly_shrunk_run(monkeypatch: py
     with pytest.raises(KeyboardInterrupt):
         small_runs.shrink(small_runs.Order(str(run.parent), LOST, 1, 1), resolve({}))
     assert shrink.call_args.args[0].folder == run
+    shrink.side_effect = AssertionError("a short campaign must keep the run, and its attempts")
+    small_runs.shrink(small_runs.Order(str(run.parent), LOST, 1, 1, is_hurried=True), resolve({}))
 
 
 def test_a_symptom_gives_up_a_run_that_no_longer_shows_its_failure() -> None:

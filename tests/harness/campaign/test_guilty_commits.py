@@ -131,3 +131,4 @@ def test_in_lockstep_a_bug_of_the_go_example_is_found_behind_a_guilty_commit(tmp
     assert {bug["id"] for bug in bugs} == {guilty, hidden}, done.stdout + done.stderr
     job = json.loads((checkout.folder / "runs/short/latest" / run_files.RESULTS).read_text())
     assert job["fingerprints"] == ["crashes/crash/kv"], "the job itself shows no lost write"
+    assert "In 1 job in lockstep, kv has called" in (checkout.folder / "runs/short/index.html").read_text()

@@ -17,6 +17,7 @@ from small_campaigns import campaign
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import grouping, notes
+from sunder.harness.campaign.functions import Functions
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import exports, junit, message, pages, summary, webhook
 from sunder.harness.campaign.outcomes.database import Campaign, Outcomes
@@ -136,6 +137,52 @@ def test_other_jobs_prove_only_what_a_seed_has_not_tested(outcomes: Outcomes) ->
     assert exit_code(unsure(1, "load", nodes=7), good(2, nodes=7)) == 2, (
         "the proofs have another configuration"
     )
+
+
+def test_another_job_of_the_system_must_prove_a_family_that_a_valid_job_has_missed(
+    outcomes: Outcomes,
+) -> None:
+    def exit_code(**flags: Any) -> int:
+        missing = FinishedJob(job(1), good(1).result, gaps=("fault:power",))
+        proving = FinishedJob(job(2, **flags), good(2).result, proved=("fault:power",))
+        return told(outcomes, store_campaign(outcomes, "aaa", missing, proving)).exit_code
+
+    assert (exit_code(workload="set"), exit_code(system="txdb")) == (0, 2)
+
+
+@pytest.mark.parametrize(("coverage", "is_open"), [({}, False), ({"avoided: power": 1}, True)])
+def test_jobs_that_avoid_a_fault_close_no_bug(
+    outcomes: Outcomes, tmp_path: Path, coverage: dict[str, int], is_open: bool
+) -> None:
+    told(outcomes, store_campaign(outcomes, "aaa", bad(1)))
+    passed = (FinishedJob(job(seed), good(seed).result, coverage=coverage) for seed in range(2, 10))
+    grouping.group(outcomes, later := store_campaign(outcomes, "aaa", *passed), tmp_path)
+    assert bool(outcomes.bugs(later)) == is_open
+
+
+@pytest.mark.parametrize(
+    ("recorded", "said"),
+    [
+        (
+            [
+                {"db/wal.Cut": False, "db/wal.Open": True, "db/wal.Sync": False},
+                {"db/wal.Open": False, "db/wal.Sync": True},
+            ],
+            "wal in db: 1 of 3 not reached</summary><p>Cut</p>",
+        ),
+        ([{}], "its program has no symbols"),
+        ([None], "only jobs in lockstep record functions"),
+    ],
+)
+def test_the_page_lists_the_functions_that_no_job_has_reached(
+    outcomes: Outcomes, tmp_path: Path, recorded: list[Any], said: str
+) -> None:
+    of, own = store_campaign(outcomes, "aaa"), job(1, system="etcd")
+    for each in recorded:
+        (functions := Functions.load(tmp_path, of.id)).add(FinishedJob(own, good(1).result, functions=each))
+        functions.save(tmp_path)
+    pages.write(tmp_path, summary.summarise(tmp_path, outcomes, of, planned=[own]), outcomes)
+    assert said in (tmp_path / "index.html").read_text()
 
 
 def test_a_bug_hides_no_obligation_that_no_job_proves(outcomes: Outcomes) -> None:

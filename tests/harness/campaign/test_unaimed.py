@@ -1,22 +1,34 @@
 """What finds bugs that nobody aimed at: maintenance, settings that vary, a nemesis that watches, and one command."""
 
 import json
-from itertools import pairwise
+from contextlib import closing
+from itertools import islice, pairwise
 from pathlib import Path
 from typing import Any
 
 import pytest
 from building import make_test
 from commands import command, printed, python, refused
+from msgspec.structs import replace
 
 import sunder
 from sunder.databases import Etcd
+from sunder.harness.campaign import conclusion, unaimed
+from sunder.harness.campaign.campaign import RunningCampaign
+from sunder.harness.campaign.jobs import FinishedJob
+from sunder.harness.campaign.notes import Note
+from sunder.harness.campaign.outcomes import message
 from sunder.harness.campaign.reach import measure_coverage
+from sunder.harness.campaign.repository import Repository
+from sunder.harness.campaign.worker import Request, work
+from sunder.harness.config import plugins
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
+from sunder.harness.config.variation import draw_settings
 from sunder.harness.core.cluster.backup import Backup
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.planning import plan_faults
+from sunder.harness.judging.result import Result
 from sunder.nemeses import MEMBERSHIP
 from sunder.nemeses.fault import tag_of
 
@@ -352,3 +364,90 @@ def test_a_campaign_is_not_green_before_it_has_reached_every_fault(file: Path, t
     ]
     assert settings == [1, 1]
     assert "Maintenance" in (tmp_path / "runs/short/index.html").read_text()
+
+
+# What a campaign makes of its jobs
+
+
+@pytest.mark.parametrize(
+    ("asked", "drawn", "verdict"),
+    [("all", "kill,power", "valid"), ("all", "power", "unknown"), ("power,all", "kill,power", "unknown")],
+)
+def test_a_job_counts_although_its_seed_has_chosen_one_family_in_vain(
+    run: Any, asked: str, drawn: str, verdict: str
+) -> None:
+    result = run(nemesis=drawn, time="2s")
+    assert result.verdict == "unknown", "the disk is perfect, so a power loss has no effect"
+    done = work(
+        Request(settings=resolve({"system": "tiny", "nemesis": asked, **SMALL})), lambda *_, **__: result
+    )
+    assert (done.verdict, done.gaps, done.coverage["fault: power"]) == (verdict, ("fault:power",), 0)
+    assert ("fault:kill" in done.proved) == (verdict == "valid")
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("run")
+def test_most_jobs_avoid_what_a_frequent_failure_needs(
+    file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        "sunder.harness.campaign.campaign._now", lambda: "2026-01-01T00:00:00Z"
+    )  # the first seed
+    monkeypatch.setattr(unaimed, "JOBS_MAX", 200)
+    faults = [{"at": "0.3s", "fault": "maintenance", "operation": "compact", "nodes": "n1", "repeated": True}]
+    usual = {
+        **SMALL,
+        "time": "1s",
+        "nemesis": None,
+        "faults": faults,
+        "dense": None,
+        "options": {"defect": "loses"},
+    }
+    del usual["seed"]
+    header = {"defaults": usual, "workers": 1}
+    plan = unaimed.make_plan(
+        plugins.system_in(str(file)), "1h", "sim", print, header=header, runs=str(tmp_path)
+    )
+    with closing(RunningCampaign(plan, resume=False)) as running:
+        exposed = ["segment=10" in done.drawn for done in islice(running.results(), 28)]
+        assert "avoided to get past a failure: segment=10 (" in message.text(
+            conclusion.summarise_campaign(running)
+        )
+    assert 0 < sum(exposed[-16:]) <= 4
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("budget", "is_muted", "goes_on"), [("5m", False, False), ("5m", True, True), ("10m", False, True)]
+)
+def test_a_new_failure_ends_the_jobs_of_a_short_campaign_that_can_find_its_commit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, budget: str, is_muted: bool, goes_on: bool
+) -> None:
+    def run_jobs(queue: Any, *_: Any, go_on: Any, **__: Any) -> Any:
+        failed = Result(
+            verdict=sunder.Valid.INVALID, message="", fingerprints=("cart/lost",), path=str(plan.folder)
+        )
+        yield FinishedJob(queue.take(())[0], failed)
+        assert go_on() == goes_on
+
+    monkeypatch.setattr(Repository, "revision", lambda _: "aaa")
+    plan = unaimed.make_plan("txdb", budget, "sim", print, runs=str(tmp_path))
+    plan = replace(
+        plan, repository=Repository(root=tmp_path, build="make"), notes={"cart/lost": Note(muted=is_muted)}
+    )
+    with closing(RunningCampaign(plan, resume=False, run_jobs=run_jobs)) as running:
+        assert len([*running.results()]) == 1
+
+
+@pytest.mark.slow
+def test_the_seed_does_not_cut_the_power_with_a_setting_that_is_declared_unsafe(tmp_path: Path) -> None:
+    (tmp_path / "nats-server").write_text("store_dir sync_interval")
+
+    def list_intervals(seeds: int, **asked: str) -> set[str]:
+        usual = {"system": "nats", "world": "lockstep", "options": {"release": str(tmp_path)}}
+        drawn = (draw_settings(resolve({**usual, **asked, "seed": seed})) for seed in range(seeds))
+        return {dict(each.options).get("sync_interval", "2m") for each in drawn if "power" in each.nemesis}
+
+    assert list_intervals(24, nemesis="all", vary="sync_interval") == {"always"}
+    assert list_intervals(4, nemesis="power", vary="sync_interval") == {"always"}
+    assert list_intervals(1, nemesis="power") == {"2m"}, "the user has asked for it"

@@ -21,6 +21,7 @@ from sunder import Docker, option
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.databases import Etcd
 from sunder.harness.config import configuration, plugins
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.objects import make_settings, make_test, read_tuning
 from sunder.harness.config.registry import DATABASES
@@ -31,15 +32,17 @@ from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce import emitting, inputs, races, shrinking
 from sunder.harness.reproduce.conditions import find_conditions, list_faults
 from sunder.harness.reproduce.confidence import Rate
+from sunder.harness.reproduce.ineffective import find_ineffective_faults
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.regression import replay_in_test
+from sunder.harness.reproduce.repetition import repeat_in_rounds
 from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.reproduce.shrinking.guesses import Guesses
 from sunder.harness.reproduce.shrinking.oracle import GONE
 from sunder.history.journal import MemoryJournal
 from sunder.history.op import Header
 from sunder.history.text import parse
-from sunder.nemeses.fault import Kill, Partition, Pause, PowerLoss, Restart, Settle
+from sunder.nemeses.fault import Kill, Partition, Pause, PowerLoss, Restart, Settle, Wipe
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 
 SECOND = 1_000_000_000
@@ -348,6 +351,60 @@ def test_lockstep_finds_the_round_the_fault_and_the_settings_with_several_seeds(
     assert found.knows_needs and find_conditions(small, found.schedule).words == needs
     assert [(o.value, o.time / SECOND) for o in found.schedule.ops] == [(9, 1), (11, 3), (13, 5), (15, 7)]
     assert small.nodes < 5
+
+
+def lose_by_chance(monkeypatch: pytest.MonkeyPatch, every: int) -> None:
+    """Replaces runs with fake ones, in which a kill loses one in so many copies of put 4."""
+
+    def run(_: Settings, candidate: Schedule, **__: Any) -> Result:
+        puts = [o for o in candidate.ops if o.value == 4 and four_and_a_kill(candidate)]
+        lost = [outcome(candidate, (*WANTED[:2], o.key)) for o in puts[candidate.seed % every :: every]]
+        return msgspec.structs.replace(
+            outcome(candidate, None), checks=tuple(each.checks[0] for each in lost)
+        )
+
+    replace_runs(monkeypatch, run)
+
+
+@pytest.mark.parametrize(("every", "copies"), [(1, 1), (2, 5)])
+def test_lockstep_repeats_the_smallest_schedule_until_most_seeds_fail(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, every: int, copies: int
+) -> None:
+    lose_by_chance(monkeypatch, every)
+    found = minimised(world="lockstep")
+    assert (len(found.schedule.events), found.copies) == (2, copies)
+    assert found.result and found.result.schedule == found.played
+    emitting.write_test(saved(), saved().settings, found, tmp_path / "test_it.py")
+    assert (
+        len({op["key"] for op in runpy.run_path(str(tmp_path / "test_it.py"))["SCHEDULE"]["ops"]}) == copies
+    )
+
+
+def test_a_hurried_campaign_takes_the_first_part_that_fails_often(monkeypatch: pytest.MonkeyPatch) -> None:
+    lose_by_chance(monkeypatch, 2)
+    monkeypatch.setattr(Input, "anomaly", lambda *_: Anomaly(kind="lost", message="", witness=(4,)))
+    faults = (TimedFault(30_000_000, KILL, 200), TimedFault(95_000_000, Settle(), 201))
+    source = saved("lockstep", msgspec.structs.replace(schedule(), faults=faults))
+    _, found = shrinking.shrink(source, {}, [WANTED], 1e6, "lockstep", is_hurried=True)
+    assert (len(found.schedule.ops), found.copies, found.attempts) == (10, 5, 2)
+
+
+def test_faults_that_may_leave_damage_are_not_repeated_in_rounds() -> None:
+    once = msgspec.structs.replace(stale(0), faults=(TimedFault(1, Wipe(("n1",))),))
+    assert repeat_in_rounds(once, 3) is once
+
+
+@pytest.mark.slow
+def test_a_correct_store_passes_all_copies_and_an_idle_fault_is_named_once() -> None:
+    settings = resolve({"workload": "set", "nemesis": "kill", "nodes": 3, "concurrency": 1, "seed": 1})
+    once = Schedule(
+        workload="set",
+        ops=(TimedOp(0, 0, "add", "x", 1),),
+        faults=(TimedFault(SECOND, KILL, 1), TimedFault(2 * SECOND, KILL, 2)),
+        keys=("x",),
+    )
+    result = run_settings(settings, repeat_in_rounds(once, 3))
+    assert not result.failures and find_ineffective_faults(result) == {2: "kill"}
 
 
 def stale(client: int) -> Schedule:
