@@ -31,7 +31,7 @@ def find_missed_failovers(history: History) -> Iterator[Anomaly]:
     """Judges each fault that has hit one node of a settled cluster, until the next step of the nemesis."""
     if not (seconds_max := get_guarantee_options(history, "availability").get("failover_seconds_max")):
         return
-    steps = [op for op in history.nemesis if family_of(op) != MAINTENANCE]
+    steps = [op for op in history.nemesis if family_of(op) != MAINTENANCE and op.parent is None]
     crashed_ns = min((each.at_ns for each in list_exits(history) if not each.cause), default=float("inf"))
     for before, (fault, after) in zip([None, *steps], pairwise(steps), strict=False):
         if family_of(fault) in WEAKENING or crashed_ns < after.invoke.time:
@@ -41,9 +41,9 @@ def find_missed_failovers(history: History) -> Iterator[Anomaly]:
         is_alone = is_settled and evidence(fault).get("verified")
         if not (is_alone and due_ns < after.invoke.time and (node := _find_absent_node(history, fault))):
             continue
-        writes = [
-            op for op in history.client if fault.end < op.index and op.end < after.index and _is_write(op)
-        ]
+        # A write that has timed out has no `end`, because it may still take effect.
+        ended = (op for op in history.client if op.complete and op.complete.index < after.index)
+        writes = [op for op in ended if fault.end < op.index and _is_write(op)]
         if any(op.type == "ok" or is_answer(op) for op in writes):
             continue
         refused = [op for op in writes if op.node != node]
