@@ -241,19 +241,24 @@ class File(Inode):
         mood = draws.below(8, "mood", name) if written_back else 0
         dropped, torn = lost.writes, lost.torn
         stale, stale_from = set[int](), math.inf
+        # A torn tail is the commonest damage, but chance alone would rarely tear a short write.
+        cuts = [(n, at) for n, each in enumerate(writes, first) if n >= synced and (at := each.sectors[1:])]
+        tail, inner = cuts[draws.below(len(cuts), "tail", name)] if cuts and mood >= 4 else (-1, range(0))
         self._undo()
         for number, write in enumerate(writes, start=first):
             if write.lost:
                 lost.writes += 1
                 self._redo_sectors(write, ())
                 continue
-            if number < synced or write.has_synced_pages_only or mood == 1:
+            if number < max(synced, tail) or write.has_synced_pages_only or mood == 1:
                 self._redo(write)
                 continue
-            is_written = mood != 0 and draws.below(3, "write", name, number) != 0
+            is_written = mood != 0 and not inner and draws.below(3, "write", name, number) != 0
             kept = {n for n in write.sectors if n < stale_from} - stale if is_written else set[int]()
             if kept and not draws.below(2, "torn", name, number):
                 kept = {n for n in kept if draws.below(2, "sector", name, number, n)}
+            if number == tail:
+                kept = {*range(write.sectors.start, inner[draws.below(len(inner), "cut", name)])}
             if is_written and len(kept) == len(write.sectors):
                 self._redo(write)
                 continue

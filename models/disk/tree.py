@@ -210,6 +210,13 @@ class Tree:
         """The number of unsynced writes in files whose names are durable."""
         return sum(file.unsynced for _, file in self._files(live=False))
 
+    @property
+    def can_tear(self) -> bool:
+        """Whether a power loss could keep a part of a write, in a file whose name is durable."""
+        return any(
+            len(each.sectors) > 1 for _, file in self._files(live=False) for each in file.unsynced_writes
+        )
+
     def power_loss(self, draws: Draws, *, written_back: bool) -> Lost:
         """Simulates a power loss. A random part of the unsynced writes and name changes survives."""
         lost = Lost()

@@ -97,6 +97,19 @@ def test_a_large_write_is_torn_at_sectors() -> None:
     assert torn
 
 
+def test_a_short_write_across_sectors_often_leaves_a_torn_tail() -> None:
+    found: list[bytes] = []
+    for seed in range(50):
+        with directory() as tree:
+            file = tree.create(tree.root, "log", 0o644)
+            tree.sync(file)
+            for at in (0, 300, 600):
+                file.write(at, b"x" * 300)
+            lose(tree, seed)
+            found.append(content("log"))
+    assert found.count(b"x" * SECTOR) > 15
+
+
 def test_a_power_loss_keeps_names_in_the_order_in_which_they_were_made() -> None:
     found: set[tuple[str, ...]] = set()
     for seed in range(50):
