@@ -16,7 +16,7 @@ from sunder.harness.config.project.file import ProjectFile
 
 NIGHTLY, PULL_REQUEST = "nightly", "pull_request"
 
-PULL_REQUEST_DEFAULTS = {"budget": "20m", "seeds": "2 new"}
+PULL_REQUEST_BUDGET, PULL_REQUEST_SEEDS = "10m", "2 new"
 
 
 def find_repository(project: ProjectFile) -> Repository | None:
@@ -58,7 +58,8 @@ def make_plan(
 ) -> config.Plan:
     """Returns the plan of a loaded project. The other arguments are those of `unaimed.make_plan`.
 
-    If the file lists no jobs, the nightly campaign chooses everything, and a pull request tries each of the default faults.
+    If the file lists no jobs, the campaign searches. A pull request has no time to prove every family of faults, so it keeps to the
+    default ones, and to the default world.
     """
     content = _read_content(project, section)
     if _is_unaimed(content):
@@ -71,15 +72,13 @@ def make_plan(
             )
         budget = budget or content.get("budget")
         world = world or content.get("defaults", {}).get("world")
+        if section == PULL_REQUEST:
+            usual = configuration.defaults(None, None, project.name)
+            content["defaults"] = {"nemesis": [*usual["nemesis"]], **content.get("defaults", {})}
+            world = world or usual.get("world")
         plan = unaimed.make_plan(project.name, budget, world, tell, tries=tries, header=content, **own)
     else:
-        usual = configuration.defaults(None, None, project.name)["nemesis"]
         defaults = {**content.get("defaults", {}), **({"world": world} if world else {})}
-        if section == PULL_REQUEST and not {"parts", "nemeses", "settings", "nemesis", "faults"} & {
-            *content,
-            *defaults,
-        }:
-            content["nemeses"] = [*usual] or None  # in one job, an old bug could hide a new one
         with project.locating(section):
             plan = config.plan(content | {"defaults": defaults}, name=project.name, source=section, **own)
             if world and any(each.world != world for each in plan.configurations):
@@ -103,7 +102,15 @@ def check_campaigns(project: ProjectFile) -> None:
 def _read_content(project: ProjectFile, section: str) -> dict[str, Any]:
     if section == NIGHTLY:
         return {"name": project.name, **project.content.nightly}
-    return {"name": f"{project.name}-pull-request", **PULL_REQUEST_DEFAULTS, **project.content.pull_request}
+    content: dict[str, Any] = {
+        "name": f"{project.name}-pull-request",
+        "budget": PULL_REQUEST_BUDGET,
+        **project.content.pull_request,
+    }
+    defaults = content.get("defaults")
+    is_aimed = isinstance(defaults, dict) and any(key in defaults for key in ("faults", "rounds", "workload"))
+    searches = _is_unaimed(content) and not is_aimed
+    return content if searches else {"seeds": PULL_REQUEST_SEEDS, **content}
 
 
 def _is_unaimed(content: dict[str, Any]) -> bool:

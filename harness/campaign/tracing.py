@@ -527,9 +527,16 @@ def _find_shapes(
     shapes = [
         Shape(run, events, [finding for _, _, finding in members])
         for members in similar.values()
-        for events, run, _ in [min(members)]
+        for events, run, _ in [min(members, key=lambda each: (_measure(*each[:2]), each))]
     ]
     shrunk = {finding.fingerprint for each in shapes if each.is_shrunk for finding in each.findings}
     spare = [each for each in shapes if not each.is_shrunk and each.worst in shrunk]
     frequent = sorted((each for each in shapes if each not in spare), key=lambda each: -len(each.findings))
-    return sorted(frequent if of_branch else frequent[:SHAPES_MAX], key=lambda each: each.events), spare
+    return sorted(
+        frequent if of_branch else frequent[:SHAPES_MAX], key=lambda each: _measure(each.events, each.run)
+    ), spare
+
+
+def _measure(events: int, run: Path) -> tuple[int, int]:
+    """Orders runs by their cost. Of those that were not shrunk, some have ended much sooner than others."""
+    return events, run_files.find_history(run).stat().st_size if events == sys.maxsize else 0
