@@ -43,6 +43,10 @@ class Supervisor(Protocol):
         """Takes all further turns and delays from another seed."""
         ...
 
+    def set_weather(self, nodes: Sequence[str], longest_ns: int) -> None:
+        """Delays some syncs of these nodes, and some messages between them (models/weather.py)."""
+        ...
+
     def tell(self, line: bytes) -> bytes:
         """Passes a line to the function `hear` of `supervise`, and returns its reply. The whole run stands still meanwhile."""
         ...

@@ -5,6 +5,7 @@ election timeout, and each order of magnitude is equally likely. Some steps wait
 """
 
 from collections.abc import Collection, Iterable, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -14,14 +15,25 @@ from sunder.nemeses.draw import Draw, choose, log_uniform, shuffle_items
 from sunder.nemeses.failpoint import HOLD_NS_MAX, WAIT_NS_MAX, AtFailpoint, FailpointFault, HoldAtFailpoint
 from sunder.nemeses.fault import Disruption, Partition, Pause, Settle, Wipe, undo
 from sunder.nemeses.plan import CRASHES, Injections, Scope
+from sunder.nemeses.rotation import HARD_CRASHES, Rotation
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.target import FOLLOWER, LAST, LEADER, VICTIM, find_victim, resolve_targets
 
-SHARES = {"partition": 6, "failpoint": 6, "kill": 5, "pause": 4, "power": 3, "wipe": 3, "membership": 3}
+SHARES = {
+    "partition": 6,
+    "failpoint": 6,
+    "power": 7,
+    "kill": 4,
+    "pause": 3,
+    "wipe": 3,
+    "membership": 3,
+    "network": 2,
+    "disk-full": 2,
+}
 """How likely each family is, if the others have the share 1. Partitions, crashes and new members set off the most code. A
 crash at a failpoint meets far more narrow windows than one at a random time."""
 
-INJECTIONS = (1, 2, 2, 3, 4, 6)
+INJECTIONS = (2, 2, 3, 4, 6)
 """The number of injections in a round."""
 
 GAP, LASTING_HOLD = (0.001, 2), (2, 8)
@@ -30,16 +42,16 @@ GAP, LASTING_HOLD = (0.001, 2), (2, 8)
 FLUSH_HOLD = (0.25, 1)
 """The limits for a hold before a crash that lets the other threads save the half-done work."""
 
-LENGTHS = ((0.01, 3), (0.01, 10))
-"""The limits for the length of a fault. Even waiting costs CPU, so only half of the runs have long faults."""
+LENGTHS = ((0.01, 3), (0.01, 3), (0.01, 3), (0.01, 10))
+"""The limits for the length of a fault. Even waiting costs CPU, so only a quarter of the runs have long faults."""
 
 PATIENCE, FAILPOINT_WAIT = 6, 2
 """How long a step waits for an acknowledged write, and how long for a thread to reach a failpoint."""
 
 AIMS = (LEADER, LEADER, VICTIM, "")
 
-QUIET_EVERY, FAILOVER_EVERY, RELAY_EVERY = 4, 8, 2
-"""One round in so many is quiet, and one tests the failover, as the first one does. One crash in so many is part of a relay."""
+ROTATION_EVERY, QUIET_EVERY, RELAY_EVERY = 2, 4, 2
+"""One round in so many is a rotation, and one of the others is quiet. One crash in so many is part of a relay."""
 
 SEPARATIONS = ("partition", "pause")
 """The families that let a node fall behind, while it keeps its memory and its clients."""
@@ -57,19 +69,22 @@ def list_lots(families: Iterable[str]) -> list[str]:
 
 
 def pair_families(order: Sequence[str]) -> list[str]:
-    """Moves the first separation and the first crash to the front. Together, they let a live node follow a restarted one.
+    """Returns what a rotation needs: the first separation, the first crash, and failpoints.
 
     >>> pair_families(["clock", "kill", "power", "pause"])
-    ['pause', 'kill', 'clock', 'power']
+    ['pause', 'kill']
     """
-    pair = [name for kind in (SEPARATIONS, CRASHES) for name in [f for f in order if f in kind][:1]]
-    return [*dict.fromkeys([*pair, *order])]
+    return [
+        name
+        for kind in (SEPARATIONS, HARD_CRASHES, ("failpoint",))
+        for name in [f for f in order if f in kind][:1]
+    ]
 
 
 class DenseInjections(Injections):
     """Chooses the injections of dense rounds.
 
-    `election_ns` is the unit of all times. `failover_ns` is how long the others may need to serve while one node is away,
+    `election_ns` is the unit of all times. `failover_ns` is how long to wait until the others serve while one node is away,
     or 0 if they need not.
     """
 
@@ -103,13 +118,11 @@ class DenseInjections(Injections):
         draw, known = self._draw, len(self._events)
         is_tested = not self._is_family_owed()
         self._is_quiet = False
-        is_failover = self._burst == 1 or not draw("failover", self._burst) % FAILOVER_EVERY
-        if is_failover and self._failover_ns and self._list_away():
-            self._test_failover(at_ns)
+        if self._burst % ROTATION_EVERY == 1 and self._list_away():
+            self._rotate(at_ns)
         else:
             self._is_quiet = is_tested and not draw("quiet", self._burst) % QUIET_EVERY
-            # Another purpose would give each seed another plan.
-            for _ in range(choose(INJECTIONS, draw, "strikes", self._burst)):
+            for _ in range(choose(INJECTIONS, draw, "injections", self._burst)):
                 at_ns = self._plan_after(at_ns, is_first=len(self._events) == known)
         return 1 + max(at_ns, self._held_until_ns, *(each.time for each in self._events[known:]))
 
@@ -237,13 +250,17 @@ class DenseInjections(Injections):
             TimedFault(heal_ns + 1, undo(wipe)),
         ]
 
-    def _test_failover(self, at_ns: int) -> None:
-        """Takes one node away until the others serve."""
+    def _rotate(self, at_ns: int) -> None:
         self.number += 1
-        node = choose(self._scope.nodes, self._draw, "away", self.number)
-        fault = self._take_away(node, LEADER if self._scope.leader and self._is("leader", 2) else node)
-        heal = TimedFault(self._election_ns // 4, undo(fault), awaits_write_ns=self._failover_ns * 5 // 4)
-        self._add([TimedFault(0, fault), heal], at_ns)
+        has_failpoints = "failpoint" in self._allowed and "clock" not in self._allowed
+        draw = partial(self._draw, "rotation", self.number)
+        rotation = Rotation(
+            self._scope, self._list_away(), has_failpoints, draw, self._election_ns, self._patience_ns
+        )
+        self._add(steps := rotation.plan(self._failover_ns), at_ns)
+        for step in steps:
+            if isinstance(step.fault, Disruption):
+                self._uses[step.fault.family] += 1
 
     def _list_away(self) -> list[str]:
         """Returns the families of this run that can take away any node, if a majority then remains."""

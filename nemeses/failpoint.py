@@ -6,6 +6,7 @@ failpoints are known only when the program runs, so the plan leaves them open, a
 The purposes of the random numbers begin with `point`. Other names would give other numbers, also in a replay.
 """
 
+import fnmatch
 import math
 import re
 from collections import Counter
@@ -22,6 +23,28 @@ HOLD_MS_MIN, HOLD_MS_MAX = 3, 300
 
 HOLD_NS_MAX = 5_000_000_000
 WAIT_NS_MAX = 60_000_000_000
+
+SEND_UNSYNCED, SEND_AFTER_SILENCE = "after send with unsynced data", "after send on a silent link"
+WRITE_ACROSS_SECTORS = "after a write across sectors"
+"""The failpoints that only lockstep sees."""
+
+MOMENTS = {
+    "after create *": 2,
+    "after write *": 1,
+    "after sync *": 1,
+    "after rename *": 2,
+    "after delete *": 8,
+    "after truncate *": 8,
+    "log *": 6,
+    SEND_AFTER_SILENCE: 1,
+    SEND_UNSYNCED: 2,
+    WRITE_ACROSS_SECTORS: 6,
+}
+"""The kinds of failpoints that most databases have, with their weights. A kind weighs more if data is gone or can be torn
+there, or if it shows a change of state. A fault at a random time often meets those of weight 1."""
+
+ANY_MOMENT = "any moment"
+"""As the name of a failpoint, this lets sunder choose among the MOMENTS. Unlike functions, they need no time for learning."""
 
 
 class AtFailpoint(OfNodes, frozen=True):
@@ -112,6 +135,9 @@ CODEC = re.compile(
 )
 """Matches the functions that only convert data. They change nothing that another thread or a recovery could see."""
 
+EXPLORING_WEIGHT = 8
+"""The weight of arming no known moment, until a whole sample has shown what follows them."""
+
 UNUSUAL_WEIGHT, PREFERRED_WEIGHT = 20, 50
 """The weights of a failpoint that no other activity passes, and of one that the test asks for."""
 
@@ -175,6 +201,21 @@ class Catalog:
     def add(self, seen: Mapping[str, str]) -> None:
         self.seen.update(seen.keys())
         self._publishers |= seen
+
+    def choose_moments(self, draw: Draw, number: int) -> list[str]:
+        """Returns the patterns of the rare kinds of moments that have not been seen, and mostly one moment that has.
+
+        If all were armed, a frequent one would always come first. Even one hides those that follow it. So at first,
+        often none of the known ones is armed.
+        """
+        names = {kind: fnmatch.filter(self.seen, kind) for kind in MOMENTS}
+        new = [kind for kind, weight in MOMENTS.items() if weight > 1 and not names[kind]]
+        weights = {name: MOMENTS[kind] / len(own) for kind, own in names.items() for name in own}
+        weights[""] = EXPLORING_WEIGHT / (1 + self.samples) ** 2
+        chosen = min(
+            weights, key=lambda name: -math.log(_draw_share(draw, "moment", number, name)) / weights[name]
+        )
+        return [chosen, *new] if chosen else new
 
     def choose(
         self, draw: Draw, number: int, usual: Collection[str] = (), preferred: Collection[str] = ()

@@ -10,9 +10,10 @@ from sunder.history.op import MAINTENANCE
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
 from sunder.nemeses.failpoint import AtFailpoint
+from sunder.nemeses.partition import Partition
 from sunder.nemeses.process import Kill, Pause, PowerLoss, Restart, Resume, Stop
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
-from sunder.nemeses.target import nodes_in
+from sunder.nemeses.target import FOLLOWER, LEADER, group_of, list_victims
 
 STOPPING = (Kill, PowerLoss, Stop, Pause)
 
@@ -60,11 +61,14 @@ def add_maintenance(
     events = [*_in_background(planned, operations, nodes, window_ns, draw, unit_ns)]
     earlier_ns = window_ns[0]
     for event in planned:
-        if (
-            isinstance(event.fault, (*STOPPING, AtFailpoint))
-            and not event.awaits_write_ns
-            and draw("aimed", event.order) % 2
-        ):
+        if event.awaits_write_ns:  # a wait takes no time in the plan, so the background leaves it out
+            is_aimed = (
+                isinstance(event.fault, (*STOPPING, AtFailpoint, Partition))
+                and not draw("aimed", event.order) % 3
+            )
+        else:
+            is_aimed = isinstance(event.fault, (*STOPPING, AtFailpoint)) and draw("aimed", event.order) % 2
+        if is_aimed:
             events += _aim(event, operations, earlier_ns, draw)
         else:
             events.append(event)
@@ -107,7 +111,12 @@ def _aim(event: TimedFault, operations: Mapping[str, str], earliest_ns: int, dra
     A fault at a failpoint must first learn the failpoints of the operation, and then meet one of them. So the operation repeats.
     """
     name = shuffle_items(tuple(operations), draw, "aimed-operation", event.order)[0]
-    node = operations[name] or shuffle_items(nodes_in(event.fault), draw, "aimed-node", event.order)[0]
+    node = (
+        operations[name]
+        or shuffle_items(tuple(list_victims(event.fault)), draw, "aimed-node", event.order)[0]
+    )
+    if group := group_of(node):
+        node = LEADER if "with" in group else FOLLOWER
     lead_ns = log_uniform(LEAD_NS_MIN, LEAD_NS_MAX, draw, "aimed-lead", event.order)
     repeated = isinstance(event.fault, AtFailpoint)
     awaited = not repeated and bool(draw("aimed-after", event.order) % 2)
@@ -115,6 +124,7 @@ def _aim(event: TimedFault, operations: Mapping[str, str], earliest_ns: int, dra
         min(max(earliest_ns, event.time - lead_ns), event.time - 1),
         make_operation(name, node, awaited=awaited, repeated=repeated),
         event.order + SERIES_MAX // 2,  # it belongs to the same injection
+        awaits_write_ns=event.awaits_write_ns,
     )
     fault = replace(event.fault, during=name) if isinstance(event.fault, AtFailpoint) else event.fault
     return [operation, replace(event, fault=fault)]

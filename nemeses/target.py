@@ -5,6 +5,7 @@ A fault can name a target instead of a node. For example, `primaries of k0` stan
 """
 
 import re
+from collections import Counter
 from collections.abc import Mapping
 from typing import Any, TypeVar
 
@@ -27,6 +28,8 @@ VICTIM = "last victim"
 
 FOLLOWER = "follower"
 """The target that stands for a random node other than the leader."""
+
+MINORITY_WITH_LEADER, MINORITY_WITHOUT_LEADER = f"minority with {LEADER}", f"minority without {LEADER}"
 
 _PRIMARIES_OF = "primaries of "
 _GROUP = re.compile(f"(minority|majority) (with|without) {LEADER}")
@@ -78,10 +81,15 @@ def nodes_in(fault: msgspec.Struct) -> tuple[str, ...]:
     return tuple(found)
 
 
+def list_victims(fault: msgspec.Struct) -> list[str]:
+    """Returns the nodes or targets that a fault names most often, such as those that a partition isolates."""
+    counts = Counter(nodes_in(fault))
+    return [name for name, count in counts.items() if count == max(counts.values())]
+
+
 def find_victim(fault: msgspec.Struct) -> str:
-    """Returns the node or target that a fault names most often, such as the one that a partition isolates, or ""."""
-    named = nodes_in(fault)
-    return max(named, key=named.count, default="")
+    """Returns the first of `list_victims`, or ""."""
+    return next(iter(list_victims(fault)), "")
 
 
 def resolve_targets(fault: AnyFault, found: Mapping[str, tuple[str, ...]]) -> AnyFault:

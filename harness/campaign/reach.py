@@ -22,6 +22,7 @@ from sunder.harness.core.spec.planning import list_targets
 from sunder.harness.judging.result import Result
 from sunder.history.op import BACKUP, MAINTENANCE
 from sunder.models.draws import Draws
+from sunder.nemeses.dense import SEPARATIONS
 from sunder.nemeses.target import LEADER
 
 FAULT, OPERATION, FAILPOINT, SETTING = "fault", "maintenance", "failpoint", "setting"
@@ -128,11 +129,17 @@ def measure_coverage(asked: Settings, drawn: Settings, result: Result) -> dict[s
 def list_drawn(asked: Settings, drawn: Settings) -> tuple[str, ...]:
     """Returns the families that the seed has chosen, and the value of each setting that may vary, such as `nodes=5`."""
     families = [each for each in drawn.nemesis if each not in asked.nemesis]
+    if any(
+        each in SEPARATIONS for each in families
+    ):  # most jobs have one, and either often does the same harm
+        families.append(" or ".join(SEPARATIONS))
     settings = [
         f"{name}={_write(_get_value(drawn, name))}" for name in list_variables(asked.system) if asked.vary
     ]
     if drawn.synced_start != asked.synced_start:
         settings.append("synced_start=False")
+    if drawn.weather != asked.weather:
+        settings.append("weather=True")
     return (*families, *settings)
 
 

@@ -15,9 +15,9 @@ ALL = "all"
 """In `nemesis` and `vary`, this word lets the seed choose (harness/config/variation.py)."""
 
 SIZES: dict[str, tuple[float, ...]] = {
-    "nodes": (1, 3, 3, 3, 3, 3, 3, 5),
-    "concurrency": (5, 10, 10, 15, 15),
-    "keys": (2, 2, 3, 3, 10, 30),
+    "nodes": (1, 3, 3, 3, 3, 3, 3, 3, 3, 5),
+    "concurrency": (5, 15, 15, 15, 30, 30),
+    "keys": (2, 3, 3, 10, 10, 10, 30),
     "rate": (100.0, 100.0, 300.0),
 }
 """The settings of every run that the seed can vary, with their values. A value that is listed twice is twice as likely."""
@@ -179,6 +179,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         bool | None,
         Help(
             "search as a campaign does: short faults that overlap, and bursts of requests around them",
+            by_file=True,
+        ),
+    ] = None
+    weather: Annotated[
+        bool | None,
+        Help(
+            "sim, lockstep: some messages are late and some syncs are slow, but far below the timeouts",
             by_file=True,
         ),
     ] = None

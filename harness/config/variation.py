@@ -8,14 +8,14 @@ import secrets
 from collections.abc import Mapping, Sequence
 from functools import cache, lru_cache
 from statistics import median
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_test
-from sunder.harness.config.registry import options_of_system
+from sunder.harness.config.registry import find_world, options_of_system
 from sunder.harness.config.settings import ALL, SIZES, Settings
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
@@ -23,12 +23,17 @@ from sunder.harness.core.spec.test import Test
 from sunder.history.old_words import first_name_of
 from sunder.history.op import MAINTENANCE
 from sunder.models.draws import Draws
-from sunder.nemeses.dense import list_lots, pair_families
+from sunder.nemeses.dense import SEPARATIONS, list_lots, pair_families
 from sunder.nemeses.fault import FAMILY, FAMILY_OF
+from sunder.nemeses.rotation import HARD_CRASHES
+
+T = TypeVar("T")
 
 FAMILIES_MAX = 4
-"""The maximum number of families that the seed chooses. In most runs, maintenance comes on top."""
+"""The maximum number of families that the seed chooses. A dense run may get one more, and most runs get maintenance too."""
 UNMAINTAINED_EVERY = 4
+CALM_EVERY = UNPAIRED_EVERY = 4
+"""One dense run in so many has no weather, and one does not begin its families with `pair_families`."""
 UNSYNCED_START_EVERY = 4
 """Many databases never sync a file of their first start. Some runs must find this, but it must not end all of them."""
 
@@ -46,7 +51,8 @@ def draw_settings(settings: Settings) -> Settings:
     draw = Draws(seed, "variation", settings.system, settings.workload, settings.preset)
     drawn = replace(settings, seed=seed, vary=None)
     for name, values in (choices := list_choices(settings)).items():
-        changed = _change(drawn, name, values[draw(name) % len(values)])
+        value = _take_turn(values, drawn, name) if drawn.dense else values[draw(name) % len(values)]
+        changed = _change(drawn, name, value)
         drawn = changed if _is_possible(changed) else drawn
     for name, families in _list_exposed(drawn).items():
         if not families.isdisjoint(settings.nemesis):
@@ -57,7 +63,11 @@ def draw_settings(settings: Settings) -> Settings:
         )
     if ALL in drawn.nemesis:
         drawn = _draw_families(drawn, draw)
-    is_free = settings.synced_start is None and ALL in (*settings.nemesis, *(settings.vary or ()))
+    chooses_all = ALL in (*settings.nemesis, *(settings.vary or ()))
+    is_free = chooses_all and drawn.dense and settings.weather is None
+    if is_free and find_world(drawn.world).deterministic and _take_turn(range(CALM_EVERY), drawn, "weather"):
+        drawn = replace(drawn, weather=True)
+    is_free = chooses_all and settings.synced_start is None
     if is_free and configuration.uses_file_system(drawn) and draw.one_in(UNSYNCED_START_EVERY, "unsynced"):
         drawn = replace(drawn, synced_start=False)
     return drawn
@@ -127,6 +137,13 @@ def _list_families(settings: Settings) -> tuple[str, ...]:
     return tuple(filter(can_inject, possible))
 
 
+def _take_turn(values: Sequence[T], settings: Settings, purpose: str) -> T:
+    """Chooses so that each value comes once in a block of consecutive seeds. A short campaign then misses none by chance."""
+    block, place = divmod(settings.seed or 0, len(values))
+    draw = Draws(block, "turns", settings.system, settings.workload, purpose)
+    return values[sorted(range(len(values)), key=lambda each: draw("order", each))[place]]
+
+
 def _scale_time(drawn: Settings, asked: Settings, choices: Mapping[str, Sequence[Any]]) -> float:
     """Returns the factor by which a dense run keeps its length in election timeouts.
 
@@ -154,8 +171,11 @@ def _draw_families(settings: Settings, draw: Draws) -> Settings:
         raise UsageError("no fault is possible here: `sunder doctor` says why")
     chosen = [name for name in settings.nemesis if name != ALL]
     wanted = len(chosen) + draw.between(1, FAMILIES_MAX, "count")
-    if settings.dense and settings.nodes > 1 and wanted > 1 and draw("paired") % 2:
-        order = pair_families(order)
+    if settings.dense and settings.nodes > 1 and _take_turn(range(UNPAIRED_EVERY), settings, "paired"):
+        paired = pair_families(order)
+        others = sorted({*order} - {*SEPARATIONS, *HARD_CRASHES, *paired})
+        paired += [_take_turn(others, settings, "other")] if others else []  # so each family keeps a share
+        order, wanted = [*paired, *order], len(chosen) + len(paired) + draw.between(0, 1, "further")
     for name in order:
         if (
             len(chosen) < wanted

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import math
+from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -41,6 +42,8 @@ LATEST_KEYS = 100
 
 OLDER_KEYS = 20
 """After each round, this many keys are read that it has not written."""
+
+ACKNOWLEDGED_KEYS = 8
 
 RECENT_NS = 30 * SECOND
 """A fault may destroy writes that are this old, such as those that the kernel has not synced."""
@@ -97,6 +100,8 @@ class Keys:
         """Maps each key in use to the first operation on it."""
         self.written_ns: dict[Any, int] = {}
         """When a write of each key last ended. Each round begins with an empty dict."""
+        self.acknowledged = deque[Any](maxlen=ACKNOWLEDGED_KEYS)
+        """The keys of the latest acknowledged writes. The newest comes last."""
         self.siblings: dict[Any, int] = {}
         """The number of values that auditors have found in this round, for each key that has several."""
         self.wanted: list[Any] = []
@@ -136,6 +141,8 @@ class Keys:
                 if event.type != "fail" and event.f not in self._reads:
                     for key in list_keys(outer) if outer.key is None else (outer.key,):
                         self.written_ns[key] = event.time
+                        if event.type == "ok":
+                            self.acknowledged.append(key)
 
     def _note_other(self, event: Op) -> None:
         if event.process == NEMESIS and event.f != "phase":
@@ -207,8 +214,9 @@ class Keys:
             min(count // 2, LATEST_KEYS), retired, key=lambda key: generation_of(key) or 0
         )
         # A member may have missed any write of the round, so the newest ones must not crowd out the others.
-        own = [*self._shuffle(self.written_ns.keys() & free), *latest][: count - OLDER_KEYS]
-        return [*own, *self._shuffle({*free, *retired} - {*own})[:OLDER_KEYS]]
+        older = min(OLDER_KEYS, count // 4)
+        own = [*self._shuffle(self.written_ns.keys() & free), *latest][: count - older]
+        return [*own, *self._shuffle({*free, *retired} - {*own})[: min(OLDER_KEYS, count - len(own))]]
 
     def _shuffle(self, keys: Iterable[Any]) -> list[Any]:
         return sorted(keys, key=lambda key: self._draw("read", self._rounds, key))

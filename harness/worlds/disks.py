@@ -109,15 +109,20 @@ class DiskFaults:
         """
         try:
             await self._ask_all(nodes, DiskRequest("cut-power"))
-            await self._wait_for_write(nodes)
+            is_frozen = {*(await processes.states(self._get_nodes(nodes))).values()} == {
+                "paused"
+            }  # as at a failpoint
+            if not is_frozen:
+                await self._wait_for_write(nodes)
             before = await self._probe(nodes, "unsynced")
             for node in self._get_nodes(nodes):
                 await node.unplug()
             await self._kill(nodes)
             cached = await self._files(nodes)
             # Decide at random whether the machines had already written a part of the page cache to disk. The decision
-            # is the same for all nodes, because similar machines write to disk at similar times.
-            written_back = not self.below(2, "power-written-back", self.moment())
+            # is the same for all nodes, because similar machines write to disk at similar times. A failpoint hits a
+            # single node, which decides for each file.
+            written_back = not self.below(2, "power-written-back", self.moment()) or is_frozen
             answers = await self._ask_all(nodes, DiskRequest("lose-unsynced", written_back=written_back))
         except BaseException:
             with contextlib.suppress(MachineProblem):

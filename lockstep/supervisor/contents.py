@@ -120,7 +120,9 @@ class RegularFiles(OpenFile):
         return -errno.EIO if own else result
 
     def draw_sync_ns(self, node: Node) -> int:
-        return spread(self._scheduler.get_stream("disk", node.name), 200 * US, 4)
+        random = self._scheduler.get_stream("disk", node.name)
+        late_ns = random.choice(node.weather_ns) // 2 if node.weather_ns else 0  # syncs often come in a row
+        return spread(random, 200 * US, 4) + late_ns
 
     def _write_synced(
         self, thread: Thread, descriptor: Descriptor, flags: int, done: int, at: int = 0

@@ -41,6 +41,7 @@ from sunder.models.disk.requests import DiskAnswer, DiskRequest
 from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
 from sunder.models.links import Quality, Train
 from sunder.models.wallclock import TRUE, Deviation
+from sunder.models.weather import list_delays_ns
 from sunder.nemeses.base import Link
 from sunder.nemeses.network import Impair
 
@@ -97,6 +98,10 @@ class Control:
 
     def reseed(self, seed: int) -> None:
         self._scheduler.reseed(seed)
+
+    def set_weather(self, nodes: Sequence[str], longest_ns: int) -> None:
+        for name in nodes:
+            self._nodes[name].weather_ns = list_delays_ns(longest_ns)
 
     def tell(self, line: bytes) -> bytes:
         sys.stdout.buffer.write(line + b"\n")
@@ -381,7 +386,7 @@ class Control:
         if request.do == "attach":
             if own in watched:
                 watched[own].answer(FailpointRequest("leave"))
-            watched[own] = Failpoints(self._scheduler, own, request.directory)
+            watched[own] = Failpoints(self._scheduler, own, request, self._kernel.files.disks.get(own))
         if own not in watched:
             return FailpointAnswer()
         return (watched.pop(own) if request.do == "leave" else watched[own]).answer(request)

@@ -1,14 +1,17 @@
 """Holds a thread at a function, a file operation or a log line.
 
-The requests, and the names of the failpoints, are the same as on real nodes (models/failpoints).
+The requests, and the names of the failpoints, are the same as on real nodes (models/failpoints). Lockstep also sees
+messages and unsynced data, so it has three more.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
+from functools import partial
 
 from sunder.history.capture import Event
 from sunder.lockstep.supervisor.coverage import keep_watching
+from sunder.lockstep.supervisor.disk import Disk
 from sunder.lockstep.supervisor.processes import list_program
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
@@ -21,17 +24,22 @@ from sunder.lockstep.supervisor.scheduler import (
 )
 from sunder.lockstep.supervisor.tracee import ARGUMENTS, NUMBER, RIP
 from sunder.models.failpoints import functions
-from sunder.models.failpoints.calls import ON_DESCRIPTOR, ON_PATH, match_any, name_call
+from sunder.models.failpoints.calls import AFTER, ON_DESCRIPTOR, ON_PATH, match_any, name_call
 from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
+from sunder.nemeses.failpoint import SEND_AFTER_SILENCE, SEND_UNSYNCED, WRITE_ACROSS_SECTORS
 
 CALLS = {*ON_DESCRIPTOR, *ON_PATH}
+
+SILENCE_NS = 250_000_000
+"""A link without a message for this long is silent, as that between two followers is until an election."""
 
 
 class Failpoints:
     """The failpoints of one node, from the request `attach` until `leave`."""
 
-    def __init__(self, scheduler: Scheduler, node: Node, directory: str) -> None:
-        self._scheduler, self._node, self._directory = scheduler, node, directory
+    def __init__(self, scheduler: Scheduler, node: Node, attach: FailpointRequest, disk: Disk | None) -> None:
+        self._scheduler, self._node, self._directory = scheduler, node, attach.directory
+        self._peers, self._disk = attach.peers, disk
         self._programs: dict[Process, functions.Process] = {}
         self._is_watched: Callable[[str], object] = frozenset[str]().__contains__
         self._addresses = set[int]()
@@ -97,10 +105,27 @@ class Failpoints:
             yield from self._hold()
         outcome = start()
         result = outcome if outcome is None or isinstance(outcome, int) else (yield from outcome)
-        if self._reach(after):
+        if self._reach(after) or self._reaches_long_write(after):
             result = thread.execute() if result is None else result
             yield from self._hold()
         return result
+
+    def notice_message(self, target: Node, silence_ns: int) -> None:
+        """Passes the failpoints after a message. Its sender has gone on, so only a crash can use them: all threads stop."""
+        if self._reached or not (self._programs and self._freezes):
+            return
+        is_unsynced = self._is_watched(SEND_UNSYNCED) and self._disk and self._disk.tree.unsynced
+        ends_silence = silence_ns > SILENCE_NS and target.name in self._peers
+        if (is_unsynced and self._reach(SEND_UNSYNCED)) or (ends_silence and self._reach(SEND_AFTER_SILENCE)):
+            self._freeze()
+            self._scheduler.call_at(
+                self._reached_ns + self._hold_ns, partial(self._end_hold, self._begin_hold())
+            )
+
+    def _reaches_long_write(self, after: str) -> bool:
+        if not (after.startswith(f"{AFTER}write ") and self._disk and self._is_watched(WRITE_ACROSS_SECTORS)):
+            return False
+        return self._disk.tree.can_tear and self._reach(WRITE_ACROSS_SECTORS)
 
     def _watch(self, is_watched: Callable[[str], object]) -> None:
         self._is_watched = is_watched
@@ -124,25 +149,33 @@ class Failpoints:
         return True
 
     def _hold(self) -> Generator[Wait, None, None]:
-        capture, text = self._scheduler.capture, f"a thread is held at `{self._reached}`"
-        hold = capture.add(
-            Event(self._scheduler.now_ns, "hold", self._node.name, "", text.encode(errors="replace"))
-        )
+        hold = self._begin_hold()
         yield from self._scheduler.stall(self._hold_ns)
+        self._end_hold(hold)
+        if not self._has_left:
+            yield Wait(self._scheduler.now_ns, interrupted=None)
+
+    def _begin_hold(self) -> Event:
+        text = f"a thread is held at `{self._reached}`".encode(errors="replace")
+        return self._scheduler.capture.add(Event(self._scheduler.now_ns, "hold", self._node.name, "", text))
+
+    def _end_hold(self, hold: Event) -> None:
         hold.done_ns, stops = self._scheduler.now_ns, self._freezes and not self._has_left
-        capture.note(
+        self._scheduler.capture.note(
             hold.done_ns, self._node.name, "all threads stop" if stops else "the held thread continues"
         )
         if self._has_left:
             return
         self._held_ns = max(1, self._scheduler.now_ns - self._reached_ns)
         if self._freezes:  # the controller kills the node in this state
-            self._frozen = [each for each in self._programs if not each.is_stopped]
-            for process in self._frozen:
-                process.is_stopped = True
-            yield Wait(self._scheduler.now_ns, interrupted=None)
+            self._freeze()
         else:
             self._leave()
+
+    def _freeze(self) -> None:
+        self._frozen += [each for each in self._programs if not each.is_stopped]
+        for process in self._frozen:
+            process.is_stopped = True
 
     def _leave(self) -> None:
         self._has_left = True

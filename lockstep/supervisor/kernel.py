@@ -51,6 +51,7 @@ class Kernel:
         self.processes.on_end += [self.timers.notice_end, self.aio.forget, self.gaps.notice_end]
         self.failpoints: dict[Node, Failpoints] = {}
         """The nodes in which a fault waits for a failpoint."""
+        self.sockets.links.on_message = self._tell_failpoints_of_message
         self.processes.on_program.append(self._tell_failpoints_of_program)
         self.processes.on_end.append(self._tell_failpoints_of_end)
         self.processes.on_program.append(lambda process: self._note(process, "starts"))
@@ -65,6 +66,10 @@ class Kernel:
     def _tell_failpoints_of_program(self, process: Process) -> None:
         if failpoints := self.failpoints.get(process.node):
             failpoints.notice_program(process)
+
+    def _tell_failpoints_of_message(self, source: Node, target: Node, silence_ns: int) -> None:
+        if failpoints := self.failpoints.get(source):
+            failpoints.notice_message(target, silence_ns)
 
     def _tell_failpoints_of_end(self, process: Process) -> None:
         if failpoints := self.failpoints.get(process.node):

@@ -1,6 +1,7 @@
 """The links between nodes: their delays, and the faults that cut or impair them."""
 
 from collections import Counter
+from collections.abc import Callable
 from itertools import permutations
 
 from sunder.lockstep.supervisor.clock import MS, US
@@ -27,6 +28,8 @@ class Links:
         self.stopped = 0
         """The number of packets that the current partition has stopped."""
         self._impairments: dict[Link, Impairment] = {}
+        self.on_message: Callable[[Node, Node, int], None] = lambda source, target, silence_ns: None
+        self._sent_ns: dict[Link, int] = {}
 
     def carries(self, source: Node, target: Node) -> bool:
         link = source.name, target.name
@@ -48,6 +51,18 @@ class Links:
             return LOOPBACK_NS
         random = self._scheduler.get_stream("link", source.name, target.name)
         return spread(random, MS, 4) if random.random() < OUTLIER_SHARE else spread(random, 100 * US, 2)
+
+    def send(self, source: Node, target: Node) -> int:
+        """Notes that a program sends a message. Returns the time that it needs on a healthy link, in the present weather."""
+        delay_ns = self.draw_delay_ns(source, target)
+        if source is target:
+            return delay_ns
+        link, now_ns = (source.name, target.name), self._scheduler.now_ns
+        self.on_message(source, target, now_ns - self._sent_ns.get(link, 0))
+        self._sent_ns[link] = now_ns
+        if source.weather_ns and target.weather_ns:
+            delay_ns += self._scheduler.get_stream("weather", *link).choice(source.weather_ns)
+        return delay_ns
 
     def find_impairment(self, source: Node, target: Node) -> Impairment | None:
         return self._impairments.get((source.name, target.name))

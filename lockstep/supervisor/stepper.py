@@ -44,6 +44,8 @@ STEP_NS = 2 * US
 
 SWITCH_SHARE = 1 / 8
 """The share of the system calls before which a turn ends, although the thread could continue."""
+CONTROLLER_SWITCH_SHARE = 1 / 64
+"""The controller is not under test, and each switch lets its threads contend for their locks."""
 BUSY_TURNS = 12
 """A thread that has had this many turns without waiting stalls too, for up to 10 ms. Otherwise, time would hardly pass."""
 QUIET_CALLS_MAX = 100_000
@@ -110,6 +112,7 @@ class Stepper:
         scheduler, random, registers = self._scheduler, self._random.random, thread.registers
         clock, quiet_calls = thread.node.clock, 0
         preemption_share = 0 if thread.node.is_controller else self._preemption_share
+        switch_share = CONTROLLER_SWITCH_SHARE if thread.node.is_controller else SWITCH_SHARE
         shortcuts = SHORTCUTS_MAX if thread.process.is_lean else 0
         while self._finish_call(thread):
             if thread.process.is_stopped:  # by its own call
@@ -143,7 +146,7 @@ class Stepper:
                     not thread.new_call
                     or number in ENDS_TURN
                     or scheduler.preferred
-                    or random() < SWITCH_SHARE
+                    or random() < switch_share
                 ):
                     return not thread.is_dead
             elif (quiet_calls := quiet_calls + 1) > QUIET_CALLS_MAX:  # it may be waiting for a file

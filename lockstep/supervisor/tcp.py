@@ -230,8 +230,9 @@ class End:
 
     def _send(self, segment: Segment) -> None:
         now_ns, size = self._scheduler.now_ns, len(segment) if isinstance(segment, bytes) else 0
-        delay_ns = self._links.draw_delay_ns(self.node, self.peer.node)
-        if impairment := self._links.find_impairment(self.node, self.peer.node):
+        link = self.node, self.peer.node
+        delay_ns = self._links.send(*link) if size else self._links.draw_delay_ns(*link)
+        if impairment := self._links.find_impairment(*link):
             late_ns = impairment.late_ns(now_ns, bytes(size))
             delay_ns += (
                 15 * RETRANSMIT_NS if late_ns is None else late_ns

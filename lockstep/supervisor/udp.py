@@ -117,7 +117,7 @@ class Datagrams:
             else sender.local
         )
         scheduler.trace.add_bytes(scheduler.now_ns, here.name, f"sends a datagram to {there.name}", content)
-        delay_ns, copies = self._links.draw_delay_ns(here, there), 1
+        delay_ns, copies = self._links.send(here, there), 1
         if impairment := self._links.find_impairment(here, there):
             packet = impairment.packet("datagram", next(self._numbers))
             delay_ns, copies = delay_ns + packet.late_ns, 0 if packet.lost else 1 + packet.duplicated

@@ -5,7 +5,7 @@ import os
 import re
 import struct
 from collections.abc import Callable, Sequence
-from fnmatch import fnmatchcase
+from fnmatch import translate
 
 from sunder.models.syscalls import Call
 
@@ -62,7 +62,9 @@ def name_call(
     if number in ON_PATH:
         verb, position = ON_PATH[number]
         if number == Call.openat and not arguments[2] & os.O_CREAT:
-            return "", ""
+            if not arguments[2] & os.O_TRUNC:
+                return "", ""
+            verb = "truncate"
         path = read(arguments[position], 512).partition(b"\0")[0].decode(errors="replace")
     else:
         verb = ON_DESCRIPTOR[number]
@@ -119,4 +121,5 @@ def match_any(patterns: list[str]) -> Callable[[str], bool]:
     loose = ["*".join(map(glob.escape, each.split("*"))) for each in patterns if "*" in each]
     if not loose:
         return names.__contains__
-    return lambda failpoint: failpoint in names or any(fnmatchcase(failpoint, each) for each in loose)
+    match = re.compile("|".join(map(translate, loose))).match
+    return lambda failpoint: failpoint in names or match(failpoint) is not None

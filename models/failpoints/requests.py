@@ -21,6 +21,8 @@ class FailpointRequest:
     roots: Sequence[int] = ()
     directory: str = ""
     """`attach` follows the processes `roots` and their descendants, whose data is in this directory."""
+    peers: Sequence[str] = ()
+    """The nodes of the database, as opposed to the machines of clients."""
     failpoints: list[str] = field(default_factory=list[str])
     hold_ns: int = 0
     """`arm` holds a thread at one of the `failpoints` for this time."""

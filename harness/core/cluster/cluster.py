@@ -105,6 +105,7 @@ class RunningCluster(Cluster):
         self._problems: dict[str, str] = {}
         """Maps nodes to the reason why their latest answer names no leader."""
         self._mistake: UsageError | None = None
+        self._is_leader_wanted = asyncio.Event()
         self._watching: list[asyncio.Task[None]] = []
 
     @property
@@ -260,6 +261,11 @@ class RunningCluster(Cluster):
             return current
         return self.leader
 
+    def ask_for_leader(self) -> None:
+        """Asks the nodes now, instead of at the next regular time. Does not wait for their answers."""
+        self._is_leader_wanted.set()
+        self._is_leader_wanted.clear()
+
     async def _watch(self, name: str) -> None:
         """Repeatedly asks a node which node leads."""
         try:
@@ -275,8 +281,11 @@ class RunningCluster(Cluster):
                     finally:
                         waiting.cancel()
                     rests = self.client.follow_leader == "none" and self.leader is not None
-                    rest_s = min(REST_S, 2 * self.test.election_ns / 1e9) if self.test.dense else REST_S
-                    await asyncio.sleep((rest_s if self.test.families else CALM_S) if rests else POLL_S)
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(
+                            (REST_S if self.test.families else CALM_S) if rests else POLL_S
+                        ):
+                            await self._is_leader_wanted.wait()
         except UsageError as mistake:
             self._mistake = mistake
 

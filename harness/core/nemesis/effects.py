@@ -4,10 +4,11 @@ from sunder.history.op import MAINTENANCE
 from sunder.nemeses import fault as faults
 from sunder.nemeses.custom import Custom, EndCustom
 from sunder.nemeses.disk import MendDisk
-from sunder.nemeses.fault import Action, Disruption, Evidence, Heal
+from sunder.nemeses.failpoint import AtFailpoint, CrashAtFailpoint
+from sunder.nemeses.fault import Action, Disruption, Evidence, Heal, Partition, Pause
 from sunder.nemeses.membership import SettleRing
 from sunder.nemeses.process import Restart
-from sunder.nemeses.target import find_victim, nodes_in
+from sunder.nemeses.target import find_victim, list_victims, nodes_in
 
 NEED_TIME = (Restart, MendDisk, SettleRing, EndCustom)
 """The heals whose faults end only when they have completed. All others take effect at once."""
@@ -27,6 +28,10 @@ class Effects:
         """The nodes that the faults of this round have hit. The latest one comes last."""
         self.last_victims: dict[str | None, str] = {}
         """The node that the latest fault of each family has hit most. The key None stands for any family."""
+        self.hit_order: list[str] = []
+        """The nodes that any fault has hit, each once. The latest one comes last."""
+        self.absences: list[tuple[str, Disruption]] = []
+        """The nodes that are dead, paused, or on the small side of a partition, each with its fault."""
         self.ended_ns = self.completed_ns = 0
         """When a fault last ended, and when the latest fault or heal completed."""
         self.failover_ns = 0
@@ -45,13 +50,26 @@ class Effects:
         """Returns the nodes that need a heal of this kind. None if it is not needed, and no nodes if it concerns all."""
         return self._broken.get(for_nodes(heal, ()))
 
+    def list_away(self) -> list[str]:
+        return [*dict.fromkeys(node for node, _ in self.absences)]
+
+    def is_dead(self, node: str) -> bool:
+        return any(each == node and fault.heal is Restart for each, fault in self.absences)
+
+    def list_separated(self) -> list[str]:
+        """Returns the nodes that are away, but alive. They may not know what they have missed."""
+        return [node for node in self.list_away() if not self.is_dead(node)]
+
     def note_attempt(self, fault: Action, silence_ns: int) -> None:
         """`silence_ns` is the longest time since the last attempt in which no client was served."""
         if self._is_failing_over:
             self.failover_ns = max(self.failover_ns, silence_ns)
         self._is_failing_over = isinstance(fault, Disruption)
+        hit = list_victims(fault)
+        self._note_return(fault)
         if not isinstance(fault, Disruption):
             return
+        self.hit_order = [*(node for node in self.hit_order if node not in hit), *hit]
         self.victims += [node for node in nodes_in(fault) if node in self._nodes]
         if (victim := find_victim(fault)) in self._nodes:
             self.last_victims[None] = self.last_victims[fault.family] = victim
@@ -65,19 +83,43 @@ class Effects:
         elif faults.is_instant(fault) and fault.family != MAINTENANCE:
             self.ended_ns = max(self.ended_ns, evidence.verified_ns)
         if isinstance(fault, Disruption):
+            self._note_absence(fault, evidence)
             if evidence.verified:
                 self.proved.add(fault.family)
             if evidence.verified and not faults.is_instant(fault):
                 name = fault.family if isinstance(fault, Custom) else faults.tag_of(fault)
                 self.standing[name] = fault.heal
         elif not isinstance(fault, EndCustom):
-            self.standing = {f: heal for f, heal in self.standing.items() if heal is not type(fault)}
+            left = {faults.tag_of(each) for _, each in self.absences}  # the heal may name only some nodes
+            self.standing = {
+                f: heal for f, heal in self.standing.items() if heal is not type(fault) or f in left
+            }
         elif evidence.verified:
             self.standing.pop(fault.family, None)
 
     def end_round(self) -> None:
         self.victims.clear()
+        self.absences.clear()
         self._is_failing_over = False
+
+    def _note_absence(self, fault: Disruption, evidence: Evidence) -> None:
+        hit = [node for node in list_victims(fault) if node in self._nodes]
+        if isinstance(fault, Partition):
+            is_away = 2 * len(hit) < len(self._nodes)
+        elif isinstance(fault, AtFailpoint):
+            is_away = isinstance(fault, CrashAtFailpoint) and evidence.verified
+        else:
+            is_away = isinstance(fault, Pause) or fault.heal is Restart
+        if is_away:
+            self.absences += [(node, fault) for node in hit]
+
+    def _note_return(self, step: Action) -> None:
+        def ends(node: str, fault: Disruption) -> bool:
+            if isinstance(fault, Partition):  # a new partition replaces the old one
+                return step.family == fault.family
+            return fault.heal is type(step) and node in nodes_in(step)
+
+        self.absences = [each for each in self.absences if not ends(*each)]
 
     def _note_heal(self, heal: Heal, evidence: Evidence) -> None:
         broken = self.find_broken(heal)

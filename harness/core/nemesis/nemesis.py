@@ -79,11 +79,24 @@ class Nemesis:
         self.probes = Probes(world, recorder, are_inline=not self.lanes.overlap)
         self.administrator = Administrator(cluster, recorder)
         current = {
-            LEADER: lambda: cluster.leader_name or "",
+            LEADER: self._find_leader,
             LAST: lambda: recorder.answered,
             VICTIM: lambda: self.effects.last_victims.get(None, ""),
         }
-        self.targets = Targets(world, draw, inspector, planned, current, name_key)
+        self.targets = Targets(
+            world,
+            draw,
+            inspector,
+            planned,
+            current,
+            name_key,
+            lambda: self.effects.hit_order if test.dense else (),
+        )
+
+    def _find_leader(self) -> str:
+        """Returns "" if the leader is unknown. A dense run does not wait until a leader that is away has lost its role."""
+        leader = self._cluster.leader_name or ""
+        return "" if self._test.dense and leader in self.effects.list_away() else leader
 
     def predict_victim(self, fault: Action) -> str:
         """Returns the node that a fault or heal would hit most now, or "" if that is not known yet."""
@@ -117,8 +130,9 @@ class Nemesis:
         """Gives a fault its planned length, although each injection takes time."""
         present, *later = self.plan.steps[step.position : step.position + 2]
         gap_ns = (later[0].time if later else self._test.time_ns) - present.time
-        if isinstance(present.fault, Pause) and later and later[0].fault == faults.undo(present.fault):
-            step.brief_ns = gap_ns if gap_ns < BRIEF_NS else None
+        if isinstance(op.value, Pause) and later and gap_ns + later[0].awaits_write_ns < BRIEF_NS:
+            is_own_heal = self.targets.predict_heal(later[0].fault) == faults.undo(op.value)
+            step.brief_ns = gap_ns if is_own_heal else None
         if step.due_ns is not None:
             await self._world.sleep(max(0, step.due_ns - self._world.now_ns()))
             step.due_ns = None

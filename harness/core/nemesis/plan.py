@@ -59,6 +59,10 @@ class Plan:
         """Continues with the steps of another plan, from the present time on."""
         self.steps = continue_plan(self.steps, self.position, other, self.now_ns)
 
+    def replace_next(self, steps: Sequence[TimedFault]) -> None:
+        """Puts these steps in the place of the next one."""
+        self.steps[self.position : self.position + 1] = steps
+
     def drop_later_rounds(self) -> None:
         """Lets the present round be the last one."""
         del self.steps[self.position + len(self.next_round[0]) + 1 :]

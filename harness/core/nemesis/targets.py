@@ -1,6 +1,6 @@
 """Finds out which nodes a target such as `leader` or `primaries of k0` stands for."""
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from sunder.checkers.health.faults import UNAIMED
@@ -39,6 +39,8 @@ class Targets:
     node is unknown."""
     name_key: Callable[[str], str] = lambda key: key
     """Returns the name under which clients use a key now, such as `k0-w17` for `k0`."""
+    hit_order: Callable[[], Sequence[str]] = tuple
+    """Returns the nodes that are chosen last, in this order, if a target leaves a choice."""
 
     def __post_init__(self) -> None:
         self._keys = sorted(
@@ -75,7 +77,7 @@ class Targets:
                     aims.append(target)
             else:
                 known = self.single[LEADER if group_of(target) else target]()
-                nodes |= self._choose_nodes(target, known, nodes_in(fault))
+                nodes |= self._choose_nodes(target, known, nodes_in(fault), self._aimed)
                 aims.append(target if known else f"{target}, {UNAIMED}")
         found = resolve_targets(fault, nodes)
         has_heal = not (isinstance(fault, HoldAtFailpoint) and fault.lasting)
@@ -85,21 +87,38 @@ class Targets:
 
     def predict(self, fault: Action) -> str:
         """Returns the node that a fault or heal would hit most now, or "" if that is not known yet."""
-        due = None if isinstance(fault, Disruption) else self._heals.get(fault)
-        victim = find_victim(due[0] if due else fault)
+        victim = find_victim(self.predict_heal(fault))
         if victim in self.single:
             return self.single[victim]()
+        if group_of(victim):
+            chosen = self._choose_nodes(victim, self.single[LEADER](), nodes_in(fault), self._aimed + 1)
+            return next(iter(chosen[victim]), "")
         return victim if victim in self.world.nodes else ""
 
-    def _choose_nodes(self, target: str, known: str, named: Collection[str]) -> dict[str, tuple[str, ...]]:
+    def predict_heal(self, step: Action) -> Action:
+        """Returns a planned heal with the nodes that it would get now. Any other step stays as it is."""
+        due = None if isinstance(step, Disruption) else self._heals.get(step)
+        return due[0] if due else step
+
+    def _choose_nodes(
+        self, target: str, known: str, named: Collection[str], number: int
+    ) -> dict[str, tuple[str, ...]]:
         """Maps a target, such as the leader, to the nodes that it means now.
 
         `known` is the current leader or the last node that answered, depending on the target. It is "" if this node is
         unknown. `named` contains the nodes and targets that the fault names.
         """
-        mixed = shuffle_items(self.world.nodes, self.draw, "target", self._aimed)
+        last = [node for node in self.hit_order() if node in self.world.nodes]
+        mixed = [
+            *(
+                node
+                for node in shuffle_items(self.world.nodes, self.draw, "target", number)
+                if node not in last
+            ),
+            *last,
+        ]
         unnamed = [node for node in mixed if node not in named]
-        node = known or [*unnamed, *mixed][0]
+        node = known or (mixed[-1] if last and "without" in group_of(target) else [*unnamed, *mixed][0])
         if group := group_of(target):
             # A node that the fault names too comes last. It may be the other side of a partition.
             others = sorted((each for each in mixed if each != node), key=lambda each: each in named)

@@ -64,12 +64,14 @@ class Unfinished:
         if not planned or isinstance(planned[0].fault, Quiesce):
             return NEVER
         taken = {*nodes_in(planned[0].fault)} if takes_nodes(planned[0].fault) else set[str]()
+        waits_ns = 0
         for each in planned[1:]:
+            waits_ns += each.awaits_write_ns
             hit = {*nodes_in(each.fault)}
             if takes_nodes(each.fault):
                 taken |= hit
             elif isinstance(each.fault, Disruption) or not hit or not hit <= taken:
-                return self._world.now_ns() + each.time - planned[0].time
+                return self._world.now_ns() + waits_ns + each.time - planned[0].time
         return NEVER
 
     # Restarts

@@ -39,7 +39,10 @@ class FailFast(Participant):
         if not session.has_windows:
             await self._stop_if_found("anomaly")
             if session.nemesis.plan.remaining and (await session.ask_judge("suspicion")).anomaly:
-                session.nemesis.plan.drop_remaining()  # the final reads decide
+                session.nemesis.record_left_out(
+                    "a checker suspected a failure, which only the final reads can prove"
+                )
+                session.nemesis.plan.drop_remaining()
 
     async def _await_anomaly(self) -> bool:
         session, now_ns = self.session, self.session.world.now_ns()

@@ -6,6 +6,7 @@ from typing import Literal, NamedTuple
 
 from msgspec.structs import replace
 
+from sunder.harness.core.keys import can_retire
 from sunder.harness.core.session import Session
 from sunder.history.generator import (
     MS,
@@ -22,13 +23,16 @@ from sunder.history.op import Op
 from sunder.workloads.several import parts_of
 
 Mix = Literal["all", "reads", "writes"]
-MIXES: tuple[Mix, ...] = ("all", "reads", "writes")
+MIXES: tuple[Mix, ...] = ("all", "reads", "writes", "writes")
 SKIPS_MAX = 4
 """Reads and writes take different paths, so many bursts have only one kind. A write skips at most so many reads."""
 
 SLOWER_EVERY = 6
 """After this many requests, the pauses of the steady flow grow by their first length."""
 PAUSE_NS_MAX = 500 * MS
+
+USUAL_CLIENTS = 3
+"""A request goes to one of a node's first so many free clients, because each further one costs a connection or a process."""
 
 ANY_NODE = ""
 
@@ -38,6 +42,7 @@ class Request(NamedTuple):
     node: str = ANY_NODE
     ask: Ask | None = None
     """By default, the workload's next operation."""
+    mix: Mix = "all"
 
 
 class Bursts:
@@ -51,27 +56,34 @@ class Bursts:
         """The latest read, as a pattern for further ones."""
         self._requests = deque[Request]()
         self._has_own_load = session.database.client.load is not None
+        # In other workloads, a client may hold a lock or a position, so each must get its turn.
+        self._usual_clients = USUAL_CLIENTS if all(map(can_retire, parts_of(session.workload))) else None
         self.flow(self.usual_gap_ns)
 
-    def flow(self, gap_ns: int, avoided: Collection[str] = (), *, mix: Mix = "all") -> None:
+    def flow(
+        self, gap_ns: int, avoided: Collection[str] = (), *, mix: Mix = "all", at_once: bool = False
+    ) -> None:
         """Sets the mean time between the requests outside of bursts, and the nodes that get none of them.
 
-        The first request comes after half of this time. `NEVER` stops the flow.
+        The first request comes `at_once`, or after half of this time. `NEVER` stops the flow.
         """
         self._gap_ns, self._avoided, self._sent = max(1, gap_ns), avoided, 0
         self._mix: Mix = mix
-        self._due_ns = NEVER if gap_ns == NEVER else self._now_ns() + gap_ns // 2
+        self._due_ns = NEVER if gap_ns == NEVER else self._now_ns() + (0 if at_once else gap_ns // 2)
 
-    def burst(self, requests: Iterable[Request], mix: Mix) -> None:
-        """Sends these requests beside the flow, each at its time. The latest `mix` of either applies to both."""
-        self._requests, self._mix = deque(sorted(requests, key=lambda each: each.due_ns)), mix
+    def burst(self, requests: Iterable[Request]) -> None:
+        """Sends these requests beside the flow, each at its time."""
+        self._requests = deque(sorted([*self._requests, *requests], key=lambda each: each.due_ns))
 
-    def make_read(self, after: Op | None) -> Ask | None:
-        """Returns a copy of the latest read, if there was one. If possible, it reads the key of the write `after`."""
-        read, has_one_workload = self._last_read, len(parts_of(self._session.workload)) == 1
-        if read and read.key and after and after.key and has_one_workload:
-            return replace(read, key=after.key)
-        return read
+    def list_checks(self) -> list[Ask]:
+        """Returns reads of the keys of the latest acknowledged writes, the newest first. They are copies of the latest read."""
+        read, keys = (
+            self._last_read,
+            dict.fromkeys(key for key in reversed(self._session.keys.acknowledged) if key),
+        )
+        if read and read.key and keys and len(parts_of(self._session.workload)) == 1:
+            return [replace(read, key=key) for key in keys]
+        return [read] if read else []
 
     @property
     def has_requests(self) -> bool:
@@ -81,9 +93,9 @@ class Bursts:
     def op(self, ctx: Context) -> Step | None:
         """Called by the interpreter. Returns a request that is due, or else when to ask again. Bursts come first."""
         while self._requests and self._requests[0].due_ns <= ctx.time:
-            _, node, ask = self._requests.popleft()
+            _, node, ask, mix = self._requests.popleft()
             if found := self._send(
-                ctx, [node] if node else self._session.world.nodes, ask, keeps_one_free=ask is None
+                ctx, [node] if node else self._list_present(), ask, mix, keeps_one_free=ask is None
             ):
                 return found, self
         if self._due_ns <= ctx.time:
@@ -94,34 +106,35 @@ class Bursts:
             # Further requests to a silent node would only use up its clients.
             if self._gap_ns > self.usual_gap_ns:
                 nodes = [node for node in nodes if not self._is_silent(node, ctx.time)]
-            if found := self._send(ctx, nodes, None, keeps_one_free=not self._avoided):
+            if found := self._send(ctx, nodes, None, self._mix, keeps_one_free=not self._avoided):
                 return found, self
         return Pending(min(self._due_ns, self._requests[0].due_ns if self._requests else NEVER)), self
 
     def _send(
-        self, ctx: Context, nodes: Collection[str], ask: Ask | None, *, keeps_one_free: bool
+        self, ctx: Context, nodes: Collection[str], ask: Ask | None, mix: Mix, *, keeps_one_free: bool
     ) -> Ask | None:
         """Gives an operation to a free client of these nodes. The reads around a heal need one, so others keep it free."""
         names, clients, free = self._session.world.nodes, self._session.test.concurrency, 0
-        for first in (at for at, name in enumerate(names) if name in nodes):
+        is_dead = self._session.nemesis.effects.is_dead  # a refused connection costs much, and tests nothing
+        for first in (at for at, name in enumerate(names) if name in nodes and not is_dead(name)):
             own = range(first, clients, len(names))  # clients are assigned to the nodes in turn
             idle = ctx.free & sum(map(bit, own))
             reserved = 1 if keeps_one_free and len(own) > 2 else 0
             if idle.bit_count() > reserved:
-                free |= idle
+                free |= sum([bit(each) for each in own if idle & bit(each)][: self._usual_clients])
         if not free:
             return None
         if ask is None:
-            ask = self._take_operation(ctx)
+            ask = self._take_operation(ctx, mix)
         if ask is None or ask.thread is not None:
             return ask
         return replace(ask, thread=replace(ctx, free=free).pick())
 
-    def _take_operation(self, ctx: Context) -> Ask | None:
-        """Returns an operation for the present mix. It repeats or skips only reads, because later operations may need a write."""
-        ask, mix = None, "all" if self._has_own_load else self._mix
+    def _take_operation(self, ctx: Context, mix: Mix) -> Ask | None:
+        """Returns an operation for a mix. It repeats or skips only reads, because later operations may need a write."""
+        ask, mix = None, "all" if self._has_own_load else mix
         if mix == "reads" and self._last_read:
-            return self._last_read
+            return self.list_checks()[0]
         for _ in range(1 + SKIPS_MAX if mix == "writes" else 1):
             if (step := self._operations.op(ctx)) is None:
                 break
@@ -134,9 +147,13 @@ class Bursts:
             self._last_read = ask
         return ask
 
+    def _list_present(self) -> Collection[str]:
+        nodes, away = self._session.world.nodes, self._session.nemesis.effects.list_away()
+        return [node for node in nodes if node not in away] or nodes
+
     def _is_silent(self, node: str, now_ns: int) -> bool:
-        """Whether a node owes the answer to a request of the last election timeout."""
-        since_ns = now_ns - self._session.test.election_ns
+        """Whether a node owes the answer to a request of the last half election timeout."""
+        since_ns = now_ns - self._session.test.election_ns // 2
         running = self._session.recorder.list_running()
         return any(op.node == node and op.time > since_ns for op in running)
 

@@ -2,17 +2,19 @@
 
 Each request costs CPU, and those far from any fault rarely show a bug. So clients send this around each step of the plan:
 
-    .    .    .    .   w  w  wwwwwwww   ||||||X||||||  . . . . .
-    a sparse flow      writes, if the   a burst, with  the usual flow, until
-    until it is due    step awaits one  the step at X  the fault is in place
+    .    .    .    .   r  r  rr   w wwwwwww   ||||||X|||||| ww
+    a sparse flow      if the step awaits a   a burst, with the step at X, and
+    until it is due    write: reads, writes   requests that its victim is left with
 
+The reads ask for the latest acknowledged writes, before new ones can hide their loss.
 A flow is a series of requests whose mean gap slowly grows. It lasts until the next flow is set. A burst is a list of requests
 with exact times. `Bursts` sends both whenever this file waits. The victim of a step is the node that it breaks or heals.
-After an acknowledged write, X comes at the start of the burst.
 """
 
 import math
 from collections.abc import Callable, Collection
+
+from msgspec.structs import replace
 
 from sunder.checkers.health.failover import MAY_CHANGE_NOTHING
 from sunder.harness.core.rounds.bursts import ANY_NODE, MIXES, Bursts, Request
@@ -22,18 +24,36 @@ from sunder.harness.core.session import Session
 from sunder.harness.core.spec.planning import families_in
 from sunder.history.generator import MS, NEMESIS_THREAD, NEVER, SECOND, TICK_NS, Context, bit, wait_until
 from sunder.history.op import MAINTENANCE, Op
+from sunder.nemeses.dense import AWAY, PATIENCE
 from sunder.nemeses.draw import choose, log_uniform
 from sunder.nemeses.failpoint import AtFailpoint
-from sunder.nemeses.fault import Disruption, Settle
+from sunder.nemeses.fault import Disruption, Partition, PowerLoss, Settle, Stop
+from sunder.nemeses.membership import RingFault
+from sunder.nemeses.rotation import AT_ONCE, FAILOVER, WRITES
 from sunder.nemeses.schedule import TimedFault
-from sunder.nemeses.target import nodes_in
+from sunder.nemeses.target import LEADER, group_of, nodes_in
 
-BURST, BURST_GAP_NS = (2, 14), (MS // 10, 2 * MS)
+BURST, BURST_GAP_NS = (2, 7), (MS // 10, 2 * MS)
 """The limits for the number of requests in a burst, and for the time between them."""
 
-BACKLOG, BACKLOG_GAP_NS = (8, 64), 3 * MS
+CROWD_EVERY, BACKLOG_EVERY = 16, 8
+"""One burst in so many has a request for each client, and one awaited write in so many is followed by a backlog."""
+
+LEFT_REQUESTS, CHECKS = (2, 7), (1, 3)
+"""The limits for the requests that a node gets just after it was separated, and for the writes that are read back."""
+
+FAILOVER_TESTS_MAX = 3
+"""The most tests of the failover that a run adds to its plan."""
+
+ANSWER_NS = 5 * MS
+"""About how long a healthy node needs for an answer."""
+
+BACKLOG, BACKLOG_GAP_NS = (4, 63), 3 * MS
 """The limits for the number of writes in a backlog, and the mean time between them. A node that has missed many writes
 catches up in another way than one that has missed a few, such as from a snapshot."""
+
+CROWDED_GAP_NS = (MS // 2, 3 * MS // 2)
+"""The limits for the mean time between writes that shall overlap."""
 
 READ_OFFSET_NS = (MS // 10, 5 * MS)
 """The limits for the time between a heal and the two reads around it."""
@@ -44,9 +64,10 @@ class DenseRound(Round):
 
     def __init__(self, session: Session, clients: Clients) -> None:
         super().__init__(session, clients)
-        self._election_ns = self.test.election_ns
+        self._election_ns, self._effects = self.test.election_ns, session.nemesis.effects
         self._deadline_ns = NEVER
         """No wait of this round lasts beyond this time of the run."""
+        self._tests_left = FAILOVER_TESTS_MAX
         self._is_quiet = False
         """Whether clients rest during the faults of this round, because their requests could repair the damage."""
 
@@ -62,90 +83,190 @@ class DenseRound(Round):
         steps, settle = self.plan.next_round
         self._deadline_ns = self.find_deadline_ns()
         self._is_quiet = settle is not None and settle.fault == Settle(quiet=True)
-        sparse_gap_ns = self._draw("calm", self._election_ns // 8, 2 * self._election_ns)
+        sparse_gap_ns = self._draw("calm", self._election_ns // 2, 4 * self._election_ns)
         # The first step is due at once.
         self.plan.align(planned_ns=self.plan.remaining[0].time, run_ns=self.now_ns() + TICK_NS)
+        earlier_ns = -NEVER
         for step in [*steps, settle] if settle else steps:
             self._bursts.flow(NEVER if self._is_quiet else sparse_gap_ns)
             await self._sleep_until(step.time + self.plan.lag_ns)
             if step is settle:  # the second half of the round takes this step
                 break
-            await self._prepare_step(step)
+            await self._await(lambda ctx: not ctx.busy & bit(NEMESIS_THREAD))  # the nemesis is free
+            if step.awaits_write_ns and not self._is_quiet:
+                has_written = await self._await_write(step)
+                if not has_written and self._plan_failover_test(step):
+                    return True
+                await self._prepare_step(step, has_written=has_written)
+            elif not self._is_quiet and step.time - earlier_ns > AT_ONCE * self._election_ns:
+                await self._prepare_step(step)  # steps that follow each other at once share a burst
+            earlier_ns = step.time
             if self.now_ns() >= self._deadline_ns:
                 break
             await self._inject_step(step)  # this removes it from `plan.remaining`
             # The distance to the next step counts from now.
             self.plan.align(planned_ns=step.time, run_ns=self.now_ns())
         await self._await(lambda _: not self._bursts.has_requests)
-        # Slow faults must not use up the time of a campaign, once each family has had an effect.
-        is_proved = families_in(self.plan.steps) <= self.session.nemesis.effects.proved
-        if is_proved and self.now_ns() > self.test.time_ns:
+        if self._is_over():
             self.plan.drop_later_rounds()
         return self.now_ns() < self._deadline_ns
 
-    async def _prepare_step(self, step: TimedFault) -> None:
+    def _is_over(self) -> bool:
+        """Whether the time is over. A family that has had no effect yet gets as long again."""
+        planned, tried = families_in(self.plan.steps), families_in(self.plan.steps[: self.plan.position])
+        factor = 1 if planned <= self._effects.proved else 2
+        return planned == tried and self.now_ns() > factor * self.test.time_ns
+
+    def _plan_failover_test(self, step: TimedFault) -> bool:
+        """No write has succeeded before this step. Returns whether the round ends here, so that the next one tests why.
+
+        Only a settled cluster must fail over. So the cluster settles, and the same fault then lasts as long as it may take.
+        """
+        absences, test = self._effects.absences, self.test
+        has_waited = step.awaits_write_ns == PATIENCE * self._election_ns < test.failover_wait_ns
+        if not (has_waited and self._tests_left and len(absences) == 1 and len(self._effects.standing) <= 1):
+            return False
+        [(_, fault)] = absences
+        if (
+            fault.family not in AWAY
+            or step.fault.destructive
+            or (isinstance(fault, Partition) and fault.shape != "isolate")
+        ):
+            return False
+        self._tests_left -= 1
+        before = [TimedFault(step.time, each, step.order) for each in (Settle(), fault)]
+        self.plan.replace_next([*before, replace(step, awaits_write_ns=test.failover_wait_ns)])
+        return True
+
+    async def _prepare_step(self, step: TimedFault, *, has_written: bool = False) -> None:
         """Sends what comes before a step. Returns at the moment at which it must be injected."""
-        await self._await(lambda ctx: not ctx.busy & bit(NEMESIS_THREAD))  # the nemesis is free
-        # Maintenance and faults at failpoints take effect at a moment that no burst can aim at.
-        if self._is_quiet or step.fault.family == MAINTENANCE or isinstance(step.fault, AtFailpoint):
-            return
+        await self._update_leader(step)
         victim = self.session.nemesis.predict_victim(step.fault)
-        last_write = await self._send_writes(step, victim) if step.awaits_write_ns else None
-        inject_ns = self._begin_burst(step, victim, last_write)
-        await self._sleep_until(inject_ns)
+        if step.fault.family == MAINTENANCE:
+            self._follow_maintenance(victim)
+        elif not isinstance(step.fault, Disruption):
+            await self._sleep_until(self._ask_around_heal(victim))
+        elif isinstance(step.fault, AtFailpoint) or (has_written and self._is("at-once", 3)):
+            self._ask_separated()
+        else:
+            self._ask_separated()
+            await self._sleep_until(self._begin_burst(victim, self._draw("burst-gap", *BURST_GAP_NS)))
 
-    async def _send_writes(self, step: TimedFault, victim: str) -> Op | None:
-        """Writes until one write is acknowledged, and for two steps in three a whole backlog. Returns the last, if any."""
-        nodes, bursts = self.session.world.nodes, self._bursts
-        avoided: Collection[str] = ()
-        if not isinstance(step.fault, Disruption):  # a heal: the victim must have missed the writes
-            avoided = [victim]
-        elif step.fault.destructive:  # a node that loses its data must have taken them
+    async def _await_write(self, step: TimedFault) -> bool:
+        """Writes until one write is acknowledged, and sometimes a whole backlog. Returns False if none was in time."""
+        nodes, bursts, end_ns = self.session.world.nodes, self._bursts, self.now_ns() + step.awaits_write_ns
+        avoided = self._effects.list_away()  # they must miss the writes
+        if step.fault.destructive:  # but a node that loses its data must have taken them
             avoided = [node for node in nodes if node not in nodes_in(step.fault)]
+        elif avoided:
+            await self._read_back(avoided, min(step.awaits_write_ns // 2, 2 * self._election_ns))
+            await self._update_leader(step)
 
-        writes = AcknowledgedWrites(self.session, bursts.is_read)
-        bursts.flow(self._election_ns // 3, avoided, mix="writes")
-        await self._await(lambda _: bool(writes.latest), self.now_ns() + step.awaits_write_ns)
+        writes = Successes(self.session, lambda op: not (bursts.is_read(op) or op.f in MAY_CHANGE_NOTHING))
+        bursts.flow(self._election_ns // 3, avoided, mix="writes", at_once=True)
+        await self._await(lambda _: bool(writes.latest), end_ns)
 
-        if writes.latest and self.session.draw("has-backlog", len(self.plan.remaining)) % 3 != 0:
+        if writes.latest and self._is("has-backlog", BACKLOG_EVERY):
             backlog = self._draw("backlog", *BACKLOG) // self.session.workload.calls_per_operation
             serving = writes.latest[0].node  # the backlog goes to a node that is known to take writes
             others = [node for node in nodes if node != serving]
             bursts.flow(BACKLOG_GAP_NS, avoided=others if serving else avoided, mix="writes")
             await self._await(lambda _: writes.count >= backlog, self.now_ns() + 3 * self._election_ns)
 
-        bursts.flow(self._election_ns // 4, avoided)
-        return max(writes.latest, key=lambda op: op.time, default=None)
+        bursts.flow(NEVER)
+        return bool(writes.latest)
 
-    def _begin_burst(self, step: TimedFault, victim: str, last_write: Op | None) -> int:
-        """Begins a burst, half of which goes to the victim. Returns the time of the run at which to inject the step."""
-        now_ns, count = self.now_ns(), self._draw("burst", *BURST)
-        gap_ns = self._draw("burst-gap", *BURST_GAP_NS)
-        requests = [Request(now_ns + i * gap_ns, ANY_NODE if i % 2 else victim) for i in range(count)]
-        # A step that has waited for a write follows it at once. Any other comes in the second half of the burst.
-        inject_ns = now_ns if last_write else now_ns + gap_ns * self._draw("before", count // 2, count)
+    async def _read_back(self, avoided: Collection[str], patience_ns: int) -> None:
+        """Asks for the latest write until a node answers, and then asks this node for some earlier ones."""
+        if not (checks := self._bursts.list_checks()):
+            return
+        reads = Successes(self.session, self._bursts.is_read)
+        self._bursts.flow(self._election_ns // 3, avoided, mix="reads")
+        await self._await(lambda _: bool(reads.latest), self.now_ns() + patience_ns)
+        for served in reads.latest[:1]:
+            earlier = checks[1 : self._draw("checks", *CHECKS)]
+            self._bursts.burst(Request(self.now_ns(), served.node or ANY_NODE, read) for read in earlier)
 
-        # A victim is most likely to be stale around its heal. So it gets a read just before, and one just after.
-        is_heal = not isinstance(step.fault, Disruption)
-        if is_heal and (read := self._bursts.make_read(after=last_write)):
-            offset_ns = self._draw("question", *READ_OFFSET_NS)
-            inject_ns += offset_ns
-            reads = [Request(at_ns, victim, read) for at_ns in (inject_ns - offset_ns, inject_ns + offset_ns)]
-            requests = [*reads, *requests]
+    async def _update_leader(self, step: TimedFault) -> None:
+        """Asks the nodes who leads, if the step needs that, and the known leader is away."""
+        cluster, outdated = self.session.cluster, ("", *self._effects.list_away())
+        is_aimed = any(name == LEADER or group_of(name) for name in nodes_in(step.fault))
+        # In the simulator, a schedule must repeat all messages of its run.
+        if (
+            is_aimed
+            and isinstance(step.fault, Disruption)
+            and cluster.leader_name in outdated
+            and not self.test.world.simulated
+        ):
+            cluster.ask_for_leader()
+            await self._sleep_until(self.now_ns() + ANSWER_NS)
 
-        self._bursts.burst(requests, mix=choose(MIXES, self.session.draw, "mix", len(self.plan.remaining)))
-        return inject_ns
+    def _begin_burst(self, victim: str, gap_ns: int) -> int:
+        """Begins a burst, at least half of which goes to the victim. Returns a time at which its requests are in flight."""
+        now_ns, mix = self.now_ns(), choose(MIXES, self.session.draw, "mix", len(self.plan.remaining))
+        count = self.test.concurrency if self._is("crowd", CROWD_EVERY) else self._draw("burst", *BURST)
+        self._bursts.burst(
+            Request(now_ns + i * gap_ns, ANY_NODE if i % 2 else victim, mix=mix) for i in range(count)
+        )
+        return now_ns + gap_ns * (count // 2) + self._draw("in-flight", MS // 2, 2 * ANSWER_NS)
+
+    def _ask_separated(self) -> None:
+        """Asks the nodes that are cut off or paused for the latest write, which they have missed."""
+        checks, nodes = self._bursts.list_checks()[:1], self._effects.list_separated()
+        self._bursts.burst(Request(self.now_ns(), node, read) for node in nodes for read in checks)
+
+    def _ask_around_heal(self, victim: str) -> int:
+        """A victim is most likely to be stale now. It gets a read before its heal, and one after. Returns the time between."""
+        offset_ns = self._draw("question", *READ_OFFSET_NS)
+        heal_ns = self.now_ns() + offset_ns
+        for read in self._bursts.list_checks()[:1]:
+            self._bursts.burst(Request(heal_ns + each, victim, read) for each in (-offset_ns, offset_ns))
+        if self._is("heal-in-burst", 2):
+            self._begin_burst(victim, self._draw("burst-gap", *BURST_GAP_NS))
+        return heal_ns
+
+    def _follow_maintenance(self, node: str) -> None:
+        """An operation takes effect after a while, so its burst is longer. Its node may then have lost its role, and is read."""
+        gap_ns = self._draw("maintenance-gap", MS // 2, 2 * ANSWER_NS)
+        self._begin_burst(node, gap_ns)
+        self._bursts.burst([Request(self.now_ns() + max(BURST) * gap_ns + ANSWER_NS, node, mix="reads")])
 
     async def _inject_step(self, step: TimedFault) -> None:
         """Hands a step to the nemesis. Waits until a fault is in place, but not for a heal or for maintenance."""
+        fault, separated = step.fault, self._effects.list_separated()
         await self.clients.hand_to_nemesis(step)
-        if not isinstance(step.fault, Disruption) or step.fault.family == MAINTENANCE:
+        if not isinstance(fault, Disruption) or fault.family == MAINTENANCE:
             return
-        if not self._is_quiet:
-            self._bursts.flow(self._bursts.usual_gap_ns)  # this also ends the special mix of a burst
-        elif isinstance(step.fault, AtFailpoint):  # a thread reaches most failpoints only while clients work
-            self._bursts.flow(self._election_ns // 8)
+        self._flow_during(fault)
         await self._await(lambda _: self.session.nemesis.lanes.is_last_step_done)
+        # A node that does not know yet that it is separated takes requests that it can never complete.
+        for node in self._effects.list_separated():
+            if node not in separated and not self._is_quiet and not self._is("is-spared", 3):
+                request = Request(self.now_ns(), node, mix="all" if self._is("left-mix", 4) else "writes")
+                self._bursts.burst([request] * self._draw("left", *LEFT_REQUESTS))
+
+    def _flow_during(self, fault: Disruption) -> None:
+        """Sets the flow for the time in which a fault waits for its effect. Most effects need requests."""
+        away, activity = self._effects.list_away(), fault.during if isinstance(fault, AtFailpoint) else None
+        if activity == WRITES:
+            self._bursts.flow(
+                self._draw("crowded-gap", *CROWDED_GAP_NS) * self.session.workload.calls_per_operation,
+                away,
+                mix="writes",
+            )
+        elif activity == FAILOVER:
+            self._bursts.flow(self._election_ns // 3, away, mix="reads")
+        elif (
+            isinstance(fault, PowerLoss | Stop | RingFault) and not self._is_quiet
+        ):  # a few writes are enough
+            self._bursts.flow(4 * self._bursts.usual_gap_ns, away, mix="writes", at_once=True)
+        elif not self._is_quiet:
+            self._bursts.flow(
+                self._bursts.usual_gap_ns,
+                [node for node in away if node != self._effects.last_victims.get(None)],
+            )
+        elif activity is not None:
+            self._bursts.flow(self._election_ns // 8)
 
     async def await_heals(self) -> None:
         await self.clients.await_nemesis(rest=self._is_quiet)
@@ -157,6 +278,9 @@ class DenseRound(Round):
         """Returns a number between the limits. The count of remaining steps identifies the step, so each gets its own."""
         return log_uniform(low, high, self.session.draw, purpose, len(self.plan.remaining))
 
+    def _is(self, purpose: str, every: int) -> bool:
+        return self.session.draw(purpose, len(self.plan.remaining)) % every == 0
+
     async def _await(self, is_over: Callable[[Context], bool], end_ns: int = NEVER) -> None:
         """Works until the condition holds, and a tick longer, so that a replay keeps the order of the next event."""
         await self.clients.work(wait_until(is_over, min(end_ns, self._deadline_ns), poll_ns=SECOND))
@@ -166,18 +290,18 @@ class DenseRound(Round):
         await self.clients.work(wait_until(lambda _: False, min(end_ns, self._deadline_ns), poll_ns=SECOND))
 
 
-class AcknowledgedWrites:
-    """The writes that the database has acknowledged since this object was made."""
+class Successes:
+    """The wanted operations that have begun and succeeded since this object was made."""
 
-    def __init__(self, session: Session, is_read: Callable[[Op], bool]) -> None:
-        self._recorder, self._is_read = session.recorder, is_read
+    def __init__(self, session: Session, is_wanted: Callable[[Op], bool]) -> None:
+        self._recorder, self._is_wanted = session.recorder, is_wanted
         self._began_ns, self._earlier = session.world.now_ns(), session.recorder.served.copy()
 
     @property
     def latest(self) -> list[Op]:
-        """The latest write of each kind, such as `put` and `cas`."""
+        """The latest one of each kind, such as `put` and `cas`."""
         new = (op for op in self._recorder.latest_served.values() if op.time >= self._began_ns)
-        return [op for op in new if not (self._is_read(op) or op.f in MAY_CHANGE_NOTHING)]
+        return [*filter(self._is_wanted, new)]
 
     @property
     def count(self) -> int:

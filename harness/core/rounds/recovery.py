@@ -13,6 +13,7 @@ from sunder.harness.core.interpreter import RETRY_NS
 from sunder.harness.core.rounds.comparison import Comparison, InspectedComparison, KeyComparison
 from sunder.harness.core.rounds.stopwatch import Stopwatch
 from sunder.harness.core.session import Session
+from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.guarantees import compares_replicas
 from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS
 from sunder.history.cluster_state import EXITED
@@ -137,6 +138,8 @@ async def _use_new_key(session: Session) -> str:
         return ""
     new_key, missing, names = "", {*workload.operations}, map(LATE.format, count(1))
     failing = set[str]()
+    if not has_method(session.database.client, "delete"):
+        missing.discard("delete")
     end_ns = world.now_ns() + max(session.test.recovery_ns + RECOVERY_NS_MIN, world.restart_ns)
     invokers = partial(session.invoker, options=options)
     with closing(session.open_client(lambda: next(names), world.nodes, invokers=invokers)) as client:

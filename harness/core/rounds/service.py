@@ -33,7 +33,7 @@ class ServiceWatch:
         self._least = min(SERVED_MIN, max(1, 2 * rate))
         self._planned = min(
             max(self._least, rate * session.test.interval_ns / SECOND * SERVED_SHARE),
-            2 * SERVED_MIN if session.test.dense else SERVED_MAX,
+            SERVED_MIN if session.test.dense else SERVED_MAX,
         )
         self._idle_ns = self._now_ns() + max(SLOW_NS, int(4 * SECOND / rate))
         self._first_ns = NEVER

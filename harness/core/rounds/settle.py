@@ -22,6 +22,9 @@ MECHANISM = "healed what was broken, waited for all nodes, and compared them"
 READ_KEYS_MAX, COMPARED_KEYS_MAX = 100, 600
 """The most keys that are read after a round, and that are compared on all nodes."""
 
+DENSE_KEYS_MAX, THOROUGH_EVERY = 4, 4
+"""Both limits in dense runs, except in one round of so many."""
+
 VICTIM_KEYS = 3
 """The number of keys that each victim is asked for."""
 
@@ -97,6 +100,8 @@ class Examiner:
         return self._stopwatch
 
     def _choose_keys(self, part: Session, count: int) -> list[str]:
+        if part.test.dense and self._load.round.number % THOROUGH_EVERY:
+            count = DENSE_KEYS_MAX
         return part.keys.choose_for_round(part.workload, count, is_loaded=self._session.is_soak)
 
     def _choose_comparison(self, stopwatch: Stopwatch) -> Comparison:

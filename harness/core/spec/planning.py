@@ -59,9 +59,8 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
     families = tuple(family for family in test.families if family != MAINTENANCE)
     windows = [(max(begin, begin_ns), end) for begin, end in windows]
     if test.dense and test.has_own_rounds:
-        failover_ns = test.recovery_ns * test.tests_failover
         injections = DenseInjections(
-            families, scope, draw, election_ns=test.election_ns, failover_ns=failover_ns
+            families, scope, draw, election_ns=test.election_ns, failover_ns=test.failover_wait_ns
         )
         planned = plan_parts(injections, windows, interval_ns)
     else:

@@ -42,6 +42,9 @@ class Script(Protocol):
         ...
 
 
+WEATHER_NS_MAX = 100_000_000
+
+
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Test:
     """A database in a world, with the operations and the faults that it must survive. Pass it to `sunder.run`.
@@ -85,6 +88,8 @@ class Test:
     at its end. With 0, most bursts of faults are a round of their own."""
     dense: bool = False
     """Whether faults are short and overlap, and clients send their requests in bursts around them, as in a campaign."""
+    weather: bool = False
+    """Whether some messages between nodes are late, and some syncs are slow. It has no effect in real time."""
     failpoints: Sequence[str] = ()
     """The failpoints that faults at random failpoints prefer, such as `wal.*`."""
     creeping_rot: bool = False
@@ -257,6 +262,17 @@ class Test:
         usual_seconds = timing.nemesis_interval_seconds
         scale = (self.nemesis_interval_seconds or usual_seconds) / usual_seconds
         return max(1_000_000, int((timing.election_seconds or usual_seconds / 5) * scale * 1e9))
+
+    @property
+    def weather_ns(self) -> int:
+        """The longest delay that the weather adds, or 0. Several in a row must reach no timeout of a node or a client."""
+        timeout_ns = int((self.database.client.timeout_seconds or 1) * 1e9)  # 0 says that it is unknown
+        return min(self.election_ns // 8, timeout_ns // 16, WEATHER_NS_MAX) if self.weather else 0
+
+    @property
+    def failover_wait_ns(self) -> int:
+        """How long a node stays away, if the others take no write: a little longer than they may need. 0 if they need not."""
+        return self.recovery_ns * 5 // 4 if self.tests_failover else 0
 
     @property
     def tests_failover(self) -> bool:

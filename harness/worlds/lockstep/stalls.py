@@ -33,5 +33,5 @@ def choose_preemption_share(test: Test) -> float:
 def choose_go_mode(test: Test) -> GoMode:
     if not test.dense or choose_preemption_share(test):
         return "full"
-    # On a single core, a thread that is held at a failpoint would hold up all goroutines.
-    return "lean" if AtFailpoint.family in test.families else "serial"
+    # On a single core, a thread that is held in a function holds up all goroutines, so that none gets ahead.
+    return "lean" if AtFailpoint.family in test.families and Draws(test.seed).one_in(2, "cores") else "serial"

@@ -171,7 +171,11 @@ class ProcessClient(Client):
 class ClientProcesses:
     """The processes of a run's clients. Call `close` at the end."""
 
-    def __init__(self, client: type[ProcessClient], launcher: Launcher, concurrency: int) -> None:
+    def __init__(
+        self, client: type[ProcessClient], launcher: Launcher, concurrency: int, *, is_lazy: bool = False
+    ) -> None:
+        """If it `is_lazy`, a process starts only when a client needs one, and no other is idle."""
+        self._is_lazy = is_lazy
         self.launcher = launcher
         self._concurrency = concurrency
         own = {"_processes": self, "__module__": client.__module__}
@@ -189,13 +193,13 @@ class ClientProcesses:
 
     async def warm_up(self) -> None:
         """Starts a process for each worker, so that the first operations do not wait for that."""
-        missing = range(self._concurrency - len(self._idle))
+        missing = range(0 if self._is_lazy else self._concurrency - len(self._idle))
         await concurrently(limits.in_thread(None, lambda: self._keep(self.launcher.start())) for _ in missing)
 
     def take(self, number: int | None) -> Process:
         """Returns a process for the client with this number. None stands for a client of sunder's own requests."""
         with self._turn:
-            process = self._idle.pop(0) if self._idle else None
+            process = self._idle.pop(-1 if self._is_lazy else 0) if self._idle else None
         process = process or self.launcher.start()
         if number is not None:
             with self._turn:

@@ -78,7 +78,10 @@ class RealWorld(World):
         if issubclass(client, ProcessClient):
             surroundings = Surroundings(folder, provider.run_id, lambda: world.list_endpoints())  # noqa: PLW0108  `world` is made below
             launcher = self._make_launcher(client, surroundings)
-            clients = ClientProcesses(client, launcher, test.concurrency)
+            # A search seldom needs all its clients, and a start takes hardly any simulated time.
+            clients = ClientProcesses(
+                client, launcher, test.concurrency, is_lazy=test.dense and self.deterministic
+            )
         elif needs_processes(test):
             clients = fork_clients(type(database).client, list_client_options(database), test.concurrency)
         must_continue = self.finds_running_nodes(database) or self.restarts_nodes or provider.stays_reachable

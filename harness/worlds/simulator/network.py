@@ -20,6 +20,7 @@ from sunder.harness.worlds.simulator.trace import Trace
 from sunder.history.capture import Event
 from sunder.models.draws import Draws, Latencies, moment, table_of
 from sunder.models.links import Impairment, Quality, Train
+from sunder.models.weather import list_delays_ns
 from sunder.nemeses.fault import Impair
 
 LINK_NS = table_of(((0, 300_000), (900, 900_000), (990, 1_500_000), (1000, 15_000_000)))
@@ -72,7 +73,10 @@ class Link:
 class Network:
     """The links between all nodes."""
 
-    def __init__(self, loop: SimLoop, nodes: tuple[str, ...], draws: Draws, trace: Trace) -> None:
+    def __init__(
+        self, loop: SimLoop, nodes: tuple[str, ...], draws: Draws, trace: Trace, weather_ns: int = 0
+    ) -> None:
+        delays_ns = [usual + late for usual, late in zip(LINK_NS, list_delays_ns(weather_ns), strict=True)]
         self._loop = loop
         self._draws = draws
         self._trace = trace
@@ -83,7 +87,7 @@ class Network:
                 dst: Link(
                     src,
                     dst,
-                    Latencies(draws.seed, SELF_NS if src == dst else LINK_NS, "link", src, dst),
+                    Latencies(draws.seed, SELF_NS if src == dst else delays_ns, "link", src, dst),
                     trace.code(f"frame {src}>{dst}"),
                 )
                 for dst in nodes

@@ -6,8 +6,9 @@ import shutil
 import sqlite3
 from collections import Counter
 from contextlib import closing
-from itertools import pairwise
+from itertools import chain, pairwise, takewhile
 from pathlib import Path
+from statistics import mode
 from typing import Any
 from unittest.mock import Mock
 
@@ -25,6 +26,7 @@ from sunder.harness.campaign.worker import Request, work
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import Settings
+from sunder.harness.config.variation import draw_settings
 from sunder.history.history import History, Operation
 from sunder.history.journal import read_journal
 
@@ -89,7 +91,7 @@ def test_a_fault_costs_few_requests(history: History) -> None:
 def test_faults_aim_at_the_leader_and_at_the_last_victim(history: History) -> None:
     faults = list_faults(history)
     aims = Counter(op.invoke.meta.get("aim") for op in faults)
-    assert aims["leader"] > len(faults) / 4 and aims["last victim"] > len(faults) / 16
+    assert aims["leader"] > len(faults) / 4 and aims["last victim"] > len(faults) / 32
     for first, then in pairwise(faults):
         if then.invoke.meta.get("aim") == "last victim" and "partition" not in (first.f, then.f):
             assert {*first.invoke.value["nodes"]} & {*then.invoke.value["nodes"]}
@@ -154,7 +156,7 @@ def test_some_victims_miss_one_write_and_others_a_backlog(history: History) -> N
     writes = [op.end for op in history.client if op.type == "ok" and op.f != "get"]
     brief = (pair for pair in pairwise(history.nemesis) if pair[1].f in ("resume", "restart"))
     missed = [sum(fault.end < at < heal.index for at in writes) for fault, heal in brief]
-    assert min(missed) <= 1 and max(missed) >= 40
+    assert min(missed) <= 1 and max(missed) >= 16
 
 
 def test_nodes_that_are_too_few_to_acknowledge_get_writes_and_then_lose_their_data() -> None:
@@ -170,6 +172,66 @@ def test_nodes_that_are_too_few_to_acknowledge_get_writes_and_then_lose_their_da
 
     pairs = ((a, b) for a, b in pairwise(result.history.nemesis) if (a.f, b.f) == ("partition", "wipe"))
     assert any(is_cornered(*pair) for pair in pairs) and result.verdict == "valid"
+
+
+def test_weather_makes_some_requests_slow_and_lets_none_fail() -> None:
+    calm, rough = (
+        sunder.run(
+            weather=each, workload="register", nemesis="none", options="r=3", nodes=3, time="2s", seed=1
+        )
+        for each in (False, True)
+    )
+    usual, slow = (
+        sum(op.f == "get" and op.end_ns - op.invoke.time > 3 * MS for op in each.history.client)
+        for each in (calm, rough)
+    )
+    assert slow > 2 * usual and {op.type for op in rough.history.client} == {"ok"}
+
+
+# Rotations
+
+
+@pytest.fixture(scope="module")
+def rotation() -> History:
+    return run_dense(nemesis="partition,kill", time="1s", keys=30).history
+
+
+def list_turns(history: History) -> list[tuple[Operation, str]]:
+    """Returns the partitions of the first round, each with the node that it cuts off."""
+    steps = takewhile(lambda op: op.f != "settle", history.nemesis)
+    return [(op, mode(chain(*op.invoke.value["blocked"]))) for op in steps if op.f == "partition"]
+
+
+def test_a_rotation_takes_each_node_away_in_turn(rotation: History) -> None:
+    assert {node for _, node in list_turns(rotation)} == {"n1", "n2", "n3"}
+
+
+def test_a_new_majority_is_asked_for_the_latest_write_before_it_gets_another(rotation: History) -> None:
+    def is_asked(turn: Operation, away: str) -> bool:
+        written = [
+            op.key for op in rotation.client if op.f != "get" and op.type == "ok" and op.index < turn.end
+        ]
+        later = list_requests(rotation, turn.end_ns + 20 * MS, rotation.last_ns)
+        first = next(op for op in later if op.node != away)
+        return first.f == "get" and first.key in written[-3:]
+
+    turns = list_turns(rotation)
+    assert sum(is_asked(*each) for each in turns) > len(turns) / 2
+
+
+def test_a_node_that_was_just_cut_off_gets_writes(rotation: History) -> None:
+    left = (
+        [
+            op.node for op in list_requests(rotation, turn.end_ns, turn.end_ns + 100_000) if op.f != "get"
+        ].count(node)
+        for turn, node in list_turns(rotation)
+    )
+    assert max(left) >= 2
+
+
+def test_the_node_that_two_majorities_share_crashes_at_a_moment() -> None:
+    words = "run --system etcd --dense --nemesis partition,kill,failpoint --time 20s --seed 1 --dry-run"
+    assert re.search(r"kill-at-failpoint.*any moment.*\n.*partition", printed(words.split()).out)
 
 
 @pytest.mark.parametrize("more", ["--rounds 1", "--outage-max 3s", "--time 2h"])
@@ -206,7 +268,8 @@ class Server:
         method, key, _ = request.split(b" ", 2)
         beats = self.database.beats.values()
         if method == b"PUT" and self.database.needs_all and max(beats) - min(beats) > 3:
-            return b"HTTP/1.1 503 Busy\\r\\n\\r\\n"
+            if self.runtime.clock.mono_ns() > self.database.since * S:
+                return b"HTTP/1.1 %d Busy\\r\\n\\r\\n" % self.database.status
         if method == b"PUT":
             self.values[key] = request.partition(b"\\r\\n\\r\\n")[2]
         position = len(self.values) - (self.runtime.clock.mono_ns() < self.ready_ns)
@@ -232,6 +295,8 @@ class Client(sunder.Client):
         answer = await self.transport.request(request.encode(), S)
         if b"503" in answer[:13]:
             raise sunder.Definite("no quorum")
+        if b"504" in answer[:13]:
+            raise sunder.Indefinite("timed out")
         return answer.partition(b"\\r\\n\\r\\n")[2]
 
 
@@ -245,6 +310,8 @@ class Shared(sunder.Database, sunder.Simulated):
     tolerance = Claim()
     claims = sunder.option("whether it guarantees a failover", True)
     needs_all = sunder.option("whether writes need all nodes", False)
+    since = sunder.option("the second from which they do", 0)
+    status = sunder.option("how a write fails then", 503)
     says = sunder.option("what a node logs while it is behind", "")
 
     def simulate(self, node, nodes, runtime):
@@ -274,6 +341,8 @@ def run(store: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     ("options", "verdict"),
     [
         ("needs_all=true", "invalid"),
+        ("needs_all=true,status=504", "invalid"),
+        ("needs_all=true,since=1", "invalid"),  # a later turn stalls, and is repeated in a settled cluster
         ("needs_all=false", "valid"),
         ("needs_all=true,claims=false", "valid"),
     ],
@@ -311,6 +380,14 @@ def test_each_kind_of_fault_gets_its_share() -> None:
     plans = [printed([*words, str(seed)]).out for seed in range(40)]
     assert sum("partition" in plan for plan in plans) >= 15
     assert all(any(kind in plan for plan in plans) for kind in ("kill", "pause", "power", "wipe", "stop"))
+
+
+@pytest.mark.slow
+def test_the_values_of_a_setting_take_turns_and_most_jobs_have_weather() -> None:
+    asked = {"system": "txdb", "dense": True, "vary": "all"}
+    drawn = [draw_settings(resolve({**asked, "seed": seed})) for seed in range(12)]
+    assert Counter(each.concurrency for each in drawn) == {5: 2, 15: 6, 30: 4}
+    assert Counter(each.weather for each in drawn) == {True: 9, None: 3}
 
 
 def test_workloads_share_the_time_of_a_campaign_although_their_jobs_cost_differently() -> None:

@@ -217,6 +217,14 @@ def test_a_backup_is_never_restored_while_a_node_has_left() -> None:
     assert {then for first, then in pairwise(planned) if first == "custom"} == {"end-custom"}
 
 
+@pytest.mark.slow
+def test_in_a_dense_run_the_node_of_an_operation_gets_requests_meanwhile(run: Any) -> None:
+    result = run(nemesis="maintenance", dense=True, time="30s")
+    began = [op.time for op in list_actions(result) if op.meta.get("family") == "maintenance"]
+    sent = [sum(0 <= op.invoke.time - at < 100_000_000 for op in result.history.client) for at in began]
+    assert sent and sum(sent) > 2 * len(sent)
+
+
 def test_a_database_without_maintenance_says_how_to_add_it() -> None:
     assert "@sunder.maintenance" in refused(["run", "--nemesis", "maintenance"])
 

@@ -24,7 +24,7 @@ from sunder.history.history import History
 from sunder.history.journal import read_journal
 from sunder.nemeses import PAUSE
 from sunder.nemeses.fault import Action, Evidence, Pause, Resume, tag_of
-from sunder.nemeses.schedule import Schedule
+from sunder.nemeses.schedule import Schedule, TimedFault
 
 
 class Timed(VirtualWorld):
@@ -158,6 +158,20 @@ def test_the_machine_of_a_node_ends_a_brief_pause() -> None:
     world = Timed()
     play(world, "- {at: 1s, fault: pause, nodes: n1, for: 7ms}")
     assert [name for name, _ in world.injections] == ["pause for 7 ms", "resume"]
+
+
+def test_a_pause_is_not_brief_if_the_next_step_heals_an_earlier_one() -> None:
+    world, pause, resume = Timed(), Pause(("leader",)), Resume(("leader",))
+    steps = {1000: pause, 2000: pause, 2001: resume, 3000: resume}
+    history = play(world, Schedule(faults=tuple(TimedFault(ms * MS, step) for ms, step in steps.items())))
+    assert history.nemesis[0].invoke.value != history.nemesis[1].invoke.value
+    assert [name for name, _ in world.injections] == ["pause", "pause", "resume", "resume"]
+
+
+def test_a_pause_is_not_brief_if_its_heal_awaits_a_write() -> None:
+    world, heal = Timed(), TimedFault(SECOND + MS, Resume(("n1",)), awaits_write_ns=SECOND)
+    play(world, Schedule(faults=(TimedFault(SECOND, Pause(("n1",))), heal)))
+    assert [name for name, _ in world.injections] == ["pause", "resume"]
 
 
 def test_a_look_that_a_step_has_disturbed_is_repeated() -> None:

@@ -22,6 +22,8 @@ from sunder.models.draws import Draws
 from sunder.models.failpoints.calls import match_any
 from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
 from sunder.nemeses.failpoint import (
+    ANY_MOMENT,
+    MOMENTS,
     Catalog,
     CrashAtFailpoint,
     FailpointFault,
@@ -53,7 +55,7 @@ START_S = 3.0
 """The maximum time to learn the failpoints of a recovery."""
 ARMED_COUNTS = (2, 4, 8, 16, 64, 1024)
 """How many failpoints are armed in each part of the wait. If none of them is reached, the next part adds more."""
-POLL_S = 0.03
+POLL_S, POLLS_MIN = 0.03, 20
 CANDIDATES_MAX = 12
 """The evidence names this many of the failpoints that came next. A campaign remembers them."""
 STARTING = "start"
@@ -126,7 +128,14 @@ class Failpoints(Mechanism):
         if not (is_starting or fault.failpoint):
             await self._learn(node, catalog)
         failpoints = [fault.failpoint] if fault.failpoint else self._choose(catalog, preferred)
-        seen = await self._await_failpoint(node, fault, failpoints, catalog)
+        if fault.failpoint == ANY_MOMENT:
+            chosen = catalog.choose_moments(Draws(self.seed()), self._number)
+            stages = [chosen, chosen, [*MOMENTS]]
+        else:
+            # A recovery passes most failpoints only once, so its failpoints are armed together.
+            counts = ARMED_COUNTS[2:3] if is_starting else ARMED_COUNTS
+            stages = [failpoints[:count] for count in counts if failpoints]
+        seen = await self._await_failpoint(node, fault, stages, catalog)
         injected_ns = self.now_ns() - (seen.ago_ns if seen.reached else 0)
         after: dict[str, object] = {
             "armed": next(iter(failpoints), ""),
@@ -159,7 +168,12 @@ class Failpoints(Mechanism):
             if node.start_order and not await node.start_order.await_launch(node):
                 raise Unsupported(f"{node.name} cannot start, because a service that it depends on is down")
         await self._start_agent(node)
-        await self._ask(node, FailpointRequest("attach", roots=node.pids, directory=node.program.directory))
+        await self._ask(
+            node,
+            FailpointRequest(
+                "attach", roots=node.pids, directory=node.program.directory, peers=[*self.nodes]
+            ),
+        )
 
     def _choose(self, catalog: Catalog, preferred: Sequence[str]) -> list[str]:
         others = (
@@ -187,11 +201,9 @@ class Failpoints(Mechanism):
         self._catalogs[STARTING].add_sample((await self._ask(node, FailpointRequest("leave"))).seen)
 
     async def _await_failpoint(
-        self, node: RunningNode, fault: FailpointFault, failpoints: Sequence[str], catalog: Catalog
+        self, node: RunningNode, fault: FailpointFault, stages: Sequence[Sequence[str]], catalog: Catalog
     ) -> FailpointAnswer:
-        """Arms more and more failpoints, until a hold has ended or the wait is over. Returns the agent's last answer."""
-        # A recovery passes most failpoints only once, so its failpoints are armed together.
-        counts = ARMED_COUNTS[2:3] if catalog is self._catalogs[STARTING] else ARMED_COUNTS
+        """Arms each stage for its part of the wait, until a hold has ended. Returns the agent's last answer."""
         arm = FailpointRequest("arm", hold_ns=fault.hold_ns, freeze=isinstance(fault, CrashAtFailpoint))
         passed: dict[str, str] = {}
 
@@ -203,18 +215,20 @@ class Failpoints(Mechanism):
             return answer
 
         seen = FailpointAnswer()
-        for count in counts if failpoints else ():
-            deadline = time.monotonic() + fault.wait_ns / 1e9 / len(counts)
-            seen = await ask(replace(arm, failpoints=[*failpoints[:count]]))
+        for stage in stages:
+            deadline = time.monotonic() + fault.wait_ns / 1e9 / len(stages)
+            seen = await ask(replace(arm, failpoints=[*stage]))
             while seen.traced and not seen.held_ns and (seen.reached or time.monotonic() < deadline):
-                await asyncio.sleep(POLL_S)
+                await asyncio.sleep(min(POLL_S, fault.wait_ns / 1e9 / POLLS_MIN))
                 seen = await ask(FailpointRequest("poll"))
             if seen.reached or not seen.traced:
                 break
+            if fault.failpoint == ANY_MOMENT:
+                catalog.add_sample(passed)
         if not seen.held_ns:
             seen = await ask(FailpointRequest("leave"))
             seen.held_ns = 0  # a hold may have ended just before, but the thread has gone on since then
-        if not fault.failpoint:  # functions that did not run while learning still had their breakpoints
+        if fault.failpoint in ("", ANY_MOMENT):  # the node may have passed new ones
             catalog.add({name: publisher for name, publisher in passed.items() if name not in catalog.seen})
         return seen
 
@@ -233,6 +247,8 @@ def _explain_miss(node: str, fault: FailpointFault, seen: FailpointAnswer, known
     wait = f"within {fault.wait_ns / 1e9:g} s"
     if seen.reached:
         return f"the hold {describe_place(seen.reached)} ended early"
+    if fault.failpoint == ANY_MOMENT:
+        return f"{node} changed no file and logged nothing {wait}"
     if fault.failpoint:
         return f"{node} did not reach the failpoint `{fault.failpoint}` {wait}: correct its name, or increase `wait`"
     if known:
