@@ -236,7 +236,11 @@ NIGHT = (
         "the planted and the published bugs that sunder finds; rewrites the scores in README.md and docs/",
         (
             "python tests/scores.py",
-            *benchmarks("bench_from_outside.py", 'bench_unaimed.py "$CI_NIGHT/score"'),
+            *benchmarks(
+                "bench_from_outside.py",
+                'bench_search.py "$CI_NIGHT/search"',
+                'bench_unaimed.py "$CI_NIGHT/score"',
+            ),
         ),
         "image drivers",
         minutes_max=480,

@@ -1,0 +1,11 @@
+# The old leader collects a long tail, and then stands against a short log of a newer term.
+seeds: 30
+again: 0
+defaults: {time: 4.5s, rate: 30, keys: 5, concurrency: 30}
+settings:
+  - faults:
+      - {at: 0s, fault: kill, nodes: [n2, n3], for: 0.6s}
+      - {at: 0.01s, fault: pause, nodes: n1, for: 0.69s}   # n1 times out first, and leads
+      - {at: 0.9s, fault: partition, shape: isolate, mode: reject, nodes: n1}
+      - {at: 0.91s, fault: kill, nodes: [n2, n3], for: 2s}
+      - {at: 3.6s, fault: partition, shape: isolate, mode: reject, nodes: n2}
