@@ -447,7 +447,7 @@ def test_a_new_failure_ends_the_jobs_of_a_short_campaign_that_can_find_its_commi
         assert len([*running.results()]) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.nightly  # only these tests have the drivers
 def test_the_seed_does_not_cut_the_power_with_a_setting_that_is_declared_unsafe(tmp_path: Path) -> None:
     (tmp_path / "nats-server").write_text("store_dir sync_interval")
 

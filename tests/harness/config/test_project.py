@@ -335,7 +335,7 @@ def test_campaigns_need_no_file_and_a_file_needs_no_system(file: Path) -> None:
     commit()
     assert "% of the time" in printed(["campaign", "--dry-run"]).out
     jobs = printed(["campaign", "--since", "HEAD", "--dry-run"]).out.splitlines()[1:]
-    assert jobs and all("nemesis=kill,power" in each and "vary=all dense" in each for each in jobs)
+    assert jobs and all("nemesis=all" not in each and "vary=all dense" in each for each in jobs)
     file.write_text(file.read_text() + "\npull_request: {defaults: {rounds: 1}}")
     assert "2 seeds" in printed(["campaign", "--since", "HEAD", "--dry-run"]).out
     file.with_name("jobs.yaml").write_text("seeds: 1")

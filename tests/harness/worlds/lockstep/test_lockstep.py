@@ -293,8 +293,8 @@ def test_the_missing_fsync_of_the_go_example_is_found_replayed_and_shrunk(tmp_pa
 
 @pytest.mark.slow
 def test_fail_fast_stops_at_the_first_anomaly_and_its_run_repeats(place: Path) -> None:
-    """The only write that gets lost is one of a key that never retires."""
-    (place / "faults.yaml").write_text(POWER_LOSS)
+    """Only writes of keys that never retire get lost."""
+    (place / "faults.yaml").write_text("- {at: 0.4s, fault: power-loss, nodes: n1, for: 0.01s}")
     sunder(f"{RUN} --time 1m --faults faults.yaml --option syncs=false --fail-fast", place, 1)
     history = read_journal(place / "runs/latest/history.jsonl.gz")
     assert [*history.phases] == ["safety"] and history.last_ns < 10 * SECOND
