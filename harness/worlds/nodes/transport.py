@@ -66,7 +66,7 @@ class NodeTransport:
         host, port = self._where()
         try:
             async with asyncio.timeout_at(deadline):
-                _transport, connection = await loop.create_connection(_Connection, host, port)
+                _transport, connection = await loop.create_connection(lambda: _Connection(self), host, port)
         except OSError as trouble:  # includes TimeoutError
             raise Refused(f"no connection to {host}:{port}: {trouble or 'timed out'}") from None
         return connection
@@ -75,7 +75,9 @@ class NodeTransport:
 class _Connection(asyncio.Protocol):
     """Receives HTTP/1.1 responses, one at a time. HEAD requests are not supported."""
 
-    def __init__(self) -> None:
+    def __init__(self, owner: NodeTransport) -> None:
+        self._owner = owner
+        """The world closes the transports that still exist. So one must exist as long as its connection is open."""
         self.closed = False
         self._transport: Any = None
         self._parser: Any = None

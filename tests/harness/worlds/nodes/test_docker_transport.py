@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from copy import copy
+from weakref import WeakSet
 
 import pytest
 import simulated_time
@@ -65,6 +67,16 @@ def answers(*chunks: bytes, gap_s: float = 0.0) -> Serve:
                 await asyncio.sleep(gap_s)
 
     return serve
+
+
+def test_a_forgotten_transport_can_still_be_closed_by_its_world() -> None:
+    async def scene(first: NodeTransport) -> None:
+        known = WeakSet([forgotten := copy(first)])
+        await forgotten.request(ASK, LONG_NS)
+        del forgotten
+        known.pop().close()
+
+    assert play(answers(OK), scene) == 1
 
 
 def test_a_connection_stays_open_between_requests() -> None:
