@@ -4,17 +4,12 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from contextlib import suppress
-from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
 from sunder.harness.campaign.jobs import FinishedJob
-from sunder.harness.results import run_folder
-from sunder.history import limits
-
-FILE = "functions.json"
+from sunder.harness.campaign.memory import Memory
 
 
 class Package(NamedTuple):
@@ -25,25 +20,13 @@ class Package(NamedTuple):
     unreached: list[str]
 
 
-class Functions(msgspec.Struct):
+class Functions(Memory):
     """For each system, how many jobs have recorded its functions, and whether any of them has reached each."""
 
-    campaign: int
-    jobs: dict[str, int] = {}
-    reached: dict[str, dict[str, bool]] = {}
+    file = "functions.json"
 
-    @classmethod
-    def load(cls, folder: Path, campaign: int) -> Functions:
-        """Returns what is saved for this campaign in `folder`, if anything."""
-        with suppress(OSError, ValueError, msgspec.MsgspecError, RecursionError):
-            saved = msgspec.json.decode(limits.read_stored_file(folder / FILE), type=cls)
-            if saved.campaign == campaign:
-                return saved
-        return cls(campaign)
-
-    def save(self, folder: Path) -> None:
-        if self.jobs:
-            run_folder.write_file(folder / FILE, msgspec.json.encode(self))
+    jobs: dict[str, int] = msgspec.field(default_factory=dict[str, int])
+    reached: dict[str, dict[str, bool]] = msgspec.field(default_factory=dict[str, dict[str, bool]])
 
     def add(self, done: FinishedJob) -> None:
         if done.functions is not None:

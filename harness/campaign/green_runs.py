@@ -9,37 +9,25 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.jobs import FinishedJob
+from sunder.harness.campaign.memory import Memory
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.results import run_folder, unusual
 from sunder.harness.results.recording import write_report
-from sunder.history import limits
 from sunder.history.history import Malformed
 from sunder.history.journal import read_journal
 from sunder.history.stream import find_windowed_header
 
-FILE = "green-runs.json"
 TEMPLATES_MAX = 50_000
 
 
-class GreenRuns(msgspec.Struct):
+class GreenRuns(Memory):
     """The number of green runs of each system, and their templates (harness/results/unusual.py)."""
 
-    campaign: int
-    runs: dict[str, int] = {}
-    templates: dict[str, set[str]] = {}
+    file = "green-runs.json"
 
-    @classmethod
-    def load(cls, folder: Path, campaign: int) -> GreenRuns:
-        """Returns what an earlier command has saved for this campaign in `folder`, if anything."""
-        with suppress(OSError, ValueError, msgspec.MsgspecError, RecursionError):
-            saved = msgspec.json.decode(limits.read_stored_file(folder / FILE), type=cls)
-            if saved.campaign == campaign:
-                return saved
-        return cls(campaign)
-
-    def save(self, folder: Path) -> None:
-        run_folder.write_file(folder / FILE, msgspec.json.encode(self))
+    runs: dict[str, int] = msgspec.field(default_factory=dict[str, int])
+    templates: dict[str, set[str]] = msgspec.field(default_factory=dict[str, set[str]])
 
     def add(self, done: FinishedJob) -> None:
         known = self.templates.setdefault(system := done.job.settings.system, set())
