@@ -136,10 +136,8 @@ class Etcd(sunder.Database):
     def command(self, node, nodes):
         cluster = ",".join(f"{each.name}=http://{each.address}:2380" for each in nodes)
         return (
-            "".join(
-                set_variable(flag, getattr(self, name))
-                for name, flag in RENAMED.items()
-                if self.is_tuned(name)
+            set_variables(
+                {flag: getattr(self, name) for name, flag in RENAMED.items() if self.is_tuned(name)}
             )
             + f"etcd --name {node.name} --data-dir {self.data}/etcd --initial-cluster {cluster} --log-level warn "
             f"--initial-cluster-state {'existing' if self.membership.joins else 'new'} "
@@ -219,10 +217,13 @@ class Etcd(sunder.Database):
                 raise
 
 
-def set_variable(flag, value):
-    """Returns the words that give etcd a renamed flag as a variable. It ignores unknown variables, but not unknown flags."""
-    prefix = f"$(grep -qF experimental-{flag} $(type -P etcd) && echo EXPERIMENTAL_)"
-    return f"env ETCD_{prefix}{flag.upper().replace('-', '_')}={value} "
+def set_variables(flags):
+    """Returns the words that give etcd renamed flags as variables. It ignores unknown variables, but not unknown flags."""
+    find_prefix = (
+        "prefix=$(grep -qF experimental-compaction-batch-limit $(type -P etcd) && echo EXPERIMENTAL_)"
+    )
+    variables = (f"ETCD_${{prefix}}{flag.upper().replace('-', '_')}={value}" for flag, value in flags.items())
+    return f"env $({find_prefix}; echo {' '.join(variables)}) " if flags else ""
 
 
 def download_snapshot(client):

@@ -60,7 +60,7 @@ class Coverage:
         return {at: each for at, each in self._programs[key].items() if not self.functions[each.name]}
 
 
-def keep_watching(process: Process, code: Code) -> None:
+def keep_watching(process: Process, code: Code, addresses: list[int]) -> None:
     """Makes sure that a function is watched again when the breakpoint of a failpoint is removed from it."""
-    for at in process.watched:
+    for at in process.watched.keys() & addresses:
         code.functions[at] = code.functions[at]._replace(first_byte=INVALID)

@@ -26,7 +26,7 @@ from sunder.lockstep.supervisor.tracee import ARGUMENTS, NUMBER, RIP
 from sunder.models.failpoints import functions
 from sunder.models.failpoints.calls import AFTER, ON_DESCRIPTOR, ON_PATH, match_any, name_call
 from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
-from sunder.nemeses.failpoint import SEND_AFTER_SILENCE, SEND_UNSYNCED, WRITE_ACROSS_SECTORS
+from sunder.nemeses.failpoint import SEND_AFTER_SILENCE, SEND_UNSYNCED, WRITE_ACROSS_SECTORS, kind_of
 
 CALLS = {*ON_DESCRIPTOR, *ON_PATH}
 
@@ -44,7 +44,7 @@ class Failpoints:
         self._is_watched: Callable[[str], object] = frozenset[str]().__contains__
         self._addresses = set[int]()
         """Where any of the programs has got a breakpoint. A forked child inherits those of its parent."""
-        self._is_armed = self._freezes = self._has_left = False
+        self._watches_functions = self._is_armed = self._freezes = self._has_left = False
         self._seen: dict[str, str] = {}
         self._reached = ""
         self._reached_ns = self._hold_ns = self._held_ns = 0
@@ -54,10 +54,10 @@ class Failpoints:
 
     def answer(self, request: FailpointRequest) -> FailpointAnswer:
         if request.do == "learn":
-            self._watch(lambda failpoint: True)
+            self._watch(["*"])
         elif request.do == "arm":
             self._is_armed, self._hold_ns, self._freezes = True, request.hold_ns, request.freeze
-            self._watch(match_any(request.failpoints))
+            self._watch(request.failpoints)
         elif request.do == "leave":
             self._leave()
         seen, self._seen = self._seen, {}
@@ -73,8 +73,7 @@ class Failpoints:
         self.notice_end(process)
         if process in list_program(self._node) and not self._has_left:
             self._programs[process] = functions.Process(process.pid)
-            keep_watching(process, self._programs[process].code)
-            self._set_breakpoints(self._programs[process])
+            self._set_breakpoints(process)
 
     def notice_end(self, process: Process) -> None:
         if program := self._programs.pop(process, None):
@@ -127,14 +126,20 @@ class Failpoints:
             return False
         return self._disk.tree.can_tear and self._reach(WRITE_ACROSS_SECTORS)
 
-    def _watch(self, is_watched: Callable[[str], object]) -> None:
-        self._is_watched = is_watched
-        for program in self._programs.values():
-            self._set_breakpoints(program)
+    def _watch(self, patterns: list[str]) -> None:
+        self._is_watched = match_any(patterns)
+        self._watches_functions = any(kind_of(each) == "function" for each in patterns)
+        for process in self._programs:
+            self._set_breakpoints(process)
 
-    def _set_breakpoints(self, program: functions.Process) -> None:
-        code = program.code
+    def _set_breakpoints(self, process: Process) -> None:
+        if (
+            not self._watches_functions
+        ):  # going through all functions would cost more than the rest of the fault
+            return
+        code = self._programs[process].code
         addresses = [at for at, each in code.functions.items() if self._is_watched(each.name)]
+        keep_watching(process, code, addresses)
         code.set_breakpoints(addresses)
         self._addresses.update(addresses)
 
@@ -180,7 +185,8 @@ class Failpoints:
     def _leave(self) -> None:
         self._has_left = True
         for process, program in [*self._programs.items()]:
-            program.code.remove_breakpoints(self._addresses & program.code.functions.keys())
+            if self._addresses:
+                program.code.remove_breakpoints(self._addresses & program.code.functions.keys())
             self.notice_end(process)
         while self._frozen:
             self._scheduler.let_continue(self._frozen.pop())

@@ -6,6 +6,7 @@ import os
 import re
 import struct
 from collections.abc import Collection, Iterator
+from functools import cached_property
 from typing import NamedTuple
 
 BREAKPOINT = 0xCC
@@ -143,18 +144,26 @@ class Code:
 
     def __init__(self, pid: int, functions: dict[int, Function]) -> None:
         """`functions` are those of the process's program. Raises OSError if the process has exited."""
-        self.functions: dict[int, Function] = {}
-        """The functions by their addresses."""
+        self._by_offset = functions
+        self._mappings: list[tuple[range, int]] = []
+        """The addresses of each part of the program's code, and their distance from its offsets."""
         self._memory = os.open(f"/proc/{pid}/mem", os.O_RDWR)
         program = os.readlink(f"/proc/{pid}/exe")
         with open(f"/proc/{pid}/maps") as maps:
             for span, rights, offset, _, _, *path in (line.rstrip("\n").split(None, 5) for line in maps):
                 if rights == "r-xp" and path == [program]:
                     start, end = (int(each, 16) for each in span.split("-"))
-                    shift = start - int(offset, 16)
-                    self.functions |= {
-                        at + shift: each for at, each in functions.items() if start <= at + shift < end
-                    }
+                    self._mappings.append((range(start, end), start - int(offset, 16)))
+
+    @cached_property
+    def functions(self) -> dict[int, Function]:
+        """The functions by their addresses."""
+        return {
+            at + shift: each
+            for addresses, shift in self._mappings
+            for at, each in self._by_offset.items()
+            if at + shift in addresses
+        }
 
     def read(self, address: int, size: int) -> bytes:
         """Returns a part of the memory, or nothing if the address is not valid."""
@@ -203,7 +212,7 @@ class Process:
 def _read_program(pid: int) -> dict[int, Function]:
     path = f"/proc/{pid}/exe"
     name, file = os.path.basename(os.readlink(path)), os.stat(path)
-    key = file.st_dev, file.st_ino, file.st_mtime_ns
+    key = file.st_ino, file.st_size, file.st_mtime_ns  # in lockstep, each node sees it on another device
     if key not in _programs:
         _programs[key] = (
             {} if _WRAPPER.fullmatch(name) or _INTERPRETER.fullmatch(name) else read_functions(path)
