@@ -216,11 +216,10 @@ def work(
 
 def _end_at_first_proof(settings: Settings, muted: frozenset[str]) -> Settings:
     """Lets a job fail fast, unless it would then need windows. In the simulator, the rest of a job costs little."""
-    if not settings.dense or find_world(settings.world).simulated:
+    if settings.fail_fast is False or not settings.dense or find_world(settings.world).simulated:
         return settings
-    fast = msgspec.structs.replace(
-        settings, fail_fast=True, go_on_after=tuple(map(Phrase, sorted(muted))) or None
-    )
+    harmless = sorted(muted.union(settings.go_on_after or ()))
+    fast = msgspec.structs.replace(settings, fail_fast=True, go_on_after=tuple(map(Phrase, harmless)) or None)
     return settings if wants_windows(make_test(fast)) else fast
 
 

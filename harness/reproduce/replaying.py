@@ -124,10 +124,8 @@ def _make_attempts(
     first = attempt(0)
     has_other_inputs = note_changed_inputs(source.environment, first)
     must_be_equal = _is_exact(source, settings) and source.journal is not None and not has_other_inputs
-    if (
-        settings.fail_fast and find_world(settings.world).simulated
-    ):  # a schedule lacks the probes for the judge
-        must_be_equal = False
+    if settings.dense and settings.fail_fast and find_world(settings.world).simulated:
+        must_be_equal = False  # a schedule lacks the probes for the judge
     if must_be_equal and not _is_identical(first, source) and _reproduces(first, source.result):
         screen.note(
             "the verdict is the same, but the history differs: the code has changed since the run, or is not deterministic"
