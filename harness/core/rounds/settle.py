@@ -28,6 +28,9 @@ DENSE_KEYS_MAX, THOROUGH_EVERY = 4, 4
 VICTIM_KEYS = 3
 """The number of keys that each victim is asked for."""
 
+REJOIN_ELECTIONS = 2
+"""In a dense run, a victim that refuses these reads is asked again for so many election timeouts."""
+
 SHORT_PATIENCE_NS = SECOND
 """How long to wait for agreement that is not guaranteed, once it has failed to come."""
 
@@ -64,7 +67,10 @@ class Examiner:
         keys = [(part, self._choose_keys(part, READ_KEYS_MAX)) for part in parts]
         comparison = self._choose_comparison(stopwatch)
         tasks = [  # an audit reads keys through a client of sunder's own
-            world.spawn(audit(part, own[:VICTIM_KEYS], [node]), name="victim")
+            world.spawn(
+                audit(part, own[:VICTIM_KEYS], [node], patience_seconds=self._find_patience_seconds(node)),
+                name="victim",
+            )
             for node in dict.fromkeys(reversed(session.nemesis.effects.victims))
             for part, own in keys
         ]
@@ -98,6 +104,11 @@ class Examiner:
             return earlier.resume()
         self._stopwatch = Stopwatch(self._session, load.round.number, load.stopped_ns)
         return self._stopwatch
+
+    def _find_patience_seconds(self, victim: str) -> float:
+        """A dense round ends right after its last heal. A victim that has not rejoined yet may still depose the leader."""
+        test, is_standby = self._session.test, self._session.cluster.formation.refuses_by_design(victim)
+        return REJOIN_ELECTIONS * test.election_ns / SECOND if test.dense and not is_standby else 0
 
     def _choose_keys(self, part: Session, count: int) -> list[str]:
         if part.test.dense and self._load.round.number % THOROUGH_EVERY:
