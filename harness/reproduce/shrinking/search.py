@@ -139,7 +139,9 @@ class Search:
             return False
         test, history = make_test(self.settings, self.best), self.source.read_history()
         moved = excerpts.list_excerpts(test, self.best, history, anomaly) if history else []
-        likeliest = sorted(moved, key=lambda each: -len(each.faults))[:1]
+        # Those with all faults, and of these the shorter one first, because each attempt pays for its pauses.
+        likeliest = sorted(moved, key=lambda each: -len(each.faults))[:2]
+        likeliest.sort(key=lambda each: max(event.time for event in each.events))
         with self._interruptible(), suppress(BudgetSpent):
             return any(self._repeat(each) for each in chain(likeliest, select_rounds(self.best, anomaly)))
         return True
