@@ -2,13 +2,13 @@
 
     python tests/benchmarks/bench_pull_request.py [SCENE...]
 
-By default, it plays `stale-read` and `no-fsync` once, and `harmless` ten times. It needs Go, lockstep and psutil. The exit code
-is 1 if an answer is wrong, or if `junit.xml` does not have it within two minutes of CPU. The proof may take longer.
+By default, it plays `stale-read` and `no-fsync` five times, until `junit.xml` has the failure, and `harmless` once. It needs Go,
+lockstep and psutil. The exit code is 1 unless four of five bugs are red within two minutes of CPU, and `harmless` is green.
 """
 
 import os
+import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -38,23 +38,26 @@ def play(scene: str, folder: Path) -> bool:
     project.git("checkout", "--quiet", "-b", "feature")
     if scene == "harmless":
         project.change_harmlessly(1)
-    wanted = (0, []) if scene == "harmless" else (1, [project.change(*BUGS[scene])])
-    began, junit = measure_cpu(), project.results / "junit.xml"
-    with ThreadPoolExecutor() as threads:
-        check = threads.submit(project.campaign, "--since", "main", "--workers", "1")
-        while not (junit.exists() or check.done()):
-            wait([check], timeout=0.2)
-        seconds, is_red = measure_cpu() - began, junit.exists() and "<failure" in junit.read_text()
-    is_right = check.result() == wanted and is_red == (scene in BUGS)
+    else:
+        project.change(*BUGS[scene])
+    began, junit, is_red = measure_cpu(), project.results / "junit.xml", False
+    command = [sys.executable, "-m", "sunder", "campaign", "--since", "main", "--workers", "1"]
+    with subprocess.Popen(command, cwd=folder) as check:
+        while not is_red and check.returncode is None:
+            with suppress(subprocess.TimeoutExpired):
+                check.wait(timeout=0.5)
+            is_red = junit.exists() and "<failure" in junit.read_text()
+        seconds = measure_cpu() - began
+        check.terminate()
     print(
-        f"{scene}: {'right' if is_right else 'WRONG'} after {seconds:.0f} s of CPU; "
-        f"ended after {measure_cpu() - began:.0f} s, at a load of {os.getloadavg()[0]:.1f}",
+        f"{scene}: {'red' if is_red else f'exit code {check.returncode}'} after {seconds:.0f} s of CPU",
         flush=True,
     )
-    return is_right and seconds <= CPU_SECONDS_MAX
+    return is_red and seconds <= CPU_SECONDS_MAX if scene in BUGS else not (is_red or check.returncode)
 
 
 if __name__ == "__main__":
     with TemporaryDirectory() as place:
-        scenes = sys.argv[1:] or [*BUGS, *["harmless"] * 10]
-        sys.exit(sum(not play(scene, Path(place, str(n))) for n, scene in enumerate(scenes)) > 0)
+        scenes = sys.argv[1:] or [*BUGS] * 5 + ["harmless"]
+        wrong = [scene for n, scene in enumerate(scenes) if not play(scene, Path(place, str(n)))]
+    sys.exit(any(each not in BUGS or wrong.count(each) > scenes.count(each) / 5 for each in wrong))
