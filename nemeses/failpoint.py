@@ -28,13 +28,14 @@ SEND_UNSYNCED, SEND_AFTER_SILENCE = "after send with unsynced data", "after send
 WRITE_ACROSS_SECTORS = "after a write across sectors"
 """The failpoints that only lockstep sees."""
 
+DESTRUCTIVE = ("after delete *", "after truncate *")
+
 MOMENTS = {
     "after create *": 2,
     "after write *": 1,
     "after sync *": 1,
     "after rename *": 2,
-    "after delete *": 8,
-    "after truncate *": 8,
+    **dict.fromkeys(DESTRUCTIVE, 8),
     "log *": 6,
     SEND_AFTER_SILENCE: 1,
     SEND_UNSYNCED: 2,
@@ -135,8 +136,9 @@ CODEC = re.compile(
 )
 """Matches the functions that only convert data. They change nothing that another thread or a recovery could see."""
 
-EXPLORING_WEIGHT = 8
-"""The weight of arming no known moment, until a whole sample has shown what follows them."""
+EXPLORING_WEIGHT, EXPLORING_HITS_MAX = 8, 4
+"""The weight of arming only the DESTRUCTIVE moments, until a whole sample has shown all others. After so many
+hits, they are left out too, so that a sample can end."""
 
 UNUSUAL_WEIGHT, PREFERRED_WEIGHT = 20, 50
 """The weights of a failpoint that no other activity passes, and of one that the test asks for."""
@@ -206,16 +208,21 @@ class Catalog:
         """Returns the patterns of the rare kinds of moments that have not been seen, and mostly one moment that has.
 
         If all were armed, a frequent one would always come first. Even one hides those that follow it. So at first,
-        often none of the known ones is armed.
+        often only the DESTRUCTIVE ones are armed, which tend to come last.
         """
         names = {kind: fnmatch.filter(self.seen, kind) for kind in MOMENTS}
         new = [kind for kind, weight in MOMENTS.items() if weight > 1 and not names[kind]]
         weights = {name: MOMENTS[kind] / len(own) for kind, own in names.items() for name in own}
-        weights[""] = EXPLORING_WEIGHT / (1 + self.samples) ** 2
+        if not (self.samples and weights):
+            weights[""] = EXPLORING_WEIGHT
         chosen = min(
             weights, key=lambda name: -math.log(_draw_share(draw, "moment", number, name)) / weights[name]
         )
-        return [chosen, *new] if chosen else new
+        if chosen:
+            return [chosen, *new]
+        return [
+            kind for kind in DESTRUCTIVE if sum(self.hits[name] for name in names[kind]) < EXPLORING_HITS_MAX
+        ]
 
     def choose(
         self, draw: Draw, number: int, usual: Collection[str] = (), preferred: Collection[str] = ()

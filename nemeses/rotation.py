@@ -36,10 +36,13 @@ TURNS = (4, 12)
 WRITES, FAILOVER = "writes", "failover"
 """The activities during which a fault waits for its moment."""
 
-WAITS = {WRITES: 0.2, FAILOVER: 2}
+WAITS = {WRITES: 0.3, FAILOVER: 2}
 """How long it waits. Like all times here, these are multiples of the election timeout."""
 
 AT_ONCE, AMID_FAILOVER, AMID_RETURN = 0.0001, (0.4, 1.6), (0.01, 0.6)
+
+ARRIVAL = 0.02
+"""The last messages of a crashed pivot need this long on a clogged link. Clients must hear what it has promised."""
 
 HOLD = 0.15
 """A thread is held until the next fault has hit its node."""
@@ -62,6 +65,8 @@ class Rotation:
         """Returns the steps, with times from 0. With `failover_ns`, a single node is away first, until the others serve."""
         self._steps, self._turn = list[TimedFault](), 0
         self._gap, self._awaits_ns = 0.0, 0
+        self._recovered: Nodes = ()
+        """The pivot of the last turn, if it is to crash again."""
         self._order = [*shuffle_items(self.scope.nodes, self.draw, "order")]
         with_leader = self._is("leader", 2)
         first = self._pick_node(with_leader) if failover_ns else self._pick_minority(with_leader)
@@ -70,7 +75,7 @@ class Rotation:
             self._turn += 1
             if turn == 0 and failover_ns:
                 self._awaits_ns = failover_ns
-            elif not (with_leader and self._is("amid-failover", 4)):
+            elif self._recovered or not (with_leader and self._is("amid-failover", 4)):
                 self._awaits_ns = self.patience_ns
             away, with_leader = self._plan_turn(away)
         self._awaits_ns = self.patience_ns
@@ -85,16 +90,13 @@ class Rotation:
             self._gap = self._span(AMID_FAILOVER)
         crash, returns_first = None, False
         with_leader = activity == WRITES and not self._is("follower", 4)
-        if self._crashes and self._is("crash", 2):
-            pivot = self._pick_node(activity == WRITES and not with_leader)
+        if self._recovered or (self._crashes and self._is("crash", 2)):
+            pivot = self._recovered or self._pick_node(activity == WRITES and self._is("leader-crashes", 6))
             self._add(crash := self._crash(pivot, activity if is_at_moment else ""))
-            # What a recovery has spoilt shows at the next one. It has the most to repair after a power loss.
-            is_twice = self._is("twice", 2 if isinstance(crash, PowerLossAtFailpoint) else 6)
-            # Equal heals of a target end the older fault first.
-            if is_twice and activity == WRITES and undo(earlier) != undo(crash):
-                self._add(undo(crash))
-                self._awaits_ns = self.patience_ns
-                self._add(crash := self._crash((VICTIM,), ""))
+            self._gap = ARRIVAL
+            # What a recovery has spoilt shows at the next one. The pivot then leads, because the others are behind.
+            is_twice = activity == WRITES and not self._recovered and self._is("twice", 3)
+            self._recovered = () if not is_twice else (LEADER,) if self.scope.leader else pivot
             # If the pivot has led, this target stands for the nodes that were spared longest.
             nodes = self._pick_minority(with_leader=True)
         elif activity == FAILOVER and is_at_moment:  # this node may have just voted, or won

@@ -34,6 +34,8 @@ FAMILIES_MAX = 4
 UNMAINTAINED_EVERY = 4
 CALM_EVERY = UNPAIRED_EVERY = 4
 """One dense run in so many has no weather, and one does not begin its families with `pair_families`."""
+PAIRED_CRASHES = ("power", "power", "power", "power", "kill")
+"""A power loss can do all the harm of a kill. But some runs must get past a database's bugs with unsynced data."""
 UNSYNCED_START_EVERY = 4
 """Many databases never sync a file of their first start. Some runs must find this, but it must not end all of them."""
 
@@ -172,7 +174,8 @@ def _draw_families(settings: Settings, draw: Draws) -> Settings:
     chosen = [name for name in settings.nemesis if name != ALL]
     wanted = len(chosen) + draw.between(1, FAMILIES_MAX, "count")
     if settings.dense and settings.nodes > 1 and _take_turn(range(UNPAIRED_EVERY), settings, "paired"):
-        paired = pair_families(order)
+        crash = _take_turn(PAIRED_CRASHES, settings, "crash")
+        paired = pair_families(sorted(order, key=lambda name: name != crash))
         others = sorted({*order} - {*SEPARATIONS, *HARD_CRASHES, *paired})
         paired += [_take_turn(others, settings, "other")] if others else []  # so each family keeps a share
         order, wanted = [*paired, *order], len(chosen) + len(paired) + draw.between(0, 1, "further")

@@ -113,7 +113,7 @@ class Failpoints:
         """Passes the failpoints after a message. Its sender has gone on, so only a crash can use them: all threads stop."""
         if self._reached or not (self._programs and self._freezes):
             return
-        is_unsynced = self._is_watched(SEND_UNSYNCED) and self._disk and self._disk.tree.unsynced
+        is_unsynced = self._disk and self._disk.tree.unsynced
         ends_silence = silence_ns > SILENCE_NS and target.name in self._peers
         if (is_unsynced and self._reach(SEND_UNSYNCED)) or (ends_silence and self._reach(SEND_AFTER_SILENCE)):
             self._freeze()
@@ -122,7 +122,7 @@ class Failpoints:
             )
 
     def _reaches_long_write(self, after: str) -> bool:
-        if not (after.startswith(f"{AFTER}write ") and self._disk and self._is_watched(WRITE_ACROSS_SECTORS)):
+        if not (after.startswith(f"{AFTER}write ") and self._disk):
             return False
         return self._disk.tree.can_tear and self._reach(WRITE_ACROSS_SECTORS)
 

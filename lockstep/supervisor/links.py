@@ -7,6 +7,7 @@ from itertools import permutations
 from sunder.lockstep.supervisor.clock import MS, US
 from sunder.lockstep.supervisor.scheduler import Node, Scheduler, spread
 from sunder.models.links import Impairment, Quality, Train
+from sunder.models.weather import draw_clog_ns
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Impair
 
@@ -61,7 +62,8 @@ class Links:
         self.on_message(source, target, now_ns - self._sent_ns.get(link, 0))
         self._sent_ns[link] = now_ns
         if source.weather_ns and target.weather_ns:
-            delay_ns += self._scheduler.get_stream("weather", *link).choice(source.weather_ns)
+            late_ns = self._scheduler.get_stream("weather", *link).choice(source.weather_ns)
+            delay_ns += max(late_ns, draw_clog_ns(self._scheduler.draws, link, now_ns, source.weather_ns[-1]))
         return delay_ns
 
     def find_impairment(self, source: Node, target: Node) -> Impairment | None:

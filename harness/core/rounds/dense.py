@@ -29,7 +29,7 @@ from sunder.nemeses.draw import choose, log_uniform
 from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.fault import Disruption, Partition, PowerLoss, Settle, Stop
 from sunder.nemeses.membership import RingFault
-from sunder.nemeses.rotation import AT_ONCE, FAILOVER, WRITES
+from sunder.nemeses.rotation import ARRIVAL, FAILOVER, WRITES
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import LEADER, group_of, nodes_in
 
@@ -98,8 +98,8 @@ class DenseRound(Round):
                 if not has_written and self._plan_failover_test(step):
                     return True
                 await self._prepare_step(step, has_written=has_written)
-            elif not self._is_quiet and step.time - earlier_ns > AT_ONCE * self._election_ns:
-                await self._prepare_step(step)  # steps that follow each other at once share a burst
+            elif not self._is_quiet and step.time - earlier_ns > ARRIVAL * self._election_ns:
+                await self._prepare_step(step)  # steps that follow each other closely share a burst
             earlier_ns = step.time
             if self.now_ns() >= self._deadline_ns:
                 break

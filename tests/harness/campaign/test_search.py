@@ -234,6 +234,12 @@ def test_the_node_that_two_majorities_share_crashes_at_a_moment() -> None:
     assert re.search(r"kill-at-failpoint.*any moment.*\n.*partition", printed(words.split()).out)
 
 
+def test_a_crashed_pivot_comes_back_only_after_the_turn_so_that_nobody_can_repair_it() -> None:
+    words = "run --system etcd --dense --nemesis partition,power,failpoint --time 100s --seed 1 --dry-run"
+    plan = printed(words.split()).out
+    assert plan.count("any moment") > 10 and not re.search(r"any moment.*\n.*restart", plan)
+
+
 @pytest.mark.parametrize("more", ["--rounds 1", "--outage-max 3s", "--time 2h"])
 def test_what_needs_a_steady_load_is_refused(more: str) -> None:
     assert "--dense" in refused(["run", "--dense", *more.split()])

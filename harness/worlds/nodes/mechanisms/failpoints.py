@@ -5,7 +5,7 @@ import contextlib
 import shlex
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict, replace
 
 import msgspec
@@ -55,6 +55,7 @@ START_S = 3.0
 """The maximum time to learn the failpoints of a recovery."""
 ARMED_COUNTS = (2, 4, 8, 16, 64, 1024)
 """How many failpoints are armed in each part of the wait. If none of them is reached, the next part adds more."""
+MOMENT_STAGES = 4
 POLL_S, POLLS_MIN = 0.03, 20
 CANDIDATES_MAX = 12
 """The evidence names this many of the failpoints that came next. A campaign remembers them."""
@@ -129,13 +130,13 @@ class Failpoints(Mechanism):
             await self._learn(node, catalog)
         failpoints = [fault.failpoint] if fault.failpoint else self._choose(catalog, preferred)
         if fault.failpoint == ANY_MOMENT:
-            chosen = catalog.choose_moments(Draws(self.seed()), self._number)
-            stages = [chosen, chosen, [*MOMENTS]]
+            stages, parts = self._choose_moments(catalog), MOMENT_STAGES
         else:
             # A recovery passes most failpoints only once, so its failpoints are armed together.
             counts = ARMED_COUNTS[2:3] if is_starting else ARMED_COUNTS
             stages = [failpoints[:count] for count in counts if failpoints]
-        seen = await self._await_failpoint(node, fault, stages, catalog)
+            parts = len(counts)
+        seen = await self._await_failpoint(node, fault, stages, fault.wait_ns / 1e9 / parts, catalog)
         injected_ns = self.now_ns() - (seen.ago_ns if seen.reached else 0)
         after: dict[str, object] = {
             "armed": next(iter(failpoints), ""),
@@ -183,6 +184,13 @@ class Failpoints(Mechanism):
         wanted = {*filter(match_any([*preferred]), catalog.seen)}
         return catalog.choose(Draws(self.seed()), self._number, usual, wanted)
 
+    def _choose_moments(self, catalog: Catalog) -> Iterator[list[str]]:
+        """Yields the MOMENT_STAGES. The second choice knows what the node has passed during the first one."""
+        first = catalog.choose_moments(Draws(self.seed()), self._number)
+        yield from (first, first)
+        yield catalog.choose_moments(Draws(self.seed(), "again"), self._number)
+        yield [*MOMENTS]
+
     async def _learn(self, node: RunningNode, catalog: Catalog) -> None:
         if catalog.seen and catalog.samples >= SAMPLES_MIN and self._number % LEARNS_EVERY:
             return
@@ -201,9 +209,14 @@ class Failpoints(Mechanism):
         self._catalogs[STARTING].add_sample((await self._ask(node, FailpointRequest("leave"))).seen)
 
     async def _await_failpoint(
-        self, node: RunningNode, fault: FailpointFault, stages: Sequence[Sequence[str]], catalog: Catalog
+        self,
+        node: RunningNode,
+        fault: FailpointFault,
+        stages: Iterable[Sequence[str]],
+        stage_seconds: float,
+        catalog: Catalog,
     ) -> FailpointAnswer:
-        """Arms each stage for its part of the wait, until a hold has ended. Returns the agent's last answer."""
+        """Arms one stage after another, until a hold has ended. Returns the agent's last answer."""
         arm = FailpointRequest("arm", hold_ns=fault.hold_ns, freeze=isinstance(fault, CrashAtFailpoint))
         passed: dict[str, str] = {}
 
@@ -216,7 +229,7 @@ class Failpoints(Mechanism):
 
         seen = FailpointAnswer()
         for stage in stages:
-            deadline = time.monotonic() + fault.wait_ns / 1e9 / len(stages)
+            deadline = time.monotonic() + stage_seconds
             seen = await ask(replace(arm, failpoints=[*stage]))
             while seen.traced and not seen.held_ns and (seen.reached or time.monotonic() < deadline):
                 await asyncio.sleep(min(POLL_S, fault.wait_ns / 1e9 / POLLS_MIN))

@@ -54,9 +54,9 @@ def test_a_node_crashes_when_it_ends_a_silence(tmp_path: Path, rate: int) -> Non
 
 @pytest.mark.nightly
 def test_rare_moments_get_their_turn_although_frequent_ones_come_first(tmp_path: Path) -> None:
-    faults = [crash(number / 2, "any moment") for number in range(10)]
+    faults = [crash(number / 2, "any moment") for number in range(20)]
     at_write = REWRITE + '                os.write(log, b"\\n" * 100)\n'
-    hits = list_hits(run(tmp_path, "--nodes 1 --rate 40 --time 6s", *faults, at_write=at_write))
+    hits = list_hits(run(tmp_path, "--nodes 1 --rate 40 --time 11s", *faults, at_write=at_write))
     assert {"after truncate last", "after a write across sectors"} <= {*hits}
 
 
@@ -69,3 +69,12 @@ def test_weather_delays_some_messages_and_some_syncs_and_causes_no_error(tmp_pat
 
     for words, f, node in (("--nodes 2 --option syncs=false", "get", "n2"), ("--nodes 1", "put", "n1")):
         assert 2 * count_slow(words, f, node) < count_slow(f"{words} --weather", f, node)
+
+
+@pytest.mark.nightly
+def test_weather_clogs_a_link_for_a_while_and_frees_it_again(tmp_path: Path) -> None:
+    history = run(tmp_path, "--rate 60 --time 6s --nodes 2 --option syncs=false --weather")
+    speeds = "".join(
+        "-" if op.end_ns - op.invoke.time > 4e6 else "+" for op in history.client if op.node == "n2"
+    )
+    assert "-" * 15 in speeds and "+" * 4 in speeds, speeds
