@@ -109,6 +109,8 @@ class Etcd(sunder.Database):
             # A new member gives up if another fault keeps it from getting the current list of members.
             sunder.ExpectedExit("membership", "cannot fetch cluster info"),
             sunder.ExpectedExit("membership", "member count is unequal"),
+            # A member that is removed before it has begun to serve ends with this line.
+            sunder.ExpectedExit("membership", "listener failed: server is stopping"),
         ),
     )
     checks = EtcdChecks()
