@@ -137,8 +137,8 @@ CODEC = re.compile(
 """Matches the functions that only convert data. They change nothing that another thread or a recovery could see."""
 
 EXPLORING_WEIGHT, EXPLORING_HITS_MAX = 8, 4
-"""The weight of arming only the DESTRUCTIVE moments, until a whole sample has shown all others. After so many
-hits, they are left out too, so that a sample can end."""
+"""Until the first sample is complete, this is the weight of arming only DESTRUCTIVE moments. Each is dropped after this
+many hits."""
 
 UNUSUAL_WEIGHT, PREFERRED_WEIGHT = 20, 50
 """The weights of a failpoint that no other activity passes, and of one that the test asks for."""

@@ -42,7 +42,7 @@ WAITS = {WRITES: 0.3, FAILOVER: 2}
 AT_ONCE, AMID_FAILOVER, AMID_RETURN = 0.0001, (0.4, 1.6), (0.01, 0.6)
 
 ARRIVAL = 0.02
-"""The last messages of a crashed pivot need this long on a clogged link. Clients must hear what it has promised."""
+"""The time for a crashed pivot's last acknowledgements to cross a clogged link."""
 
 HOLD = 0.15
 """A thread is held until the next fault has hit its node."""

@@ -129,9 +129,8 @@ def measure_coverage(asked: Settings, drawn: Settings, result: Result) -> dict[s
 def list_drawn(asked: Settings, drawn: Settings) -> tuple[str, ...]:
     """Returns the families that the seed has chosen, and the value of each setting that may vary, such as `nodes=5`."""
     families = [each for each in drawn.nemesis if each not in asked.nemesis]
-    if any(
-        each in SEPARATIONS for each in families
-    ):  # most jobs have one, and either often does the same harm
+    # Most jobs have one of these, and either often does the same harm.
+    if any(each in SEPARATIONS for each in families):
         families.append(" or ".join(SEPARATIONS))
     settings = [
         f"{name}={_write(_get_value(drawn, name))}" for name in list_variables(asked.system) if asked.vary

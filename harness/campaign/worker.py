@@ -216,10 +216,11 @@ def work(
 
 def _end_at_first_proof(settings: Settings, muted: frozenset[str]) -> Settings:
     """Lets a job fail fast, unless it would then need windows. In the simulator, the rest of a job costs little."""
-    if settings.fail_fast is False or not settings.dense or find_world(settings.world).simulated:
+    if not settings.dense or find_world(settings.world).simulated:
         return settings
-    harmless = sorted(muted.union(settings.go_on_after or ()))
-    fast = msgspec.structs.replace(settings, fail_fast=True, go_on_after=tuple(map(Phrase, harmless)) or None)
+    fast = msgspec.structs.replace(
+        settings, fail_fast=True, go_on_after=tuple(map(Phrase, sorted(muted))) or None
+    )
     return settings if wants_windows(make_test(fast)) else fast
 
 

@@ -35,9 +35,8 @@ async def run_rounds(session: Session) -> None:
                 await session.unless_stopped(examiner.settle(participants))
             await load.finish()
 
-        if (
-            session.stopping.is_set()
-        ):  # a failure is proved, and the user may want to examine the cluster as it is
+        # If a failure is proved, the user may want to examine the cluster as it is.
+        if session.stopping.is_set():
             await observation.stop(wait=False)
             session.world.keep()
             return

@@ -113,7 +113,7 @@ class Failpoints:
         """Passes the failpoints after a message. Its sender has gone on, so only a crash can use them: all threads stop."""
         if self._reached or not (self._programs and self._freezes):
             return
-        is_unsynced = self._disk and self._disk.tree.unsynced
+        is_unsynced = self._is_news(SEND_UNSYNCED) and self._disk and self._disk.tree.unsynced
         ends_silence = silence_ns > SILENCE_NS and target.name in self._peers
         if (is_unsynced and self._reach(SEND_UNSYNCED)) or (ends_silence and self._reach(SEND_AFTER_SILENCE)):
             self._freeze()
@@ -124,7 +124,15 @@ class Failpoints:
     def _reaches_long_write(self, after: str) -> bool:
         if not (after.startswith(f"{AFTER}write ") and self._disk):
             return False
-        return self._disk.tree.can_tear and self._reach(WRITE_ACROSS_SECTORS)
+        return (
+            self._is_news(WRITE_ACROSS_SECTORS)
+            and self._disk.tree.can_tear
+            and self._reach(WRITE_ACROSS_SECTORS)
+        )
+
+    def _is_news(self, failpoint: str) -> bool:
+        """Whether a failpoint is worth a walk through all files."""
+        return bool(self._is_watched(failpoint)) or not (self._watches_functions or failpoint in self._seen)
 
     def _watch(self, patterns: list[str]) -> None:
         self._is_watched = match_any(patterns)
@@ -133,9 +141,8 @@ class Failpoints:
             self._set_breakpoints(process)
 
     def _set_breakpoints(self, process: Process) -> None:
-        if (
-            not self._watches_functions
-        ):  # going through all functions would cost more than the rest of the fault
+        # Going through all functions would cost more than the rest of the fault.
+        if not self._watches_functions:
             return
         code = self._programs[process].code
         addresses = [at for at, each in code.functions.items() if self._is_watched(each.name)]

@@ -2,8 +2,9 @@
 
     python tests/benchmarks/bench_pull_request.py [SCENE...]
 
-By default, it plays `stale-read` and `no-fsync` five times, until `junit.xml` has the failure, and `harmless` once. It needs Go,
-lockstep and psutil. The exit code is 1 unless four of five bugs are red within two minutes of CPU, and `harmless` is green.
+By default, it plays `stale-read` and `no-fsync` five times, until `junit.xml` has the failure. Four of five must be red within
+two minutes of CPU. `harmless` must end green, and `proof` must end red and name the commit of the missing fsync. Otherwise, the
+exit code is 1. It needs Go, lockstep and psutil.
 """
 
 import os
@@ -36,6 +37,11 @@ def measure_cpu() -> float:
 def play(scene: str, folder: Path) -> bool:
     project = Project(folder)
     project.git("checkout", "--quiet", "-b", "feature")
+    if scene == "proof":
+        guilty, began = project.change(*NO_FSYNC), measure_cpu()
+        answer = project.campaign("--since", "main", "--workers", "1")
+        print(f"proof: exit code and commits {answer} after {measure_cpu() - began:.0f} s of CPU", flush=True)
+        return answer == (1, [guilty])
     if scene == "harmless":
         project.change_harmlessly(1)
     else:
@@ -58,6 +64,6 @@ def play(scene: str, folder: Path) -> bool:
 
 if __name__ == "__main__":
     with TemporaryDirectory() as place:
-        scenes = sys.argv[1:] or [*BUGS] * 5 + ["harmless"]
+        scenes = sys.argv[1:] or [*BUGS] * 5 + ["harmless", "proof"]
         wrong = [scene for n, scene in enumerate(scenes) if not play(scene, Path(place, str(n)))]
     sys.exit(any(each not in BUGS or wrong.count(each) > scenes.count(each) / 5 for each in wrong))

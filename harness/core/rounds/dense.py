@@ -29,7 +29,7 @@ from sunder.nemeses.draw import choose, log_uniform
 from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.fault import Disruption, Partition, PowerLoss, Settle, Stop
 from sunder.nemeses.membership import RingFault
-from sunder.nemeses.rotation import ARRIVAL, FAILOVER, WRITES
+from sunder.nemeses.rotation import ARRIVAL, AT_ONCE, FAILOVER, WRITES
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import LEADER, group_of, nodes_in
 
@@ -86,7 +86,7 @@ class DenseRound(Round):
         sparse_gap_ns = self._draw("calm", self._election_ns // 2, 4 * self._election_ns)
         # The first step is due at once.
         self.plan.align(planned_ns=self.plan.remaining[0].time, run_ns=self.now_ns() + TICK_NS)
-        earlier_ns = -NEVER
+        shared_until_ns = -NEVER  # steps that follow each other at once share a burst
         for step in [*steps, settle] if settle else steps:
             self._bursts.flow(NEVER if self._is_quiet else sparse_gap_ns)
             await self._sleep_until(step.time + self.plan.lag_ns)
@@ -98,9 +98,11 @@ class DenseRound(Round):
                 if not has_written and self._plan_failover_test(step):
                     return True
                 await self._prepare_step(step, has_written=has_written)
-            elif not self._is_quiet and step.time - earlier_ns > ARRIVAL * self._election_ns:
-                await self._prepare_step(step)  # steps that follow each other closely share a burst
-            earlier_ns = step.time
+            elif not self._is_quiet and step.time > shared_until_ns:
+                await self._prepare_step(step)
+            # A fault at a failpoint has had a flow of requests, which are still on their way.
+            gap = ARRIVAL if isinstance(step.fault, AtFailpoint) else AT_ONCE
+            shared_until_ns = step.time + gap * self._election_ns
             if self.now_ns() >= self._deadline_ns:
                 break
             await self._inject_step(step)  # this removes it from `plan.remaining`

@@ -29,7 +29,7 @@ VICTIM_KEYS = 3
 """The number of keys that each victim is asked for."""
 
 REJOIN_ELECTIONS = 2
-"""In a dense run, a victim that refuses these reads is asked again for so many election timeouts."""
+"""In a dense run, a victim that refuses these reads is asked again for this many election timeouts."""
 
 SHORT_PATIENCE_NS = SECOND
 """How long to wait for agreement that is not guaranteed, once it has failed to come."""

@@ -139,7 +139,7 @@ class Search:
             return False
         test, history = make_test(self.settings, self.best), self.source.read_history()
         moved = excerpts.list_excerpts(test, self.best, history, anomaly) if history else []
-        # Those with all faults, and of these the shorter one first, because each attempt pays for its pauses.
+        # Of the two with the most faults, try the shorter one first, because each attempt pays for its pauses.
         likeliest = sorted(moved, key=lambda each: -len(each.faults))[:2]
         likeliest.sort(key=lambda each: max(event.time for event in each.events))
         with self._interruptible(), suppress(BudgetSpent):

@@ -77,7 +77,7 @@ class _Connection(asyncio.Protocol):
 
     def __init__(self, owner: NodeTransport) -> None:
         self._owner = owner
-        """The world closes the transports that still exist. So one must exist as long as its connection is open."""
+        """Keeps the transport alive. The world holds it only weakly, and must still close it."""
         self.closed = False
         self._transport: Any = None
         self._parser: Any = None

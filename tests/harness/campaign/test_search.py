@@ -145,7 +145,7 @@ def test_a_victim_is_asked_for_the_write_that_it_has_just_missed(history: Histor
 
 
 def test_nodes_lose_power_right_after_they_have_acknowledged_a_write() -> None:
-    history = run_dense(nemesis="power", time="40s").history
+    history = run_dense(nemesis="power", time="80s").history
     acknowledged = {op.end_ns for op in history.client if op.type == "ok" and op.f != "get"}
     assert (
         sum(any(0 <= op.invoke.time - at < 1000 for at in acknowledged) for op in list_faults(history)) >= 3

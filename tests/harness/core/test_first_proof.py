@@ -77,20 +77,3 @@ def test_only_a_job_in_lockstep_fails_fast_and_not_at_a_muted_bug(
     work(Request(settings=settings, shrinking=Shrinking(muted=frozenset({"lost/"}))), execute)
     [used] = execute.call_args.args
     assert (used.fail_fast, used.go_on_after) == (fails_fast, fails_fast and ("lost/",))
-
-
-@pytest.mark.parametrize(
-    ("own", "expected"),
-    [
-        ({"fail_fast": False}, (False, None)),
-        ({"fail_fast": True, "go_on_after": "stale/"}, (True, ("lost/", "stale/"))),
-    ],
-)
-def test_a_job_keeps_what_the_user_has_said_about_its_end(own: dict[str, object], expected: object) -> None:
-    execute, settings = (
-        Mock(side_effect=RuntimeError),
-        resolve({"world": "lockstep", "dense": True, "seed": 1, **own}),
-    )
-    work(Request(settings=settings, shrinking=Shrinking(muted=frozenset({"lost/"}))), execute)
-    [used] = execute.call_args.args
-    assert (used.fail_fast, used.go_on_after) == expected

@@ -71,6 +71,8 @@ class Failpoints(Mechanism):
         self._agents = {name: Agent(node, "failpoints") for name, node in self.nodes.items()}
         self._catalogs = defaultdict[str, Catalog](Catalog)
         """The failpoints of each activity. Those of a calm node have the key ""."""
+        self._moments = defaultdict[str, Catalog](Catalog)
+        """Likewise for ANY_MOMENT, whose samples have no functions."""
         self._number = 0
 
     @staticmethod
@@ -122,7 +124,8 @@ class Failpoints(Mechanism):
         preferred: Sequence[str],
     ) -> Evidence:
         is_starting = isinstance(fault, CrashAtFailpoint) and fault.starting
-        catalog = self._catalogs[STARTING if is_starting else fault.during]
+        catalogs = self._moments if fault.failpoint == ANY_MOMENT else self._catalogs
+        catalog = catalogs[STARTING if is_starting else fault.during]
         if is_starting and not (fault.failpoint or catalog.seen):
             await self._learn_start(node)
         await self._attach(node, restarts=is_starting)
@@ -261,7 +264,7 @@ def _explain_miss(node: str, fault: FailpointFault, seen: FailpointAnswer, known
     if seen.reached:
         return f"the hold {describe_place(seen.reached)} ended early"
     if fault.failpoint == ANY_MOMENT:
-        return f"{node} changed no file and logged nothing {wait}"
+        return f"{node} reached none of the armed moments {wait}"
     if fault.failpoint:
         return f"{node} did not reach the failpoint `{fault.failpoint}` {wait}: correct its name, or increase `wait`"
     if known:
