@@ -167,6 +167,7 @@ def test_the_samples_of_many_commits_reach_every_row_in_lockstep() -> None:
 
 
 @pytest.mark.docker
+@pytest.mark.nightly
 def test_fail_fast_keeps_the_containers_of_an_invalid_run_until_they_are_reaped(tmp_path: Path) -> None:
     _, chosen = next(row for row in rows("none-in-windows") if row[1]["level"] == "linearizable")
     run(("garbles-values", chosen), tmp_path, world="docker", fail_fast=True, time="1h")

@@ -427,6 +427,7 @@ services:
 
 
 @pytest.mark.docker
+@pytest.mark.nightly
 def test_the_nodes_of_a_compose_file_get_options_and_lose_power(workdir: Path) -> None:
     shutil.copytree(ROOT / "examples/go-store", workdir, dirs_exist_ok=True)
     disk = workdir / "server/disk.go"

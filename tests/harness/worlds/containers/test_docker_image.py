@@ -70,6 +70,7 @@ def test_an_image_of_another_version_is_not_used(monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.alone
 @pytest.mark.docker
+@pytest.mark.nightly
 def test_a_local_image_can_be_the_base() -> None:
     tag = node_image()
     # Use the node image as the base, because it is certainly available.

@@ -104,6 +104,7 @@ def test_every_fault_has_an_effect_on_a_container_without_tools(monkeypatch: pyt
     play(scene, monkeypatch)
 
 
+@pytest.mark.nightly
 def test_faults_continue_after_the_engine_has_restarted_a_container(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scene(world: NodesWorld) -> None:
         node = world.node("n1")

@@ -485,6 +485,7 @@ def test_the_doctor_says_how_to_get_user_namespaces(tmp_path: Path) -> None:
 
 @pytest.mark.docker
 @needs_compose
+@pytest.mark.nightly
 def test_the_race_of_a_compose_project_is_found(tmp_path: Path) -> None:
     place = Path(shutil.copytree(ROOT / "examples/lost-update", tmp_path / "example"))
     words = "run --time 0.5s --rate 400 --keys 1 --seed 1"
@@ -508,6 +509,7 @@ def write_project(place: Path, script: str, others: Mapping[str, object] = {}, *
 
 @pytest.mark.docker
 @needs_compose
+@pytest.mark.nightly
 def test_a_service_restarts_as_its_compose_file_says_and_its_crash_is_reported(place: Path) -> None:
     """The node fails twice before it serves, and once more during the run."""
     script = "mkdir /1 || mkdir /2 && exit 3; mkdir /3 && exec timeout 1.5 SERVE; SERVE"
