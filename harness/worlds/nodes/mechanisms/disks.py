@@ -138,8 +138,12 @@ class Disks(Mechanism):
         )
 
     async def _explain_empty(self, nodes: list[RunningNode]) -> str:
-        """Says that these nodes have stored nothing, or returns "". They may keep their data where no fault reaches it."""
-        for node in nodes:
+        """Says that the database has stored nothing, or returns "". It may keep its data where no fault reaches it.
+
+        The other nodes that serve clients count too, because these ones may be proxies or witnesses.
+        """
+        others = (each for each in self.nodes.values() if each.program.port and each not in nodes)
+        for node in (*nodes, *others):
             files = (await self._ask(node.name, DiskRequest("digests"))).files
             if not all(each.startswith("0 bytes") for each in files.values()):
                 return ""

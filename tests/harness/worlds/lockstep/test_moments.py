@@ -78,3 +78,10 @@ def test_weather_clogs_a_link_for_a_while_and_frees_it_again(tmp_path: Path) -> 
         "-" if op.end_ns - op.invoke.time > 4e6 else "+" for op in history.client if op.node == "n2"
     )
     assert "-" * 15 in speeds and "+" * 4 in speeds, speeds
+
+
+@pytest.mark.nightly
+def test_a_crash_counts_although_only_another_node_stores_data(tmp_path: Path) -> None:
+    run(tmp_path, "--nodes 2 --rate 4 --time 4s", crash(0.5, "after send on a silent link", "n2"))
+    result = (tmp_path / "runs/latest/results.json").read_text()
+    assert "silent link" in result and "nothing was stored" not in result
