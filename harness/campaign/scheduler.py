@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import time
 from abc import ABC, abstractmethod
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
@@ -24,6 +24,7 @@ from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.small_runs import Backlog
 from sunder.harness.campaign.worker import Request, Shrinking
 from sunder.harness.config.registry import WORLDS, find_world
+from sunder.harness.judging.failure_names import name_symptom
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.attempts import Build
 from sunder.harness.reproduce.determinism import EXECUTE, SAME
@@ -94,6 +95,8 @@ class Scheduler(ABC):
     )
     """How many jobs may run at once in each world. It is fixed before the first job takes memory."""
 
+    seen: defaultdict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
+    """The symptoms that the jobs of each configuration have shown."""
     free: list[Slot] = field(default_factory=list[Slot])
     busy: dict[Future[Any], Slot] = field(default_factory=dict[Future[Any], Slot])
     finished: SimpleQueue[Future[Any]] = field(default_factory=SimpleQueue[Future[Any]])
@@ -158,6 +161,7 @@ class Scheduler(ABC):
             twice=twice,
             branches=self.branches,
             shrinking=self.shrinking,
+            seen=frozenset(self.seen[job.digest]),
             seconds_left=self.seconds_left(),
             reached=self.list_reached(job.settings.system) if records else None,
         )
@@ -189,6 +193,8 @@ class Scheduler(ABC):
             if should_retry(answer.result) and attempt < self.attempts_max:
                 self.queue.retry(job, attempt + 1)
             else:
+                if answer.verdict is Valid.INVALID:
+                    self.seen[job.digest].update(map(name_symptom, answer.result.fingerprints))
                 yield msgspec.structs.replace(answer, job=job, attempts=attempt)
         for job, attempt in reversed(slot.jobs[len(answers) :]):
             self.queue.retry(job, attempt)

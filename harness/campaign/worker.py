@@ -108,6 +108,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     seconds_left: float | None = None
     """How long the campaign still waits for the answer."""
     shrinking: Shrinking = Shrinking()
+    seen: frozenset[str] = frozenset()
+    """The symptoms that earlier jobs have proved. They do not end this one, because they could hide other bugs."""
     reached: frozenset[str] | None = None
     """As in `Test`."""
 
@@ -132,7 +134,7 @@ def work(
             settings = prefer_new_failpoints(draw_settings(add_missing_fault(settings, database)), database)
         else:
             settings = draw_settings(settings)
-        settings = _end_at_first_proof(settings, request.shrinking.muted)
+        settings = _end_at_first_proof(settings, request.shrinking.muted | request.seen)
         if request.runs is not None and not find_world(settings.world).simulated:
             recording = Recording.begin(settings, campaign=request.runs)
         watching = {} if request.reached is None else {"reached": request.reached}
@@ -214,12 +216,12 @@ def work(
     )
 
 
-def _end_at_first_proof(settings: Settings, muted: frozenset[str]) -> Settings:
+def _end_at_first_proof(settings: Settings, known: frozenset[str]) -> Settings:
     """Lets a job fail fast, unless it would then need windows. In the simulator, the rest of a job costs little."""
     if not settings.dense or find_world(settings.world).simulated:
         return settings
     fast = msgspec.structs.replace(
-        settings, fail_fast=True, go_on_after=tuple(map(Phrase, sorted(muted))) or None
+        settings, fail_fast=True, go_on_after=tuple(map(Phrase, sorted(known))) or None
     )
     return settings if wants_windows(make_test(fast)) else fast
 

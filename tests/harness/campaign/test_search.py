@@ -386,6 +386,7 @@ def test_each_kind_of_fault_gets_its_share() -> None:
     plans = [printed([*words, str(seed)]).out for seed in range(40)]
     assert sum("partition" in plan for plan in plans) >= 15
     assert all(any(kind in plan for plan in plans) for kind in ("kill", "pause", "power", "wipe", "stop"))
+    assert sum("power" in plan for plan in plans) >= 24  # most crashes of rotations
 
 
 @pytest.mark.slow

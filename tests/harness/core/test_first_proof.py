@@ -1,5 +1,7 @@
 """A search with `--fail-fast` ends at its first proof, and needs no windows for that."""
 
+from collections.abc import Sequence
+from concurrent.futures import Future
 from typing import Any
 from unittest.mock import Mock
 
@@ -8,8 +10,12 @@ from log_store import LogStore
 
 import sunder
 from sunder.checkers.registry import CHECKERS
+from sunder.harness.campaign.jobs import Job
+from sunder.harness.campaign.queue import Queue
+from sunder.harness.campaign.scheduler import Scheduler, Slot
 from sunder.harness.campaign.worker import Request, Shrinking, work
 from sunder.harness.config.configuration import resolve
+from sunder.harness.judging.failure_names import name_symptom
 from sunder.harness.results.tally import read_agreement
 from sunder.history.generator import SECOND
 from sunder.nemeses import KILL, PARTITION
@@ -77,3 +83,20 @@ def test_only_a_job_in_lockstep_fails_fast_and_not_at_a_muted_bug(
     work(Request(settings=settings, shrinking=Shrinking(muted=frozenset({"lost/"}))), execute)
     [used] = execute.call_args.args
     assert (used.fail_fast, used.go_on_after) == (fails_fast, fails_fast and ("lost/",))
+
+
+def test_later_jobs_go_on_after_a_symptom_that_an_earlier_one_has_proved() -> None:
+    execute = Mock(side_effect=RuntimeError)
+
+    class Failing(Scheduler):
+        def submit(self, slot: Slot, requests: Sequence[Request]) -> Future[Any]:
+            done, future = work(requests[0], execute), Future[Any]()
+            future.set_result([done.change_result(verdict=sunder.Valid.INVALID, fingerprints=("cart/lost",))])
+            return future
+
+    jobs = [Job(resolve({"world": "lockstep", "dense": True, "seed": seed})) for seed in (1, 2)]
+    assert len([*Failing(queue=Queue(jobs), free=[Slot("")]).results()]) == 2
+    assert [call.args[0].go_on_after for call in execute.call_args_list] == [
+        None,
+        (name_symptom("cart/lost"),),
+    ]
