@@ -2,9 +2,10 @@
 
     python tests/benchmarks/bench_search.py FOLDER [--aimed] [--campaigns N] [--seconds S] [BUG...]
 
-The bugs are the patches in raft/bugs, and the bugs of real releases in published/. `none` is the Raft store without a bug, which
+The bugs are the patches in raft/, and the bugs of real releases in published/. `none` is the Raft store without a bug, which
 must never be red. A campaign runs on one core, until its first red job with the bug's signs. That core must be quiet, because all
 of its work counts. With `--aimed`, each bug's written schedule runs instead, which proves that the bug can be found.
+Those in raft/later have none.
 
 FOLDER gets the builds and the runs. The releases in FOLDER/releases are reused. It needs lockstep, Go, and Maven for ZooKeeper.
 """
@@ -24,6 +25,7 @@ from typing import Any, NamedTuple
 from sunder.harness.worlds.containers.image import fetch_jars
 
 RAFT = Path(__file__).absolute().parent / "raft"
+PATCHES = {each.stem: each for each in sorted(RAFT.glob("*/*.patch"))}
 CONTROL = "none"
 
 ZOOKEEPER_BUGS = {
@@ -64,7 +66,7 @@ def build_raft(bug: str, folder: Path) -> Subject:
     shutil.copytree(RAFT, folder)
     if bug != CONTROL:
         subprocess.run(
-            ["patch", "--silent", "--no-backup-if-mismatch", "-p1", "-i", f"bugs/{bug}.patch"],
+            ["patch", "--silent", "--no-backup-if-mismatch", "-p1", "-i", PATCHES[bug]],
             cwd=folder,
             check=True,
         )
@@ -84,8 +86,7 @@ def build_zookeeper(bug: str, folder: Path) -> Subject:
     return Subject(["--system=zookeeper", option], [str(aimed), option], 1800, signs)
 
 
-RAFT_BUGS = sorted(each.stem for each in RAFT.glob("bugs/*.patch"))
-BUGS = dict.fromkeys(RAFT_BUGS, build_raft) | dict.fromkeys(ZOOKEEPER_BUGS, build_zookeeper)
+BUGS = dict.fromkeys(PATCHES, build_raft) | dict.fromkeys(ZOOKEEPER_BUGS, build_zookeeper)
 
 
 def read_cpu_seconds() -> float:
@@ -149,6 +150,9 @@ def main() -> None:
             folder = options.folder.absolute() / f"{bug}-{'aimed-' if options.aimed else ''}{number}"
             shutil.rmtree(folder, ignore_errors=True)  # a campaign learns from the earlier ones
             subject = BUGS.get(bug, build_raft)(bug, folder)
+            if options.aimed and not Path(subject.aimed[0]).exists():
+                print(f"{bug}: has no written schedule")
+                continue
             plan = subject.aimed if options.aimed else [*subject.unaimed, "--world", "lockstep"]
             budget = f"--budget={options.seconds or subject.seconds}s"
             print(f"{bug}: {search(subject, [*plan, budget], folder)}", flush=True)

@@ -182,7 +182,11 @@ def list_signs(folder: Path) -> Iterator[str]:
                     yield "member-ahead"
                 elif re.search(r"but n\d+, ", anomaly.message):  # if no two agree, all others may be ahead
                     yield "member-behind"
-            if verdict.checker == "watch" and _misses_compacted_delete(history, anomaly):
+            if (
+                verdict.checker == "watch"
+                and "compact" in group_attempts(history)
+                and _misses_compacted_delete(history, anomaly)
+            ):
                 yield "delete-missing"
             if verdict.checker == "watch" and _is_in_future(history, anomaly):
                 yield "in-future"
