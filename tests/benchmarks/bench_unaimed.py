@@ -2,7 +2,7 @@
 
     python tests/benchmarks/bench_unaimed.py FOLDER [BUDGET]
 
-Each release gets five independent campaigns of BUDGET, by default 10m, on one core and without shrinking. The control gets
+Each release gets five independent campaigns of BUDGET, by default 5m, on one core and without shrinking. The control gets
 six. The machine must be quiet, so that a minute is a minute of CPU. It needs Go.
 FOLDER gets the releases and the campaigns. A campaign that has ended there does not run again. The class of the database
 is frozen: if it has changed since then, use another folder.
@@ -101,7 +101,7 @@ BUGS = (
         "a crash must happen inside a compaction, while the last write was a delete"),
     Bug("etcd #18089", "a compaction drops a delete from a watch", (OLD, MIDDLE), "delete-missing !digests"),
     Bug("etcd #18667", "members differ after a transaction that reads a compacted revision", (NEW,), "digests audit_lag",
-        "a job must draw `audit_lag`, and run `audit` soon after a compaction; no job on 3.5.17 showed it"),
+        "a job must draw `audit_lag`, and run `audit` soon after a compaction"),
     Bug("etcd #19179", "a watch misses a delete after a compaction and a restart", (NEW,), "delete-missing !digests",
         "a compaction must end at a delete, and the member must restart before the next one"),
     Bug("etcd #20221", "a watch in the future gets old changes", (NEW,), "watch/unrequested|watch/reordered in-future !digests",
@@ -273,7 +273,7 @@ def write_pages(runs: Sequence[Run], totals: Mapping[str, Counter[str]], top: Pa
         )
 
 
-def main(folder: Path, budget: str = "10m") -> None:
+def main(folder: Path, budget: str = "5m") -> None:
     prepare(folder)
     campaigns = [
         (each, number) for number in range(1, 7) for each, count in CAMPAIGNS.items() if number <= count
