@@ -95,7 +95,7 @@ class Scheduler(ABC):
     )
     """How many jobs may run at once in each world. It is fixed before the first job takes memory."""
 
-    seen: defaultdict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
+    symptoms: defaultdict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
     """The symptoms that the jobs of each configuration have shown."""
     free: list[Slot] = field(default_factory=list[Slot])
     busy: dict[Future[Any], Slot] = field(default_factory=dict[Future[Any], Slot])
@@ -161,7 +161,7 @@ class Scheduler(ABC):
             twice=twice,
             branches=self.branches,
             shrinking=self.shrinking,
-            seen=frozenset(self.seen[job.digest]),
+            seen=frozenset(self.symptoms[job.digest]),
             seconds_left=self.seconds_left(),
             reached=self.list_reached(job.settings.system) if records else None,
         )
@@ -194,7 +194,7 @@ class Scheduler(ABC):
                 self.queue.retry(job, attempt + 1)
             else:
                 if answer.verdict is Valid.INVALID:
-                    self.seen[job.digest].update(map(name_symptom, answer.result.fingerprints))
+                    self.symptoms[job.digest].update(map(name_symptom, answer.result.fingerprints))
                 yield msgspec.structs.replace(answer, job=job, attempts=attempt)
         for job, attempt in reversed(slot.jobs[len(answers) :]):
             self.queue.retry(job, attempt)
