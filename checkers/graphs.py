@@ -1,4 +1,4 @@
-"""Offers the relations that checkers find in a history as networkx graphs (docs/guides/graphs.md).
+"""Offers the relations that checkers find in a history as networkx graphs (docs/guides/extending.md).
 
 Each function returns a new graph, which the caller may change. No checker uses this module.
 """

@@ -29,7 +29,7 @@ PAGES = (
     "reference/presets.md",
     "decisions/README.md",
 )
-_MARKED = re.compile(r"(<!-- (?P<what>[a-z]+)(?: of (?P<name>[a-z-]+))? -->\n).*?(<!-- end -->)", re.DOTALL)
+_MARKED = re.compile(r"(<!-- (?P<what>[a-z_]+)(?: of (?P<name>[a-z-]+))? -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
 def options(command: click.Command) -> str:
@@ -104,21 +104,31 @@ TABLES: dict[str, Callable[[], str]] = {
 }
 
 
+def _is_generated(found: re.Match[str]) -> bool:
+    """Returns whether this script writes the marked part. Benchmarks write others."""
+    return found["what"] in ("options", "settings", *TABLES)
+
+
 def rewritten(text: str) -> str:
     """Returns the page with up-to-date tables."""
 
     def update(found: re.Match[str]) -> str:
+        if not _is_generated(found):
+            return found[0]
         if found["what"] == "options":
             content = options(commands()[found["name"]])
         elif found["what"] == "settings":
             content = settings(found["name"])
-        elif found["what"] in TABLES:
-            content = TABLES[found["what"]]()
         else:
-            return found[0]
+            content = TABLES[found["what"]]()
         return f"{found[1]}{content}\n{found[4]}"
 
     return _MARKED.sub(update, text)
+
+
+def remove_generated(text: str) -> str:
+    """Returns the page without the tables that this script writes."""
+    return _MARKED.sub(lambda found: "" if _is_generated(found) else found[0], text)
 
 
 def pages() -> list[Path]:

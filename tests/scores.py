@@ -68,13 +68,12 @@ def headline(scores: Sequence[Score]) -> str:
 def table(scores: Sequence[Score]) -> str:
     """Returns the scores as a Markdown table."""
     return markdown.table(
-        ("planted bug", "found after", "found by", "similar real bug"),
+        ("planted bug", "found after", "found by"),
         [
             (
                 f"`{s.bug}`",
                 wording.count(s.runs, "run") if s.seen_by else f"not in {s.runs}",
                 ", ".join(s.seen_by),
-                PLANTED_BUGS[s.bug].mirrors,
             )
             for s in scores
         ],

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+import reference
 from commands import ROOT
 
 PAGES = [
@@ -28,6 +29,8 @@ PAGES = [
     ROOT / "docs/README.md",
     *sorted(set(ROOT.glob("docs/*/*.md")) - set(ROOT.glob("docs/decisions/*"))),
 ]
+
+DECISIONS = sorted(ROOT.glob("docs/decisions/[0-9]*.md"))
 
 TUTORIAL = ROOT / "docs/start/tutorial.md"
 """test_tutorial.py runs this page."""
@@ -167,7 +170,7 @@ def test_every_exception_is_still_needed() -> None:
     assert set(NOT_HERE) == words - {"", "output"}
 
 
-@pytest.mark.parametrize("page", sorted({*PAGES, *ROOT.glob("*.md")}), ids=lambda page: page.stem)
+@pytest.mark.parametrize("page", sorted({*PAGES, *DECISIONS, *ROOT.glob("*.md")}), ids=lambda page: page.stem)
 def test_every_link_leads_somewhere(page: Path) -> None:
     text = page.read_text("utf-8")
     links = re.findall(r"\]\(([^)\s#]*)(?:#([^)\s]*))?\)", text)
@@ -184,6 +187,14 @@ def anchors(page: Path) -> set[str]:
     """Returns the anchors that GitHub creates for the headings."""
     headings = re.findall(r"^#+ +(.*)$", page.read_text("utf-8"), re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_the_docs_stay_short() -> None:
+    """If this fails, delete or merge something. Do not raise the limits."""
+    written = {*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")} - {ROOT / "CHANGELOG.md"}
+    words = sum(len(reference.remove_generated(page.read_text("utf-8")).split()) for page in written)
+    assert words <= 45_000
+    assert len(DECISIONS) <= 40
 
 
 def test_the_table_of_contents_has_every_page() -> None:

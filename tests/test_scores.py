@@ -29,7 +29,7 @@ def test_the_score_counts_the_bugs_that_only_the_stores_own_reports_show() -> No
 
 def test_the_table_marks_missed_bugs() -> None:
     table = scores.table([FOUND, MISSED]).splitlines()
-    assert table[2].startswith("| `no-dots` | 3 runs | siblings | riak_kv#746")
+    assert table[2] == "| `no-dots` | 3 runs | siblings |"
     assert table[3].startswith("| `hint-pop-first` | not in 50 |  |")
 
 

@@ -200,7 +200,6 @@ RETIRED = {
 
 
 KEEP_OLD_WORDS = (
-    "083-names.md",
     "108-ci-and-the-night.md",
     "tests.md",
     "upgrades.py",

@@ -15,7 +15,7 @@ ONE_VALUE = ("causal", "sequential", "ordered-sequential", "regular", "lineariza
 """The levels of registers that always hold a single value."""
 
 REGISTER_LEVELS = ("no-lost-writes", "converges", "eventual", *SESSION_KINDS, "session", *ONE_VALUE)
-"""What a register can guarantee (docs/guides/your-database.md)."""
+"""What a register can guarantee (docs/reference/clients.md)."""
 
 SYNONYMS = {
     "convergence": "converges",

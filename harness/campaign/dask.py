@@ -34,7 +34,7 @@ BATCH_SECONDS = 1.0
 
 BATCHES_A_SECOND_MAX = 100
 """The maximum number of batches per second for the whole cluster. A scheduler can handle three times as many
-(docs/reference/performance.md)."""
+(tests/benchmarks/bench_cluster.py)."""
 
 JOBS_MAX = 500
 WEIGHT = 0.1

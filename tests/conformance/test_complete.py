@@ -1,8 +1,8 @@
-"""Every fault has a test that shows its effect, and docs/reference/conformance.md lists them."""
+"""Every fault has a test that shows its effect."""
 
 from __future__ import annotations
 
-from table import PAGE, TESTED, page, scenes, tags
+from table import TESTED, scenes, tags
 from worlds import WORLDS
 
 
@@ -14,7 +14,3 @@ def test_every_fault_has_a_test() -> None:
 def test_tests_name_only_existing_faults() -> None:
     assert list(WORLDS) == list(TESTED)
     assert {tag for scene in scenes() for tag in scene.proves} <= set(tags())
-
-
-def test_the_page_is_up_to_date() -> None:
-    assert PAGE.read_text("utf-8") == page(), "run `python tests/conformance/table.py`"

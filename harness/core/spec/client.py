@@ -42,7 +42,7 @@ class Client:
     """A client of the database. Each worker has its own client, connected to one node.
 
     Write `open`, and a method for each operation that the database has. These methods decide which workloads can
-    run (`sunder docs your-database`):
+    run (`sunder docs clients`):
 
         read(key)                  returns the value, or None
         write(key, value)

@@ -6,8 +6,8 @@ partition rejects packets, or if a partition drops packets until the connection 
 Random delays depend only on the source, the destination and the time. So an additional message does not change the
 delays of other messages.
 
-One difference from TCP is deliberate (docs/decisions/005). If a link is cut in one direction, the other direction still
-works, although its acknowledgements cannot arrive.
+One difference from TCP is deliberate. If a link is cut in one direction, the other direction still
+works, although its acknowledgements cannot arrive. This finds bugs sooner.
 """
 
 from collections import Counter, deque

@@ -314,7 +314,7 @@ def test_printed_commands_and_workers_get_the_same_program(
 
 
 class PythonClient(sunder.Client):
-    """The client of docs/guides/your-database.md."""
+    """A client of Redis in Python."""
 
     port = 6379
 
