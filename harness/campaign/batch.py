@@ -42,6 +42,9 @@ RUN = "run"
 NOT_PACKED = frozenset({".git", "__pycache__", "docs", "examples", "tests"})
 """Files and folders that no run needs."""
 
+SENDING_SECONDS = 30.0
+"""A job is stopped this long before the campaign ends, so that its verdict still arrives."""
+
 IDLE_SECONDS = 60.0
 """How long a worker process may be idle before it ends."""
 
@@ -105,11 +108,12 @@ def _answers(requests: Sequence[Request], execute: str, seconds: float, code: by
             if time.monotonic() >= end:
                 return
             here = msgspec.structs.replace(request, runs=str(runs) if request.runs is not None else None)
-            answer = worker.run(here)
+            left = request.seconds_left or inf
+            answer = worker.run(here, began + left - min(SENDING_SECONDS, left / 4))
             if (result := answer.result).folder and request.shrinking.covers(request.settings, result):
                 worker.backlog.add(answer.job, result.folder, result.fingerprints, request.shrinking.muted)
             # A failure that arrives after the end of the campaign is lost, so leave ample time to send it.
-            until = began + (request.seconds_left or inf) / 2 - result.seconds
+            until = began + left / 2 - result.seconds
             while task := worker.backlog.take():  # now, because the folder leaves this machine
                 worker.shrink(
                     task, request.shrinking, worker.backlog.count_unexplained(), until - time.monotonic()

@@ -12,7 +12,7 @@ import shutil
 import sqlite3
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import closing
 from datetime import UTC, datetime
 from functools import cached_property
@@ -23,7 +23,7 @@ from typing import IO
 import msgspec
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import grouping, pool, small_runs
+from sunder.harness.campaign import begun_jobs, grouping, pool, small_runs
 from sunder.harness.campaign.avoidance import Avoidance
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.dask import ClusterLost
@@ -31,7 +31,7 @@ from sunder.harness.campaign.functions import Functions
 from sunder.harness.campaign.green_runs import GreenRuns
 from sunder.harness.campaign.jobs import DATABASE, FinishedJob, Job
 from sunder.harness.campaign.outcomes import causes
-from sunder.harness.campaign.outcomes.database import NotWritten, Outcomes, not_written, run_name
+from sunder.harness.campaign.outcomes.database import Campaign, NotWritten, Outcomes, not_written, run_name
 from sunder.harness.campaign.progress import Tally
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.scheduler import RunJobs
@@ -47,6 +47,8 @@ LOCK = ".lock"
 
 FOLDERS_MAX = 20
 """The maximum number of run folders with the same failures, for each kind of fault and each option. Each takes about 1 MB."""
+
+CLOSING_SHARE, CLOSING_SECONDS = 0.04, 60.0
 
 RESERVE = 0.2
 """The share of the budget that is reserved for shrinking after a failure. A search for its cause gets half of it."""
@@ -91,12 +93,10 @@ class RunningCampaign:
         self.lock, self.outcomes = _open_folder(plan)
         last = self.outcomes.last()
         continued = last if resume else None
-        if last is not None and last.finished is None:
-            # The command of that campaign may have been killed before it grouped the failures.
-            grouping.group_alike(self.outcomes, last)
+        if last is not None and (last.finished is None or begun_jobs.list_keys(plan.folder)):
+            self._recover(last)
         started = continued.started if continued is not None else _now()
-        # The first new seed is the start time, so every campaign has different seeds.
-        jobs = plan.jobs(int(datetime.fromisoformat(started).timestamp()))
+        self.jobs = jobs = _list_jobs(plan, started)
         self.total = len(jobs)
         self.is_new = continued is None
         self.campaign = continued or self.outcomes.begin(started, self.revision, self.total)
@@ -134,6 +134,14 @@ class RunningCampaign:
     def green_runs(self) -> GreenRuns:
         return GreenRuns.load(self.plan.folder, self.campaign.id)
 
+    def _recover(self, killed: Campaign) -> None:
+        """Does what a killed command could not do: judges its running jobs, and groups its failures."""
+        stored = {*self.outcomes.list_done_jobs(killed)}
+        for done in begun_jobs.judge_all(self.plan.folder, _list_jobs(self.plan, killed.started)):
+            if done.job.key not in stored:
+                self.outcomes.record(killed, done)
+        grouping.group_alike(self.outcomes, killed)
+
     def _resume_shrinking(self, jobs: Mapping[str, Job]) -> None:
         """Puts the failures of an interrupted command into the backlog."""
         shown = defaultdict[str | None, list[str]](list)
@@ -146,14 +154,14 @@ class RunningCampaign:
             if row.job in jobs and row.folder and self.shrinking.covers(jobs[row.job].settings, found):
                 self.backlog.add(jobs[row.job], folder, shown[row.folder], self.shrinking.muted)
 
-    def results(self, show_progress: Callable[[str], None] = lambda progress: None) -> Iterator[FinishedJob]:
+    def results(self, show_progress: Callable[[str], None] = lambda progress: None) -> Generator[FinishedJob]:
         """Runs the remaining jobs.
 
         Stores each result before yielding it. Calls `show_progress` with the progress every second. Stops if a result cannot be
         stored.
         """
         if self.plan.budget_seconds is not None:
-            self.end = time.monotonic() + self.plan.budget_seconds - self.plan.build_seconds
+            self.end = (self.plan.began or time.monotonic()) + count_working_seconds(self.plan.budget_seconds)
 
         def watch(running: Sequence[Job], shrinking: Sequence[Job]) -> None:
             show_progress(self.tally.describe(running, time.monotonic(), self.end, shrinking=shrinking))
@@ -176,16 +184,24 @@ class RunningCampaign:
                     list_reached=self.functions.list_reached,
                 )
             ) as running:
-                for done in map(self._without_folder, running):
-                    try:
-                        self._keep(done)
-                    except NotWritten as problem:
-                        self.broken_off, self.unsaved = str(problem), done
-                        yield done
-                        return
-                    yield done
+                yield from self._keep_all(running)
         except ClusterLost as problem:
             self.broken_off = str(problem)
+
+    def judge_stopped_jobs(self) -> Iterator[FinishedJob]:
+        """Stores and yields the results of the jobs that were still running when `results` ended."""
+        if self.unsaved is None:
+            yield from self._keep_all(begun_jobs.judge_all(self.plan.folder, self.jobs))
+
+    def _keep_all(self, results: Iterator[FinishedJob]) -> Iterator[FinishedJob]:
+        for done in map(self._without_folder, results):
+            try:
+                self._keep(done)
+            except NotWritten as problem:
+                self.broken_off, self.unsaved = str(problem), done
+            yield done
+            if self.unsaved:
+                return
 
     @property
     def jobs_end(self) -> float:
@@ -242,6 +258,9 @@ class RunningCampaign:
                 self.outcomes.set_untested(self.campaign, self.untested)
         except sqlite3.OperationalError as problem:
             raise not_written(self.outcomes.path, problem) from None
+        begun_jobs.forget(self.plan.folder, done.job.key)
+        if done.result.message == begun_jobs.TOO_LATE:
+            return
         self.green_runs.add(done)
         self.functions.add(done)
         self.left -= 1
@@ -249,8 +268,9 @@ class RunningCampaign:
             self.failed_at = min(self.failed_at, time.monotonic())
             if self.shrinking.is_hurried and not self.compares_versions and self._is_new(result):
                 self.hurried_at = min(self.hurried_at, time.monotonic())
-        self.tally.add(result.verdict, done.job.settings.planted_bug)
-        if result.verdict is Valid.INVALID and done.job.settings.planted_bug is None and result.folder:
+        planted_bug = None if s.planted_bug == self.plan.planted else s.planted_bug
+        self.tally.add("unfinished" if done.is_unfinished else result.verdict, planted_bug)
+        if result.verdict is Valid.INVALID and planted_bug is None and result.folder:
             # Make the link `latest` point to the last failure that was not caused by a planted bug.
             with contextlib.suppress(OSError):
                 point_latest(self.plan.folder, result.folder)
@@ -279,6 +299,16 @@ class RunningCampaign:
     def close(self) -> None:
         self.outcomes.close()
         self.lock.close()
+
+
+def count_working_seconds(budget_seconds: float) -> float:
+    """Returns the part of a budget that is not kept for judging the last jobs, and for writing the results."""
+    return budget_seconds - min(CLOSING_SHARE * budget_seconds, CLOSING_SECONDS)
+
+
+def _list_jobs(plan: Plan, started: str) -> dict[str, Job]:
+    """The first new seed is the start time, so every campaign has different seeds."""
+    return plan.jobs(int(datetime.fromisoformat(started).timestamp()))
 
 
 def _plan_shrinking(plan: Plan) -> Shrinking:

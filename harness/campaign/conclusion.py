@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import sqlite3
-import time
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from functools import cache
-from math import inf
 from pathlib import Path
 
 import msgspec
@@ -49,6 +47,9 @@ def lacks_commit(running: campaigns.RunningCampaign, releases: Releases | None, 
     """Returns whether a search could still find the commit or version that introduced a bug."""
     bug = entry.bug
     if bug.commit or bug.between or bug.inherited or bug.id.startswith(MISSED) or not entry.jobs:
+        return False
+    traced = (each for each in running.outcomes.bugs(running.campaign).values() if each.commit)
+    if entry.is_symptom and any(each.failure == bug.failure for each in traced):
         return False
     system = running.outcomes.example(bug).system
     has_releases = releases is not None and system not in OWN_SYSTEMS
@@ -106,42 +107,32 @@ def delete_summaries(folder: Path) -> None:
 
 
 def trace_bugs(
-    running: campaigns.RunningCampaign, machines: clusters.Machines, releases: Releases | None, since: str
+    running: campaigns.RunningCampaign,
+    machines: clusters.Machines,
+    releases: Releases | None,
+    since: str,
+    tell: Callable[[str], None],
 ) -> None:
     """Uses `machines` to find the commits or versions that introduced the campaign's bugs."""
     plan = running.plan
-    doing = ["searching for the commits that cause the failures"]
-    write_page(running, doing[0])
+    tell(doing := "searching for the commits that cause the failures")
+    write_page(running, doing)
+    search = grouping.Search(
+        tell=tell,
+        repositories=plan.repositories,
+        releases=releases,
+        revision=running.revision,
+        since=since,
+        own=plan.own_settings,
+        workers=plan.workers or machines.threads(),
+        run_jobs=machines.run_jobs,
+        branches=plan.file.branches,
+        shrinking=running.shrinking,
+        replay=machines.replay,
+        go_on=lambda: not running.is_late(),
+    )
     try:
-        with screen.line() as show:
-
-            def describe() -> str:
-                left = max(0.0, running.end - time.monotonic())
-                return doing[0] + (f"; at most {screen.duration(left)} left" if left < inf else "")
-
-            def tell(text: str) -> None:
-                doing[0] = text
-                show(describe)
-
-            def go_on() -> bool:
-                show(describe)  # a single build or attempt may take minutes
-                return not running.is_late()
-
-            search = grouping.Search(
-                tell=tell,
-                repositories=plan.repositories,
-                releases=releases,
-                revision=running.revision,
-                since=since,
-                own=plan.own_settings,
-                workers=plan.workers or machines.threads(),
-                run_jobs=machines.run_jobs,
-                branches=plan.file.branches,
-                shrinking=running.shrinking,
-                replay=machines.replay,
-                go_on=go_on,
-            )
-            grouping.group(running.outcomes, running.campaign, plan.folder, search)
+        grouping.group(running.outcomes, running.campaign, plan.folder, search)
     except KeyboardInterrupt:
         screen.note("interrupted: some bugs are not traced to a commit yet; `--resume` continues the search")
     except sqlite3.OperationalError as problem:
@@ -149,13 +140,19 @@ def trace_bugs(
 
 
 def write_summaries(
-    running: campaigns.RunningCampaign, summarised: summary.Summary, earlier: summary.Summary | None
+    running: campaigns.RunningCampaign,
+    summarised: summary.Summary,
+    earlier: summary.Summary | None,
+    has_time: Callable[[], bool],
 ) -> None:
-    """Writes the campaign's page and summaries. `earlier` is what an earlier command has reported for this campaign."""
+    """Writes the campaign's page and summaries. `earlier` is what an earlier command has reported for this campaign.
+
+    As long as it `has_time`, it also compares the logs of red runs with those of green ones.
+    """
     plan = running.plan
     with tolerating(plan.folder):
         for entry in summarised.entries:
-            if entry.run and entry.jobs and entry.verdict is Valid.INVALID:
+            if entry.run and entry.jobs and entry.verdict is Valid.INVALID and has_time():
                 running.green_runs.annotate(plan.folder / entry.run, entry.command)
             if entry.bug.run is not None:
                 pack_bug(plan.folder / entry.bug.run)

@@ -64,8 +64,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """What people decided about bugs, by the id of the bug."""
     repository: Repository | None = None
     """The user's repository, if the file has a build command."""
-    build_seconds: float = 0.0
-    """How much of the budget the build has taken."""
+    began: float | None = None
+    """When the budget began, on the monotonic clock. By default, it begins with the first job."""
     planted: str | None = None
     """A bug that is planted in all jobs. The campaign treats it like a real one."""
     shares: dict[tuple[str, str], float] = {}

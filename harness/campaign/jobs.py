@@ -31,6 +31,9 @@ class Job(msgspec.Struct, frozen=True):
         """The configuration in words, without the seed."""
         return _names(anonymous(self.settings))[1]
 
+    def __str__(self) -> str:
+        return f"{self.settings.title} seed {self.settings.seed}"
+
     @property
     def digest(self) -> str:
         """An id of the configuration, which is the same in every campaign.
@@ -116,6 +119,8 @@ class FinishedJob(msgspec.Struct, frozen=True, omit_defaults=True):
     """The open obligations, if other seeds can prove all of them."""
     templates: tuple[str, ...] = ()
     """The kinds of log lines and errors of a valid job (harness/results/unusual.py)."""
+    is_unfinished: bool = False
+    """Whether the job was stopped before it had shown a failure. It then counts neither as passed nor as unknown."""
     archive: bytes = b""
     """The run folder as a ZIP archive, if the job ran on another machine."""
 
@@ -130,6 +135,11 @@ class FinishedJob(msgspec.Struct, frozen=True, omit_defaults=True):
 def fail_job(settings: Settings, message: str, **fields: Any) -> FinishedJob:
     """Returns a job that has ended with a harness error. `fields` are further fields of its result."""
     return FinishedJob(Job(settings), Result(verdict=Valid.HARNESS_ERROR, message=message, **fields))
+
+
+def run_name(folder: str) -> str:
+    """Returns the path of a run folder relative to the campaign's folder, even if the campaign's folder was moved."""
+    return "/".join(part for part in folder.replace("\\", "/").split("/")[-2:] if part not in ("", ".."))
 
 
 def without_release(text: str) -> str:

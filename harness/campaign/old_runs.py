@@ -37,6 +37,9 @@ def find_deletable(root: Path, keep: int) -> Iterator[Path]:
         except UsageError:  # keep runs of other releases, because they cannot be read
             continue
         verdict = run.result.verdict if run.result else None
+        is_of_campaign = "/".join(path.split("/")[:-2]) in found.campaigns
+        if verdict is Valid.UNKNOWN and is_of_campaign and run.environment.get("interrupted"):
+            verdict = Valid.VALID  # most campaigns end with such a job
         if verdict not in (Valid.VALID, Valid.INVALID) or not (root / path / run_files.REPORT).is_file():
             continue  # skip runs without a report, because they are still being written
         if verdict is Valid.VALID or run.settings.planted_bug is not None or path in fixed:

@@ -11,19 +11,22 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from math import inf
-from threading import Timer
+from pathlib import Path
+from threading import Event, Thread
 from typing import Any
 
 import msgspec
 
 from sunder.checkers.verdict import Valid
+from sunder.harness.campaign import begun_jobs
 from sunder.harness.campaign.jobs import FinishedJob, Job, fail_job
 from sunder.harness.campaign.queue import Queue
-from sunder.harness.campaign.scheduler import Scheduler, Slot
+from sunder.harness.campaign.scheduler import POLL_SECONDS, Scheduler, Slot
 from sunder.harness.campaign.small_runs import OPERATIONS_SHARE, Backlog, Order, Task, limit_seconds
 from sunder.harness.campaign.worker import Request, Shrinking
 from sunder.harness.common import screen
 from sunder.harness.common.child import Child
+from sunder.harness.common.cpu_clock import CpuClock, CpuShare
 from sunder.harness.common.processes import count_cores
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import find_world
@@ -38,15 +41,15 @@ ROUND_SECONDS = 10
 """The time for the checks after each round, on average."""
 
 GRACE_SECONDS = 300.0
-"""How much longer than expected a job may take before its worker is stopped."""
+"""How much longer than expected a job may take before its worker is stopped. In simulated time, this is CPU time."""
 
 
 SAVING_SHARE = 0.1
 """The share of the time for shrinking that is kept for the last attempt, and for writing the small run."""
 
 END_SECONDS = 10.0
-HEAL_ATTEMPTS = 3
-"""An interrupted worker may take as long as this many short runs to stop its nodes."""
+STOP_ATTEMPTS = 3
+"""To stop its nodes and to judge its job, an interrupted worker gets END_SECONDS, or the time of this many short runs."""
 
 
 class Worker:
@@ -64,12 +67,16 @@ class Worker:
         self.backlog = Backlog()
         """The failures of its jobs, if no pool collects them."""
         self.shrunk_seconds = 0.0
-        self._heal_seconds = 0.0
+        self._stop_seconds = 0.0
         self._stopped = False
         self._variant = ExitStack()
 
-    def run(self, request: Request) -> FinishedJob:
-        """Runs one job. If the process crashes or hangs, the answer is a harness error with its last output."""
+    def run(self, request: Request, deadline: float = inf) -> FinishedJob:
+        """Runs one job, at most until its limit, or until the `deadline` on the monotonic clock.
+
+        A job that is stopped or crashes is invalid if its history has a proof. Otherwise, it is unfinished after a stop,
+        and a harness error after a crash.
+        """
         s = request.settings
         if self._child is not None and (
             s.planted_bug != self.planted_bug or self._child.process.poll() is not None
@@ -79,7 +86,7 @@ class Worker:
             child = self._child = self._child or self._start(s.planted_bug)
         except apply.DoesNotApply as problem:
             return fail_job(s, str(problem))
-        self._heal_seconds = HEAL_ATTEMPTS * find_world(s.world).attempt_seconds
+        self._stop_seconds = max(END_SECONDS, STOP_ATTEMPTS * find_world(s.world).attempt_seconds)
         if self._stopped:
             child.process.kill()
         rounds = s.rounds or s.time_seconds // s.nemesis_interval_seconds
@@ -90,19 +97,37 @@ class Worker:
         seconds_max = run_seconds + (
             request.branches * run_seconds if request.failure is None else request.failure.seconds
         )
-        end = time.monotonic() + seconds_max
-        timer = Timer(seconds_max, self._end, (child,))
-        timer.start()
-        line = child.ask(request)
-        timer.cancel()
-        try:
+        line, why_stopped = self._ask(child, request, seconds_max, deadline)
+        with suppress(msgspec.MsgspecError):
             return msgspec.json.decode(line, type=FinishedJob)
-        except msgspec.MsgspecError:
-            late = time.monotonic() >= end
-            message = "The worker did not answer in time and was stopped." if late else _exit_reason(child)
-            errors = child.last_errors()
-            self.close()
-            return fail_job(s, message, error=errors)
+        crash = fail_job(s, _exit_reason(child), error=child.last_errors())
+        self.close()
+        cut = begun_jobs.judge(Path(request.runs) if request.runs else None, Job(s), why_stopped)
+        return cut if why_stopped or cut.verdict is Valid.INVALID else crash
+
+    def _ask(self, child: Child, request: Request, seconds_max: float, deadline: float) -> tuple[bytes, str]:
+        """Returns the answer, and why the process had to be stopped, if it had."""
+        counts_cpu = find_world(request.settings.world).deterministic
+        clock = CpuClock([child.process.pid]) if counts_cpu else time.monotonic
+        has_answered, why = Event(), ""
+
+        def watch(end: float) -> None:
+            nonlocal why
+            while not (why or has_answered.wait(POLL_SECONDS)):
+                if clock() >= end:
+                    why = f"it reached its limit of {seconds_max:.0f} s{' of CPU time' if counts_cpu else ''}: a node or client may hang"
+                elif time.monotonic() >= deadline:
+                    why = begun_jobs.TOO_LATE
+            if why:
+                self._end(child)
+
+        (watchdog := Thread(target=watch, args=(clock() + seconds_max,), daemon=True)).start()
+        try:
+            line = child.ask(request)
+        finally:
+            has_answered.set()
+        watchdog.join()
+        return line, why
 
     def shrink(
         self, task: Task, limits: Shrinking, others: int, seconds_left: float = inf
@@ -149,7 +174,7 @@ class Worker:
         if child.process.poll() is None:
             child.process.send_signal(signal.SIGINT)
             with suppress(subprocess.TimeoutExpired):
-                child.process.wait(self._heal_seconds)
+                child.process.wait(self._stop_seconds)
         child.process.kill()
 
     def close(self) -> None:
@@ -201,6 +226,15 @@ class Pool(Scheduler):
         self.threads = ThreadPoolExecutor(self.size)
         self.tasks: dict[Slot, Task] = {}
         self.worlds = self.queue.worlds
+        self.share: CpuShare | None = CpuShare()
+
+    def poll(self) -> Iterator[FinishedJob]:
+        """Says once if other programs slow the jobs down."""
+        computing = sum(find_world(slot.world).deterministic for slot in self.busy.values())
+        if self.share and (reason := self.share.explain_delay(computing)):
+            screen.note(reason)
+            self.share = None
+        yield from ()
 
     def assign(self) -> None:
         """Gives work to every free slot. Shrinking begins after the last job has started, so it delays none."""

@@ -2,14 +2,34 @@
 
 from __future__ import annotations
 
+import time
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from math import inf
 
-from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.outcomes.database import Count
 from sunder.harness.common import screen
+
+
+@dataclass
+class Progress:
+    """What a campaign is doing, from its build to its summary. Times are seconds on the monotonic clock."""
+
+    began: float
+    budget_seconds: float | None
+    doing: str = "preparing"
+
+    def tell(self, doing: str) -> None:
+        self.doing = doing
+
+    def count_seconds_left(self) -> float:
+        return self.began + (self.budget_seconds or inf) - time.monotonic()
+
+    def describe(self) -> str:
+        budget = f" of {screen.duration(self.budget_seconds)}" if self.budget_seconds else ""
+        return f"[{screen.duration(time.monotonic() - self.began)}{budget}] {self.doing}"
 
 
 class Tally:
@@ -23,7 +43,7 @@ class Tally:
             self.add(count.verdict, count.planted_bug, count.jobs)
         self.began = now, self.counts.total()
 
-    def add(self, verdict: Valid, planted_bug: str | None, jobs: int = 1) -> None:
+    def add(self, verdict: str, planted_bug: str | None, jobs: int = 1) -> None:
         self.counts[str(verdict) if planted_bug is None else "with a planted bug"] += jobs
 
     def describe(
@@ -45,12 +65,10 @@ class Tally:
         if done > before and now > since:
             rate = (done - before) / (now - since)
             words.append(f"{rate:.1f} a second" if rate >= 1 else f"{rate * 60:.1f} a minute")
-            if done < total:
-                words.append(f"{screen.duration(max(0.0, min((total - done) / rate, end - now)))} left")
-        elif end < inf:
-            words.append(f"{screen.duration(max(0.0, end - now))} left")
+            if 0 < (seconds := (total - done) / rate) < end - now:
+                words.append(f"{screen.duration(seconds)} left")
         for doing, jobs in (("running", running), ("shrinking", shrinking)):
             if jobs:
                 more = f" and {len(jobs) - 1} more" if len(jobs) > 1 else ""
-                words.append(f"{doing} {jobs[0].label} seed {jobs[0].settings.seed}{more}")
+                words.append(f"{doing} {jobs[0]}{more}")
         return "; ".join(words)

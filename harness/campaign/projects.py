@@ -53,7 +53,7 @@ def make_plan(
     world: str | None,
     tell: Callable[[str], None],
     *,
-    tries: bool,
+    trial_seconds: float = 0,
     **own: Any,
 ) -> config.Plan:
     """Returns the plan of a loaded project. The other arguments are those of `unaimed.make_plan`.
@@ -76,7 +76,9 @@ def make_plan(
             usual = configuration.defaults(None, None, project.name)
             content["defaults"] = {"nemesis": [*usual["nemesis"]], **content.get("defaults", {})}
             world = world or usual.get("world")
-        plan = unaimed.make_plan(project.name, budget, world, tell, tries=tries, header=content, **own)
+        plan = unaimed.make_plan(
+            project.name, budget, world, tell, trial_seconds=trial_seconds, header=content, **own
+        )
     else:
         defaults = {**content.get("defaults", {}), **({"world": world} if world else {})}
         with project.locating(section):
@@ -96,12 +98,13 @@ def check_campaigns(project: ProjectFile) -> None:
     for section in (each for each in (NIGHTLY, PULL_REQUEST) if getattr(project.content, each)):
         read_header(project, section)
         with project.locating(section):
-            make_plan(project, section, None, None, lambda _: None, tries=False)
+            make_plan(project, section, None, None, lambda _: None)
 
 
 def _read_content(project: ProjectFile, section: str) -> dict[str, Any]:
     if section == NIGHTLY:
-        return {"name": project.name, **project.content.nightly}
+        usual = {"budget": unaimed.BUDGET} if _is_unaimed(project.content.nightly) else {}
+        return {"name": project.name, **usual, **project.content.nightly}
     content: dict[str, Any] = {
         "name": f"{project.name}-pull-request",
         "budget": PULL_REQUEST_BUDGET,

@@ -18,6 +18,7 @@ from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import DATABASES, WORLDS, find_world
 from sunder.harness.config.settings import ALL, Settings
 from sunder.harness.core.spec import declaration
+from sunder.harness.judging.resource_limits import TimeIsUp, at_most
 from sunder.workloads import WORKLOADS
 
 BUDGET = "1h"
@@ -48,15 +49,15 @@ def make_plan(
     world: str | None,
     tell: Callable[[str], None],
     *,
-    tries: bool = True,
+    trial_seconds: float = 0,
     header: Mapping[str, Any] = {},
     **own: Any,
 ) -> config.Plan:
     """Returns a plan with more jobs than the budget allows. `own` is as in `config.read`, and `header` has keys of a
     campaign file, such as `workers`.
 
-    Without a `world`, chooses the worlds and tells why. If it `tries`, a short run shows whether simulated time suits the
-    database. Raises UsageError if the database cannot run any workload.
+    Without a `world`, chooses the worlds and tells why. A run of at most `trial_seconds` shows whether simulated time
+    suits the database. Raises UsageError if the database cannot run any workload.
     """
     configuration.must_exist("system", system)
     budget = budget or BUDGET
@@ -65,7 +66,7 @@ def make_plan(
     real = find_world(configuration.defaults(None, None, system).get("world", "")).confirmed_in
     implied = "ssh" if own.get("hosts") else configuration.find_implied_world(own)
     usual = _list_configurations(system, world or implied or real, own)
-    faster = [] if world else _simulate_time(usual[0], own, tell, tries=tries)
+    faster = [] if world else _simulate_time(usual[0], own, tell, trial_seconds)
     chosen = _leave_out_heavy(faster or usual, core_seconds, tell)
     shares = _divide(chosen, 1)
     if faster:
@@ -109,7 +110,7 @@ def _list_configurations(system: str, world: str | None, own: Mapping[str, Any])
 
 
 def _simulate_time(
-    usual: Settings, own: Mapping[str, Any], tell: Callable[[str], None], *, tries: bool
+    usual: Settings, own: Mapping[str, Any], tell: Callable[[str], None], trial_seconds: float
 ) -> list[Settings]:
     """Returns the configurations of a world that stands in for the usual one, or nothing if there is none that works."""
     world = next((each for each in WORLDS.values() if each.confirmed_in == usual.world), None)
@@ -119,7 +120,7 @@ def _simulate_time(
     try:
         if not (reason := world.why_unavailable()):
             found = _list_configurations(usual.system, world.name, own)
-            if not (tries and (reason := _try(found[0]))):
+            if not (trial_seconds > 0 and (reason := _try(found[0], trial_seconds))):
                 return found
     except (UsageError, MachineProblem) as problem:
         reason = str(problem)
@@ -129,9 +130,13 @@ def _simulate_time(
     return []
 
 
-def _try(settings: Settings) -> str:
-    """Returns why a short run without faults proves nothing, or ""."""
-    result = run_settings(replace(settings, nemesis=(), time_seconds=1, rate=30, seed=1), lean=True)
+def _try(settings: Settings, seconds_max: float) -> str:
+    """Returns why a short run without faults proves nothing, or "". A slow machine is no such reason."""
+    try:
+        with at_most(seconds_max):
+            result = run_settings(replace(settings, nemesis=(), time_seconds=1, rate=30, seed=1), lean=True)
+    except TimeIsUp:
+        return ""
     return "" if result.verdict != "harness-error" and result.history.answered else result.message
 
 

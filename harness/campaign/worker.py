@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import pkgutil
+import shutil
 import signal
 import sys
 import time
@@ -16,7 +17,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import small_runs
+from sunder.harness.campaign import begun_jobs, small_runs
 from sunder.harness.campaign.jobs import DATABASE, FinishedJob, Job, fail_job
 from sunder.harness.campaign.reach import (
     add_missing_fault,
@@ -40,12 +41,14 @@ from sunder.harness.config.variation import draw_settings
 from sunder.harness.core import samples
 from sunder.harness.core.execution import LateMistake
 from sunder.harness.core.spec.live_judging import wants_windows
+from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce.determinism import SAME, SecondProcess
 from sunder.harness.reproduce.reseeding import RareMoments
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.report import costs
+from sunder.harness.results.running import save_interrupted
 from sunder.harness.results.tally import make_tally, read_measured_agreement
 from sunder.harness.results.unusual import list_templates
 from sunder.history.history import Malformed
@@ -56,8 +59,7 @@ are always kept.
 """
 
 SECOND_RUN_SHARE = 0.05
-"""The share of the remaining budget that a second run may take. If the campaign ended during this run, the
-result of the first one would be lost."""
+"""The share of the remaining budget that a second run may take."""
 
 SECOND_RUN_SECONDS = 10
 """If both runs of a job take longer than this, or run real programs, further failures of its system do not run twice."""
@@ -135,16 +137,22 @@ def work(
         else:
             settings = draw_settings(settings)
         settings = _end_at_first_proof(settings, request.shrinking.muted | request.seen)
-        if request.runs is not None and not find_world(settings.world).simulated:
-            recording = Recording.begin(settings, campaign=request.runs)
+        recording = _begin_recording(request, settings)
         watching = {} if request.reached is None else {"reached": request.reached}
         result: Result = execute(settings, folder=recording and recording.folder, **watching)
         if rare is not None and (found := rare.failing_branch(settings, result, request.branches, execute)):
             settings, result = found
             if recording is not None:
                 recording.settings = settings
-                # Delete the metrics in the run folder, because they belong to the first run, which was valid.
-                (recording.folder / samples.FILE).unlink(missing_ok=True)
+                for name in (
+                    run_files.HISTORY,
+                    samples.FILE,
+                ):  # they belong to the first run, which was valid
+                    (recording.folder / name).unlink(missing_ok=True)
+    except KeyboardInterrupt as stop:
+        if recording is not None:
+            save_interrupted(recording, stop)
+        raise
     except LateMistake as mistake:
         result = msgspec.structs.replace(mistake.result, message=f"The harness failed: UsageError: {mistake}")
     except Exception as problem:
@@ -157,26 +165,12 @@ def work(
             error=traceback.format_exc(),
             path=str(recording.folder) if recording and recording.folder.exists() else None,
         )
-    error = result.error
     repeats = request.twice or (request.twice is False and result.verdict in KEPT)
     if request.seconds_left is not None:
         repeats = repeats and time.monotonic() - began < SECOND_RUN_SHARE * request.seconds_left
     if second is not None and result.recorded.trace and repeats:
         result = second.confirm(result, settings)
-    try:
-        if request.runs is not None and recording is None and result.verdict in KEPT:
-            recording = Recording.begin(settings, campaign=request.runs)
-        if recording is not None:
-            recording.save_all(result)
-            error = "\n".join(filter(None, (error, *recording.problems)))
-            if result.verdict is Valid.INVALID:
-                with suppress(Malformed):  # the failure then stays a symptom
-                    small_runs.write_conditions(recording.folder, settings, result.schedule)
-    except (OSError, UsageError) as problem:
-        # Writing the run folder failed. Keep the verdict, because it is known without the folder.
-        error = error or f"The run folder is incomplete: {problem}"
-    except Exception:
-        error = traceback.format_exc()
+    path, error = _save(request, settings, recording, result)
     # After a harness error, don't measure outages, because they may not be the database's fault.
     cost = None if result.verdict is Valid.HARNESS_ERROR else costs.read_costs(result.checks)
     agreed = None if result.verdict is Valid.HARNESS_ERROR else read_measured_agreement(result.checks)
@@ -189,7 +183,7 @@ def work(
         fingerprints=result.fingerprints,
         seconds=time.monotonic() - began,
         seed=result.seed,
-        path=str(recording.folder) if recording is not None else None,
+        path=path,
         error=error,
         again=result.again,
     )
@@ -214,6 +208,45 @@ def work(
         if result.verdict is Valid.VALID
         else (),
     )
+
+
+def _save(
+    request: Request, settings: Settings, recording: Recording | None, result: Result
+) -> tuple[str | None, str]:
+    """Completes or removes the job's folder. Returns its path, and the errors of the run and of saving it."""
+    error = result.error
+    if recording is not None and find_world(settings.world).simulated and result.verdict not in KEPT:
+        shutil.rmtree(recording.folder, ignore_errors=True)
+        recording = None
+    try:
+        if request.runs is not None and recording is None and result.verdict in KEPT:
+            recording = Recording.begin(settings, campaign=request.runs)
+        if recording is not None:
+            recording.save_all(result)
+            error = "\n".join(filter(None, (error, *recording.problems)))
+            if result.verdict is Valid.INVALID:
+                with suppress(Malformed):  # the failure then stays a symptom
+                    small_runs.write_conditions(recording.folder, settings, result.schedule)
+    except (OSError, UsageError) as problem:
+        # Writing the run folder failed. Keep the verdict, because it is known without the folder.
+        error = error or f"The run folder is incomplete: {problem}"
+    except Exception:
+        error = traceback.format_exc()
+    return recording and str(recording.folder), error
+
+
+def _begin_recording(request: Request, settings: Settings) -> Recording | None:
+    """Makes the job's folder. If the disk is full, a simulated job does without one."""
+    if request.runs is None:
+        return None
+    try:
+        recording = Recording.begin(settings, campaign=request.runs)
+        begun_jobs.remember(Path(request.runs), Job(request.settings), recording.folder)
+    except (OSError, UsageError):
+        if find_world(settings.world).simulated:
+            return None
+        raise
+    return recording
 
 
 def _end_at_first_proof(settings: Settings, known: frozenset[str]) -> Settings:

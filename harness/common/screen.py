@@ -7,6 +7,7 @@ import re
 import shutil
 import sys
 import textwrap
+import threading
 import time
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
@@ -20,11 +21,13 @@ PLAIN_SECONDS = 5.0
 """Seconds between the first progress lines when standard error is not a terminal. This time grows, so that long campaigns
 do not fill the log."""
 
-PLAIN_SECONDS_MAX = 60.0
+PLAIN_SECONDS_MAX = 20.0
 PLAIN_GROWTH = 1.2
 
 LIVE_SECONDS = 0.1
 """Seconds between updates of the progress line on a terminal."""
+
+BEAT_SECONDS = 0.5
 
 COLUMNS_MIN = 40
 """The minimum width of a terminal at which text is wrapped, in columns."""
@@ -72,7 +75,9 @@ def _print(texts: list[str], stream: TextIO) -> None:
         for text in texts:
             parts = _COLOUR_CODE.split(text)
             parts = [f"\x1b[{part}m" if i % 2 else printable(part) for i, part in enumerate(parts)]
-            print("".join(parts), file=stream, flush=True)
+            print(
+                "".join(parts) + "\n", end="", file=stream, flush=True
+            )  # one write, because threads print too
     except OSError as problem:
         # Printing failed. Either the reader, such as `head`, has closed the pipe, or the disk is full. Drop all further
         # output, but let the command end with its usual exit code.
@@ -146,7 +151,7 @@ def line(live_seconds: float = LIVE_SECONDS) -> Generator[Callable[[Callable[[],
     """Yields a function that shows progress on one line.
 
     Pass it a function that returns the progress text. Your function is called only when an update is due. If standard
-    error is not a terminal, a new line is printed every few seconds, and later every minute.
+    error is not a terminal, a new line is printed every few seconds, and later three times a minute.
     """
     if not sys.stderr.isatty() or os.environ.get("TERM") == "dumb":
         yield _every(PLAIN_SECONDS, time.monotonic(), note, PLAIN_GROWTH)
@@ -167,6 +172,24 @@ def line(live_seconds: float = LIVE_SECONDS) -> Generator[Callable[[Callable[[],
             time.monotonic() - live_seconds,
             lambda text: live.update(Text(printable(text), overflow="ellipsis", no_wrap=True), refresh=True),
         )
+
+
+@contextmanager
+def heartbeat(describe: Callable[[], str]) -> Generator[None]:
+    """Shows a progress line from another thread, so that no step of the `with` block can silence it."""
+    has_ended = threading.Event()
+
+    def beat() -> None:
+        while not has_ended.wait(BEAT_SECONDS):
+            show(describe)
+
+    with line() as show:
+        (thread := threading.Thread(target=beat, name="progress", daemon=True)).start()
+        try:
+            yield
+        finally:
+            has_ended.set()
+            thread.join()
 
 
 def _every(

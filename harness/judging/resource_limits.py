@@ -53,7 +53,9 @@ class TimeIsUp(KeyboardInterrupt):
 
 
 @contextmanager
-def _alarm(seconds: float, ring: Callable[..., None], again_seconds: float = 0.0) -> Generator[None]:
+def _alarm(
+    seconds: float, ring: Callable[..., None], again_seconds: float, *, counts_cpu: bool = False
+) -> Generator[None]:
     """Calls `ring` if the `with` block takes longer than `seconds`.
 
     Does nothing outside of the main thread, because Python handles signals only there.
@@ -61,12 +63,15 @@ def _alarm(seconds: float, ring: Callable[..., None], again_seconds: float = 0.0
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    before: Any = signal.signal(signal.SIGALRM, ring)
-    timer = signal.setitimer(signal.ITIMER_REAL, seconds, again_seconds)
+    clock, number = (
+        (signal.ITIMER_PROF, signal.SIGPROF) if counts_cpu else (signal.ITIMER_REAL, signal.SIGALRM)
+    )
+    before: Any = signal.signal(number, ring)
+    timer = signal.setitimer(clock, seconds, again_seconds)
 
     def end() -> None:
-        signal.setitimer(signal.ITIMER_REAL, *timer)
-        signal.signal(signal.SIGALRM, before)
+        signal.setitimer(clock, *timer)
+        signal.signal(number, before)
 
     try:
         try:
@@ -79,13 +84,13 @@ def _alarm(seconds: float, ring: Callable[..., None], again_seconds: float = 0.0
 
 
 @contextmanager
-def at_most(seconds: float | None) -> Generator[None]:
-    """Raises TimeIsUp if the `with` block takes longer than `seconds`. None means no limit."""
+def at_most(seconds: float | None, *, counts_cpu: bool = False) -> Generator[None]:
+    """Raises TimeIsUp if the `with` block takes longer than `seconds` of wall time or CPU time. None means no limit."""
 
     def stop(_signal: int, _frame: FrameType | None) -> None:
         raise TimeIsUp
 
-    with nullcontext() if seconds is None else _alarm(seconds, stop, _AGAIN_SECONDS):
+    with nullcontext() if seconds is None else _alarm(seconds, stop, _AGAIN_SECONDS, counts_cpu=counts_cpu):
         yield
 
 

@@ -22,6 +22,26 @@ MILDER = {
 }
 """The faults that include others. For example, a bug that needs a kill also shows after a power loss."""
 
+OUTAGES = frozenset(
+    {
+        "client",
+        "hold-at-failpoint",
+        "kill",
+        "kill-at-failpoint",
+        "network",
+        "partition",
+        "pause",
+        "slow-disk",
+        "throttle",
+    }
+)
+"""The faults that make a process slow or absent for a while. One bug often shows with any of them."""
+
+OUTAGE = "outage"
+
+KNOBS = "knobs"
+"""The name for all internal constants of the built-in store, such as `merkle.BULK_MAX`."""
+
 
 class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What a run has, or what a failure needs."""
@@ -42,7 +62,22 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         >>> Conditions(faults=("kill",), tuning={"snapshot_count": "10"}, options={"reads": "local"}, nodes=3).words
         ('kill', 'snapshot_count', 'reads=local')
         """
-        return (*self.faults, *self.tuning, *map("=".join, self.options.items()))
+        tuning = dict.fromkeys(name if name in self.settings else KNOBS for name in self.tuning)
+        return (*self.faults, *tuning, *map("=".join, self.options.items()))
+
+    @property
+    def settings(self) -> dict[str, str]:
+        """The tuning that users know. Any knob may seem needed, only because it shifts the timing."""
+        return {name: value for name, value in self.tuning.items() if "." not in name}
+
+    @property
+    def harms(self) -> set[str]:
+        """The faults, with one name for all that do the same harm.
+
+        >>> sorted(Conditions(faults=("partition", "pause", "power-loss-at-failpoint")).harms)
+        ['outage', 'power-loss']
+        """
+        return {OUTAGE if each in OUTAGES else each.removesuffix("-at-failpoint") for each in self.faults}
 
     @property
     def implied(self) -> set[str]:

@@ -80,7 +80,7 @@ def prepare(
             return _run(settings, None if is_from_seed else schedule, saves=saves, watch=watch)
         # The simulator runs in this process, so a stranger's schedule must not take all its memory or time.
         try:
-            with limit_memory(), resource_limits.at_most(seconds_max):
+            with limit_memory(), resource_limits.at_most(seconds_max, counts_cpu=True):
                 result = _run(settings, schedule, saves=False, watch=watch)
         except resource_limits.TimeIsUp:
             raise UsageError(
@@ -126,6 +126,8 @@ def _make_attempts(
     must_be_equal = _is_exact(source, settings) and source.journal is not None and not has_other_inputs
     if settings.dense and settings.fail_fast and find_world(settings.world).simulated:
         must_be_equal = False  # a schedule lacks the probes for the judge
+    if source.environment.get("interrupted"):
+        must_be_equal = False  # the replay goes on to its end
     if must_be_equal and not _is_identical(first, source) and _reproduces(first, source.result):
         screen.note(
             "the verdict is the same, but the history differs: the code has changed since the run, or is not deterministic"

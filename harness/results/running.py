@@ -48,8 +48,13 @@ def run_in_folder(
         with watch() as progress:
             result = execution.run(test, folder=recording.folder, progress=progress)
     except KeyboardInterrupt as stop:
-        judged = stop.judged if isinstance(stop, execution.Stopped) else None
-        raise Interrupted(_save_interrupted(recording, judged)) from None
+        if (recording.folder / run_files.HISTORY).is_file():
+            screen.note("interrupted: judging the history so far")
+        else:
+            screen.note(
+                f"interrupted, so this run has no history and no verdict: repeat it with `{recording.command}`"
+            )
+        raise Interrupted(save_interrupted(recording, stop)) from None
     except execution.LateMistake as mistake:
         screen.note(f"the history so far is in {recording.save_all(mistake.result).folder}")
         raise
@@ -70,26 +75,20 @@ def run_in_folder(
     return result
 
 
-def _save_interrupted(recording: Recording, judged: verdicts.Judged | None) -> Result | None:
-    """Judges and reports the incomplete history of an interrupted run. Returns None if that is impossible."""
+def save_interrupted(recording: Recording, stop: KeyboardInterrupt | None = None) -> Result | None:
+    """Judges and reports the incomplete history of a run that was stopped or killed. Returns None if that is impossible."""
     folder = recording.folder
     if not (folder / run_files.HISTORY).is_file():
-        screen.note(
-            f"interrupted, so this run has no history and no verdict: repeat it with `{recording.command}`"
-        )
         return None
-    screen.note("interrupted: judging the history so far")
+    judged = stop.judged if isinstance(stop, execution.Stopped) else None
     try:
         decision, history = judged or _judge_file(folder / run_files.HISTORY)
     except Exception:
         screen.note(f"the history so far could not be judged; it is in {folder}")
         return None
-    bad = decision.verdict is Valid.INVALID
-    decision = replace(
-        decision,
-        verdict=Valid.INVALID if bad else Valid.UNKNOWN,
-        message=f"Interrupted after {len(history)} events; {decision.message if bad else 'no anomaly so far'}",
-    )
+    if decision.verdict is not Valid.INVALID:
+        message = f"Interrupted after {len(history)} events; no anomaly so far"
+        decision = replace(decision, verdict=Valid.UNKNOWN, message=message)
     result = build_result(decision, history, path=str(folder))
     recording.environment["interrupted"] = True
     recording.conclude(result)

@@ -155,6 +155,15 @@ def test_a_recorded_attempt_does_not_fool_sunder(
         assert_not_fooled(name, check(history))
 
 
+@pytest.mark.nightly
+@pytest.mark.parametrize("name", [name for name in ROWS if VARIANTS[ROWS[name][0]].verdict == "valid"])
+def test_a_correct_run_is_never_red_wherever_it_is_stopped(name: str, tmp_path: Path) -> None:
+    lines = lzma.decompress((HISTORIES / f"{name}.xz").read_bytes()).splitlines(keepends=True)
+    for end in (*range(2, len(lines), len(lines) // 20), *range(-20, 0)):
+        (history := tmp_path / "history.jsonl").write_bytes(b"".join(lines[:end]))
+        assert check(history)["verdict"] in ("valid", "unknown"), end
+
+
 def test_every_recorded_history_belongs_to_a_row() -> None:
     assert [file.name for file in HISTORIES.iterdir() if file.stem not in ROWS] == []
 

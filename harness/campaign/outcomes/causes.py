@@ -11,8 +11,8 @@ from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.determinism import SAME
 
 BUG = "planted bug"
-MACHINE = "machine/"
-"""The prefix of fingerprints for problems with the machine."""
+MACHINE, HARNESS = "machine/", "harness/"
+"""The prefixes of fingerprints for problems with the machine, and for other harness errors."""
 
 INFRASTRUCTURE = {
     "docker engine": r"No Docker engine answers|may not access the Docker|Cannot connect to the Docker daemon|DockerException"
@@ -59,8 +59,8 @@ def fingerprints(result: Result) -> tuple[str, ...]:
     if found := cause(result):
         return (f"{MACHINE}{found}",)
     if result.again not in (None, SAME):
-        return ("harness/two runs with the same seed differ",)
-    return (f"harness/{signature(result.message, result.error)}",)
+        return (f"{HARNESS}two runs with the same seed differ",)
+    return (f"{HARNESS}{signature(result.message, result.error)}",)
 
 
 def signature(message: str, error: str) -> str:
@@ -106,7 +106,7 @@ def reason(message: str) -> str:
     >>> reason("invalid: durability: Lost copy: `put 7`"), reason("The harness failed: NoImage: There is no image.")
     ('Lost copy: `put 7`', 'There is no image.')
     """
-    return re.sub(r"^(?:invalid: |The harness failed: )(?:\w+: )?", "", message)
+    return re.sub(r"^(?:invalid: |harness-error: |The harness failed: )(?:\w+: )?", "", message)
 
 
 class Streaks:

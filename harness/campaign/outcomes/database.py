@@ -13,7 +13,7 @@ import msgspec
 
 from sunder.checkers.verdict import PRECEDENCE, Valid, and_more
 from sunder.harness.campaign.avoidance import FREE_EVERY
-from sunder.harness.campaign.jobs import NOT_IDENTITY, FinishedJob, Job, anonymous, without_release
+from sunder.harness.campaign.jobs import NOT_IDENTITY, FinishedJob, Job, anonymous, run_name, without_release
 from sunder.harness.campaign.outcomes import causes, schema
 from sunder.harness.campaign.reach import AVOIDED
 from sunder.harness.common.errors import MachineProblem, UsageError
@@ -59,6 +59,14 @@ class Count(NamedTuple):
     """The number of jobs that ran twice and gave the same history."""
 
 
+class Unfinished(NamedTuple):
+    """A job that was stopped before it had shown a failure."""
+
+    job: str
+    seed: int
+    reason: str
+
+
 class LongestOutage(NamedTuple):
     """The longest time without service after one type of fault, and the job in which it was measured."""
 
@@ -93,16 +101,16 @@ class Commit(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Bug(msgspec.Struct, frozen=True, kw_only=True):
-    """One cause of failures, which keeps its id from one campaign to the next.
+    """A bug or a symptom, which keeps its id from one campaign to the next (harness/campaign/grouping.py).
 
-    If the commit that introduced the bug is known, the id is that commit. Otherwise it is the fingerprint of the
-    failures, followed by what they need (harness/campaign/grouping.py).
+    The id of a symptom is its fingerprint. That of a bug is its guilty commit, or else its fingerprint and its needs.
     """
 
     id: str
     message: str
     failure: str = ""
     """The fingerprint of the failure that `message` describes."""
+    system: str = ""
     commit: Commit | None = None
     between: str = ""
     """The range of commits that introduced the bug, such as `1a2b3c4d..5e6f7a8b`, if no single commit can be proved to cause it."""
@@ -116,12 +124,18 @@ class Bug(msgspec.Struct, frozen=True, kw_only=True):
     """The operations and faults of this run in words, such as `3 puts, 1 partition`."""
     conditions: Conditions | None = None
     """What the bug needs, if it `is_final`. Otherwise, what all its runs had."""
+    passes: dict[str, bool] = {}
+    """Whether its smallest run passes each checker that has judged it."""
     is_final: bool = False
-    """Whether shrinking has found out what the bug needs."""
+    """Whether shrinking has found out what the bug needs, and has told it from the others."""
     fingerprints: tuple[str, ...] = ()
     """All kinds of failures that a final bug has shown."""
     unconfirmed: bool = False
     """Whether the bug did not appear in the latest campaign, which ended before it could confirm the fix."""
+
+    @property
+    def checker(self) -> str:
+        return self.failure.partition("/")[0]
 
     @property
     def excused(self) -> int:
@@ -151,11 +165,6 @@ class Finding(NamedTuple):
     @property
     def job(self) -> tuple[int, int]:
         return self.configuration, self.seed
-
-
-def run_name(folder: str) -> str:
-    """Returns the path of a run folder relative to the campaign's folder, even if the campaign's folder was moved."""
-    return "/".join(part for part in folder.replace("\\", "/").split("/")[-2:] if part not in ("", ".."))
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
@@ -355,7 +364,7 @@ class Outcomes:
                     "seed": job.settings.seed,
                     "verdict": str(result.verdict),
                     "attempts": done.attempts,
-                    "cause": causes.cause(result),
+                    "cause": schema.UNFINISHED if done.is_unfinished else causes.cause(result),
                 },
             )
             self.connection.executemany(
@@ -409,12 +418,19 @@ class Outcomes:
     def list_done_jobs(self, campaign: Campaign) -> Iterator[str]:
         """Yields the keys of the jobs that have an outcome in this campaign.
 
-        Leaves out jobs that failed because of the machine, so that they run again.
+        Leaves out unfinished jobs, and those that failed because of the machine, so that they run again.
         """
         for digest, seed in self._ask(
             "SELECT digest, seed FROM job WHERE campaign = ? AND cause IS NULL", campaign.id
         ):
             yield f"{digest}-{seed}"
+
+    def list_unfinished(self, campaign: Campaign) -> list[Unfinished]:
+        rows = self._ask(
+            "SELECT label, seed, message FROM result JOIN configuration ON id = configuration WHERE campaign = ? AND cause = ?",
+            *(campaign.id, schema.UNFINISHED),
+        )
+        return [Unfinished(*row) for row in rows]
 
     def counts(self, campaign: Campaign, *, final: bool = False) -> list[Count]:
         """Returns the results of each configuration, sorted by system and label.
@@ -562,12 +578,14 @@ class Outcomes:
             "UPDATE finding SET bug = ? WHERE bug = ? AND campaign < ?", (new.id, old.id, campaign.id)
         )
 
-    def list_final_bugs(self) -> list[Bug]:
-        """Returns the final bugs of all campaigns, even fixed ones. The oldest comes first, then the most frequent of its campaign."""
-        found = self._ask(
-            "SELECT about FROM bug JOIN finding ON bug = id GROUP BY id, campaign ORDER BY campaign, count(*) DESC, id"
-        )
-        return [bug for (about,) in dict.fromkeys(found) if (bug := _bug(about)).is_final]
+    def list_runs(self, bug: Bug, campaign: Campaign) -> set[tuple[int, int, int]]:
+        """Returns the campaign, the configuration and the seed of each job that has shown a bug, up to this campaign."""
+        where = "bug = ? AND campaign <= ?"
+        return {
+            *self._ask(
+                f"SELECT campaign, configuration, seed FROM finding WHERE {where}", bug.id, campaign.id
+            )
+        }
 
     def bugs(self, campaign: Campaign) -> dict[str, Bug]:
         """Returns the bugs that are open in this campaign, by id."""

@@ -41,6 +41,7 @@ def body(s: Summary, page: str, earlier: Summary | None = None) -> dict[str, Any
         "exit_code": s.exit_code,
         "page": page,
         "bugs": [_bug(entry, page.rpartition("/")[0], known) for entry in s.entries],
+        "unfinished": [job._asdict() for job in s.unfinished],
         "outages": [outage._asdict() for outage in s.outages],
         "convergence": [time._asdict() for time in s.convergence],
         "tallies": {system: dict(tally) for system, tally in s.tallies.items()},
@@ -72,7 +73,7 @@ def _bug(entry: Entry, address: str, known: Collection[str]) -> dict[str, Any]:
         "builds": [*entry.builds],
         "jobs": entry.jobs,
         "configurations": entry.shown,
-        "matched": entry.matched,
+        "also": [each.id for each in entry.also],
         "ran": entry.ran,
         "symptom": entry.is_symptom,
         "conditions": bug.conditions and msgspec.structs.asdict(bug.conditions),
@@ -112,7 +113,7 @@ def metrics(s: Summary) -> str:
     }
     gauge("exit_code", "Exit code of the latest campaign; 0 is good.", {"": s.exit_code})
     gauge("jobs", "Jobs of the latest campaign, by verdict.", jobs)
-    gauge("bugs", "Open bugs. Accepted ones are known or muted.", accepted)
+    gauge("bugs", "Open bugs and symptoms. Accepted ones are known or muted.", accepted)
     gauge("bug_jobs", "Jobs that show each open bug. The title names the bug's worst failure.", bugs)
     gauge("planted_bugs", "Planted bugs that the latest campaign tested.", planted)
     gauge("outage_seconds", "Longest time without service after a fault.", outages)

@@ -52,26 +52,16 @@ def xml(s: Summary) -> str:
         for system, reason in s.untested.items()
     ]
     cases += [_build_planted_case(bug, tally, whole=s.left == 0) for bug, tally in s.planted.items()]
+    if s.verdict is Valid.UNKNOWN:  # a file with only skipped cases would look green
+        cases.append(Case("campaign", "the campaign is conclusive", Valid.HARNESS_ERROR, message.text(s)))
     return render(s.name, sorted(cases, key=lambda c: (c.verdict is Valid.VALID, c.group)))
 
 
 def _bug(entry: Entry) -> Case:
     bug = entry.bug
-    text = "\n".join(
-        filter(
-            None,
-            (
-                bug.message,
-                message.conditions(entry),
-                message.origin(entry),
-                bug.commit and str(bug.commit),
-                entry.command,
-            ),
-        )
-    )
+    text = "\n".join(filter(None, (message.describe(entry), bug.commit and str(bug.commit), entry.command)))
     verdict = Valid.UNKNOWN if entry.accepted else entry.verdict
-    shown = f"{entry.jobs:,} of {entry.ran:,} jobs: {bug.message}"
-    return Case("bugs", f"{message.title(bug)} ({bug.id})", verdict, shown, text)
+    return Case(f"{entry.noun}s", f"{message.title(bug)} ({bug.id})", verdict, bug.message, text)
 
 
 def _configuration(counts: list[Count]) -> Case:

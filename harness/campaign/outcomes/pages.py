@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
+from itertools import groupby
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -37,6 +38,7 @@ from sunder.harness.results.report.markup import Markup, el
 from sunder.harness.results.report.parts import command_box, facts, format_message, picture, table
 from sunder.harness.results.report.why.section import list_unusual
 from sunder.harness.results.wording import count, join_items
+from sunder.history.op import BUILT_IN
 
 CAMPAIGNS_MAX = 60
 RELOAD_SECONDS = 20
@@ -51,6 +53,11 @@ OUTAGES_SHOWN = 10
 REACHED_SHOWN = 40
 _BAD = PRECEDENCE[:3]
 
+GROUPS = {
+    "symptom": "Failed runs, by symptom. Shrinking has not told them apart, so one bug may cause several of them.",
+    "accepted": "Known, muted, or already in the main branch. These do not fail the campaign.",
+}
+
 
 def write(folder: Path, s: Summary, outcomes: Outcomes, progress: str = "") -> None:
     """Writes the pages of a campaign into its folder. Raises OSError if the disk is full.
@@ -63,17 +70,12 @@ def write(folder: Path, s: Summary, outcomes: Outcomes, progress: str = "") -> N
         f"{s.name}, campaign {s.campaign.id}",
         el("h1", message.state(s)),
         el("p", format_message(message.rest(s))),
-        facts(
-            {
-                "Started": s.campaign.started,
-                "Ended": None if progress else campaigns[-1].finished,
-                "Revision": s.campaign.revision,
-            }
-        ),
         el("p", "Running. ", progress, class_="note") if progress else None,
-        *(_bug(entry, message.distinct_title(entry.bug, s), folder) for entry in s.entries),
-        _render_data(s),
-        _render_coverage(s),
+        _render_data(s) if BUILT_IN in s.systems else None,
+        *_render_entries(s, folder),
+        None if BUILT_IN in s.systems else _render_data(s),
+        _render_times(s),
+        _render_coverage(s, ended=None if progress else campaigns[-1].finished),
         render_unreached(s, Functions.load(folder, s.campaign.id)),
         _outages(s),
         _trend(campaigns, tallies, outcomes),
@@ -88,74 +90,57 @@ def file_of(campaign: int) -> str:
     return f"campaign-{campaign}.html"
 
 
-def _bug(entry: Entry, title: str, folder: Path) -> Markup:
-    """Returns the part of the page about one bug."""
-    bug = entry.bug
-    said = bug.message.partition(": ")[2] or bug.message
+def _render_entries(s: Summary, folder: Path) -> Iterator[Markup]:
+    """Yields the bugs, then the symptoms, and then what is known or muted."""
+    for group, entries in groupby(s.entries, lambda entry: "accepted" if entry.accepted else entry.noun):
+        if group in GROUPS:
+            yield el("p", GROUPS[group], class_="note")
+        yield from (_render_entry(entry, folder) for entry in entries)
+
+
+def _render_entry(entry: Entry, folder: Path) -> Markup:
+    """Says what broke, its proof, its cause if that is known, and the next step. The rest is folded."""
+    bug, title = entry.bug, message.title(entry.bug)
+    head, _, tail = bug.message.partition(": ")
+    said = tail if tail and title.lower().startswith(head.lower()) else bug.message
     if not said[1:2].isdigit():  # a node keeps its name, such as n1
         said = said[:1].upper() + said[1:]
-    is_renamed = "/stale-read" in bug.id and bug.message.startswith("Lost write")
-    links = [el("a", "Report", href=f"{quote(entry.run)}/{run_files.REPORT}")] if entry.run else []
-    state = ", ".join(
-        filter(None, ("new" if entry.new else "", "symptom" if entry.is_symptom else "", entry.decision))
+    state = ", ".join(filter(None, (f"new {entry.noun}" if entry.new else entry.noun, entry.decision)))
+    links = (
+        [el("a", "Report with the proof", href=f"{quote(entry.run)}/{run_files.REPORT}")] if entry.run else []
     )
-    if bug.run and small_runs.is_small(folder / bug.run):
-        links += [Markup(" · "), el("a", "Regression test", href=f"{quote(bug.run)}/{small_runs.TEST}")]
-    if bug.run and (folder / bug.run / exports.CAPSULE).is_file():
-        links += [
-            Markup(" · "),
-            el("a", "Capsule for colleagues", href=f"{quote(bug.run)}/{exports.CAPSULE}", download=True),
-        ]
+    for text, name in (("Regression test", small_runs.TEST), ("Capsule for colleagues", exports.CAPSULE)):
+        if bug.run and (folder / bug.run / name).is_file():
+            links.append(el("a", text, href=f"{quote(bug.run)}/{name}"))
+    links.append(
+        _to_jobs(count(entry.jobs, "run"), f'bug:"{bug.id}"')
+        if entry.jobs
+        else el("span", "no job of this campaign showed it")
+    )
+    is_renamed = "/stale-read" in bug.id and bug.message.startswith("Lost write")
+    more = {
+        "Id": bug.id + (" (a stale read that lasts is a lost write)" if is_renamed else ""),
+        "First seen": f"campaign {entry.since.id}, {entry.since.started[:10]}",
+        "Smallest run": bug.events,
+    }
+    lines = unusual.read(folder / entry.run) if entry.run else None
     return el(
         "section",
-        el("h2", title, el("span", state, class_="state") if state else None),
-        el("p", format_message(f"{said}.")),
-        el("p", needs) if (needs := message.conditions(entry)) else None,
-        facts(
-            {
-                "Introduced by": _render_commit(bug, entry.commit_page),
-                "First seen": f"campaign {entry.since.id}, {entry.since.started[:10]}",
-                "Smallest run": bug.events,
-                "Shows in": _to_jobs(f"{entry.jobs:,} of {count(entry.ran, 'job')}", f'bug:"{bug.id}"'),
-                "Id": ""
-                if bug.commit
-                else bug.id + (" (a stale read that lasts is a lost write)" if is_renamed else ""),
-            }
+        el("h2", title, el("span", state, class_="state")),
+        el("p", format_message(f"{said.rstrip('.')}. {message.conditions(bug)}".strip())),
+        el("p", "Introduced by ", commit) if (commit := _render_commit(bug, entry.commit_page)) else None,
+        el("p", f"{message.origin(entry).capitalize()}.") if bug.excused else None,
+        el("p", f"The same runs also show: {message.list_further_symptoms(entry)}.") if entry.also else None,
+        el("p", Markup(" · ".join(links))),
+        command_box(entry.command, "repeat the failure"),
+        el(
+            "details",
+            el("summary", "More"),
+            facts(more),
+            list_unusual(lines, LINES_SHOWN) if lines else None,
+            el("ul", *(el("li", each) for each in entry.builds)) if entry.builds else None,
         ),
-        command_box(entry.command, "repeat the bug"),
-        el("p", *links) if links else None,
-        _configurations(entry) if entry.may_be_several else None,
-        list_unusual(lines, LINES_SHOWN)
-        if entry.run and (lines := unusual.read(folder / entry.run))
-        else None,
-        _builds(entry) if entry.builds else None,
         class_=f"bug tone-{'valid' if entry.accepted else entry.verdict}",
-    )
-
-
-def _builds(entry: Entry) -> Markup:
-    lines = (el("li", each) for each in entry.builds)
-    return el("details", el("summary", f"Attempts on {count(len(entry.builds), 'build')}"), el("ul", *lines))
-
-
-def _configurations(entry: Entry) -> Markup:
-    """Lists the configurations in which a bug appears, with links to their jobs."""
-    return el(
-        "details",
-        el(
-            "summary",
-            f"It appears in {len(entry.shown)} configurations, so it may be several bugs with the same effect",
-        ),
-        el(
-            "ul",
-            *(
-                el(
-                    "li",
-                    _to_jobs(f"{label} ({count(jobs, 'job')})", f'bug:"{entry.bug.id}" job:"{label}"'),
-                )
-                for label, jobs in entry.shown.items()
-            ),
-        ),
     )
 
 
@@ -166,11 +151,12 @@ def _render_commit(bug: Bug, page: str | None) -> Markup | str:
     return el("a", str(bug.commit), href=page) if page else str(bug.commit)
 
 
-def _render_coverage(s: Summary) -> Markup:
+def _render_coverage(s: Summary, ended: str | None) -> Markup:
     """Returns the part of the page that says what the campaign tested."""
     return el(
         "section",
         el("h2", "What was tested"),
+        facts({"Started": s.campaign.started, "Ended": ended, "Revision": s.campaign.revision}),
         table(
             {
                 "System": name,
@@ -181,6 +167,13 @@ def _render_coverage(s: Summary) -> Markup:
         ),
         table(
             ({"Stayed unknown": label, "Reason": why} for label, why in s.undecided.items()),
+            most=OPEN_JOBS_MAX,
+        ),
+        table(
+            (
+                {"Unfinished, with no failure so far": f"{job} seed {seed}", "Reason": why}
+                for job, seed, why in s.unfinished
+            ),
             most=OPEN_JOBS_MAX,
         ),
         el("p", "Planted bugs found: ", Markup(join_items(_render_planted_bugs(s), 20)), ".")
@@ -261,7 +254,7 @@ def _outages(s: Summary) -> Markup | None:
 
 
 def _render_data(s: Summary) -> Markup | None:
-    """Returns a table of what the campaign did to the data of each system, and draws the times of its rounds and members."""
+    """Returns a table of what the campaign did to the data of each system."""
     longest: dict[str, list[Markup]] = {}
     for time in s.convergence:
         said = f"{'within' if time.agreed else 'not within'} {time.seconds:.3g} s"
@@ -275,6 +268,10 @@ def _render_data(s: Summary) -> Markup | None:
         }
         for system in sorted({*s.tallies, *longest})
     ]
+    return table(rows, most=OUTAGES_SHOWN) if rows else None
+
+
+def _render_times(s: Summary) -> Markup | None:
     charts: list[Markup] = []
     for system, own in s.tallies.items():
         charts += _draw_times(
@@ -282,7 +279,7 @@ def _render_data(s: Summary) -> Markup | None:
         )
         about = f"of a member of {system} with the others, by the time within which it had caught up"
         charts += _draw_times(own, tally.MEMBERS, "comparison", about)
-    return el("section", el("h2", "The data"), table(rows, most=OUTAGES_SHOWN), *charts) if rows else None
+    return el("section", el("h2", "Convergence times"), *charts) if charts else None
 
 
 def _draw_times(counted: tally.Tally, kind: str, noun: str, about: str) -> Iterator[Markup]:

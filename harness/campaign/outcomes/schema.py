@@ -136,8 +136,14 @@ PRAGMA user_version = {VERSION};
 COMMIT;
 """
 
-JOB = "CREATE TEMP VIEW job AS SELECT * FROM result r JOIN configuration c ON c.id = r.configuration"
-"""A view that every connection gets. Other programs cannot see it."""
+UNFINISHED = "unfinished"
+"""The `cause` of a job that was stopped before it had shown a failure."""
+
+JOB = (
+    "CREATE TEMP VIEW job AS SELECT * FROM result r JOIN configuration c ON c.id = r.configuration"
+    f" WHERE cause IS NOT '{UNFINISHED}'"
+)
+"""The jobs that count. Every connection gets this view, and other programs cannot see it."""
 
 
 def prepare(connection: sqlite3.Connection, path: Path) -> None:

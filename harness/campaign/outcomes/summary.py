@@ -12,11 +12,12 @@ from pathlib import Path
 from types import MappingProxyType
 
 import msgspec
+from msgspec.structs import replace
 
 from sunder.checkers.obligations import HARNESS, decide
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import PRECEDENCE, Proof, Valid, Verdict, mark_met, mark_unmet
-from sunder.harness.campaign import reach, small_runs
+from sunder.harness.campaign import reach
 from sunder.harness.campaign.jobs import Job, without_release
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.outcomes.database import (
@@ -29,6 +30,7 @@ from sunder.harness.campaign.outcomes.database import (
     LongestOutage,
     Outcomes,
     Row,
+    Unfinished,
     run_name,
 )
 from sunder.harness.common import exits
@@ -37,7 +39,7 @@ from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.guarantees import Checks
-from sunder.harness.judging.failure_names import LOST_WRITE, is_alarm, is_loss, lasting_kind
+from sunder.harness.judging.failure_names import LOST_WRITE, is_alarm, is_loss, lasting_kind, severity
 from sunder.harness.reproduce.conditions import name_bug
 from sunder.harness.reproduce.series import read_series
 from sunder.harness.results import run_folder
@@ -52,7 +54,7 @@ CAMPAIGN = "campaign"
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
-    """A bug and its results in one campaign.
+    """A bug or a symptom, and its results in one campaign.
 
     `shown` maps each affected configuration to the number of its jobs that showed the bug. `ran` is the number of all
     jobs with these configurations.
@@ -66,8 +68,10 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     bug that may come from the main branch."""
     shown: Mapping[str, int] = MappingProxyType({})
     ran: int = 0
-    matched: int = 0
-    """The number of its jobs that only resemble the bug: neither shrinking nor a stack trace has identified them."""
+    jobs: int = 0
+    """The number of jobs that showed it. A symptom counts only those that no earlier entry has."""
+    also: tuple[Bug, ...] = ()
+    """The symptoms that have no entry, because all their runs are listed already."""
     since: Campaign
     new: bool
     accepted: bool = False
@@ -86,11 +90,6 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     """A line for each of the last builds on which the bug was repeated, with its rate and its errors."""
 
     @property
-    def jobs(self) -> int:
-        """The number of jobs that showed the bug."""
-        return sum(self.shown.values())
-
-    @property
     def decision(self) -> str:
         """What people have decided about the bug, and why that does not apply, if it is so."""
         return f"{self.note}{'' if self.note.covers(options_of(self.shown)) else ' only with other options'}"
@@ -102,9 +101,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
         return not is_known and self.verdict is not Valid.HARNESS_ERROR
 
     @property
-    def may_be_several(self) -> bool:
-        """Whether the failures of a symptom appear in several configurations."""
-        return self.is_symptom and len(self.shown) > 1
+    def noun(self) -> str:
+        return "symptom" if self.is_symptom else "error" if self.verdict is Valid.HARNESS_ERROR else "bug"
 
     @property
     def unconfirmed(self) -> bool:
@@ -118,7 +116,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     campaign: Campaign
     entries: tuple[Entry, ...]
-    """The open bugs. Those that make the campaign fail come first."""
+    """What is open. What makes the campaign fail comes first, and bugs come before symptoms."""
     gone: tuple[Bug, ...]
     """The bugs that were marked as fixed during this campaign."""
     counts: tuple[Count, ...]
@@ -127,6 +125,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """The configurations without any result."""
     untested: dict[str, str]
     """The systems with jobs that could not run, each with the reason."""
+    unfinished: tuple[Unfinished, ...] = ()
     omitted: tuple[str, ...] = ()
     """The workloads that the campaign has left out on purpose."""
     outages: tuple[LongestOutage, ...]
@@ -211,9 +210,13 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         return exits.OF[self.verdict]
 
     @property
-    def is_masked(self) -> bool:
-        """Whether no job passed, and bugs of the main branch may hide those of the tested branch."""
-        return Valid.VALID not in self.clean and any(e.bug.inherited and e.jobs for e in self.entries)
+    def unpassed(self) -> list[str]:
+        """The systems of which no job has passed. Failures that are accepted may then hide any other."""
+        return [
+            name
+            for name, counts in self.systems.items()
+            if Valid.VALID not in counts and name not in self.untested
+        ]
 
     @property
     def verdict(self) -> Valid:
@@ -243,8 +246,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
                 )
         for goal in self.unreached:
             yield mark_unmet(f"{CAMPAIGN}:{goal}", "no job reached it")
-        if self.is_masked:
-            yield mark_unmet(f"{CAMPAIGN}:branch", "bugs of the main branch may hide new ones")
+        for system in self.unpassed:
+            yield mark_unmet(f"{CAMPAIGN}:{system}", "no job passed")
 
 
 def total(counts: Iterable[Count]) -> Counts:
@@ -277,17 +280,15 @@ def summarise(
     untested = outcomes.find_untested_systems(campaign)
     day = date.fromisoformat(campaign.started[:10])
 
-    final = outcomes.list_final_bugs()
     findings = outcomes.findings(campaign)
-    identified = _count_identified(folder, findings)
 
     def entry(bug: Bug) -> Entry:
         # The run folder can be missing, for example if CI kept only the database.
         if bug.run is not None and not (folder / bug.run).is_dir():
-            bug = msgspec.structs.replace(bug, run=None)
+            bug = replace(bug, run=None)
         since, example = outcomes.since(bug), outcomes.example(bug)
         shown, ran = outcomes.frequency(bug, campaign)
-        note = notes.get(note_id := _find_note(bug, notes, final) or "", Note())
+        note = notes.get(note_id := _find_note(bug, notes) or "", Note())
         kinds = bug.fingerprints or (bug.failure,)
         if any(_shows_lost_write(folder, each) for each in findings if each.bug == bug.id):
             kinds += (LOST_WRITE,)
@@ -308,7 +309,7 @@ def summarise(
             verdict=Valid.HARNESS_ERROR if example.verdict is Valid.HARNESS_ERROR else verdict,
             shown=shown,
             ran=ran,
-            matched=sum(shown.values()) - identified[bug.id] if example.verdict is Valid.INVALID else 0,
+            jobs=sum(shown.values()),
             builds=_describe_builds(folder / run, bug.id) if run else (),
             since=since,
             new=since.id == campaign.id,
@@ -327,14 +328,13 @@ def summarise(
     return Summary(
         name=folder.name,
         campaign=campaign,
-        entries=tuple(
-            sorted(entries, key=lambda e: (e.accepted, PRECEDENCE.index(e.verdict), not e.new, -e.jobs))
-        ),
+        entries=_list_each_run_once(entries, outcomes, campaign),
         gone=tuple(outcomes.find_fixed_bugs(campaign)),
         counts=counts,
         left=left,
         not_run=tuple(sorted({job.label for job in planned} - tested)),
         untested=untested,
+        unfinished=tuple(outcomes.list_unfinished(campaign)),
         omitted=omitted,
         outages=tuple(outcomes.outages(campaign)),
         convergence=tuple(outcomes.convergence(campaign)),
@@ -345,59 +345,64 @@ def summarise(
     )
 
 
-def _count_identified(folder: Path, findings: Iterable[Finding]) -> Counter[str | None]:
-    """Counts for each bug the jobs in which it is an alarm, or was shrunk to its needs."""
-    found = {
-        (f.bug, f.job)
-        for f in findings
-        if is_alarm(f.fingerprint)
-        or (
-            f.run
-            and small_runs.read_conditions(small_runs.folder_of(folder / run_name(f.run), f.fingerprint))
+def _list_each_run_once(
+    entries: Sequence[Entry], outcomes: Outcomes, campaign: Campaign
+) -> tuple[Entry, ...]:
+    """Sorts the entries. A run with several symptoms counts for the first, and an accepted entry never takes a red one."""
+    runs = {e.bug.id: outcomes.list_runs(e.bug, campaign) for e in entries}
+    latest = {name: {run for run in own if run[0] == campaign.id} or own for name, own in runs.items()}
+
+    def inherit(entry: Entry) -> Entry:
+        """A decision also covers the further symptoms that its entry listed, but only in the runs of this entry."""
+        deciding = (e for e in entries if e.accepted and {*entry.kinds} <= {*e.note.fingerprints})
+        covered = {run for e in deciding for run in runs[e.bug.id]}
+        return (
+            replace(entry, accepted=True) if entry.is_symptom and latest[entry.bug.id] <= covered else entry
         )
-    }
-    return Counter(bug for bug, _ in found)
+
+    def rank(e: Entry) -> tuple[object, ...]:
+        kind = e.accepted, PRECEDENCE.index(e.verdict), not e.jobs, e.is_symptom, e.accepted and not e.note_id
+        return *kind, not (e.is_symptom or e.new), min(map(severity, e.kinds)), -e.jobs
+
+    listed, taken = list[Entry](), set[tuple[int, int, int]]()
+    for entry in sorted(map(inherit, entries), key=rank):
+        own = latest[entry.bug.id]
+        if not entry.is_symptom:
+            listed.append(entry)
+        elif own - taken:
+            listed.append(replace(entry, jobs=min(entry.jobs, len(own - taken))))
+        else:
+            for place, host in enumerate(listed):
+                if own & runs[host.bug.id]:
+                    listed[place] = replace(
+                        host, also=(*host.also, entry.bug), kinds=(*host.kinds, *entry.kinds)
+                    )
+        taken |= runs[entry.bug.id]
+    return tuple(listed)
 
 
-def _find_note(bug: Bug, notes: Mapping[str, Note], final: Sequence[Bug]) -> str | None:
-    """Returns the id under which a bug has its note. `final` has all final bugs, the oldest first.
+def _find_note(bug: Bug, notes: Mapping[str, Note]) -> str | None:
+    """Returns the id of the note that applies.
 
-    The id of a symptom is only a fingerprint, as all ids once were. Its note passes to one final bug: the first
-    that fits. From then on, other failures with this fingerprint are other bugs.
+    A note about a symptom ends where its runs have no fault in common with the earlier ones. It also covers a bug, if all
+    those runs had what this bug needs.
     """
-
-    def find_heir(name: str) -> str:
-        had = notes[name].conditions
-        fitting = (
-            b
-            for b in final
-            if name in b.fingerprints and b.conditions and (not had or had.satisfy(b.conditions))
+    if (now := bug.conditions) is None or bug.commit or is_alarm(bug.id):
+        return bug.id if bug.id in notes else None
+    if not bug.is_final:
+        then = notes.get(bug.id, Note()).conditions
+        is_other = (
+            then
+            and then.faults
+            and now.faults
+            and (now.implied.isdisjoint(then.faults) or now.protect_from(then))
         )
-        return next((each.id for each in fitting), name)
-
-    if bug.id in notes and find_heir(bug.id) == bug.id:
-        # Runs that have no fault in common with the earlier ones show another bug. An alarm names its bug.
-        then, now = notes[bug.id].conditions, None if is_alarm(bug.id) else bug.conditions
-        if not (then and now and then.faults and now.faults):
-            return bug.id
-        if not (now.implied.isdisjoint(then.faults) or now.protect_from(then)):
-            return bug.id
-    if bug.conditions is None or bug.commit:
-        return None
-    for fingerprint in bug.fingerprints:
-        if (name := name_bug(fingerprint, bug.conditions)) in notes:
-            return name
-        if fingerprint in notes and find_heir(fingerprint) == bug.id:
-            return fingerprint
-    # The campaign may have had no time to shrink a bug that only the notes know, for example in a new checkout.
-    for name, note in () if bug.is_final else notes.items():
-        if (
-            note.conditions
-            and name == name_bug(bug.failure, note.conditions)
-            and bug.conditions.satisfy(note.conditions)
-        ):
-            return name
-    return None
+        return bug.id if bug.id in notes and not is_other else None
+    symptoms = (
+        name for name in bug.fingerprints if (had := notes.get(name, Note()).conditions) and had.satisfy(now)
+    )
+    names = (bug.id, *(name_bug(each, now) for each in bug.fingerprints), *symptoms)
+    return next((name for name in names if name in notes), None)
 
 
 def _shows_lost_write(folder: Path, finding: Finding) -> bool:
@@ -444,7 +449,7 @@ def settings_of(row: Row, chosen: Mapping[str, Settings]) -> Settings:
     written the database.
     """
     if (own := chosen.get(row.job.partition("-")[0])) is not None:
-        return msgspec.structs.replace(own, seed=row.settings["seed"])
+        return replace(own, seed=row.settings["seed"])
     return configuration.read_saved_settings(row.settings, source=row.label)
 
 

@@ -39,7 +39,7 @@ def bugs(
     clears: bool,
     runs: Path,
 ) -> int:
-    """List the open bugs of a campaign, and assign or mute them.
+    """List the bugs and symptoms of a campaign, and assign or mute them.
 
     Decisions are stored in a small file next to sunder.yaml, which you can commit. For other campaigns, FILE is the campaign
     file, or the NAME of `sunder campaign --system NAME`.
@@ -62,11 +62,9 @@ def bugs(
                 f"{changes[0]} needs a bug: add its id, which `sunder bugs{f' {file}' if file else ''}` shows"
             )
         for entry in entries:
-            screen.out(f"{entry.bug.id}  {message.title(entry.bug)} ({message.origin(entry)})")
-            screen.out(f"  {message.example(entry.bug)}")
-            if about := message.conditions(entry):
-                screen.out(f"  {about}")
-            screen.out(f"  {entry.command}")
+            screen.out(f"{entry.bug.id}  ({entry.noun})")
+            for text in (message.example(entry.bug), message.describe(entry), entry.command):
+                screen.out(f"  {text}")
         if not entries:
             screen.note(f"no bug is open in {folder}")
         return exits.VALID
@@ -77,13 +75,8 @@ def bugs(
             raise refuse_unknown("bug", name, known)
         updates: dict[str, Any] = {"owner": owner, "known_until": until, "muted": mutes or None}
         entry = shown.get(name)
-        for heir in entries:  # store inherited notes under the final id, before this decision changes them
-            if (
-                heir.bug.is_final
-                and heir.note_id in decided
-                and name in (heir.bug.id, entry and heir.note_id)
-            ):
-                decided[heir.bug.id] = replace(decided.pop(heir.note_id), conditions=heir.bug.conditions)
+        if entry is not None and entry.note_id in decided:  # a bug may have the note of its symptom
+            decided[name] = decided.pop(entry.note_id) if clears else entry.note
         if entry is not None and entry.shown and entry.bug.commit is None and (until or mutes):
             # With other options, the same effect may have another cause.
             updates["options"] = summary.options_of(entry.shown)
@@ -94,6 +87,10 @@ def bugs(
         decided[name] = replace(old, **{key: value for key, value in updates.items() if value is not None})
         screen.out(f"{name}: {str(decided[name]) or 'nothing recorded'}")
     notes.write(notes_file, decided)
+    if (until or mutes) and (
+        red := [each.bug.id for each in open_bugs(folder, decided) if not each.accepted]
+    ):
+        screen.note(f"still failing the campaign: {', '.join(red)}")
     return exits.VALID
 
 

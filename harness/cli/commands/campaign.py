@@ -9,7 +9,6 @@ import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import closing, nullcontext
-from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -20,8 +19,10 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import campaign as campaigns
 from sunder.harness.campaign import conclusion, config, notes, projects, unaimed
 from sunder.harness.campaign import dask as clusters
-from sunder.harness.campaign.jobs import Job
-from sunder.harness.campaign.outcomes import exports, message, summary, webhook
+from sunder.harness.campaign.begun_jobs import TOO_LATE
+from sunder.harness.campaign.jobs import FinishedJob, Job
+from sunder.harness.campaign.outcomes import causes, exports, message, summary, webhook
+from sunder.harness.campaign.progress import Progress
 from sunder.harness.campaign.repository import (
     UNUSABLE,
     Repository,
@@ -40,12 +41,16 @@ from sunder.harness.config.configuration import list_options
 from sunder.harness.config.objects import list_own_options
 from sunder.harness.config.registry import WORLDS
 from sunder.harness.config.settings import Settings
+from sunder.harness.judging.resource_limits import TimeIsUp, at_most
 from sunder.harness.planted_bugs.apply import freeze_code
 from sunder.harness.results.environment import revision
 from sunder.harness.results.report import lists
 from sunder.harness.results.wording import count
 
 LISTED_MAX = 10
+
+TRIAL_SHARE = 0.15
+"""The share of the remaining budget that a trial may take, such as the build of a clean clone. Jobs can do without it."""
 
 PAGE_SECONDS = 20.0
 PAGE_SHARE = 0.02
@@ -68,7 +73,7 @@ every PAGE_SECONDS."""
 @with_workers
 @option(
     "--cluster",
-    "run the jobs on the workers of this Dask scheduler, such as tcp://host:8786 (see `sunder docs nightly`)",
+    "run the jobs on the workers of this Dask scheduler, such as tcp://host:8786 (see `sunder docs campaigns`)",
     "ADDRESS",
 )
 @option(
@@ -118,6 +123,7 @@ def campaign(
         sunder campaign --system etcd --budget 1h
         sunder campaign nightly.yaml --resume
     """
+    began = time.monotonic()
     project = None if file or client else loading.find_project(system, has_input=dry_run, named=plugin_names)
     section = projects.PULL_REQUEST if since else projects.NIGHTLY
     check_subject(file, project.name if project else system, client, world)
@@ -129,8 +135,10 @@ def campaign(
     if releases is not None:
         os.environ[releases.variable] = releases.names[-1]  # campaigns test the last version
     address = webhook_url if webhook_url is not None else os.environ.get(webhook.VARIABLE)
-    began = time.monotonic()
     header = projects.read_header(project, section) if project else file and config.read_header(file)
+    limit = budget if budget is not None else header.budget if header else unaimed.BUDGET
+    progress = Progress(began, None if limit is None else config.budget_of(limit))
+    click.get_current_context().with_resource(screen.heartbeat(progress.describe))
     repository = (
         projects.find_repository(project)
         if project
@@ -143,14 +151,15 @@ def campaign(
                 f"leave out {'--cluster' if cluster else '--versions'}"
             )
         if not dry_run:
-            build(header, repository, budget, own.get("runs"), tries_clone=not (since or resume))
-    build_seconds = time.monotonic() - began
+            build(header, repository, progress, own.get("runs"), tries_clone=not (since or resume))
     # Load plugins only now, because a client may be a program that the build makes.
     for name in (*plugin_names, *([str(project.path)] if project else [])):
-        loading.load(name, builds=dry_run or not (project and repository))
+        load(name, progress, builds=dry_run or not (project and repository))
+    progress.tell("preparing: a trial run, and the list of jobs")
+    trial_seconds = 0 if dry_run else TRIAL_SHARE * progress.count_seconds_left()
     if project:
         plan = projects.make_plan(
-            project, section, budget, world, screen.note, tries=not dry_run, webhook=address, **own
+            project, section, budget, world, screen.note, trial_seconds=trial_seconds, webhook=address, **own
         )
     elif file is not None:
         plan = config.read(file, webhook=address, **own)
@@ -158,14 +167,16 @@ def campaign(
             repository = next(map(projects.find_repository, plugins.list_projects()), None)
     else:
         name = system or plugins.system_in(str(client))
-        plan = unaimed.make_plan(name, budget, world, screen.note, tries=not dry_run, webhook=address, **own)
+        plan = unaimed.make_plan(
+            name, budget, world, screen.note, trial_seconds=trial_seconds, webhook=address, **own
+        )
     tests = [*plugins.list_test_files(), *(Path(text) for _, text in plan.own_settings)]
     plan = msgspec.structs.replace(
         plan.plant(plant) if plant else plan,
-        budget_seconds=config.budget_of(budget) if budget is not None else plan.budget_seconds,
+        budget_seconds=progress.budget_seconds,
         workers=None if cluster else workers or plan.workers,
         repository=repository and repository.with_checks(tests),
-        build_seconds=build_seconds,
+        began=began,
         file=msgspec.structs.replace(plan.file, shrink=False) if no_shrink else plan.file,
         notes=plan.notes if file or project else notes.read(notes.file_for(Path(plan.name))),
     )
@@ -198,7 +209,7 @@ def campaign(
             "--resume",
         ]
     )
-    return run_campaign(plan, cluster, releases, base, resuming, resume=resume)
+    return run_campaign(plan, cluster, releases, base, resuming, progress, resume=resume)
 
 
 def run_campaign(
@@ -207,6 +218,7 @@ def run_campaign(
     releases: Releases | None,
     base: str,
     resuming: str,
+    progress: Progress,
     *,
     resume: bool,
 ) -> int:
@@ -229,11 +241,11 @@ def run_campaign(
         announce(running, resume=resume, goes_on=goes_on)
         if running.is_new:
             conclusion.delete_summaries(plan.folder)
-        stopped = follow(running)
-        code = conclude(running, machines, releases, base, earlier, traces=not stopped)
+        stopped = follow(running, progress)
+        code = conclude(running, machines, releases, base, earlier, progress, traces=not stopped)
         if stopped:
             screen.note(f"interrupted: continue with `{resuming}`")
-            return exits.INTERRUPTED
+            return code if code == exits.INVALID else exits.INTERRUPTED
         if running.broken_off:
             screen.note(f"{running.broken_off}, then continue with `{resuming}`")
             lost = running.unsaved
@@ -286,29 +298,44 @@ def find_own_repository(file: Path, plugin_names: Sequence[str], own: Mapping[st
     return find_repository(file, command, filter(None, code))
 
 
+def load(name: str, progress: Progress, *, builds: bool) -> None:
+    """Loads a plugin or a project, which may have to be built. Raises UsageError if the budget ends first."""
+    progress.tell(f"preparing: loading {Path(name).name}")
+    try:
+        with at_most(progress.budget_seconds and max(1, progress.count_seconds_left())):
+            loading.load(name, builds=builds)
+    except TimeIsUp:
+        raise UsageError(
+            f"the budget was spent before {name} was ready, so nothing was tested: raise the budget"
+        ) from None
+
+
 def build(
-    header: config.File, repository: Repository, budget: str | None, runs: str | None, *, tries_clone: bool
+    header: config.File, repository: Repository, progress: Progress, runs: str | None, *, tries_clone: bool
 ) -> None:
     """Builds the user's checkout within the budget. Raises UsageError if this fails.
 
     With `tries_clone`, also builds a clean clone, because the search for commits will need that hours later.
     """
-    limit = budget or header.budget
-    end = inf if limit is None else time.monotonic() + config.budget_of(limit)
     folder = Path(runs or Settings().runs) / str(header.name)
     screen.note(f"building {repository.revision()}: {repository.build}")
+    progress.tell("preparing: building")
     # Don't replace the programs of a campaign that is still running.
     with campaigns.lock(folder) if folder.is_dir() else nullcontext():
         try:
-            repository.run_build(go_on=lambda: time.monotonic() < end)
+            repository.run_build(go_on=lambda: progress.count_seconds_left() > 0)
         except BuildFailed:
             conclusion.delete_summaries(folder)
             raise
+        end = time.monotonic() + TRIAL_SHARE * progress.count_seconds_left()
         try:
             if tries_clone:
+                progress.tell("preparing: building a clean clone")
                 with copy_repository(repository) as copy, copy.at("HEAD", (), lambda: time.monotonic() < end):
                     screen.note("a clean clone builds too")
         except UNUSABLE as problem:
+            if time.monotonic() >= end:
+                return
             screen.note(f"in a clean clone, {explain(problem)}")
             screen.note(
                 "the campaign goes on, but it can name no guilty commit: commit all files that the build needs"
@@ -335,7 +362,7 @@ def announce(running: campaigns.RunningCampaign, *, resume: bool, goes_on: bool)
     amount = f"{running.left} of {running.total} jobs to run"
     if plan.shares and plan.budget_seconds:
         amount = f"searching for {screen.duration(plan.budget_seconds)}"
-    screen.note(f"{plan.name}, campaign {number}: {amount}; results go to {plan.folder / campaigns.DATABASE}")
+    screen.note(f"{plan.name}, campaign {number}: {amount}; results go to {plan.folder}")
     if resume and running.is_new:
         screen.note(f"--resume found no earlier campaign in {plan.folder}, so this command starts a new one")
     elif goes_on and not running.left:
@@ -344,38 +371,45 @@ def announce(running: campaigns.RunningCampaign, *, resume: bool, goes_on: bool)
         screen.note(f"campaign {number} is complete: leave out --resume to start a new one")
 
 
-def follow(running: campaigns.RunningCampaign) -> bool:
-    """Runs the jobs and prints failures as they occur. Returns True if the user interrupted the command."""
-    next_page, reported = 0.0, set[tuple[str, tuple[str, ...]]]()
+def follow(running: campaigns.RunningCampaign, progress: Progress) -> bool:
+    """Runs the jobs, and prints each kind of failure when it first occurs. Returns True if the user interrupted the command."""
+    next_page, reported = 0.0, set[tuple[str, ...]]()
 
-    def show_progress(progress: str) -> None:
+    def show_progress(text: str) -> None:
         nonlocal next_page
-        show(lambda: progress)
+        progress.tell(text)
         if (began := time.monotonic()) >= next_page:
-            conclusion.write_page(running, progress)
+            conclusion.write_page(running, text)
             ended = time.monotonic()
             next_page = ended + max(PAGE_SECONDS, (ended - began) / PAGE_SHARE)
 
+    def report(done: FinishedJob) -> None:
+        result, verdict = done.result, "unfinished" if done.is_unfinished else done.verdict
+        if (
+            verdict is Valid.VALID
+            or result.message == TOO_LATE
+            or done.job.settings.planted_bug not in (None, running.plan.planted)
+        ):
+            return
+        if verdict is Valid.INVALID and result.error:
+            screen.note(result.error)
+        if (kind := (done.job.label, verdict, *causes.fingerprints(result))) not in reported:
+            reported.add(kind)
+            screen.note(f"{verdict}: {done.job}: {result.message.removeprefix(f'{verdict}: ')}")
+            if verdict is Valid.INVALID:
+                conclusion.report_early(running)
+
+    is_interrupted = False
     try:
-        with screen.line() as show:
-            for done in running.results(show_progress=show_progress):
-                if (
-                    done.job.settings.planted_bug in (None, running.plan.planted)
-                    and done.verdict is not Valid.VALID
-                ):
-                    message = done.result.message.removeprefix(f"{done.verdict}: ")
-                    screen.note(f"{done.verdict}: {done.job.label} seed {done.job.settings.seed}: {message}")
-                    if done.verdict is Valid.INVALID and done.result.error:
-                        screen.note(done.result.error)
-                    if (
-                        done.verdict is Valid.INVALID
-                        and (kind := (done.job.label, done.result.fingerprints)) not in reported
-                    ):
-                        reported.add(kind)
-                        conclusion.report_early(running)
+        with closing(running.results(show_progress=show_progress)) as results:
+            for done in results:
+                report(done)
     except KeyboardInterrupt:
-        return True
-    return False
+        is_interrupted = True
+    progress.tell("judging the last jobs")
+    for done in running.judge_stopped_jobs():
+        report(done)
+    return is_interrupted
 
 
 def conclude(
@@ -384,6 +418,7 @@ def conclude(
     releases: Releases | None,
     since: str,
     earlier: summary.Summary | None,
+    progress: Progress,
     *,
     traces: bool,
 ) -> int:
@@ -395,9 +430,10 @@ def conclude(
     has_ended = running.finish()
     plan = running.plan
     if traces and not running.broken_off:
-        conclusion.trace_bugs(running, machines, releases, since)
+        conclusion.trace_bugs(running, machines, releases, since, progress.tell)
         if has_ended and not running.broken_off:
             running.finish()  # the campaign ends after its search
+    progress.tell("writing the results")
     summarised = conclusion.summarise_campaign(running)
     if running.is_late() and any(
         conclusion.lacks_commit(running, releases, entry) for entry in summarised.entries
@@ -410,16 +446,19 @@ def conclude(
             "some bugs did not appear again, but that may be chance: "
             "`--resume` repeats their shrunk runs, or else runs more jobs, to confirm the fixes"
         )
-    conclusion.write_summaries(running, summarised, earlier)
-    screen.prose(f"{screen.verdict(summarised.verdict)}  {message.text(summarised)}")
-    for entry in summarised.entries[:LISTED_MAX]:
-        screen.out(f"    {message.title(entry.bug)} ({message.origin(entry)})")
-        screen.prose(f"      {message.example(entry.bug)}")
-        if about := message.conditions(entry):
-            screen.out(f"      {about}")
-        screen.out(f"      {entry.command}")
-        for each in entry.builds if since else ():
-            screen.prose(f"      {each}")
-    screen.out(f"page     {plan.folder / lists.INDEX}")
+    conclusion.write_summaries(running, summarised, earlier, lambda: progress.count_seconds_left() > 0)
+    print_summary(summarised, plan.folder, compares=bool(since))
     conclusion.notify(plan, summarised, earlier)
     return summarised.exit_code
+
+
+def print_summary(s: summary.Summary, folder: Path, *, compares: bool) -> None:
+    """Prints the verdict, each finding that makes the campaign fail, the page, and one next step."""
+    screen.prose(f"{screen.verdict(s.verdict)}  {message.state(s)} {message.rest(s)}")
+    for entry in s.red[:LISTED_MAX]:
+        screen.prose(f"{entry.noun:7}  {message.example(entry.bug)}")
+        for text in (message.describe(entry), *(entry.builds if compares else ())):
+            screen.prose(f"{'':7}  {text}")
+    screen.out(f"page     {folder / lists.INDEX}")
+    if s.red:
+        screen.out(f"next     {s.red[0].command}")

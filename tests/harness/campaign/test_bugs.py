@@ -38,7 +38,6 @@ from sunder.nemeses.schedule import Schedule, TimedOp
 
 LOST, DIVERGED = "lost_writes/lost", "convergence/diverged"
 UNSHRUNK = "convergence/unshrunk"
-TRACE = "logs/traceback/drain"
 """A failure whose run still has many operations."""
 
 
@@ -378,8 +377,7 @@ class Campaigns:
         for seed, fingerprints in enumerate(jobs, 1):
             folder = self.folder / "cart" / f"{campaign.id}-{seed}"
             for fingerprint in fingerprints or ():
-                if fingerprint != TRACE:  # the campaign had no time to shrink it
-                    small_run(small_runs.folder_of(folder, fingerprint))
+                small_run(small_runs.folder_of(folder, fingerprint))
                 (folder / run_files.SETTINGS).write_bytes(
                     msgspec.json.encode(encode_settings(resolve({"seed": seed})))
                 )
@@ -471,7 +469,7 @@ def test_three_campaigns_show_three_bugs_and_then_one(repository: Repository, ca
     second = campaigns.run((LOST,), (LOST, DIVERGED), ("causal/cycle",), ("siblings/unresolved",), ())
     assert named(second) == {one: (2, True), two: (2, True), three: (1, True)}
     assert second.exit_code == 1
-    assert message.state(second) == "nightly shows 3 bugs, all of them new."
+    assert message.state(second) == "nightly shows 3 new bugs."
     (repository.folder / files["causal/cycle"]).unlink()
     repository.commit("Mend clocks", remove=files[DIVERGED])
     repository.commit("Store all clocks", remove=files["siblings/unresolved"])
@@ -479,7 +477,7 @@ def test_three_campaigns_show_three_bugs_and_then_one(repository: Repository, ca
     assert named(third) == {one: (1, False)}
     assert {bug.id for bug in third.gone} == {two, three}
     assert message.text(third) == (
-        f"nightly shows 1 bug, which is not new. To fix: Lost_writes-lost (since {one} by Bea)."
+        f"nightly shows 1 bug (not new). To fix: Lost_writes-lost (since {one} by Bea)."
         f" Fixed since the last campaign: {', '.join(f'{message.title(bug)} ({bug.id})' for bug in third.gone)};"
         " 4 of 5 jobs passed."
     )
@@ -569,40 +567,6 @@ def test_jobs_run_only_once_without_the_same_commit(repository: Repository, camp
 
     assert named(campaigns.run((LOST,), run_jobs=run_jobs)) == {guilty: (1, True)}
     assert len(ran) == 1
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("passes", "jobs", "disappears"), [(True, 3, True), (False, 3, False), (True, 1, False)]
-)
-def test_a_failure_that_could_not_be_shrunk_disappears_with_the_bug_that_caused_it(
-    repository: Repository, campaigns: Campaigns, passes: bool, jobs: int, disappears: bool
-) -> None:
-    """A single job may pass by chance."""
-    guilty = repository.commit("Simplify hints", add="lost_writes-lost")
-
-    def run_jobs(queue: Queue, workers: int, **_: object) -> Iterator[FinishedJob]:
-        while job := queue.take(()):
-            verdict = Valid.VALID if passes else Valid.UNKNOWN
-            yield FinishedJob(job[0], Result(verdict=verdict, message=""))
-
-    found = named(campaigns.run(*[(LOST, UNSHRUNK)] * jobs, run_jobs=run_jobs))
-    assert found.keys() == ({guilty} if disappears else {guilty, UNSHRUNK})
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("verdict", [Valid.VALID, Valid.UNKNOWN])
-def test_a_stack_trace_joins_a_guilty_commit_only_if_it_is_gone_without_it(
-    repository: Repository, campaigns: Campaigns, verdict: Valid
-) -> None:
-    guilty = repository.commit("Simplify hints", add="lost_writes-lost")
-
-    def run_jobs(queue: Queue, workers: int, **_: object) -> Iterator[FinishedJob]:
-        while job := queue.take(()):
-            yield FinishedJob(job[0], Result(verdict=verdict, message=""))
-
-    found = named(campaigns.run(*[(LOST, TRACE)] * 3, run_jobs=run_jobs))
-    assert found.keys() == ({guilty} if verdict is Valid.VALID else {guilty, TRACE})
 
 
 @pytest.mark.slow
@@ -709,7 +673,7 @@ def test_a_branch_is_not_valid_if_old_bugs_fail_every_job(
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
     found = campaigns.run((LOST,), (LOST,), since=main)
     assert found.exit_code == 2
-    assert "0 of 2 jobs passed; bugs of the main branch may hide new ones" in message.text(found)
+    assert "no job passed, and known failures may hide new ones" in message.text(found)
 
 
 @pytest.mark.slow
@@ -718,7 +682,7 @@ def test_a_branch_is_undecided_if_the_time_runs_out(repository: Repository, camp
     repository.commit("A harmless change", add="other")
     found = campaigns.run((LOST,), (), since=main, go_on=lambda: False)
     assert found.exit_code == 2
-    assert message.text(found).startswith("nightly shows 1 bug that may come from the main branch.")
+    assert message.text(found).startswith("nightly shows 1 failed run that may come from the main branch.")
     assert campaigns.run((LOST,), (), since=main).exit_code == 0
 
 
@@ -787,10 +751,7 @@ def test_a_new_bug_is_not_named_after_an_old_one_in_the_same_jobs(
     monkeypatch.setattr(small_runs, "showing", lambda job: {LOST: showing(job)[LOST]} if showing(job) else {})
     run_jobs = jobs_that_fail(lambda tree, _: (LOST,) if (tree / "lost_writes-lost").exists() else ())
     found = campaigns.run(*[(DIVERGED, LOST)] * 6, since=main, run_jobs=run_jobs)
-    assert [(entry.bug.failure, entry.accepted) for entry in found.entries] == [
-        (DIVERGED, False),
-        (LOST, True),
-    ]
+    assert [(entry.bug.failure, entry.accepted) for entry in found.entries] == [(DIVERGED, False)]
 
 
 @pytest.mark.slow
@@ -856,7 +817,9 @@ def test_a_bug_is_named_after_its_worst_failure_in_all_jobs(
     assert f"Lost_writes-vanished ({guilty})" in junit.xml(found)
 
 
-def test_a_failure_that_was_not_shrunk_can_name_its_bug(repository: Repository, campaigns: Campaigns) -> None:
+def test_a_failure_that_was_not_shrunk_is_named_beside_the_bug_of_its_run(
+    repository: Repository, campaigns: Campaigns
+) -> None:
     repository.commit("Merge clocks sooner", add="convergence-diverged")
     campaign = campaigns.outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
     small_run(campaigns.folder / "cart" / "1" / "convergence-diverged")
@@ -869,11 +832,11 @@ def test_a_failure_that_was_not_shrunk_can_name_its_bug(repository: Repository, 
     campaigns.outcomes.record(campaign, FinishedJob(Job(resolve({"seed": 1})), answer))
     grouping.group(campaigns.outcomes, campaign, campaigns.folder, Search(repositories=own_repositories()))
     [entry] = campaigns.summary(campaign).entries
-    assert message.title(entry.bug) == "Lost write"
+    assert message.describe(entry).endswith("Also: Lost write.")
 
 
 @pytest.mark.slow
-def test_failures_that_were_not_shrunk_join_the_usual_bug(
+def test_failures_that_were_not_shrunk_stay_symptoms_beside_a_guilty_commit(
     repository: Repository, campaigns: Campaigns
 ) -> None:
     guilty = repository.commit("Simplify hints", add="lost_writes-lost")
@@ -885,7 +848,11 @@ def test_failures_that_were_not_shrunk_join_the_usual_bug(
         answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=fingerprints, path=folder)
         campaigns.outcomes.record(campaign, FinishedJob(Job(resolve({"seed": seed})), answer))
     grouping.group(campaigns.outcomes, campaign, campaigns.folder, Search(repositories=own_repositories()))
-    assert named(campaigns.summary(campaign)) == {guilty: (2, True), "staleness/old/redis": (1, True)}
+    assert named(campaigns.summary(campaign)) == {
+        guilty: (1, True),
+        LOST: (1, True),
+        "staleness/old/redis": (1, True),
+    }
 
 
 # Decisions

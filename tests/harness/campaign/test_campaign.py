@@ -27,7 +27,6 @@ import sunder
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import campaign as campaigns
 from sunder.harness.campaign import config, grouping, small_runs
-from sunder.harness.campaign import pool as jobs_of
 from sunder.harness.campaign.campaign import RunningCampaign
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.jobs import FinishedJob, Job
@@ -250,14 +249,6 @@ def test_an_exception_is_a_harness_error_with_its_traceback() -> None:
     assert "RuntimeError: the harness tripped" in broken.result.error
 
 
-@pytest.mark.nightly
-def test_a_worker_that_hangs_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(jobs_of, "GRACE_SECONDS", 0.0)
-    hung, fine = jobs(16, time="1s", recovery_time="1s"), jobs(1, time="1h")
-    found = list(run_jobs([*hung, *fine], 1, execute=FAKE))
-    assert verdicts(found) == {16: Valid.HARNESS_ERROR, 1: Valid.VALID}
-
-
 @pytest.mark.slow
 def test_closing_the_iterator_stops_the_workers(alone: Path) -> None:
     running = run_jobs(jobs(*range(100, 106)), 1, execute=FAKE)
@@ -475,7 +466,7 @@ def test_the_progress_of_a_running_campaign_is_reported() -> None:
     p, seen = plan(seeds=5), list[str]()
     with closing(RunningCampaign(p, resume=False)) as running:
         list(running.results(seen.append))
-    assert seen[0] == "0 of 5 jobs; running workload=cart seed 1"
+    assert seen[0] == "0 of 5 jobs; running cart seed 1"
 
 
 @pytest.mark.slow
@@ -553,7 +544,7 @@ def test_the_worst_job_decides_the_exit_code_of_a_campaign(
     [
         ([Valid.VALID, Valid.INVALID], 0, 0, None, "found in 1 of 2 jobs"),
         ([Valid.VALID, Valid.VALID], 0, 1, "failure", "not found in 2 jobs"),
-        ([Valid.VALID], 1, 2, "skipped", "not found in 1 jobs so far"),
+        ([Valid.VALID], 1, 2, "error skipped", "not found in 1 jobs so far"),
         (
             [Valid.VALID, Valid.HARNESS_ERROR],
             *(0, 255, "error skipped"),
@@ -627,8 +618,8 @@ def test_the_summary_stays_below_a_mebibyte_with_failures_first(tmp_path: Path) 
 @pytest.mark.slow
 def test_the_command_prints_failure_groups_and_the_summary_paths() -> None:
     out, err = campaign("seeds: 5..9\nnemeses: kill", "--workers", "2", code=1)
-    assert out.startswith("INVALID  campaign shows 2 bugs, all of them new.")
-    assert re.search(r"\n      sunder replay runs/campaign/cart/\w+-7\n", out)
+    assert out.startswith("INVALID  campaign shows 1 failed run and 1 harness error.")
+    assert re.search(r"\nnext     sunder replay runs/campaign/cart/\w+-7\n", out)
     assert "harness-error: " in err
     suite = ElementTree.parse("runs/campaign/junit.xml").getroot()[0]
     assert [suite.get(k) for k in ("tests", "failures", "errors", "skipped")] == ["3", "1", "1", "1"]
@@ -667,7 +658,7 @@ def test_a_full_disk_during_the_search_for_commits_keeps_the_summary(monkeypatch
     assert "free some disk space, then continue with" in " ".join(
         campaign("seeds: 7..7\nnemeses: kill", code=1).err.split()
     )
-    assert "--seed 7" in Path("runs/campaign/summary.md").read_text()
+    assert "Z-7`" in Path("runs/campaign/summary.md").read_text()
 
 
 @pytest.mark.slow
@@ -733,7 +724,7 @@ def test_ctrl_c_during_the_search_for_commits_keeps_the_summary(monkeypatch: pyt
 
     monkeypatch.setattr(grouping, "group", interrupted)
     assert "not traced to a commit yet" in campaign("seeds: 7..7\nnemeses: kill", code=1).err
-    assert "--seed 7" in Path("runs/campaign/summary.md").read_text()
+    assert "Z-7`" in Path("runs/campaign/summary.md").read_text()
 
 
 def test_failures_of_real_databases_are_shrunk_on_real_nodes(
@@ -813,7 +804,7 @@ def test_failures_are_shrunk_after_all_jobs_have_run(
 @pytest.mark.slow
 def test_a_long_answer_of_a_database_does_not_end_the_campaign() -> None:
     told = campaign("seeds: [18, 118, 1]\nnemeses: kill", code=255).out
-    assert "campaign shows 1 bug" in told  # both seeds failed for the same reason
+    assert told.count("Not every node") == 1  # both seeds failed for the same reason
     assert "Not every node was ready" in Path("runs/campaign/summary.md").read_text()
     assert Path("runs/campaign/junit.xml").is_file()
 

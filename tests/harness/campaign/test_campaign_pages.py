@@ -56,8 +56,8 @@ def rows(page: Page, name: str) -> int:
 def test_a_campaign_begins_with_its_bugs(index: Path, page: Page, width: int) -> None:
     page.set_viewport_size({"width": width, "height": 844})
     seen = opened(page, index)
-    expect(page.locator("h1")).to_have_text("nightly shows 1 bug, which is new.")
-    expect(page.locator("h2").first).to_contain_text("put 1")
+    expect(page.locator("h1")).to_have_text("nightly shows 1 failed run.")
+    expect(page.locator(".bug").first).to_contain_text("put 1")
     expect(page.locator("html[data-drawn]")).to_be_attached()
     assert (seen.errors, seen.dialogs, seen.requests) == ([], [], [index.as_uri()])
     assert page.locator('a[href*="evil"]').count() == 0
@@ -78,7 +78,7 @@ def test_a_small_campaign_shows_its_jobs_and_links_each_planted_bug(tmp_path: Pa
 @pytest.mark.browser
 def test_a_bug_leads_to_its_jobs(index: Path, page: Page) -> None:
     opened(page, index)
-    page.get_by_role("link", name="1 of 5 jobs").click()
+    page.get_by_role("link", name="1 run").click()
     expect(page.get_by_text("1 of 20")).to_be_visible()
     assert rows(page, "jobs") == 1
 

@@ -538,7 +538,7 @@ def test_a_red_campaign_ends_with_a_small_run_and_a_test_that_fails(
         code=1,
     )
     summary = Path("runs/campaign/summary.md").read_text()
-    assert summary.startswith("# campaign shows 1 bug, which is new.\n")
+    assert summary.startswith("# campaign shows 1 new bug.\n")
     assert 'failures="1"' in Path("runs/campaign/junit.xml").read_text()
     found = re.search("`sunder replay (.*)`", summary)
     assert found is not None

@@ -59,6 +59,10 @@ def write_run(folder: Path, conditions: str, *fingerprints: str) -> Result:
         Verdict(checker=checker, valid=Valid.INVALID, anomalies=(Anomaly(kind=kind, message=f"{kind}: all"),))
         for checker, kind in (each.split("/") for each in fingerprints)
     )
+    checks += tuple(
+        Verdict(checker=name, valid=Valid.VALID)
+        for name in {"lost_writes", "convergence"} - {each.checker for each in checks}
+    )
     files = {
         run_files.SETTINGS: encode_settings(resolve({"seed": 1})),
         run_files.RESULTS: {**msgspec.to_builtins(result), "results": checks},
@@ -97,37 +101,71 @@ def red(*jobs: Failed) -> dict[str, int]:
     return {entry.bug.id: entry.jobs for entry in store_campaign(*jobs).red}
 
 
+def list_bugs(*jobs: Failed) -> set[str]:
+    return {entry.bug.id for entry in store_campaign(*jobs).entries if not entry.is_symptom}
+
+
 def test_losses_with_different_needs_are_different_bugs() -> None:
     found = store_campaign(
-        lost("kill", "kill"), lost("kill power-loss", "power-loss"), lost("kill segment=4", "segment=4")
+        lost("kill", "kill"), lost("kill power-loss", "power-loss"), lost("stop", "stop segment=4 log.MAX=1")
     )
-    assert {entry.bug.id for entry in found.entries} == {KILL, POWER, f"{LOST}+no-fault+segment"}
+    assert {entry.bug.id for entry in found.entries} == {KILL, POWER, f"{LOST}+stop+segment+knobs"}
     assert "Lost after power-loss" in message.text(found)
-    assert "Needs no fault, with segment=4. Shows on 3 nodes." in message.markdown(found)
+    assert "Needs stop, with segment=4, unusual internal constants." in message.markdown(found)
 
 
-@pytest.mark.slow
-def test_twenty_failures_of_one_bug_have_one_entry() -> None:
-    shrunk = [lost("kill segment=4", "kill segment=4"), ("kill segment=9", {"cart/lost": "kill segment=9"})]
-    assert [*red(*shrunk, *[lost("clock power-loss segment=2")] * 18).values()] == [20]
+@pytest.mark.parametrize(
+    ("failure", "needs", "bugs"),
+    [
+        (LOST, "pause", 1),
+        (LOST, "clock kill", 1),
+        (LOST, "kill segment=4", 1),
+        (LOST, "clock", 2),
+        (DIVERGED, "pause", 1),
+        (DIVERGED, "kill log.MAX=1", 1),
+        (DIVERGED, "kill segment=4", 2),
+        (DIVERGED, "clock kill", 2),
+        ("api/no-order", "clock kill", 1),
+        ("api/no-order", "clock", 2),
+    ],
+)
+def test_a_second_small_run_is_a_second_bug_only_if_it_is_told_apart(
+    failure: str, needs: str, bugs: int
+) -> None:
+    found = store_campaign(lost("kill", "kill"), (needs, {failure: needs}))
+    assert [entry.noun for entry in found.red] == ["bug", "bug" if bugs == 2 else "symptom"]
 
 
-def test_two_kinds_of_loss_are_one_symptom_until_one_appears_alone() -> None:
-    both = ("kill", {LOST: None, (vanished := "lost_writes/vanished"): None})
+def test_a_small_run_that_also_fails_the_checker_of_a_bug_is_no_second_bug() -> None:
+    write_run(small_runs.folder_of(FOLDER / "cart/1-1", DIVERGED), "clock", DIVERGED, LOST)
+    assert list_bugs(lost("kill", "kill"), ("clock", {DIVERGED: None})) == {KILL}
+
+
+def test_failures_that_were_not_shrunk_come_after_the_bugs_and_each_run_counts_once() -> None:
+    both = ("kill", {LOST: None, DIVERGED: None})
+    found = store_campaign(both, both, ("kill", {DIVERGED: None}), lost("kill", "kill"))
+    assert [(entry.bug.id, entry.jobs) for entry in found.red] == [(KILL, 1), (LOST, 2), (DIVERGED, 1)]
+    assert len({entry.command for entry in found.red}) == 3
+    assert message.state(found) == "dynamo shows 1 new bug and 3 other failed runs."
+
+
+def test_a_muted_symptom_hides_no_other_one_in_its_runs() -> None:
+    printed(["bugs", "dynamo", *red(lost("kill")), "--mute"])
+    assert "a new bug may hide in 1 failed run" in message.text(store_campaign(lost("kill")))
+    assert red(("kill", {LOST: None, DIVERGED: None})) == {DIVERGED: 1}
+
+
+def test_a_decision_covers_the_further_symptoms_of_its_entry_until_one_appears_alone() -> None:
+    both = ("kill", {LOST: None, DIVERGED: None})
     assert red(both) == {LOST: 1}
-    assert red(both, ("pause", {vanished: None})) == {LOST: 1, vanished: 2}
+    printed(["bugs", "dynamo", LOST, "--mute"])
+    assert red(both) == red(lost("kill")) == {}
+    assert red(("kill", {DIVERGED: None})) == {DIVERGED: 1}
 
 
-def test_a_failure_that_lacks_what_a_bug_needs_stays_a_symptom() -> None:
-    found = store_campaign(lost("power-loss", "power-loss"), lost("clock kill"), lost("kill pause"))
-    assert {e.bug.id: e.is_symptom for e in found.entries} == {POWER: False, LOST: True}
-    assert re.search(r"Only a symptom: .* Its runs share kill\.", message.markdown(found))
-
-
-@pytest.mark.parametrize("needs", ["kill", None])
-def test_different_symptoms_in_the_same_jobs_have_their_own_entries(needs: str | None) -> None:
-    found = store_campaign(*[("kill", {LOST: needs, DIVERGED: needs})] * 2)
-    assert sorted(entry.bug.message for entry in found.red) == ["diverged: all", "lost: all"]
+def test_one_fix_closes_a_bug_and_the_runs_that_only_had_its_symptom() -> None:
+    assert red(lost("kill", "kill"), lost("kill pause")) == {KILL: 1, LOST: 1}
+    assert [*red()] == [KILL]
 
 
 @pytest.mark.parametrize("forgets", [False, True])
@@ -136,7 +174,7 @@ def test_a_muted_bug_stays_muted_and_hides_no_other(needs: str | None, forgets: 
     [name] = red(lost("clock kill", needs))
     printed(["bugs", "dynamo", name, "--mute"])
     for jobs, expected in (
-        ([lost("kill pause")], {}),
+        ([lost("kill pause", needs)], {}),
         ([lost("pause")], {LOST: 1}),
         ([lost("kill", "kill"), *[lost("power-loss", "power-loss")] * 2], {POWER: 2}),
     ):
@@ -145,9 +183,8 @@ def test_a_muted_bug_stays_muted_and_hides_no_other(needs: str | None, forgets: 
         assert red(*jobs) == expected
 
 
-@pytest.mark.parametrize("needs", ["power-loss", None])
-def test_a_muted_loss_does_not_hide_one_with_a_setting_that_should_prevent_it(needs: str | None) -> None:
-    printed(["bugs", "dynamo", *red(lost("power-loss", needs)), "--mute"])
+def test_a_muted_loss_does_not_hide_one_with_a_setting_that_should_prevent_it() -> None:
+    printed(["bugs", "dynamo", *red(lost("power-loss")), "--mute"])
     assert red(lost("power-loss segment=4")) == {}
     assert red(lost("power-loss sync=always")) == {LOST: 1}
 
@@ -160,7 +197,7 @@ def test_the_bug_of_a_commit_takes_no_failure_with_other_needs() -> None:
         traced = msgspec.structs.replace(outcomes.bugs(begun)[POWER], id="abc", commit=Commit(id="abc"))
         outcomes.assign(begun, traced, [each for each in outcomes.findings(begun) if each.seed == 0])
         grouping.group_alike(outcomes, begun)
-        assert {each.seed: each.bug for each in outcomes.findings(begun)} == {0: "abc", 1: KILL, 2: "abc"}
+        assert {each.seed: each.bug for each in outcomes.findings(begun)} == {0: "abc", 1: KILL, 2: LOST}
 
 
 def test_a_bug_stays_inherited_when_a_smaller_run_replaces_its_example() -> None:
@@ -188,14 +225,6 @@ def test_jobs_on_real_nodes_with_different_faults_are_traced_apart() -> None:
 
 def test_a_job_with_drawn_settings_is_repeated_from_its_folder() -> None:
     assert store_campaign(lost("kill"), vary="all").red[0].command == "sunder replay runs/dynamo/cart/1-0"
-
-
-def test_a_green_campaign_counts_the_failures_that_only_resemble_a_muted_bug() -> None:
-    printed(["bugs", "dynamo", *red(lost("kill", "kill")), "--mute"])
-    assert "may hide" not in message.text(store_campaign(lost("kill", "kill")))
-    found = store_campaign(lost(""), lost("kill", "kill"), lost("kill pause"))
-    assert not found.red and "a new bug may hide in 2 failures" in message.text(found)
-    assert "Only matched, not shrunk: 2 of 3 jobs." in message.markdown(found)
 
 
 def test_a_muted_bug_does_not_take_a_lone_failure_whose_folder_is_lost() -> None:
@@ -260,14 +289,6 @@ def test_a_symptom_that_becomes_a_bug_is_neither_new_nor_fixed() -> None:
     assert ([(entry.bug.id, entry.new) for entry in second.entries], second.gone) == ([(KILL, False)], ())
 
 
-def test_an_old_id_mutes_one_bug_until_it_is_cleared() -> None:
-    Path("dynamo.bugs.json").write_text(json.dumps({LOST: {"muted": True}}))
-    assert red(lost("power-loss", "power-loss")) == {}
-    assert red(lost("power-loss"), lost("kill", "kill"), lost("pause")) == {KILL: 1, LOST: 1}
-    printed(["bugs", "dynamo", POWER, "--clear"])
-    assert red(lost("power-loss")) == {POWER: 1, KILL: 0, LOST: 0}  # one job proves no fix
-
-
 def test_a_failure_that_no_bug_explains_is_shrunk_first() -> None:
     backlog, order = small_runs.Backlog(), list[str]()
     for number, had in enumerate([*["kill"] * 9, "clock pause"]):
@@ -301,7 +322,7 @@ def test_failures_that_resemble_a_muted_bug_are_shrunk_sooner_and_longer(
 def test_another_machine_stops_shrinking_in_time_to_send_the_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     limits, job = list[float](), Job(resolve({"seed": 1}))
 
-    def fail(_: pool.Worker, request: Request) -> FinishedJob:
+    def fail(_: pool.Worker, request: Request, deadline: float = 0) -> FinishedJob:
         limits.extend([request.failure.seconds] if request.failure else [])
         return FinishedJob(job, write_run(FOLDER, "kill", LOST))
 

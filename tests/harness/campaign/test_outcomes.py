@@ -86,17 +86,14 @@ def stored(jobs: int) -> Count:
 def test_the_progress_line_has_the_count_the_rate_and_running_jobs() -> None:
     tally = Tally(total=1_200, counts=[stored(900)], now=0.0)
     running = job(3, world="docker"), job(9, preset="strict")
-    assert tally.describe(running[:1], 0.0) == (
-        "900 of 1,200 jobs; 900 valid; running workload=cart world=docker seed 3"
-    )
+    assert tally.describe(running[:1], 0.0) == ("900 of 1,200 jobs; 900 valid; running cart seed 3")
     tally.add(Valid.VALID, None, 199)
     tally.add(Valid.INVALID, "no-dots")
     assert tally.describe(running, 100.0) == (
         "1,100 of 1,200 jobs; 1,099 valid, 1 with a planted bug; 2.0 a second; 50s left;"
-        " running workload=cart world=docker seed 3 and 1 more"
+        " running cart seed 3 and 1 more"
     )
     tally.add(Valid.VALID, None, 100)
     assert tally.describe([], 100.0, shrinking=running[:1]) == (
-        "1,200 of 1,200 jobs; 1,199 valid, 1 with a planted bug; 3.0 a second;"
-        " shrinking workload=cart world=docker seed 3"
+        "1,200 of 1,200 jobs; 1,199 valid, 1 with a planted bug; 3.0 a second; shrinking cart seed 3"
     )

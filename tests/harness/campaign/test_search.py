@@ -413,7 +413,7 @@ def test_containers_get_only_their_share_although_several_workers_are_free(
     for world in ("docker", "lockstep"):
         monkeypatch.setattr(find_world(world), "why_unavailable", staticmethod(lambda: ""))
     monkeypatch.setattr(unaimed, "count_cores", lambda: 2)
-    plan = unaimed.make_plan("etcd", "20m", None, print, tries=False)
+    plan = unaimed.make_plan("etcd", "20m", None, print)
     queue = Queue([*plan.jobs().values()], plan.shares)
     taken = [queue.take((), eager=True) for _ in range(100)]
     assert 5 <= [each and each[0].settings.world for each in taken].count("docker") <= 15

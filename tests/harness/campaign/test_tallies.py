@@ -20,17 +20,15 @@ def _in_own_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ("more", "folder", "code"),
     [("", "campaign", 0), ("--plant lww-wall-clock --no-shrink", "campaign-with-lww-wall-clock", 1)],
 )
-def test_the_page_leads_with_bugs_writes_siblings_and_convergence_times(
-    more: str, folder: str, code: int
-) -> None:
+def test_the_page_leads_with_writes_siblings_and_convergence_times(more: str, folder: str, code: int) -> None:
     assert command(["campaign", "campaign.yaml", *more.split()])[0] == code
     tally = json.loads(Path("runs", folder, "summary.json").read_text())["tallies"]["dynamo"]
     assert tally["acknowledged writes"] > 50 and bool(tally["lost writes"]) == bool(code)
     page = Path("runs", folder, "index.html").read_text()
+    assert 'class="bug ' not in page.partition("Longest convergence time")[0]
     writes = page.index(f"{tally['acknowledged writes']} acknowledged, {tally['lost writes']} lost")
     assert (
-        page.rfind('class="bug ')
-        < writes
+        writes
         < page.index(" left unresolved by mistake; ")
         < page.index("within which the replicas agreed")
         < page.index("What was tested")

@@ -1,0 +1,66 @@
+"""Measures work in CPU time, so that a busy machine changes no limit of a run in simulated time."""
+
+import os
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from sunder.harness.common.processes import count_cores, has_proc
+
+STEP_SECONDS = 2.0
+"""Even on a very busy machine, a process that wants a core gets one within this time."""
+
+PATIENCE_SECONDS, SHARE_MIN = 20, 0.4
+"""The machine is busy if sunder has wanted this much CPU time, and has got less than this share of it."""
+
+
+def read_cpu_seconds(pid: int) -> float:
+    """Returns the CPU time of a process and all its descendants. It is 0 without /proc, or if the process is gone."""
+    seconds = 0.0
+    with suppress(OSError):
+        ticks = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[11:15]
+        seconds = sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
+        for children in Path(f"/proc/{pid}/task").glob("*/children"):
+            seconds += sum(read_cpu_seconds(int(each)) for each in children.read_text().split())
+    return seconds
+
+
+class CpuClock:
+    """A clock that stands still while these processes wait for a core. Call it often, like `time.monotonic`.
+
+    It counts their CPU time. It also counts each step in which they use none at all, so that a deadlock reaches a limit too.
+    """
+
+    def __init__(self, pids: Iterable[int]) -> None:
+        self._pids = [*pids]
+        self._seconds = self._due = 0.0
+        self._used: float | None = None
+
+    def __call__(self) -> float:
+        if (now := time.monotonic()) >= self._due:
+            used = sum(map(read_cpu_seconds, self._pids)) / len(self._pids)
+            if self._used is not None:
+                self._seconds += STEP_SECONDS if used == self._used else max(0, used - self._used)
+            self._used, self._due = used, now + STEP_SECONDS
+        return self._seconds
+
+
+class CpuShare:
+    """Notices that other programs take the cores from runs in simulated time, which otherwise never wait."""
+
+    def __init__(self) -> None:
+        self._last = time.monotonic(), read_cpu_seconds(os.getpid())
+        self._wanted = self._got = 0.0
+
+    def explain_delay(self, runs: int = 1) -> str:
+        """Says that the machine is busy, or returns "". This many `runs` have computed since the last call."""
+        (then, before), self._last = self._last, (time.monotonic(), read_cpu_seconds(os.getpid()))
+        self._wanted += (self._last[0] - then) * min(runs, count_cores())
+        self._got += max(0, self._last[1] - before)
+        if not (has_proc() and self._wanted > PATIENCE_SECONDS and self._got < SHARE_MIN * self._wanted):
+            return ""
+        return (
+            f"the machine is busy: sunder gets only {self._got / self._wanted:.0%} of the CPU time that it asks for. "
+            "That makes simulated time slower, but changes no run's verdict"
+        )
