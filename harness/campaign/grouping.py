@@ -195,6 +195,7 @@ class _SmallRun(NamedTuple):
     def rank(self) -> tuple[object, ...]:
         """The simplest explanation comes first."""
         return (
+            len(self.needs.harms),
             len(self.needs.faults),
             bool(self.needs.tuning),
             failure_names.severity(self.bug.failure),
@@ -236,9 +237,12 @@ def _is_told_apart(one: Bug, other: Bug) -> bool:
     ours, theirs = one.conditions or Conditions(), other.conditions or Conditions()
     if ours.options != theirs.options or ours.protect_from(theirs) or other.system not in ("", one.system):
         return True
+    is_alike = name_symptom(one.failure) == name_symptom(other.failure)
+    if is_alike and ours.harms < theirs.harms and not other.commit:
+        return True  # an earlier campaign's bug needed more, so this one is worse
     # Whether each passes the other's checker. A checker of another workload has not judged it, and so says nothing.
     passes = {one.passes.get(other.checker), other.passes.get(one.checker)}
-    if one.checker == other.checker or name_symptom(one.failure) == name_symptom(other.failure):
+    if one.checker == other.checker or is_alike:
         passes.clear()
     if False in passes:
         return False
@@ -272,17 +276,25 @@ def _describe_symptom(findings: Sequence[Finding], folder: Path) -> Bug:
 
 
 def _merge_unseen(outcomes: Outcomes, campaign: Campaign) -> None:
-    """Gives an earlier entry that no job has shown again to a bug that explains it, so that one fix closes both."""
+    """Gives an entry that no job has shown again to a bug that has since explained it, so that one fix closes both."""
     known, seen = outcomes.bugs(campaign), {each.bug for each in outcomes.findings(campaign)}
     for old in [each for each in known.values() if each.id not in seen and not each.commit]:
-        for bug in known.values():
-            is_better = bug.commit or (bug.is_final and not old.is_final)
-            fits = not (bug.is_final and bug.conditions and old.conditions) or old.conditions.satisfy(
-                bug.conditions
-            )
-            if is_better and fits and name_symptom(old.failure) == name_symptom(bug.failure):
-                outcomes.merge(known.pop(old.id), bug, campaign)
-                break
+        heirs = (
+            bug
+            for bug in known.values()
+            if _explains(bug, old) and outcomes.since(bug).id >= outcomes.since(old).id
+        )
+        if heir := next(heirs, None):
+            outcomes.merge(known.pop(old.id), heir, campaign)
+
+
+def _explains(bug: Bug, other: Bug) -> bool:
+    """Whether a bug has the symptom of another entry, and needs nothing that the runs of this entry lacked."""
+    if bug is other or name_symptom(bug.failure) != name_symptom(other.failure):
+        return False
+    if bug.is_final and bug.conditions:
+        return other.conditions is None or other.conditions.satisfy(bug.conditions)
+    return bug.commit is not None
 
 
 def _is_traced(finding: Finding, known: Mapping[str, Bug]) -> bool:
@@ -303,5 +315,6 @@ def _is_gone(outcomes: Outcomes, campaign: Campaign, bug: Bug, folder: Path, sea
     run = folder / bug.run if bug.run is not None else None
     may_hide = outcomes.estimate_chance_of_missing(bug) > OVERLOOKED
     if run is None or not small_runs.is_small(run):
+        may_hide |= any(each.fingerprint == bug.failure == each.bug for each in outcomes.findings(campaign))
         return True if ran and not may_hide else None
     return is_gone(run, search, needs_proof=may_hide, fingerprint=bug.failure)

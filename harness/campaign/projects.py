@@ -103,8 +103,9 @@ def check_campaigns(project: ProjectFile) -> None:
 
 def _read_content(project: ProjectFile, section: str) -> dict[str, Any]:
     if section == NIGHTLY:
-        usual = {"budget": unaimed.BUDGET} if _is_unaimed(project.content.nightly) else {}
-        return {"name": project.name, **usual, **project.content.nightly}
+        budget = project.content.nightly.get("budget")
+        usual = {"budget": unaimed.BUDGET} if budget is None and _is_unaimed(project.content.nightly) else {}
+        return {"name": project.name, **project.content.nightly, **usual}
     content: dict[str, Any] = {
         "name": f"{project.name}-pull-request",
         "budget": PULL_REQUEST_BUDGET,

@@ -149,6 +149,7 @@ def work(
                     samples.FILE,
                 ):  # they belong to the first run, which was valid
                     (recording.folder / name).unlink(missing_ok=True)
+                recording.save(result)  # now, because the job may be stopped at any moment
     except KeyboardInterrupt as stop:
         if recording is not None:
             save_interrupted(recording, stop)

@@ -98,6 +98,8 @@ class Project:
         code = subprocess.run(command, cwd=self.folder, check=False).returncode
         summary = self.results / "summary.json"
         bugs = json.loads(summary.read_text())["bugs"] if summary.is_file() else []
+        if any(b["commit"] for b in bugs):  # only some of its runs are traced
+            bugs = [b for b in bugs if b["accepted"] or not b["symptom"]]
         return code, [b["commit"]["id"] if b["commit"] else "main" if b["accepted"] else "?" for b in bugs]
 
 

@@ -17,7 +17,8 @@ from msgspec.structs import replace
 from sunder.checkers.obligations import HARNESS, decide
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import PRECEDENCE, Proof, Valid, Verdict, mark_met, mark_unmet
-from sunder.harness.campaign import reach
+from sunder.harness.campaign import reach, small_runs
+from sunder.harness.campaign.begun_jobs import TOO_LATE
 from sunder.harness.campaign.jobs import Job, without_release
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.outcomes.database import (
@@ -288,7 +289,8 @@ def summarise(
             bug = replace(bug, run=None)
         since, example = outcomes.since(bug), outcomes.example(bug)
         shown, ran = outcomes.frequency(bug, campaign)
-        note = notes.get(note_id := _find_note(bug, notes) or "", Note())
+        runs = (folder / run_name(each.run) for each in findings if each.bug == bug.id and each.run)
+        note = notes.get(note_id := _find_note(bug, notes, runs) or "", Note())
         kinds = bug.fingerprints or (bug.failure,)
         if any(_shows_lost_write(folder, each) for each in findings if each.bug == bug.id):
             kinds += (LOST_WRITE,)
@@ -324,6 +326,11 @@ def summarise(
         )
 
     entries = [entry(bug) for bug in outcomes.bugs(campaign).values()]
+    unfinished = tuple(outcomes.list_unfinished(campaign))
+    expected = {
+        *(job.label for job in planned),
+        *(each.job for each in unfinished if each.reason != TOO_LATE),
+    }
     tested = {count.label for count in counts}
     return Summary(
         name=folder.name,
@@ -332,9 +339,9 @@ def summarise(
         gone=tuple(outcomes.find_fixed_bugs(campaign)),
         counts=counts,
         left=left,
-        not_run=tuple(sorted({job.label for job in planned} - tested)),
+        not_run=tuple(sorted(expected - tested)),
         untested=untested,
-        unfinished=tuple(outcomes.list_unfinished(campaign)),
+        unfinished=unfinished,
         omitted=omitted,
         outages=tuple(outcomes.outages(campaign)),
         convergence=tuple(outcomes.convergence(campaign)),
@@ -381,27 +388,27 @@ def _list_each_run_once(
     return tuple(listed)
 
 
-def _find_note(bug: Bug, notes: Mapping[str, Note]) -> str | None:
-    """Returns the id of the note that applies.
+def _find_note(bug: Bug, notes: Mapping[str, Note], runs: Iterable[Path]) -> str | None:
+    """Returns the id of the note that applies. `runs` are the folders of the entry's jobs.
 
-    A note about a symptom ends where its runs have no fault in common with the earlier ones. It also covers a bug, if all
-    those runs had what this bug needs.
+    A note about a symptom ends if a run has none of the faults that the earlier ones shared. Until a bug with this symptom
+    has a note of its own, it also covers a bug that needs only such faults.
     """
-    if (now := bug.conditions) is None or bug.commit or is_alarm(bug.id):
+    if (needs := bug.conditions) is None or bug.commit or is_alarm(bug.id):
         return bug.id if bug.id in notes else None
     if not bug.is_final:
-        then = notes.get(bug.id, Note()).conditions
-        is_other = (
-            then
-            and then.faults
-            and now.faults
-            and (now.implied.isdisjoint(then.faults) or now.protect_from(then))
-        )
-        return bug.id if bug.id in notes and not is_other else None
+        if (then := notes.get(bug.id, Note()).conditions) and then.faults:
+            for now in filter(None, map(small_runs.read_conditions, runs)):
+                if now.implied.isdisjoint(then.faults) or now.protect_from(then):
+                    return None
+        return bug.id if bug.id in notes else None
+    decided = {name.partition("+")[0] for name in notes if "+" in name}
     symptoms = (
-        name for name in bug.fingerprints if (had := notes.get(name, Note()).conditions) and had.satisfy(now)
+        name
+        for name in bug.fingerprints
+        if name not in decided and (had := notes.get(name, Note()).conditions) and had.satisfy(needs)
     )
-    names = (bug.id, *(name_bug(each, now) for each in bug.fingerprints), *symptoms)
+    names = (bug.id, *(name_bug(each, needs) for each in bug.fingerprints), *symptoms)
     return next((name for name in names if name in notes), None)
 
 

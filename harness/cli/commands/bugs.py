@@ -69,7 +69,7 @@ def bugs(
             screen.note(f"no bug is open in {folder}")
         return exits.VALID
     shown = {entry.bug.id: entry for entry in entries}
-    known = {*decided, *shown}
+    known = {*decided, *shown, *(each.id for entry in entries for each in entry.also)}
     for name in names:
         if entries and name not in known:
             raise refuse_unknown("bug", name, known)

@@ -173,7 +173,7 @@ def campaign(
     tests = [*plugins.list_test_files(), *(Path(text) for _, text in plan.own_settings)]
     plan = msgspec.structs.replace(
         plan.plant(plant) if plant else plan,
-        budget_seconds=progress.budget_seconds,
+        budget_seconds=progress.budget_seconds or plan.budget_seconds,
         workers=None if cluster else workers or plan.workers,
         repository=repository and repository.with_checks(tests),
         began=began,
@@ -407,8 +407,11 @@ def follow(running: campaigns.RunningCampaign, progress: Progress) -> bool:
     except KeyboardInterrupt:
         is_interrupted = True
     progress.tell("judging the last jobs")
-    for done in running.judge_stopped_jobs():
-        report(done)
+    try:
+        for done in running.judge_stopped_jobs():
+            report(done)
+    except KeyboardInterrupt:  # the next command judges the rest
+        return True
     return is_interrupted
 
 

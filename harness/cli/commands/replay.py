@@ -128,6 +128,7 @@ def print_comparison(original: Result, result: Result) -> None:
 
 def run_branches(branches: Mapping[int, Settings], runs: str) -> int:
     """Runs the branch of each seed. Prints the verdicts, and returns the worst exit code."""
+    from sunder.harness.campaign import begun_jobs
     from sunder.harness.campaign.jobs import Job
     from sunder.harness.campaign.pool import run_jobs
 
@@ -135,6 +136,7 @@ def run_branches(branches: Mapping[int, Settings], runs: str) -> int:
     codes: list[int] = []
     with closing(run_jobs(seeds, runs=runs)) as finished:
         for done in finished:
+            begun_jobs.forget(Path(runs), done.job.key)
             result = done.result
             codes.append(exits.OF[result.verdict])
             screen.prose(f"seed {seeds[done.job]}: {screen.headline(result.verdict, result.message)}")

@@ -163,6 +163,17 @@ def test_a_decision_covers_the_further_symptoms_of_its_entry_until_one_appears_a
     assert red(("kill", {DIVERGED: None})) == {DIVERGED: 1}
 
 
+def test_a_muted_bug_and_its_muted_symptom_hide_no_loss_that_needs_less() -> None:
+    printed(["bugs", "dynamo", *red(lost("kill", "kill"), lost("kill")), "--mute"])
+    assert red(lost("kill"), lost("clock")) == {LOST: 2}
+    assert red(lost("kill"), lost("kill", "")) == {f"{LOST}+no-fault": 1}
+
+
+def test_a_bug_is_not_called_fixed_while_a_run_has_its_symptom() -> None:
+    store_campaign(lost("kill", "kill"))
+    assert store_campaign(lost("kill")).gone == ()
+
+
 def test_one_fix_closes_a_bug_and_the_runs_that_only_had_its_symptom() -> None:
     assert red(lost("kill", "kill"), lost("kill pause")) == {KILL: 1, LOST: 1}
     assert [*red()] == [KILL]

@@ -487,7 +487,7 @@ def test_a_database_that_lockstep_cannot_run_gets_containers(place: Path) -> Non
         "--option",
         unmodelled,
         "--budget",
-        "1s",
+        "2m",
         at=place,
         COLUMNS="500",
     )
