@@ -20,6 +20,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from importlib import import_module
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -94,81 +95,6 @@ if TYPE_CHECKING:
     from sunder.workloads.workload import Declaration as Declaration
     from sunder.workloads.workload import Workload as Workload
 
-# The public API. docs/reference/api.md says what stays stable.
-__all__ = [
-    "CHECKERS",
-    "KEY",
-    "NAMESPACE",
-    "VALUE",
-    "Anomaly",
-    "Backups",
-    "CanaryOperations",
-    "Checker",
-    "Checks",
-    "Client",
-    "ClientProgram",
-    "Cluster",
-    "Compacted",
-    "Database",
-    "Declaration",
-    "Definite",
-    "Deployment",
-    "Diagnostics",
-    "Docker",
-    "ExpectedExit",
-    "Fault",
-    "FaultScript",
-    "Format",
-    "Generator",
-    "History",
-    "Indefinite",
-    "Inspector",
-    "Kubernetes",
-    "Lockstep",
-    "Maintenance",
-    "Membership",
-    "Model",
-    "Node",
-    "Now",
-    "Op",
-    "Part",
-    "Participant",
-    "Position",
-    "RealWorld",
-    "Releases",
-    "Replication",
-    "Result",
-    "Scope",
-    "Siblings",
-    "Simulated",
-    "Simulator",
-    "Ssh",
-    "Test",
-    "Timing",
-    "Tolerance",
-    "UsageError",
-    "Valid",
-    "Verdict",
-    "Workload",
-    "World",
-    "always",
-    "botocore_operations",
-    "check",
-    "conclude",
-    "dependency_graph",
-    "earlier",
-    "keys",
-    "maintenance",
-    "operation",
-    "option",
-    "real_time_graph",
-    "replay",
-    "run",
-    "session_graph",
-    "sometimes",
-    "version_graph",
-]
-
 # In a checkout, `store` and the other parts are symbolic links in this folder. Import them from their real paths,
 # because git and the breakpoints of debuggers use those paths.
 if os.path.islink(os.path.join(__path__[0], "store")) or not os.path.isdir(
@@ -230,7 +156,10 @@ PUBLIC = {
     "workloads.canaries": ("CanaryOperations",),
     "workloads.workload": ("Declaration", "Workload"),
 }
-"""The modules that define the names in `__all__`. The shipped plugins provide a few more."""
+"""The modules that define the public names. The shipped plugins provide a few more.
+
+docs/reference/api.md says what stays stable.
+"""
 
 
 def run(
@@ -298,6 +227,10 @@ def _load_api() -> Any:
     return import_module("sunder.api")
 
 
+def _list_plugin_names() -> Mapping[str, Any]:
+    return import_module("sunder.registry").Registry("name")
+
+
 def __getattr__(name: str) -> Any:
     # Names are loaded when first used, so that `import sunder` takes milliseconds.
     for module, names in PUBLIC.items():
@@ -305,6 +238,8 @@ def __getattr__(name: str) -> Any:
             return getattr(import_module(f"sunder.{module}"), name)
     if name in ("databases", "nemeses", "workloads"):
         return import_module(f"sunder.{name}")
-    if name[0] != "_" and name in (of_plugins := import_module("sunder.registry").Registry("name")):
+    if name == "__all__":
+        return sorted(chain(("run", "replay", "check"), *PUBLIC.values(), _list_plugin_names()))
+    if name[0] != "_" and name in (of_plugins := _list_plugin_names()):
         return of_plugins[name]
     raise AttributeError(f"module 'sunder' has no attribute {name!r}")
