@@ -95,7 +95,7 @@ def obligations(header: Header, checkers: Iterable[str], *, is_run: bool = True)
     declared = (CHECKERS[name] for name in CHECKERS if header.guarantees.get(name))
     counted += [each for each in declared if each.subject == "run"]
     found = [name for each in counted for name in each.list_obligations(header)]
-    if is_run and not any(each.proves_load for each in counted):
+    if is_run:
         found.append("load")
     found += CHECKERS["faults"].list_obligations(header) if header.families else []
     return tuple(dict.fromkeys(found))

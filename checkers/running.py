@@ -100,11 +100,6 @@ def _judge_part(name: str, history: History) -> Verdict:
         return conclude(history, name, undecided=repr(problem))
 
 
-def _has_own_load(history: History) -> bool:
-    """Whether a run needs no operations, because another obligation must prove its load."""
-    return any(name in CHECKERS and CHECKERS[name].proves_load for name in history.header.obligations)
-
-
 def run_checker(name: str, history: History, around: Around = nullcontext) -> Verdict:
     """Returns the verdict of one checker. The verdict is 'unknown' if the checker cannot judge the history."""
     for read in (name, *CHECKERS[name].also_reads):
@@ -115,7 +110,7 @@ def run_checker(name: str, history: History, around: Around = nullcontext) -> Ve
     try:
         with around(name), unwrapped_signals():
             found = CHECKERS[name]().check(history)
-            if found.valid is Valid.VALID and not (history.answered or _has_own_load(history)):
+            if found.valid is Valid.VALID and not history.answered:
                 return msgspec.structs.replace(found, valid=Valid.UNKNOWN, reason=UNANSWERED)
             return found
     except (TooLarge, MemoryError) as problem:

@@ -216,8 +216,6 @@ class Checker:
     """Whether it runs only if it counts, for example because it is expensive. Otherwise, it may run as a measurement."""
     kinds: ClassVar[Mapping[str, str]] = {}
     """The kinds of obligations that it proves, each with its claim. By default, it proves one, which has its own name."""
-    proves_load: ClassVar[bool] = False
-    """Whether it shows that the database was used, in a workload without clients of sunder."""
     needs_recovery: ClassVar[bool] = False
     """Whether its claim holds only if all faults end. A fault that sunder could not heal may then explain an anomaly."""
 

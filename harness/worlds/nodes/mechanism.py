@@ -26,7 +26,7 @@ class Mechanism:
 
     nodes: Mapping[str, RunningNode]
     now_ns: Callable[[], int]
-    seed: Callable[[], int]
+    seed: int
     supported: dict[str, Support] = field(default_factory=dict[str, Support])
     """For each family of faults, whether all nodes support it. Empty before `set_up`."""
 

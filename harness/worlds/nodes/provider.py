@@ -162,23 +162,17 @@ def choose_address(subnet: IPv4Network, taken: Container[str], former: Sequence[
     return min(free, key=lambda each: left.get(each, -1))
 
 
-def pack(
-    files: Mapping[str, Path], *, dated: bool = True, owned: bool = False, left_out: tuple[str, ...] = ()
-) -> bytes:
+def pack(files: Mapping[str, Path]) -> bytes:
     """Packs local files and directories into a compressed tar archive. `files` maps paths on a node to local paths.
 
-    On the node, all files will belong to root, unless `owned` is True. If a local path is a link, its target is packed.
-    If `dated` is False, all files get the same modification time, so that equal files always give equal archives.
-    Leaves out folders whose paths end with one of the texts in `left_out`.
+    On the node, all files will belong to root. If a local path is a link, its target is packed.
     """
 
     def adjust_entry(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
-        if entry.name.endswith(("__pycache__", *left_out)):
+        if entry.name.endswith("__pycache__"):
             return None
-        if not owned:
-            entry.uid = entry.gid = 0
+        entry.uid = entry.gid = 0
         entry.uname = entry.gname = ""
-        entry.mtime = entry.mtime if dated else 0
         return entry
 
     content = io.BytesIO()

@@ -228,7 +228,7 @@ class NodesWorld:
                     each(
                         self._nodes if {*each.families} <= {*SUPPORT_FAMILIES} else own,
                         self.now_ns,
-                        lambda: self.seed,
+                        self.seed,
                     )
                     for each in self._select_mechanisms(self._families)
                 ]

@@ -116,7 +116,7 @@ class Disks(Mechanism):
             await concurrently(self._send(node, request) for node in self.nodes.values())
 
     def _below(self, limit: int, *identity: object) -> int:
-        return Draws(self.seed()).below(limit, *identity)
+        return Draws(self.seed).below(limit, *identity)
 
     async def put_back(self, node: RunningNode) -> None:
         """Only checks that the file system works. Disk faults continue after a restart, so they need not be injected
@@ -166,7 +166,7 @@ class Disks(Mechanism):
     async def _ask(self, name: str, request: DiskRequest) -> DiskAnswer:
         """Sends a request with its own seed to the disk of a node. Raises NodeProblem if this fails."""
         self._requests += 1
-        node, request = self.nodes[name], replace(request, seed=(self.seed(), name, self._requests))
+        node, request = self.nodes[name], replace(request, seed=(self.seed, name, self._requests))
         if request.do in ("lose-unsynced", "put-back"):
             await node.kill_background_commands()  # the whole machine has stopped, and not only the database
         return await self._send(node, request)

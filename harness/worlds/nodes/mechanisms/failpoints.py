@@ -185,13 +185,13 @@ class Failpoints(Mechanism):
         )
         usual = {failpoint for each in others for failpoint in each.seen}
         wanted = {*filter(match_any([*preferred]), catalog.seen)}
-        return catalog.choose(Draws(self.seed()), self._number, usual, wanted)
+        return catalog.choose(Draws(self.seed), self._number, usual, wanted)
 
     def _choose_moments(self, catalog: Catalog) -> Iterator[list[str]]:
         """Yields the MOMENT_STAGES. The second choice knows what the node has passed during the first one."""
-        first = catalog.choose_moments(Draws(self.seed()), self._number)
+        first = catalog.choose_moments(Draws(self.seed), self._number)
         yield from (first, first)
-        yield catalog.choose_moments(Draws(self.seed(), "again"), self._number)
+        yield catalog.choose_moments(Draws(self.seed, "again"), self._number)
         yield [*MOMENTS]
 
     async def _learn(self, node: RunningNode, catalog: Catalog) -> None:
