@@ -28,10 +28,10 @@ class Excerpt(History):
     gaps: Mapping[str, Collection[int]] | None = None
     """If the operations are a sample: for each kind, the successes after which none of this kind succeeded for a while."""
 
-    def __init__(self, header: Header, events: Iterable[Op], *, torn: str = "") -> None:
+    def __init__(self, header: Header, events: Iterable[Op]) -> None:
         """The events may come in any order, but each only once."""
         self.header = header
-        self.torn = torn
+        self.torn = ""
         self.events = tuple(sorted(events, key=_INDEX))
 
     def __len__(self) -> int:

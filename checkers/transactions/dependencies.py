@@ -283,7 +283,7 @@ class Inference:
             if len(first) > 1:
                 self.graph.unordered.append(list(first))
         else:
-            following = self._register_order(key, content, writers)
+            following = self._register_order(key, writers)
         readers = defaultdict[Any, list[int]](list)
         for t, read in content.reads:
             if order is None:
@@ -413,7 +413,7 @@ class Inference:
                 self._find("internal", key, (t, longest_by), message)
         return order
 
-    def _register_order(self, key: Any, content: _Key, writers: dict[Any, int]) -> list[tuple[Any, Any]]:
+    def _register_order(self, key: Any, writers: dict[Any, int]) -> list[tuple[Any, Any]]:
         """Returns pairs of versions of a register where the first one is certainly older."""
         following = [(INITIAL, value) for value in writers]
         for t in set(writers.values()):

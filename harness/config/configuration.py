@@ -256,8 +256,6 @@ def defaults(preset: str | None, world: str | None, system: str | None = None) -
             excluded = (*excluded, "partition")
         excluded = () if "nemesis" in own else excluded  # the user must hear why a fault is refused
     if preset is not None:
-        if preset == "swarm":
-            raise UsageError("the preset swarm has a new name: use many-faults")
         must_exist("preset", preset)
         own = read(PRESETS[preset].settings, f"the preset {preset}")
         tested = own.get("system", BUILT_IN)

@@ -68,7 +68,6 @@ NLM_F_REQUEST, NLM_F_ACK, NLMSG_ERROR = 1, 4, 2
 CFG_CMD, CFG_PARAMS, CFG_MAXLEN, CFG_MASK, CFG_FLAGS = 1, 2, 3, 4, 5
 BIND, UNBIND, COPY_PACKET, WHOLE_SEGMENTS = 1, 2, 2, 4
 PACKET_HDR, VERDICT_HDR, PAYLOAD = 1, 2, 10
-NF_DROP, NF_ACCEPT = 0, 1
 
 
 def message(kind: int, queue: int, attributes: bytes, flags: int = NLM_F_REQUEST) -> bytes:
