@@ -1,14 +1,17 @@
-"""Finds what was observed on each node after the heal: its data, its hints, and the primary replicas of each key."""
+"""Reads what sunder has observed, such as each node's data and hints after the heal, and the primary replicas of each key."""
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
+from sunder.checkers.verdict import Undecidable
 from sunder.history.alarms import Exit, Processes
 from sunder.history.history import History, Operation
 from sunder.history.op import PROBE
+
+T = TypeVar("T")
 
 STAGES = ("quiet", "read")
 """The times at which nodes are observed. `quiet` is after recovery, but before any final read. `read` is after every
@@ -33,6 +36,21 @@ class Stage(msgspec.Struct, frozen=True):
     def has_tombstone(self, node: str, key: Any) -> bool:
         """Whether a node holds a tombstone for a key."""
         return key in (self.replicas[node].meta.get("deleted") or ())
+
+
+def read_observation(probe: Operation, kind: type[T]) -> T:
+    """Returns the value of an observation. Raises Undecidable if it does not have this type."""
+    try:
+        return msgspec.convert(probe.value, kind)
+    except msgspec.ValidationError as problem:
+        raise Undecidable(
+            f"the observation `{probe.f}` (event {probe.index}) is malformed: {problem}"
+        ) from None
+
+
+def read_observations(history: History, name: str, kind: type[T]) -> list[tuple[Operation, T]]:
+    """Returns each observation of this name with its value. Raises Undecidable if one does not have this type."""
+    return [(probe, read_observation(probe, kind)) for probe in history.select_observations(name)]
 
 
 def stage(history: History, name: str) -> Stage:

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude
 from sunder.history.history import History, Malformed, Operation
@@ -60,12 +61,7 @@ class Invariants(Checker):
     def check(self, history: History) -> Verdict:
         probes = history.select_observations("invariant")
         anomalies = [found for probe in probes if (found := _anomaly(history, probe))]
-        try:
-            counts = [
-                msgspec.convert(op.value, dict[str, int]) for op in history.select_observations(CHECKED)
-            ]
-        except msgspec.ValidationError as problem:
-            raise Malformed(f"the numbers of checked invariants cannot be read: {problem}") from None
+        counts = [each for _, each in read_observations(history, CHECKED, dict[str, int])]
         checked = counts[-1] if counts else {}
         scope = Scope.of_run(history, sum(checked.values()), "invariants", sorted(checked))
         undecided = "" if history.header.simulated else "only the simulator checks invariants"

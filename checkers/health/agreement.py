@@ -16,7 +16,8 @@ from typing import Annotated, Literal
 import msgspec
 
 from sunder.checkers.health.faults import seen_after
-from sunder.history.history import History, Malformed, Operation
+from sunder.checkers.observations import read_observations
+from sunder.history.history import History, Operation
 from sunder.history.op import SETTLE
 
 CURVE_MAX = 200
@@ -116,28 +117,18 @@ class Measured(msgspec.Struct, frozen=True):
 
 
 def rounds(history: History) -> list[tuple[Operation, Round]]:
-    """Returns the observations `agreement`. Raises Malformed if one of them is damaged."""
-    try:
-        return [
-            (snapshot, msgspec.convert(snapshot.value, Round))
-            for snapshot in history.select_observations("agreement")
-        ]
-    except msgspec.ValidationError as problem:
-        raise Malformed(f"an observation `agreement` cannot be read: {problem}") from None
+    """Returns the observations `agreement`. Raises Undecidable if one of them is damaged."""
+    return read_observations(history, "agreement", Round)
 
 
 def measure_rounds(history: History, limit_seconds: float | None) -> list[Measured]:
-    """Returns the convergence time of each round. Raises Malformed if one of them is damaged.
+    """Returns the convergence time of each round. Raises Undecidable if one of them is damaged.
 
     The last round has a second time if the comparison of all keys at the end has found a difference. That time counts.
     """
     found: dict[int, Measured] = {}
     settles = [op for op in history.nemesis if op.f == SETTLE]
-    for snapshot in history.select_observations(OBSERVATION):
-        try:
-            time = msgspec.convert(snapshot.value, RoundTime)
-        except msgspec.ValidationError as problem:
-            raise Malformed(f"an observation `{OBSERVATION}` cannot be read: {problem}") from None
+    for snapshot, time in read_observations(history, OBSERVATION, RoundTime):
         at = bisect_left(settles, snapshot.index, key=lambda op: op.index) - 1
         seen = seen_after(settles[at]) if at >= 0 and snapshot.index < settles[at].end else {}
         bounds = Bounds(

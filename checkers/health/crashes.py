@@ -5,7 +5,7 @@ what it did to cause it.
 """
 
 import re
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -13,7 +13,7 @@ from sunder.checkers.guarantees import CrashGuarantee, guarantee_of
 from sunder.checkers.health import departures, expected, logs
 from sunder.checkers.health.expected import Window
 from sunder.checkers.health.faults import HEAL_OF, family_of
-from sunder.checkers.observations import is_partial, list_exits, select_records
+from sunder.checkers.observations import is_partial, list_exits, read_observation, select_records
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -50,8 +50,6 @@ from sunder.history.cluster_state import (
 )
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
-
-T = TypeVar("T")
 
 FATAL_SIGNALS = {
     f"exit status {128 + number}": f"SIG{name}"
@@ -110,7 +108,7 @@ class Crashes(Checker):
         exits, last = _read_exits(history)
         down = last.down
         for probe in history.select_observations("absent"):
-            down = _convert_observation(probe, dict[str, str]) | down
+            down = read_observation(probe, dict[str, str]) | down
         try:
             said = logs.read_scan(history).matches
         except Undecidable:  # an exit is a crash without its stack trace too
@@ -405,27 +403,14 @@ def _crash(history: History, seen: Seen, alarm: Match | None) -> Anomaly:
     return logs.with_trace(found, alarm) if alarm else found
 
 
-def _convert_observation(probe: Operation, kind: type[T]) -> T:
-    try:
-        return msgspec.convert(probe.value, kind)
-    except msgspec.ValidationError as problem:
-        raise Undecidable(
-            f"the observation `{probe.f}` (event {probe.index}) is malformed: {problem}"
-        ) from None
-
-
 def _read_exits(history: History) -> tuple[list[Seen], Processes]:
     """Returns the exits that the harness has recorded, and its last probe of the processes."""
-    records = [
-        (probe, _convert_observation(probe, Processes)) for probe in select_records(history, "processes")
-    ]
+    records = [(probe, read_observation(probe, Processes)) for probe in select_records(history, "processes")]
     if not records:
         raise Undecidable("the nodes' processes were not observed")
     # The first record of an exit is its witness, so that a later error of sunder does not excuse it.
     probes = reversed(history.select_observations("processes"))
-    first = {
-        (e.node, e.at_ns): probe for probe in probes for e in _convert_observation(probe, Processes).exits
-    }
+    first = {(e.node, e.at_ns): probe for probe in probes for e in read_observation(probe, Processes).exits}
     return [Seen(each, first[each.node, each.at_ns]) for _, seen in records for each in seen.exits], records[
         -1
     ][1]

@@ -13,12 +13,12 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.guarantees import DigestsGuarantee, guarantee_of
+from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
     Proof,
-    Undecidable,
     Verdict,
     anomaly,
     conclude,
@@ -126,11 +126,7 @@ class Digests(Checker):
         before: list[Digest] = []
         rounds: dict[str, dict[str, list[_Answer]]] = {}
         after: dict[str, list[_Answer]] = {node: [] for node in history.header.serving}
-        for op in history.select_observations(OBSERVATION):
-            try:
-                said = msgspec.convert(op.value, Digest)
-            except msgspec.ValidationError as problem:
-                raise Undecidable(f"the digest in event {op.index} is malformed: {problem}") from None
+        for op, said in read_observations(history, OBSERVATION, Digest):
             if op.meta.get("stage") == "before":
                 before.append(said)
             else:
@@ -177,11 +173,7 @@ class Digests(Checker):
 
 
 def _list_loops(history: History) -> Iterator[Anomaly]:
-    for op in history.select_observations(LOOP):
-        try:
-            loop = msgspec.convert(op.value, Loop)
-        except msgspec.ValidationError as problem:
-            raise Undecidable(f"the repeated work in event {op.index} is malformed: {problem}") from None
+    for op, loop in read_observations(history, LOOP, Loop):
         message = (
             f"Work without progress: {op.node} logged `{loop.line}` {loop.count} times within {loop.seconds:.0f} s without "
             f"faults, but stayed at position {loop.position} while another member was at {loop.ahead}"

@@ -8,8 +8,9 @@ from collections import defaultdict
 
 import msgspec
 
+from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import Proof, Undecidable, how_often, mark_met, mark_unmet, mark_untested
+from sunder.checkers.verdict import Proof, how_often, mark_met, mark_unmet, mark_untested
 from sunder.history.history import History, Operation
 from sunder.history.op import MAINTENANCE, NEMESIS
 
@@ -47,10 +48,7 @@ class Attempt(msgspec.Struct, frozen=True, kw_only=True):
 
 def list_attempts(history: History) -> list[tuple[Operation, Attempt]]:
     """Returns all attempts with their observations. Raises Undecidable if one of them is damaged."""
-    try:
-        return [(op, msgspec.convert(op.value, Attempt)) for op in history.select_observations(MAINTENANCE)]
-    except msgspec.ValidationError as problem:
-        raise Undecidable(f"an observation `{MAINTENANCE}` is malformed: {problem}") from None
+    return read_observations(history, MAINTENANCE, Attempt)
 
 
 def group_attempts(history: History) -> dict[str, list[Attempt]]:

@@ -7,6 +7,7 @@ node how many were intact, and which were not.
 import msgspec
 
 from sunder.checkers.health.formation import serving
+from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, ids, mark_met, mark_unmet
 from sunder.history.history import History, Operation
@@ -36,14 +37,7 @@ class Preload(Checker):
     rank = ("lost", "changed")
 
     def check(self, history: History) -> Verdict:
-        try:
-            reads = [
-                (op, msgspec.convert(op.value, ReadBack)) for op in history.select_observations(self.name)
-            ]
-        except msgspec.ValidationError as problem:
-            return conclude(
-                history, self, undecided=f"the reads of the preloaded data are malformed: {problem}"
-            )
+        reads = read_observations(history, self.name, ReadBack)
         found = [
             _damage(kind, op, keys, read.asked)
             for op, read in reads

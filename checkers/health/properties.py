@@ -11,12 +11,12 @@ import msgspec
 from sunder.checkers.guarantees import PropertiesGuarantee, guarantee_of
 from sunder.checkers.health.faults import HEAL_OF, description, evidence, family_of
 from sunder.checkers.health.restore import Restored, restores
+from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
     Proof,
-    Undecidable,
     Verdict,
     anomaly,
     conclude,
@@ -88,7 +88,7 @@ class Properties(Checker):
             for name, message in guaranteed.sometimes.items()
             if not any(op.value for op in answers.get(name, []))
         ]
-        calls = _calls(history)
+        calls = read_observations(history, "evaluations", dict[str, Calls])
         counts = {
             "answers": {name: len(ops) for name, ops in answers.items()},
             "never": never,
@@ -100,16 +100,6 @@ class Properties(Checker):
         ]
         scope = None if proofs else Scope.of(history.select_observations("property"), "answers")
         return conclude(history, self, found, evidence=counts, proofs=proofs, scope=scope)
-
-
-def _calls(history: History) -> list[tuple[Operation, dict[str, Calls]]]:
-    try:
-        return [
-            (op, msgspec.convert(op.value, dict[str, Calls]))
-            for op in history.select_observations("evaluations")
-        ]
-    except msgspec.ValidationError as problem:
-        raise Undecidable(f"the evaluations of the properties are malformed: {problem}") from None
 
 
 def _proof(

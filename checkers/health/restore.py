@@ -23,12 +23,12 @@ from sunder.checkers.health.faults import (
     seen_after,
 )
 from sunder.checkers.health.maintenance import MISTAKES
+from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
     Proof,
-    Undecidable,
     Verdict,
     anomaly,
     conclude,
@@ -75,13 +75,7 @@ class Restore(Checker):
     rank = ("lost", "restore-failed")
 
     def check(self, history: History) -> Verdict:
-        try:
-            canaries = [
-                (op, msgspec.convert(op.value, RestoredCanary))
-                for op in history.select_observations("restored")
-            ]
-        except msgspec.ValidationError as problem:
-            raise Undecidable(f"the canaries of the restores are malformed: {problem}") from None
+        canaries = read_observations(history, "restored", RestoredCanary)
         done = restores(history)
         failed = _failed_attempts(history, done)
         # A restore that failed may have left any data.
