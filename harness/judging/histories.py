@@ -26,6 +26,7 @@ from sunder.harness.judging.result import Result, build_result
 from sunder.harness.judging.sources import head_of, history_file
 from sunder.history import journal
 from sunder.history.formats import catalog, edn
+from sunder.history.formats.catalog import GUESS, FormatOptions
 from sunder.history.formats.data_types import DATA_TYPES
 from sunder.history.formats.meaning import Reading
 from sunder.history.formats.notations import IGNORE
@@ -40,27 +41,6 @@ SUNDER = "sunder"
 
 NIL_READS = {"empty": "nothing", "failed": "anything"}
 """Maps the choices of `--nil-reads` to what the register may have held."""
-
-
-class FormatOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """How to read a history. Options that the user does not set are guessed from the content."""
-
-    format: str = ""
-    model: str = ""
-    initial: Any = UNSET
-    nil_reads: str = ""
-    """What a read of nil from a register means: a value of NIL_READS."""
-    meanings: dict[str, str] = {}
-    """Maps names of operations in the file to the names that sunder knows, or to `ignore`."""
-    value_field: str = ""
-    """The field that has the value, if values are maps with further fields."""
-    isolation: str = ""
-    """The isolation level that transactions must have, or the consistency level of other objects. By default, this is
-    the level that the system guaranteed. If it guaranteed none, this is the strictest level for transactions and registers, and
-    `ordered-sequential` for other objects."""
-
-
-GUESS = FormatOptions()
 
 
 def parse_options(
@@ -139,16 +119,7 @@ def read_history(
         _refuse_truncated(file, history, partial=partial)
         return recorded_by_sunder(history, options)
     try:
-        found = catalog.load_history(
-            file,
-            format=options.format,
-            model=options.model,
-            initial=options.initial,
-            nil_reads=options.nil_reads,
-            meanings=options.meanings,
-            value_field=options.value_field,
-            partial=partial,
-        )
+        found = catalog.load_history(file, options, partial=partial)
     except Malformed as problem:
         raise UsageError(f"{file}: {problem}") from None
     return _at_level(found, options.isolation)
@@ -226,13 +197,7 @@ def read_operations(operations: Any, options: FormatOptions) -> Reading:
     try:
         events = [msgspec.to_builtins(row, enc_hook=_plain) for row in cast("Iterable[Any]", operations)]
         found = catalog.parse_history(
-            msgspec.json.encode(events),
-            format="jepsen-json",
-            model=options.model,
-            initial=options.initial,
-            nil_reads=options.nil_reads,
-            meanings=options.meanings,
-            value_field=options.value_field,
+            msgspec.json.encode(events), msgspec.structs.replace(options, format="jepsen-json")
         )
     except (Malformed, TypeError) as problem:
         raise UsageError(f"the operations cannot be judged: {problem}") from None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from importlib import import_module
 from itertools import chain
 from pathlib import Path
@@ -33,6 +33,27 @@ ends the last complete operation."""
 
 FORMATS = Registry[Sequence[Format]]("formats")
 """The formats of each tool. All of them come from plugins."""
+
+
+class FormatOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """How to read a history. Options that the user does not set are guessed from the content."""
+
+    format: str = ""
+    model: str = ""
+    initial: Any = UNSET
+    nil_reads: str = ""
+    """What a read of nil from a register means. It replaces the field of the same name in the format."""
+    meanings: dict[str, str] = {}
+    """Maps names of operations in the file to the names that sunder knows, or to `ignore`."""
+    value_field: str = ""
+    """The field that has the value, if values are maps with further fields."""
+    isolation: str = ""
+    """The isolation level that transactions must have, or the consistency level of other objects. By default, this is
+    the level that the system guaranteed. If it guaranteed none, this is the strictest level for transactions and registers, and
+    `ordered-sequential` for other objects."""
+
+
+GUESS = FormatOptions()
 
 
 def every_format() -> list[Format]:
@@ -64,43 +85,20 @@ def is_recognised(head: bytes) -> bool:
     return is_ours(head) or tell(head) is not None
 
 
-def load_history(
-    path: Path,
-    *,
-    format: str = "",
-    model: str = "",
-    initial: Any = UNSET,
-    nil_reads: str = "",
-    meanings: Mapping[str, str] = {},
-    value_field: str = "",
-    partial: bool = False,
-) -> Reading:
+def load_history(path: Path, options: FormatOptions = GUESS, *, partial: bool = False) -> Reading:
     """Reads the history in a file from another tool. Raises Malformed if this fails. The message does not contain the file's name."""
     try:
         body = limits.read_limited(path)
     except OSError as problem:
         raise limits.unreadable(problem) from None
-
-    def read(body: bytes) -> Reading:
-        return parse_history(
-            body,
-            format=format,
-            model=model,
-            initial=initial,
-            nil_reads=nil_reads,
-            meanings=meanings,
-            value_field=value_field,
-            folder=path.parent,
-        )
-
     try:
-        return read(body)
+        return parse_history(body, options, path.parent)
     except Malformed:
         if not partial:
             raise
         for rest, what in _rests(body):
             with contextlib.suppress(Malformed):
-                found = read(rest)
+                found = parse_history(rest, options, path.parent)
                 return msgspec.structs.replace(found, message=f"{found.message}; {what}")
         raise
 
@@ -139,30 +137,21 @@ def _beside(known: Format, folder: Path) -> Format:
 
 
 @without_gc()
-def parse_history(
-    body: bytes,
-    *,
-    format: str = "",
-    model: str = "",
-    initial: Any = UNSET,
-    nil_reads: str = "",
-    meanings: Mapping[str, str] = {},
-    value_field: str = "",
-    folder: Path | None = None,
-) -> Reading:
+def parse_history(body: bytes, options: FormatOptions = GUESS, folder: Path | None = None) -> Reading:
     """Reads the history in a file. `body` is the content of the file, and `folder` is the folder that contains it.
 
-    `nil_reads` replaces the field of the same name in the format. `meanings` maps names of operations in the file to
-    the names that sunder knows. Raises Malformed if the format is unknown or the content is damaged.
+    The caller applies `options.isolation`. Raises Malformed if the format is unknown or the content is damaged.
     """
     body = body.removeprefix(BOM)
-    known = formats_by_name().get(format) if format else tell(body[:HEAD_BYTES])
+    known = formats_by_name().get(options.format) if options.format else tell(body[:HEAD_BYTES])
     if known is None:
         raise Malformed("this is not a history in a known format; `sunder docs foreign` lists the formats")
     if folder is not None:
         known = _beside(known, folder)
-    if nil_reads:
-        known = msgspec.structs.replace(known, nil_reads=nil_reads)
+    if options.nil_reads:
+        known = msgspec.structs.replace(known, nil_reads=options.nil_reads)
+    model, initial = options.model, options.initial
+    meanings, value_field = options.meanings, options.value_field
     try:
         body = known.rewritten(body)
         if not (meanings or value_field) and compiled.worthwhile_for(body) and compiled.available():

@@ -382,7 +382,9 @@ WROTE_TWO_KEYS = (
 
 @pytest.mark.parametrize("answer", ["[1 5]", "nil"])
 def test_a_nil_response_without_a_key_belongs_to_the_requested_key(answer: str) -> None:
-    found = catalog.parse_history(keyed(*WROTE_TWO_KEYS, ("ok", "read", answer)), nil_reads="anything")
+    found = catalog.parse_history(
+        keyed(*WROTE_TWO_KEYS, ("ok", "read", answer)), catalog.FormatOptions(nil_reads="anything")
+    )
     assert {o.key for o in found.history.client} == {1, 2}
     assert check_all(found.history, found.judged_by)[0].valid is not Valid.INVALID
 

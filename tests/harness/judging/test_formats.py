@@ -20,7 +20,9 @@ from sunder.history.history import Malformed
 
 def judged(body: bytes | str, **options: Any) -> tuple[str, str, str]:
     """Returns the format, the model and the verdict."""
-    found = catalog.parse_history(body.encode() if isinstance(body, str) else body, **options)
+    found = catalog.parse_history(
+        body.encode() if isinstance(body, str) else body, catalog.FormatOptions(**options)
+    )
     result = check_history(found)
     assert result.reading is not None
     return result.reading.format, result.reading.model, str(result.verdict)

@@ -28,7 +28,7 @@ def again(history: History) -> tuple[str, Valid]:
     """Exports a history, reads it back like any Jepsen file, and returns its model and verdict."""
     exported = export.edn(history)
     text = "\n".join(exported.lines)
-    found = catalog.parse_history(text.encode(), model=exported.model)
+    found = catalog.parse_history(text.encode(), catalog.FormatOptions(model=exported.model))
     (verdict,) = check_all(found.history, found.judged_by)
     return found.format, verdict.valid
 
@@ -198,5 +198,7 @@ def test_an_export_keeps_the_class_of_an_error() -> None:
     )
     text = "\n".join(lines(history))
     for written, read in ((":wrong-role", "wrong-role"), ("[java.io.IOException]", "other")):
-        found = catalog.parse_history(text.replace(":wrong-role", written).encode(), model="cas-register")
+        found = catalog.parse_history(
+            text.replace(":wrong-role", written).encode(), catalog.FormatOptions(model="cas-register")
+        )
         assert [op.error_class for op in found.history.client if op.type == "info"] == [read]
