@@ -130,15 +130,16 @@ class Worker:
         return line, why
 
     def shrink(
-        self, task: Task, limits: Shrinking, others: int, seconds_left: float = inf
+        self, task: Task, limits: Shrinking, others: int, seconds_left: float = inf, slowdown: float = 1
     ) -> list[FinishedJob]:
         """Shrinks a failure if time is left, and spares some for the `others` that wait to be shrunk.
 
+        The usual limit grows with the `slowdown` of a busy machine.
         If the process dies, the result of the job stays the same. Returns an empty list, because there is no new result.
         """
         left = (1 - SAVING_SHARE) * min(seconds_left, (limits.total_seconds or inf) - self.shrunk_seconds)
         seconds, began = (
-            min(left, limits.failure_seconds or limit_seconds(task.job.settings)),
+            min(left, limits.failure_seconds or slowdown * limit_seconds(task.job.settings)),
             time.monotonic(),
         )
         if seconds > 0:
@@ -226,14 +227,14 @@ class Pool(Scheduler):
         self.threads = ThreadPoolExecutor(self.size)
         self.tasks: dict[Slot, Task] = {}
         self.worlds = self.queue.worlds
-        self.share: CpuShare | None = CpuShare()
+        self.share, self.delay = CpuShare(), ""
 
     def poll(self) -> Iterator[FinishedJob]:
         """Says once if other programs slow the jobs down."""
-        computing = sum(find_world(slot.world).deterministic for slot in self.busy.values())
-        if self.share and (reason := self.share.explain_delay(computing)):
-            screen.note(reason)
-            self.share = None
+        self.share.measure(sum(find_world(slot.world).deterministic for slot in self.busy.values()))
+        if not self.delay and (delay := self.share.explain_delay()):
+            screen.note(delay)
+            self.delay = delay
         yield from ()
 
     def assign(self) -> None:
@@ -251,7 +252,12 @@ class Pool(Scheduler):
             )
             others = self.backlog.count_unexplained() // self.size
             shrinking = self.threads.submit(
-                self.workers[slot.worker].shrink, task, self.shrinking, others, self.seconds_left()
+                self.workers[slot.worker].shrink,
+                task,
+                self.shrinking,
+                others,
+                self.seconds_left(),
+                self.share.slowdown,
             )
             self.begin(slot, shrinking, shrinks=True)
 

@@ -6,13 +6,15 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from sunder.harness.common.processes import count_cores, has_proc
+from sunder.harness.common.processes import count_cores
 
 STEP_SECONDS = 2.0
 """Even on a very busy machine, a process that wants a core gets one within this time."""
 
-PATIENCE_SECONDS, SHARE_MIN = 20, 0.4
-"""The machine is busy if sunder has wanted this much CPU time, and has got less than this share of it."""
+PATIENCE_SECONDS = 20
+"""Runs must have wanted this much CPU time before their share says anything."""
+
+BUSY_SLOWDOWN = 2.5
 
 
 def read_cpu_seconds(pid: int) -> float:
@@ -53,14 +55,22 @@ class CpuShare:
         self._last = time.monotonic(), read_cpu_seconds(os.getpid())
         self._wanted = self._got = 0.0
 
-    def explain_delay(self, runs: int = 1) -> str:
-        """Says that the machine is busy, or returns "". This many `runs` have computed since the last call."""
+    def measure(self, runs: int = 1) -> None:
+        """Notes that this many runs have wanted to compute since the last call."""
         (then, before), self._last = self._last, (time.monotonic(), read_cpu_seconds(os.getpid()))
         self._wanted += (self._last[0] - then) * min(runs, count_cores())
         self._got += max(0, self._last[1] - before)
-        if not (has_proc() and self._wanted > PATIENCE_SECONDS and self._got < SHARE_MIN * self._wanted):
+
+    @property
+    def slowdown(self) -> float:
+        """The wall time for each second of CPU time. It is 1 if that is not known."""
+        return max(1, self._wanted / self._got) if self._got and self._wanted > PATIENCE_SECONDS else 1
+
+    def explain_delay(self) -> str:
+        """Says that the machine is busy, or returns ""."""
+        if self.slowdown < BUSY_SLOWDOWN:
             return ""
         return (
-            f"the machine is busy: sunder gets only {self._got / self._wanted:.0%} of the CPU time that it asks for. "
+            f"the machine is busy: sunder gets only {1 / self.slowdown:.0%} of the CPU time that it asks for. "
             "That makes simulated time slower, but changes no run's verdict"
         )

@@ -197,6 +197,7 @@ def test_waiting_for_a_core_counts_for_no_limit_but_a_deadlock_does(monkeypatch:
     clock()
     wall, cpu = 440, 6
     assert clock() == 6
+    share.measure()
     assert share.explain_delay().startswith("the machine is busy: sunder gets only 1% ")
     wall += cpu_clock.STEP_SECONDS
     assert clock() == 6 + cpu_clock.STEP_SECONDS
