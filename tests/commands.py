@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import subprocess
 import sys
@@ -44,6 +45,11 @@ def refused(words: Sequence[str]) -> str:
     out, err = printed(words, exits.USAGE)
     assert (out, err.count("\n")) == ("", 1), err
     return err
+
+
+def count_lines(text: str) -> int:
+    """Returns how many lines a text fills in a terminal with 100 columns."""
+    return sum(math.ceil(len(line) / 100) for line in text.splitlines())
 
 
 def environment(**variables: str) -> dict[str, str]:

@@ -103,6 +103,7 @@ with_waivers = option(
     "--waive", "obligations that shall not count, such as fault:clock", "NAMES", callback=_split
 )
 with_json = option("--json as_json", "print JSON, one object per line")
+with_verbose = option("--verbose", "print all that is known about the run")
 with_partial = option("--partial", "accept a history whose last line is incomplete, and ignore that line")
 with_workers = count_option("--workers", "number of worker processes  [default: one for each processor]")
 

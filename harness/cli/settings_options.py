@@ -7,6 +7,7 @@ from functools import cache
 from typing import Any
 
 import click
+from msgspec.structs import replace
 
 from sunder.harness.cli.options import load_named_plugins
 from sunder.harness.common.options import Option
@@ -35,6 +36,9 @@ class WithSettings(click.Command):
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         known = {each.name: each for each in self.get_params(ctx) if isinstance(each, click.Option)}
+        for key, value in self.find_defaults(ctx).items():
+            if self._takes(setting := list_options()[key]):
+                known[key] = _make_option(replace(setting, default=value))
         if ctx.meta.get(HELP_ALL):
             groups, more = self.group_options() or {"Options": [*known]}, []
         else:
@@ -42,6 +46,10 @@ class WithSettings(click.Command):
         for title, names in groups.items():
             with formatter.section(title):
                 formatter.write_dl([*(_make_row(known[name], ctx) for name in names if name in known), *more])
+
+    def find_defaults(self, ctx: click.Context) -> dict[str, Any]:
+        """Returns the defaults that differ from those of the built-in store. None stands for an unknown one."""
+        return dict.fromkeys(("system", "workload", "world", "nodes", "nemesis", "nemesis_interval"))
 
     def group_options(self) -> dict[str, list[str]]:
         """Returns the names of the parameters below each heading of `--help-all`, if it has several."""

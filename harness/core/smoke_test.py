@@ -29,22 +29,29 @@ from sunder.nemeses.fault import Kill, Restart
 from sunder.workloads import WORKLOADS
 from sunder.workloads.workload import Options, Workload
 
-LOG_LINES = 12
+LOG_LINES = 3
 
 OPERATIONS = 40
 """The number of operations of each workload."""
 
 
 async def try_database(cluster: RunningCluster, tell: Tell) -> list[str]:
-    """Tests the database step by step. Returns its workloads if all steps passed, and otherwise shows the nodes' logs."""
+    """Tests the database step by step. Returns its workloads if all steps passed.
+
+    Otherwise shows the last log lines of the nodes, and ends with what is wrong.
+    """
+    problems = list[str]()
     try:
-        working = await _try_steps(cluster, tell)
+        working = await _try_steps(cluster, lambda ok, text: tell(ok, text) if ok else problems.append(text))
+        if not working:
+            await _show_logs(cluster)
+        return working
     except (UsageError, NodeProblem):
         await _show_logs(cluster)
         raise
-    if not working:
-        await _show_logs(cluster)
-    return working
+    finally:
+        for text in problems:
+            tell(False, text)
 
 
 async def _show_logs(cluster: RunningCluster) -> None:

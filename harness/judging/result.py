@@ -131,11 +131,10 @@ class Result(Decision, frozen=True, kw_only=True, omit_defaults=True):
         return self.repeated or Schedule.from_history(self.history)
 
     def __str__(self) -> str:
-        from sunder.harness.results.explanation import explain_worst
+        from sunder.harness.results import explanation, facts
 
-        return "\n    ".join(
-            [self.message, *explain_worst(self.checks, self.history, self.message, self.obligations)]
-        )
+        main = (f"{label}: {text}" for label, text in facts.list_main(self))
+        return "\n    ".join([self.message, *explanation.describe_witness(self), *main])
 
     def __repr__(self) -> str:
         return f"<Result {self.verdict}: {self.message}>"

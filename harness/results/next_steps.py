@@ -2,7 +2,7 @@
 
 import re
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -18,11 +18,10 @@ from sunder.harness.results import run_folder
 REGRESSIONS = "tests/regressions"
 
 _PURPOSES = {
+    "shrink": "Find the few operations and faults that cause it",
+    "replay": "Repeat the same schedule",
     "explain": "Explain the witness in the terminal",
-    "replay": "Repeat the same schedule, and see whether it fails again",
     "confirm": "Try the same schedule on real nodes, to rule out the simulation as the cause",
-    "shrink": "Find the smallest schedule that still fails, and save it as a test",
-    "check": "Judge the history again, after you changed a checker",
     "capsule": "Pack the run into one file, to send it to a colleague",
 }
 
@@ -32,23 +31,18 @@ class Step(msgspec.Struct, frozen=True):
     command: str
 
 
-def after_run(folder: object, settings: Settings, recorded: Iterable[str], *, failed: bool) -> list[Step]:
-    """Returns the commands that are useful after a run, each with its purpose.
-
-    `recorded` names the plugins that the run used. The commands do not load these plugins, because the run's folder may
-    come from a stranger.
-    """
+def after_failure(folder: object, settings: Settings, environment: Mapping[str, object]) -> dict[str, Step]:
+    """Returns the steps after a red run by their names, the next one first. `environment` is that of its folder."""
     commands = dict(next_commands(folder, settings))
-    commands["check"] = f"sunder check {shlex.quote(str(folder))}"
-    chosen = _PURPOSES if failed else ("replay", "check", "capsule")
-    needed = ""
-    if names := plugins.missing(recorded):
-        needed = f" (the run used the plugin {', '.join(names)}: add --plugin with your own copy)"
-    return [
-        Step(_PURPOSES[name] + ("" if name == "capsule" else needed), commands[name])
-        for name in chosen
-        if name in commands
-    ]
+    commands["shrink"] = commands["shrink"].rpartition(" --emit ")[0]
+    first = (
+        "explain"
+        if environment.get("interrupted")
+        else "replay"
+        if environment.get("scheduled")
+        else "shrink"
+    )
+    return {name: Step(_PURPOSES[name], commands[name]) for name in (first, *_PURPOSES) if name in commands}
 
 
 def look_closer(folder: Path, settings: Settings, node: str, at_ns: int) -> list[Step]:

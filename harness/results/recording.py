@@ -268,7 +268,7 @@ def write_report(
     """
     folder, found = run.folder, run.result
     assert found is not None, run
-    failed = found.verdict is Valid.INVALID
+    steps = next_steps.after_failure(folder, run.settings, run.environment)
     page = render(
         history,
         found,
@@ -279,7 +279,7 @@ def write_report(
         samples=samples.read_samples(folder / samples.FILE, metrics.is_drawn)
         if (folder / samples.FILE).is_file()
         else [],
-        steps=next_steps.after_run(folder, run.settings, run.plugins, failed=failed),
+        steps=[*steps.values()] if found.verdict is Valid.INVALID else [],
         clues=Clues(
             capture.read(folder / run_files.CAPTURE),
             unusual.read(folder),

@@ -47,8 +47,10 @@ def read_agreement(verdicts: Iterable[Verdict]) -> Agreement | None:
 
     Also returns None if an anomaly refutes that they agreed, because the comparison sees only a part of their state.
     """
-    verdicts = [v for v in verdicts if v.checker in ("convergence", "digests")]
-    time, is_refuted = _read_time(verdicts), any(a.kind != "slow" for v in verdicts for a in v.anomalies)
+    verdicts = [*verdicts]
+    compared = (a for v in verdicts if v.checker in ("convergence", "digests") for a in v.anomalies)
+    lacks_node = any(v.fails for v in verdicts if v.checker in ("crashes", "availability"))
+    time, is_refuted = _read_time(verdicts), lacks_node or any(a.kind != "slow" for a in compared)
     return None if time and time.seconds is not None and is_refuted else time
 
 

@@ -28,7 +28,10 @@ def test_a_correct_database_has_every_failed_operation_explained_and_every_proof
     assert result["verdict"] == "valid", result["message"]
     assert "explained (kill: " in select_obligations(result, "met")["errors"]
     assert all(each["scope"]["count"] and each["scope"]["nodes"] for each in result["obligations"])
-    assert "passed for replication, clients" in copy_case(tmp_path).sunder(f"check {result['path']}").stdout
+    assert (
+        "passed for replication, clients"
+        in copy_case(tmp_path).sunder(f"check --verbose {result['path']}").stdout
+    )
 
 
 @pytest.mark.nightly

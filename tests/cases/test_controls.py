@@ -111,7 +111,9 @@ def test_a_client_that_reads_from_another_node_fails_the_control(
 def test_a_driver_may_choose_its_node_and_the_verdict_says_so(
     pair: Case, world: str, habit: str, reached: list[str]
 ) -> None:
-    ended = pair.sunder(f"{RUN} --compose compose.yaml --world {world} --client './program {habit}'")
+    ended = pair.sunder(
+        f"{RUN} --compose compose.yaml --world {world} --client './program {habit}' --verbose"
+    )
     assert ended.returncode == exits.VALID, ended.stdout + ended.stderr
     assert list_controls(read_history(pair))["connections"] == reached
     assert ("whether reads reach db2" in " ".join(ended.stdout.split())) == ("db2" not in reached)

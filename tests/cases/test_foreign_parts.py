@@ -50,7 +50,7 @@ def test_a_send_that_is_answered_for_another_partition_is_not_valid() -> None:
 @pytest.mark.parametrize("name", ["twice.jsonl", "good.jsonl"])
 def test_what_a_delete_says_is_reported(name: str) -> None:
     out = printed(["check", str(INPUTS / "delete-says-it-existed" / name)], code=0).out
-    assert "not judged: the values that :delete returns" in out
+    assert "unjudged the values that :delete returns" in out
 
 
 @pytest.mark.parametrize(
@@ -71,7 +71,7 @@ def test_exactly_the_parts_that_no_checker_sees_are_reported(calls: Any, unjudge
 def test_a_read_that_adds_a_field_accuses_nobody_until_the_user_decides() -> None:
     words = ["check", str(INPUTS / "read-adds-a-field" / "mixed-values.jsonl")]
     assert "--value-field" in printed(words, code=2).out
-    assert "not judged: the field :epoch" in printed([*words, "--value-field", "value"], code=0).out
+    assert "unjudged the field :epoch" in printed([*words, "--value-field", "value"], code=0).out
     assert "Phantom" in printed([*words, "--model", "kv"], code=1).out
     assert "no value is a map with the field :data" in refused([*words, "--value-field", "data"])
 

@@ -39,7 +39,7 @@ def test_a_declared_line_fails_a_run_and_a_known_line_excuses_only_itself(tmp_pa
     with (tmp_path / "kv.py").open("a") as file:
         file.write('\n    known_lines = ("of the cache",)\n')
     ended = case.sunder(
-        f"{RUN} --world {world} --alarm-line 'bad sum, .* page' --alarm-line corrupt",
+        f"{RUN} --world {world} --alarm-line 'bad sum, .* page' --alarm-line corrupt --verbose",
         LINE="bad sum, in a page of the cache\nbad sum, in page 7\nno method\n\tfrom a.rb:7\n\tfrom b.rb:9",
     )
     printed = " ".join(ended.stdout.split())

@@ -138,12 +138,13 @@ def test_check_gives_a_saved_run_the_verdict_of_the_run(tmp_path: Path, options:
 
 def test_the_console_and_the_report_say_what_is_open_waived_and_sent(tmp_path: Path) -> None:
     options = "--seed 1 --time 1s --rounds 1 --nemesis kill,pause --waive fault:kill,heal --rate 50000 --concurrency 1"
-    _, printed, _ = command(["run", "--runs", str(tmp_path), *options.split()])
+    _, printed, _ = command(["run", "--verbose", "--runs", str(tmp_path), *options.split()])
     report = (tmp_path / "latest" / "report.html").read_text()
     for text in (printed, report):
         assert "--waive names it; it would be open" in text
         assert "operations a second sent during the load (50,000 planned)" in text
     assert printed.startswith("UNKNOWN  fault:pause: ")
+    assert printed.endswith("next     try a longer --time, or another --seed\n")
     assert 'id="obligations"' in report
 
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from sunder.checkers.verdict import ANOMALIES_MAX, Anomaly, Findings, conclude
-from sunder.harness.results.explanation import kinds_found
+from sunder.harness.judging.result import Result
+from sunder.harness.results.facts import list_details
 from sunder.history.history import History
 from sunder.history.op import Header
 
@@ -26,7 +27,8 @@ def test_many_anomalies_of_one_kind_hide_no_other_kind() -> None:
 
 def test_each_kind_has_one_line_with_its_number_and_an_example() -> None:
     verdict = conclude(HISTORY, "set_full", anomalies=map(example, ["phantom", "lost", "phantom"]))
-    assert list(kinds_found([verdict], "INVALID  an example of lost")) == [
+    result = Result(verdict=verdict.valid, message="an example of lost", checks=(verdict,))
+    assert [text for label, text in list_details(result) if label == "anomaly"] == [
         "1 x set_full/lost",
         "2 x set_full/phantom: an example of phantom",
     ]

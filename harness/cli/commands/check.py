@@ -6,8 +6,10 @@ from pathlib import Path
 from typing import Any
 
 import click
+from msgspec.structs import replace
 
 from sunder.checkers.verdict import OverBudget, Valid
+from sunder.harness.cli import console
 from sunder.harness.cli.options import (
     FILE,
     with_checkers,
@@ -16,6 +18,7 @@ from sunder.harness.cli.options import (
     with_limits,
     with_partial,
     with_plugins,
+    with_verbose,
     with_waivers,
 )
 from sunder.harness.common import exits, screen
@@ -24,9 +27,7 @@ from sunder.harness.judging.histories import GUESS, SUNDER, FormatOptions, check
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Result
 from sunder.harness.judging.sources import histories_within
-from sunder.harness.results import coverage, output
-from sunder.harness.results.explanation import explain_worst
-from sunder.harness.results.file_system import describe_file_system
+from sunder.harness.results import output
 from sunder.history.limits import short
 
 PROGRESS_BYTES = 20_000_000
@@ -41,6 +42,7 @@ PROGRESS_BYTES = 20_000_000
 @with_partial
 @with_format
 @with_limits
+@with_verbose
 @with_json
 def check(
     paths: tuple[Path, ...],
@@ -49,6 +51,7 @@ def check(
     partial: bool,
     options: FormatOptions,
     allowed: ResourceLimits,
+    verbose: bool,
     as_json: bool,
 ) -> int:
     """Judge saved histories, including those of other tools.
@@ -80,7 +83,7 @@ def check(
                     progress=progress_on,
                 )
                 note_remarks(path, result)
-                code = _show(path, result, options, allowed.spent, as_json=as_json)
+                code = _show(path, result, options, allowed.spent, as_json=as_json, verbose=verbose)
         except (OverBudget, MemoryError) as problem:
             message = f"unknown: the history was not read: {allowed.too_little(problem)}"
             code = _show(path, Result(verdict=Valid.UNKNOWN, message=message), as_json=as_json)
@@ -120,9 +123,10 @@ def _show(
     seconds: Mapping[str, float] = {},
     *,
     as_json: bool,
+    verbose: bool = False,
 ) -> int:
     """Prints the result for one history, and returns its exit code. `seconds` is the time of each step."""
-    reading, message, more = result.reading, result.message, {**UNREAD, "seconds": seconds}
+    reading, more = result.reading, {**UNREAD, "seconds": seconds}
     if reading is not None:
         took = reading.message
         if took and not options.model and "--" not in took:
@@ -132,25 +136,10 @@ def _show(
     if as_json:
         screen.json(output.project(result, output.CHECK, path=str(path), **more))
         return exits.OF[result.verdict]
-    screen.prose(screen.headline(result.verdict, message))
-    screen.out(f"    {path}")
-    if more["took"]:
-        screen.prose(f"    {more['took']}")
-    if result.history.large:
-        screen.out(
-            f"    judged in {sum(seconds.values()):.1f} s, including {seconds['read']:.1f} s for reading"
-        )
-    for verdict in result.checks:
-        measured = "" if verdict.judged else " (measured only)"
-        reason = "" if verdict.reason in message else verdict.reason
-        screen.prose(f"    {verdict.checker:20} {verdict.valid}{measured}  {reason}".rstrip())
-        if summary := verdict.evidence.get("summary"):
-            screen.prose(f"    {'':20} {summary}")
-    screen.prose(f"    {'controls':20} {coverage.describe_controls(result.history)}")
-    if disk := describe_file_system(result.history, result.verdict):
-        screen.prose(f"    {'disk':20} {disk}")
-    for text in explain_worst(result.checks, result.history, message, result.obligations):
-        screen.prose(f"    {text}")
+    last = {"history": "; ".join(filter(None, (str(path), more["took"])))}
+    if result.verdict is Valid.INVALID:
+        last["next"] = "`sunder report` draws this witness, and what happened around it"
+    console.print_result(replace(result, path=str(path) if path.is_dir() else None), last, verbose=verbose)
     return exits.OF[result.verdict]
 
 

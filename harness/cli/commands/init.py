@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 import click
 
+from sunder.harness.cli.installation import pin_sunder
 from sunder.harness.cli.options import option, writing
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
@@ -23,13 +24,21 @@ class Toolchain(NamedTuple):
     program: str
     """Where the build leaves the server."""
     runner: str = ""
+    setup: str = ""
+    """The step of the workflow that installs it. GitHub's machines have Rust and make already."""
 
+
+SETUP_GO = "      - uses: actions/setup-go@v5\n        with: {go-version-file: go.mod}\n"
+SETUP_JAVA = (
+    '      - uses: actions/setup-java@v4\n        with: {distribution: temurin, java-version: "21"}\n'
+)
+ALLOW_LOCKSTEP = "sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0   # for lockstep"
 
 TOOLCHAINS = {
-    "go.mod": Toolchain("go build -o bin/ ./...", f"bin/{TODO}"),
+    "go.mod": Toolchain("go build -o bin/ ./...", f"bin/{TODO}", setup=SETUP_GO),
     "Cargo.toml": Toolchain("cargo build --release", f"target/release/{TODO}"),
-    "pom.xml": Toolchain("mvn -q package -DskipTests", f"target/{TODO}.jar", "java -jar "),
-    "gradlew": Toolchain("./gradlew assemble", f"build/libs/{TODO}.jar", "java -jar "),
+    "pom.xml": Toolchain("mvn -q package -DskipTests", f"target/{TODO}.jar", "java -jar ", SETUP_JAVA),
+    "gradlew": Toolchain("./gradlew assemble", f"build/libs/{TODO}.jar", "java -jar ", SETUP_JAVA),
     "Makefile": Toolchain("make", TODO),
 }
 """The usual build of a repository that has this file."""
@@ -37,7 +46,6 @@ TOOLCHAINS = {
 COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 CLIENTS = {"python": Path("sunder_client.py"), "go": Path(CLIENT_FOLDER, "main.go")}
 WORKFLOW = Path(".github/workflows/sunder.yml")
-GO_IN_WORKFLOW = "      - uses: actions/setup-go@v5\n        with: {go-version-file: go.mod}"
 
 
 class _Template(Template):
@@ -67,6 +75,8 @@ def init(language: str | None, no_compose: bool) -> int:
     language = language or ("go" if Path("go.mod").exists() else "python")
     compose = "" if no_compose else next((each for each in COMPOSE_FILES if Path(each).exists()), "")
     values, client = _guess_values(language, compose), CLIENTS[language]
+    if not WORKFLOW.exists():
+        values["sunder"] = pin_sunder(WORKFLOW.parent.parent)
     for path, template in (
         (client, f"client{client.suffix}"),
         (WORKFLOW, "workflow.yml"),
@@ -103,6 +113,9 @@ def _guess_values(language: str, compose: str) -> dict[str, str]:
     )
     world = next(exact, Docker)
     start = tools.runner + ("" if "/" in tools.program else "./") + tools.program
+    setup = tools.setup
+    if language == "go" and setup != SETUP_GO:
+        setup += SETUP_GO.replace("go-version-file: go.mod", "go-version: stable")
     return {
         "name": f"my-{name}" if name in (*DATABASES.keys() - DEFAULTS.keys(), "latest") else name,
         "build": f"build: {build}"
@@ -114,9 +127,8 @@ def _guess_values(language: str, compose: str) -> dict[str, str]:
         ),
         "world": world.name,
         "faults": "partition, kill, pause" + ("" if compose and world is Docker else ", power"),
-        "tools": GO_IN_WORKFLOW
-        if Path("go.mod").exists()
-        else "      # Install the tools of your build here.",
+        "tools": setup,
+        "prepare": "sunder image" if world is Docker else ALLOW_LOCKSTEP,
     }
 
 

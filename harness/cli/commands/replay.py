@@ -9,13 +9,22 @@ import click
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.config import seeds_of
+from sunder.harness.cli import console
 from sunder.harness.cli.commands import run as running
-from sunder.harness.cli.options import FILE, count_option, option, with_json, with_memory_limit, with_plugins
+from sunder.harness.cli.options import (
+    FILE,
+    count_option,
+    option,
+    with_json,
+    with_memory_limit,
+    with_plugins,
+    with_verbose,
+)
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError, positive_seconds
 from sunder.harness.config.settings import Settings
-from sunder.harness.judging import resource_limits
+from sunder.harness.judging import resource_limits, run_files
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
@@ -43,6 +52,7 @@ from sunder.nemeses.schedule import encode_schedule
 @option("--core", "lockstep: write a core dump of a node at a time of the run, such as n1@2.5s", "NODE@TIME")
 @option("--dry-run", "print the schedule as JSON, to edit and replay it, and run nothing")
 @with_memory_limit
+@with_verbose
 @with_json
 def replay(
     path: Path,
@@ -53,6 +63,7 @@ def replay(
     branches: str | None,
     core: str | None,
     dry_run: bool,
+    verbose: bool,
     as_json: bool,
     allowed: ResourceLimits,
     **own: Any,
@@ -95,14 +106,16 @@ def replay(
         allowed=allowed,
         watch=running.watch_run,
     )
+    last = {"report": str(result.folder / run_files.REPORT)} if result.folder else {}
     if as_json:
         screen.json(output.project(result, output.REPLAY))
     else:
-        if source.result is None:
-            running.print_verdict(result)
-        else:
+        if source.result is not None:
             print_comparison(source.result, result)
-        running.print_file_system(result)
+        if verbose or source.result is None:
+            console.print_result(result, last, verbose=verbose)
+        else:
+            console.print_labelled(last)
     if result.reproduced is None:
         return exits.OF[result.verdict]
     return exits.VALID if result.reproduced else exits.INVALID

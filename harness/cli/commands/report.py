@@ -143,12 +143,7 @@ def _of_history(path: Path, output: Path | None, options: FormatOptions, allowed
             {},
             title=file.name,
             command="",
-            steps=[
-                Step("Judge the history again", f"sunder check {shlex.quote(str(path))}"),
-                Step(
-                    "Explain the anomaly, operation by operation", f"sunder explain {shlex.quote(str(path))}"
-                ),
-            ],
+            steps=[Step("Explain the witness in the terminal", f"sunder explain {shlex.quote(str(path))}")],
         )
     target = output or file.with_name(f"{file.name}.html")
     run_folder.write_file(target, page)

@@ -1,4 +1,4 @@
-"""`sunder run`: runs one test and prints its verdict, its report and the command that repeats it."""
+"""`sunder run`: runs one test and prints its result."""
 
 from __future__ import annotations
 
@@ -8,16 +8,15 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Generator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import click
 
-from sunder.checkers.health.gaps import describe_gaps
-from sunder.checkers.obligations import Status
 from sunder.checkers.verdict import Valid
-from sunder.harness.cli.options import option, with_json, with_plugins
+from sunder.harness.cli import console
+from sunder.harness.cli.options import option, with_json, with_plugins, with_verbose
 from sunder.harness.cli.settings_options import WithSettings
 from sunder.harness.common import exits, processes, screen
 from sunder.harness.common.errors import UsageError
@@ -26,8 +25,11 @@ from sunder.harness.config import configuration, fault_schedule, plugins
 from sunder.harness.config.build import build_test
 from sunder.harness.config.loading import choose_system
 from sunder.harness.config.objects import list_own_options, make_test
+from sunder.harness.config.project import place
+from sunder.harness.config.project.database import read_defaults
+from sunder.harness.config.project.file import read_project
 from sunder.harness.config.registry import DATABASES, DEFAULTS, WORLDS, find_world
-from sunder.harness.config.settings import BUILT_IN, Settings
+from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import draw_settings
 from sunder.harness.core.spec.database import list_options
 from sunder.harness.core.spec.live_judging import describe_judging
@@ -36,13 +38,12 @@ from sunder.harness.core.spec.progress import Progress
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
-from sunder.harness.results import coverage, next_steps, output, tally
-from sunder.harness.results.explanation import explain_worst
-from sunder.harness.results.file_system import describe_file_system
+from sunder.harness.results import next_steps, output
 from sunder.harness.results.recording import Recording
-from sunder.harness.results.report import agreement, costs
 from sunder.harness.results.running import Interrupted, run_in_folder
-from sunder.harness.results.wording import count
+from sunder.harness.results.wording import count, join_items
+
+FAULTS_MAX = 4
 
 GROUPS = {
     "What to test": "system options client plugin_names workload checkers waive fail_fast go_on_after vary preset planted_bug",
@@ -50,7 +51,7 @@ GROUPS = {
     "Limits": "outage_max convergence_max memory_max disk_max files_max latency_max alarm_lines known_lines known_errors",
     "Clients": "time recovery_time rate concurrency keys hold preload",
     "Where it runs": "world nodes spares hosts compose roles containers leave_running",
-    "Results": "seed reseed runs as_json dry_run config names helps",
+    "Results": "seed reseed runs verbose as_json dry_run config names helps",
 }
 """The order of the options in `sunder run --help-all`. Those that worlds declare follow."""
 
@@ -67,10 +68,20 @@ class Run(WithSettings):
             t: names for t, names in own.items() if names
         }
 
+    def find_defaults(self, ctx: click.Context) -> dict[str, Any]:
+        if system := ctx.params.get("system"):
+            return configuration.defaults(None, None, system) | {"system": None}
+        if (file := place.find_file()) is None:
+            return {}
+        found = super().find_defaults(ctx)
+        with suppress(UsageError):  # help must also work while the file has mistakes
+            project = read_project(file)
+            found |= read_defaults(project) | {"system": project.name}
+        return found
+
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         super().format_options(ctx, formatter)
         if (system := ctx.params.get("system")) is not None:
-            configuration.must_exist("system", system)
             rows = [
                 (f"{o.key}={o.metavar or 'true|false'}", o.help)
                 for o in list_options(DATABASES[system]).values()
@@ -93,7 +104,7 @@ SLOW = (
 @click.command(
     cls=Run,
     add_help_option=False,
-    brief="nemesis time seed world workload nodes system options planted_bug names",
+    brief="nemesis time seed world workload nodes system options verbose names",
 )
 @with_plugins
 @option(
@@ -104,6 +115,7 @@ SLOW = (
 )
 @option("--config", "read settings from a YAML file; options and SUNDER_* override it", "FILE")
 @option("--dry-run", "print the planned faults in the format that --faults reads, and run nothing")
+@with_verbose
 @with_json
 @option("--list names", "list all workloads, faults, checkers, planted bugs and other names")
 @option("-h --help helps", "show this page; with --system, also the options of that database")
@@ -111,6 +123,7 @@ def run(
     client: str | None,
     config: Path | None,
     dry_run: bool,
+    verbose: bool,
     as_json: bool,
     names: bool,
     helps: bool,
@@ -118,7 +131,7 @@ def run(
 ) -> int:
     """Run one test and judge it.
 
-    Tests the database of sunder.yaml, whose defaults replace those below. Without this file, tests the built-in store.
+    Tests the database of sunder.yaml. Without this file, tests the built-in store.
 
     \b
         sunder run --nemesis partition,kill --time 30s
@@ -151,7 +164,7 @@ def run(
     if settings.planted_bug is not None and apply.current() is None:
         return repeat_with_bug(settings.planted_bug)
     settings = draw_settings(settings)
-    return show_plan(settings) if dry_run else execute(settings, as_json=as_json)
+    return show_plan(settings) if dry_run else execute(settings, as_json=as_json, verbose=verbose)
 
 
 def repeat_with_bug(planted_bug: str) -> int:
@@ -185,7 +198,7 @@ def wait_for(command: list[str], environment: Mapping[str, str]) -> int:
     return code if code >= 0 else exits.HARNESS_ERROR
 
 
-def execute(settings: Settings, *, as_json: bool) -> int:
+def execute(settings: Settings, *, as_json: bool, verbose: bool) -> int:
     """Runs one test in a new run folder and prints its result."""
     from sunder.harness.reproduce.determinism import confirm_failure
 
@@ -195,31 +208,27 @@ def execute(settings: Settings, *, as_json: bool) -> int:
         result = run_in_folder(test, recording, watch=watch_run, confirm=confirm_failure)
     except Interrupted as stop:
         if stop.result is not None:
-            print_result(recording, stop.result, as_json=as_json)
+            print_result(recording, stop.result, as_json=as_json, verbose=verbose)
         return exits.INTERRUPTED
-    print_result(recording, result, as_json=as_json)
+    print_result(recording, result, as_json=as_json, verbose=verbose)
     return exits.OF[result.verdict]
 
 
 def announce(settings: Settings) -> None:
     """Prints the main settings of a run before it starts."""
-    planted = f", with the planted bug {settings.planted_bug}" if settings.planted_bug else ""
-    faults = ", ".join(settings.nemesis) or "none"
+    planted = f" with the planted bug {settings.planted_bug}" if settings.planted_bug else ""
+    faults = join_items(settings.nemesis, FAULTS_MAX) or "no faults"
     test = make_test(settings)
     nodes = count(len(test.nodes) - settings.spares, "node")
-    spare = f" and {settings.spares} spare" if settings.spares else ""
-    of = " of the built-in store" if settings.system == BUILT_IN else f" of {settings.system}"
     screen.prose(
-        f"{settings.title}: workload {settings.workload}; faults: {faults}; {nodes}{spare}{of}; "
-        f"{settings.time_seconds:g} s in {settings.world}{planted}; seed {settings.seed}",
+        f"{settings.system}{planted}: {settings.workload}; {faults}; {nodes}; "
+        f"{settings.time_seconds:g} s in {settings.world}; seed {settings.seed}",
         sys.stderr,
     )
     if chosen := test.world.describe_nodes(test.database):
         screen.prose(chosen, sys.stderr)
     if judging := describe_judging(test):
         screen.prose(judging, sys.stderr)
-    if about := test.world.about_repeats:
-        screen.note(f"The seed repeats the operations and faults of this run, but {about}.")
 
 
 @contextmanager
@@ -289,96 +298,49 @@ def _print_error(result: Result) -> None:
         screen.note(f"the run also had an error, which does not explain its anomalies: {result.error}")
 
 
-def print_result(recording: Recording, result: Result, *, as_json: bool) -> None:
-    """Prints the verdict, the witness, the path of the report, and commands for the next steps."""
+def print_result(
+    recording: Recording, result: Result, *, as_json: bool = False, verbose: bool = False
+) -> None:
+    """Prints the result of a saved run, with the path of its report and the next step."""
     _print_error(result)
     recording.note_problems()
-    folder, settings, history, again = recording.folder, recording.settings, result.history, result.again
+    folder, settings = recording.folder, recording.settings
     report = folder / run_files.REPORT
     addresses: dict[str, str] = recording.environment.get("addresses") or {}
     if as_json:
         more = {"report": str(report), "command": recording.command, "planted_bug": settings.planted_bug}
         screen.json(output.project(result, output.RUN, addresses=addresses, **more))
         return
-    print_verdict(result)
+    last = {"repeat": recording.command} if verbose else {}
     if settings.system in DEFAULTS and "linearizability: Stale read" in result.message:
-        screen.prose("hint     if your database allows stale reads, weaken `guarantees` in sunder.yaml")
-    if tested := coverage.in_words(history, result.obligations, result.checks):
-        screen.prose(f"tested   {tested}")
-        screen.prose(f"controls {coverage.describe_controls(history)}")
-    if failed := coverage.describe_errors(result.checks, is_brief=result.verdict is not Valid.UNKNOWN):
-        screen.prose(f"errors   {failed}")
-    _print_gaps(result)
-    print_file_system(result)
-    counted = tally.make_tally(result.checks)
-    for word, said in (
-        ("writes", tally.describe_writes(counted)),
-        ("siblings", tally.describe_siblings(counted)),
-    ):
-        if said:
-            screen.out(f"{word:8} {said}")
-    if cost := costs.read_costs(result.checks):
-        screen.out(f"down     {costs.in_words(cost)}")
-    if time := tally.read_agreement(result.checks):
-        screen.out(f"agreed   {agreement.in_words(time)}")
-    for verdict in result.checks:
-        if verdict.checker == "resources" and (growth := verdict.evidence.get("summary")):
-            screen.prose(f"usage    {growth}")
-        if verdict.checker in ("properties", "logs") and (never := verdict.evidence.get("never")):
-            screen.out(f"never    {'; '.join(never)}")
-    if settings.planted_bug is not None:
-        caught = "was found" if result.verdict is Valid.INVALID else "was not found by this run"
-        screen.out(f"planted  the bug {settings.planted_bug} {caught}")
+        last["hint"] = "if your database allows stale reads, weaken `guarantees` in sunder.yaml"
+    if (collected := folder / run_files.COLLECTED).is_dir():
+        last["files"] = str(collected)
+    last |= {"report": str(report)} if report.is_file() else {"folder": str(folder)}
+    console.print_result(result, last | _choose_next_step(recording, result), verbose=verbose)
     for node, address in addresses.items():
         screen.out(f"running  {node}  {address}")
     if addresses:
         screen.out(f"remove   sunder reap {recording.environment.get('run_id', '')}".strip())
-    if (collected := recording.folder / run_files.COLLECTED).is_dir():
-        files = sum(path.is_file() for path in collected.glob("*/**/*"))
-        screen.out(f"files    {files or 'none'} collected in {collected}")
-    if again is not None:
-        from sunder.harness.reproduce.determinism import SAME
 
-        screen.out(
-            "again    a second run gave the same history, byte for byte"
-            if again == SAME
-            else f"again    A SECOND RUN DIFFERED: {again}"
-        )
-        if again != SAME and (command := find_world(settings.world).compares_with):
-            screen.out(
-                f"compare  {dict(next_steps.next_commands(folder, settings))['replay'].replace('replay', command, 1)}"
-            )
-    if about := find_world(settings.world).about_times:
-        screen.out(f"times    {about}; long faults and recoveries come on top of --time")
-    screen.out(f"report   {report}" if report.is_file() else f"folder   {folder}")
-    screen.out(f"repeat   {recording.command}")
+
+def _choose_next_step(recording: Recording, result: Result) -> dict[str, str]:
+    from sunder.harness.reproduce.determinism import SAME
+
+    steps = next_steps.after_failure(recording.folder, recording.settings, recording.environment)
+    if result.again not in (None, SAME):
+        command = find_world(recording.settings.world).compares_with or "replay"
+        return {
+            "again": f"A SECOND RUN DIFFERED: {result.again}",
+            "next": steps["replay"].command.replace("sunder replay", f"sunder {command}", 1),
+        }
     if result.verdict is Valid.INVALID:
-        for word, next_command in next_steps.next_commands(folder, settings):
-            screen.out(f"{word:8} {next_command}")
-
-
-def print_verdict(result: Result) -> None:
-    """Prints the verdict, and explains the worst anomaly."""
-    screen.prose(screen.headline(result.verdict, result.message))
-    for text in explain_worst(result.checks, result.history, result.message, result.obligations):
-        screen.prose(f"    {text}")
-
-
-def _print_gaps(result: Result) -> None:
-    """Names the gaps of lockstep if nothing explains the errors of clients, or why a node does not serve."""
-    unclear = [
-        each.text
-        for each in result.obligations
-        if each.status is Status.OPEN and each.name.startswith(("errors", "node:"))
-    ]
-    if unclear and (gaps := describe_gaps(result.history)) and not any(gaps in each for each in unclear):
-        screen.prose(f"gaps     {gaps}. If the database needs that, use --world docker")
-
-
-def print_file_system(result: Result) -> None:
-    """Prints the line `disk`, if real nodes have lost power."""
-    if disk := describe_file_system(result.history, result.verdict):
-        screen.prose(f"disk     {disk}")
+        return {"next": next(iter(steps.values())).command}
+    if result.verdict is Valid.VALID or recording.environment.get("interrupted"):
+        return {}
+    if any(each.is_untested and each.text in result.message for v in result.checks for each in v.proofs):
+        return {"next": "try a longer --time, or another --seed"}
+    return {"next": f"remove that cause, and repeat: {recording.command}"}
 
 
 def show_plan(settings: Settings) -> int:

@@ -8,8 +8,9 @@ import click
 from msgspec.structs import replace
 
 from sunder.harness.campaign.config import budget_of
+from sunder.harness.cli import console
 from sunder.harness.cli.commands import run as running
-from sunder.harness.cli.options import FILE, option, with_memory_limit, with_plugins
+from sunder.harness.cli.options import FILE, option, with_memory_limit, with_plugins, with_verbose
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
 from sunder.harness.config.objects import read_tuning
@@ -43,6 +44,7 @@ LISTED_MAX = 40
 @option(
     "--budget", "time limit; a search that stops early may leave unnecessary events", "DURATION", default="5m"
 )
+@with_verbose
 @with_memory_limit
 def shrink(
     path: Path,
@@ -50,6 +52,7 @@ def shrink(
     emit: Path | None,
     world: str | None,
     budget: str,
+    verbose: bool,
     allowed: ResourceLimits,
     **own: Any,
 ) -> int:
@@ -75,11 +78,17 @@ def shrink(
     note_changes(source.environment)
     with allowed.memory() if find_world(world or source.settings.world).simulated else nullcontext():
         settings, shrunk = shrinking.shrink(source, own, wanted, budget_seconds, world)
-    return conclude(source, settings, shrunk, emit, budget_seconds)
+    return conclude(source, settings, shrunk, emit, budget_seconds, verbose=verbose)
 
 
 def conclude(
-    source: inputs.Input, settings: Settings, shrunk: Shrunk, emit: Path | None, budget_seconds: float
+    source: inputs.Input,
+    settings: Settings,
+    shrunk: Shrunk,
+    emit: Path | None,
+    budget_seconds: float,
+    *,
+    verbose: bool = False,
 ) -> int:
     """Prints the smaller schedule and saves a run of it. Also writes a regression test if the user asked for one."""
     last, world = shrunk.result, find_world(settings.world)
@@ -121,28 +130,23 @@ def conclude(
         screen.prose(f"    on {count(settings.nodes, 'node')} instead of {source.settings.nodes}")
     if shrunk.copies > 1:
         screen.prose(f"    repeated {shrunk.copies} times on new keys, because some seeds miss the failure")
-    running.print_verdict(replace(last, obligations=()))  # such a small run leaves many of them open
-    running.print_file_system(last)
-    saved, test = shrinking.save(source, settings, last), None
+    saved = shrinking.save(source, settings, last)
     saved.note_problems()
+    step = saved.command
+    if source.settings.world != settings.world:
+        step += f" --world {source.settings.world} --times 3"
     if emit is not None:
         rate = emitting.measure(
             settings, shrunk, saved.folder, 0 if shrunk.interrupted else budget_seconds / 4
         )
         if rate.times:
-            screen.out(f"rate     the smaller schedule failed in {rate}")
+            screen.prose(f"    it failed in {rate}")
         test = emitting.write_test(source, settings, shrunk, emit, rate)
-    screen.out(f"report   {saved.folder / run_files.REPORT}")
-    screen.out(f"replay   {saved.command}")
-    if source.settings.world != settings.world:
-        screen.out(f"confirm  {saved.command} --world {source.settings.world} --times 3")
-    if test is None:
-        screen.out(f"test     {dict(next_steps.next_commands(saved.folder, settings))['shrink']}")
-    else:
-        for word, command in next_steps.test_commands(test):
-            screen.out(f"{word:<8} {command}")
+        step = " && ".join(command for _, command in next_steps.test_commands(test))
         if settings.planted_bug is not None:
-            screen.note("this test passes, because the bug was planted only in a copy of the store")
+            screen.note("the new test passes, because the bug was planted only in a copy of the store")
+    lines = {"report": str(saved.folder / run_files.REPORT), "next": step}
+    console.print_result(replace(last, path=str(saved.folder)), lines, verbose=verbose)
     return exits.INTERRUPTED if shrunk.interrupted else exits.VALID
 
 

@@ -42,8 +42,7 @@ def try_(file: str | None, **flags: Any) -> int:
 
     Starts the nodes, and lets one client perform some operations of each workload that the client supports. Then kills all nodes
     but one, and starts them again. Before and after this, a write through one node must be seen through the others.
-    If something is wrong, it says what to change. The defaults of sunder.yaml replace those below. Without this file, name
-    the CLIENT.
+    If something is wrong, it says what to change. Without a sunder.yaml, name the CLIENT.
 
     \b
         sunder try

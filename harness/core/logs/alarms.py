@@ -511,7 +511,9 @@ class _Log:
         if report.kind == "exception":
             return Match(report.first + 1, report.kind, clean_text(report.text), at_ns, between_ns)
         frames = stack_traces.own_frames(report.lines, is_race=report.kind == "race")
-        trace = [clean_text(line.expandtabs(4)) for line in report.lines[:TRACE_LINES_MAX]]
+        trace = [clean_text(line.expandtabs(4)) for line in report.lines]
+        if len(trace) > TRACE_LINES_MAX:  # some languages name the error first, and others last
+            trace[TRACE_LINES_MAX - LAST_LINES - 1 : -LAST_LINES] = ["..."]
         return Match(
             report.first + 1,
             report.kind,

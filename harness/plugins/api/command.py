@@ -89,17 +89,14 @@ def diff(
         screen.note(f"the reference, {system}, answers {cases} cases")
         recording, result = _execute(other, differences.plan_reference(other, tested, cases))
         if result.verdict is not Valid.VALID:
-            running.print_result(recording, result, as_json=False)
+            running.print_result(recording, result)
             screen.note("the reference cannot be used, so nothing was compared")
             return exits.OF[Valid.UNKNOWN if result.verdict is Valid.INVALID else result.verdict]
         screen.note(f"{tested.system} answers the same cases")
         recording, result = _execute(tested, differences.plan_comparison(tested, result))
     except Interrupted:
         return exits.INTERRUPTED
-    running.print_result(recording, result, as_json=False)
-    for verdict in result.checks:
-        if verdict.checker == "api" and (summary := verdict.evidence.get("summary")):
-            screen.out(f"found    {summary}")
+    running.print_result(recording, result, verbose=True)  # it lists each kind of difference
     if kinds := differences.format_kinds(result):
         run_folder.write_file(recording.folder / differences.FILE, kinds)
         screen.out(

@@ -72,7 +72,7 @@ def _record(settings: Settings) -> None:
     if result.recorded.journal:
         recording.note_problems()
     else:  # the harness raised an exception
-        running.print_result(recording, result, as_json=False)
+        running.print_result(recording, result)
 
 
 def _run(design: plan.Design, output: Path, seed: int) -> run_folder.SavedRun | str:

@@ -1,9 +1,10 @@
-"""Assembles the report: first the headline, the command and the witness, then all that explains them."""
+"""Assembles the report: first the headline, the witness and the next step, then all that explains them."""
 
 import re
-from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
+
+from msgspec.structs import replace
 
 from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.registry import find_checker
@@ -12,12 +13,12 @@ from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.samples import Sample
 from sunder.harness.judging.result import Result, order_checks
-from sunder.harness.results import coverage, tally
-from sunder.harness.results.file_system import describe_file_system
+from sunder.harness.results import explanation, tally
+from sunder.harness.results.facts import list_details, list_main, measure_data
 from sunder.harness.results.next_steps import Step
 from sunder.harness.results.report import agreement, client_operations, costs, progress, sections, selection
 from sunder.harness.results.report.charts import fault_spans, metrics, nodes
-from sunder.harness.results.report.markup import Content, Markup, el, join
+from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import (
     asset,
     command_box,
@@ -29,14 +30,14 @@ from sunder.harness.results.report.parts import (
 )
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import section as why
-from sunder.harness.results.wording import count, cut, duration, join_items, mapping, plain, seconds
-from sunder.history.history import History, Operation
-from sunder.history.op import NEMESIS, PROBE, Header
+from sunder.harness.results.wording import count, cut, duration, join_items, mapping, plain
+from sunder.history.history import History
+from sunder.history.op import NEMESIS, Header
 
 STYLES = ("base.css", "page.css", "why.css")
 SCRIPTS = ("copy.js", "common.js", "data.js", "stack.js", "panels.js", "metrics.js", "page.js")
 MARKS_MAX = 2_000
-FAULTS_MAX = PLUGINS_MAX = 3
+PLUGINS_MAX = 3
 SUBJECT_MAX = 30
 HEADLINE_MAX = 280
 
@@ -59,10 +60,11 @@ def render(
         logs: The log of each node.
         command: The command that repeats the run.
         samples: The metrics of the nodes.
-        steps: Commands that the reader may want to run next.
+        steps: Further commands. In a red report, the first one is the next step.
         clues: What else may explain a red run.
     """
-    environment = environment or {}
+    environment, clues = environment or {}, clues or why.Clues()
+    result = replace(result, history=history)  # a saved result has none
     verdicts = order_checks(result.checks)
     shown = [(v, a) for v in verdicts for a in v.anomalies]
     run = RunData(history, [a for _, a in shown])
@@ -70,16 +72,20 @@ def render(
     lines = log_lines.read(logs, began if isinstance(began, int) else None, run.witness_times_ns)
     own = [pair for v in verdicts for pair in find_checker(v.checker).describe(v).items()]
     worst = shown[0] if shown and shown[0][0].fails and result.verdict is Valid.INVALID else None
-    witness, measured = sections.witnesses(run, shown, _when(run, worst[1]) if worst else "")
+    commands = [*steps, Step("Repeat the run", command)] if command else [*steps]
+    advice = _next_step(commands[0], history.header, environment) if commands else Markup()
+    if worst:
+        advice = join(_list_facts(explanation.list_causes(worst[1], history, clues.events)), advice)
+    witness, measured = sections.witnesses(run, shown, advice if worst else Markup())
     parts = {
         "Witness": witness,
-        "Summary": join(_summary(result, run, environment, steps), measured),
-        "Why": why.render(run, [a for v, a in shown if v.fails], lines, clues or why.Clues()),
+        "Summary": join(_summary(result, run, environment, commands[1:]), measured),
+        "Why": why.render(run, [a for v, a in shown if v.fails], lines, clues),
         "Timeline": _timeline(run, [a for _, a in shown], lines),
         "Faults": sections.faults(
             run.faults,
             history.header.families,
-            faults_not_injected(history),
+            () if worst else faults_not_injected(history),
             costs.cost_table(cost) if (cost := costs.read_costs(verdicts)) else None,
             join(
                 agreement.chart(time) if (time := tally.read_agreement(verdicts)) else None,
@@ -89,7 +95,7 @@ def render(
         ),
         **{title: titled_section(title, "", content) for title, content in own if content},
         "Obligations": sections.obligations(result.obligations),
-        "Checkers": sections.checkers(verdicts, result.obligations),
+        "Evidence": sections.evidence(verdicts),
         "Setup": sections.setup(history.header, environment),
     }
     links = (
@@ -110,12 +116,8 @@ def render(
         Markup(asset("definitions.svg")),
         el(
             "main",
-            _verdict(
-                result,
-                worst,
-                _name_subject(history.header, environment),
-                _repeat(command, history.header, environment, steps),
-            ),
+            _verdict(result, worst, _name_subject(history.header, environment)),
+            None if worst else advice,
             *parts.values(),
             el("p", made, class_="foot"),
         ),
@@ -130,8 +132,8 @@ def render(
     )
 
 
-def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, subject: str, command: Markup) -> Markup:
-    """Says what broke and how to repeat it. The witness must fit below it on a phone, so all else is in the summary."""
+def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, subject: str) -> Markup:
+    """Says what broke. The witness must fit below it on a phone, so all else is in the summary."""
     headline = result.message.removeprefix(f"{result.verdict}: ")
     names = [*(v.checker for v in result.checks), *(each.name for each in result.obligations)]
     checker = next((name for name in names if headline.startswith(f"{name}: ")), "")
@@ -147,7 +149,8 @@ def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, subject: str
         el("div", icon(result.verdict), result.verdict.replace("-", " "), by, class_="word"),
         el("h1", format_message(_capital(headline)) or "No reason was given"),
         el("p", el("b", "Broken guarantee: "), f"{claim}.") if claim else None,
-        command,
+        facts(data) if (data := measure_data(result)) else None,
+        None if worst else _list_facts(each for each in list_main(result) if each[0] != "data"),
         id="verdict",
         class_=f"verdict tone-{result.verdict}",
     )
@@ -166,83 +169,30 @@ def _name_subject(header: Header, environment: Mapping[str, Any]) -> str:
 
 
 def _summary(result: Result, run: RunData, environment: Mapping[str, Any], steps: Sequence[Step]) -> Markup:
-    """Says what the run has tested, and what it leaves open."""
-    header, verdicts = run.history.header, order_checks(result.checks)
+    """Says what the run has tested."""
+    header = run.history.header
     # Leave out the store's constants, whose names have a dot. The seed chooses many of them.
     chosen = mapping(header.config.get("options"))
-    options = ", ".join(f"{name}={value}" for name, value in chosen.items() if "." not in name)
-    counted = tally.make_tally(result.checks)
-    about: dict[str, Content] = {
-        "writes": tally.describe_writes(counted) or None,
-        "siblings": tally.describe_siblings(counted) or None,
-        "replicas agreed": agreement.in_words(time) if (time := tally.read_agreement(verdicts)) else None,
-        "workload": header.workload or "—",
-        "system": header.system,
-        "options": options or None,
-        "software": _software(environment) or None,
+    operations = count(run.timeline.tally().total, "operation")
+    about = {
+        "run": f"{header.workload or 'a history'} with {operations} in {duration(run.last_ns)}",
         "world": ": ".join(filter(None, (header.world, find_world(header.world).about_times))),
-        "seed": result.seed,
-        "nodes": _nodes(header),
-        "duration": duration(run.last_ns) if len(run.history) else "—",
-        "operations": f"{run.timeline.tally().total:,}"
-        + (", with sunder's own reads" if "final" in run.history.phases else ""),
-        "faults": _faults(run),
-        "disk": describe_file_system(run.history, result.verdict) or None,
-        "tested": coverage.in_words(run.history, result.obligations, result.checks),
-        "controls": coverage.describe_controls(run.history),
-        "down": costs.in_words(cost) if (cost := costs.read_costs(result.checks)) else None,
-        "planted bug": header.config.get("planted_bug"),
+        "software": _software(environment),
+        "options": ", ".join(f"{name}={value}" for name, value in chosen.items() if "." not in name),
     }
+    details = [] if run.malformed else list_details(result)
     return titled_section(
         "Summary",
         "",
         *_notices(result, run, environment),
-        *(el("p", _capital(f"{v.evidence['summary']}.")) for v in verdicts if "summary" in v.evidence),
-        *(
-            el("p", el("b", f"{word.capitalize()}: "), format_message(f"{text}."))
-            for word, text in coverage.list_unproved(result.obligations, verdicts, result.message)
-        ),
-        facts(about),
-        _next_steps(steps),
+        _list_facts([*about.items(), *(each for each in details if each[0] != "anomaly")]),
+        _other_steps(steps),
     )
 
 
-def _when(run: RunData, anomaly: Anomaly) -> str:
-    """Says when an anomaly began, when it became visible, and which faults were active in between. Returns "" if no client took part."""
-    proof = {o.index: o for o in run.proof(anomaly)}
-    asked = [o for o in proof.values() if o.process not in (NEMESIS, PROBE)]
-    if not asked or run.last_ns < 1_000_000:  # some tools record no times
-        return ""
-    missed = [e for e in anomaly.edges if e.name == "missed" and {e.source, e.destination} <= proof.keys()]
-    if missed:
-        edge = max(missed, key=lambda e: e.destination)
-        put, last = proof[edge.source], proof[edge.destination]
-        when = f"written at {seconds(put.invoke.time)}; missing at "
-    else:
-        last = max(proof.values(), key=_seen_ns)
-        began = f"the proof begins at {seconds(asked[0].invoke.time)}; the contradiction became visible at "
-        when = began if len(proof) > 1 else ""
-    after = ", after recovery" if last.index >= run.healed else ""
-    faults = [f.label for f in fault_spans.during(run.faults, [*proof.values()], run.healed)]
-    during = (
-        f". Faults during that time: {join_items(faults, FAULTS_MAX)}" if faults else ". No fault was active"
-    )
-    ended = [
-        (f.healed_ns, f.label)
-        for f in run.faults
-        if f.injected and f.healed_ns and f.healed_ns <= asked[0].invoke.time
-    ]
-    if ended and not faults:
-        during += f"; the last one had ended at {seconds(max(ended)[0])}: {max(ended)[1]}"
-    # An earlier fault may be the cause, and another tool may not have recorded its faults.
-    if all(o.index >= run.healed for o in proof.values()) or not (run.faults or run.history.phases):
-        during = ""
-    return f"{when}{seconds(_seen_ns(last))}{after}{during}"
-
-
-def _seen_ns(o: Operation) -> int:
-    """Returns the time at which an operation showed its result. For an operation without a result, this is its start."""
-    return o.invoke.time if o.type == "info" else o.end_ns
+def _list_facts(listed: Iterable[explanation.Fact]) -> Markup:
+    rows = [join(el("dt", label), el("dd", format_message(text))) for label, text in listed if text]
+    return el("dl", *rows, class_="labelled") if rows else Markup()
 
 
 def _short(anomaly: Anomaly) -> str:
@@ -253,19 +203,6 @@ def _short(anomaly: Anomaly) -> str:
     return said if len(said) <= HEADLINE_MAX else f"{said[:HEADLINE_MAX].rsplit(' ', 1)[0]} …"
 
 
-def _faults(run: RunData) -> str:
-    """Says how many faults took effect. For faults that another tool recorded, this is unknown, so says only how many
-    there were.
-    """
-    if not run.faults or run.faults[0].foreign:
-        return f"{len(run.faults):,}" if run.faults else "none"
-    seen = Counter(
-        "took effect" if f.verified else "had no effect" if f.error or f.doubt else "not verified"
-        for f in run.faults
-    )
-    return ", ".join(f"{number:,} {outcome}" for outcome, number in seen.items())
-
-
 def _software(environment: Mapping[str, Any]) -> str:
     """Returns the versions of the tested software. Shortens digests of images."""
     versions = "\n".join(
@@ -274,24 +211,15 @@ def _software(environment: Mapping[str, Any]) -> str:
     return re.sub("(sha256:.{12}).*", r"\1", versions).replace("\n", ", ")
 
 
-def _nodes(header: Header) -> str:
-    members = header.config.get("nodes")
-    spare = len(header.serving) - members if isinstance(members, int) else 0
-    more = f" ({spare} spare)" if spare > 0 else ""
-    more += f" and {len(header.supporting)} supporting" if header.supporting else ""
-    return f"{len(header.serving)}{more}" if header.nodes else "—"
-
-
 def _capital(text: str) -> str:
     """Capitalises the first word of a text, unless it is a name such as n1."""
     first, space, rest = text.partition(" ")
     return f"{first.capitalize()}{space}{rest}" if first.isalpha() and first.islower() else text
 
 
-def _repeat(command: str, header: Header, environment: Mapping[str, Any], steps: Sequence[Step]) -> Markup:
-    """Shows the command that repeats the run. A history of another tool has none, so it gets the first of the `steps`."""
-    if not command:
-        return join(*(join(el("p", el("b", f"{s.purpose}:")), command_box(s.command)) for s in steps[:1]))
+def _next_step(step: Step, header: Header, environment: Mapping[str, Any]) -> Markup:
+    """Shows a command, and says what it needs."""
+    command = step.command
     notes = ["fill in VALUE first"] if "=VALUE" in command else []
     if command.count("=VALUE") == 1 and "release=VALUE" in command and (software := _software(environment)):
         notes = [f"VALUE is your folder with the programs of {cut(software.split()[-1], SUBJECT_MAX)}"]
@@ -306,20 +234,19 @@ def _repeat(command: str, header: Header, environment: Mapping[str, Any], steps:
         cut(name, SUBJECT_MAX) for name in mapping(environment.get("plugins")) if name not in loaded
     ]:
         notes.append(f"add --plugin with your copy of {join_items(absent, PLUGINS_MAX)}")
-    if about := find_world(header.world).about_repeats:
+    if environment and (about := find_world(header.world).about_repeats):
         notes.append(about)
-    return join(
-        el("p", el("b", "Repeat the run"), f" ({'; '.join(notes)}):" if notes else ":"), command_box(command)
-    )
+    purpose = el("p", el("b", "Next: "), step.purpose, f" ({'; '.join(notes)})" if notes else None)
+    return el("div", purpose, command_box(command), id="next")
 
 
-def _next_steps(steps: Sequence[Step]) -> Markup:
+def _other_steps(steps: Sequence[Step]) -> Markup:
     if not steps:
         return Markup()
     rows = (el("div", el("dt", s.purpose), el("dd", command_box(s.command, s.purpose))) for s in steps)
     return el(
         "details",
-        el("summary", "What to do next: commands for this run"),
+        el("summary", "Other commands for this run"),
         el("dl", *rows),
         class_="next-steps",
     )
@@ -333,18 +260,10 @@ def _notices(result: Result, run: RunData, environment: Mapping[str, Any]) -> li
             "This run was interrupted. The report covers what was recorded until then. There was no recovery time, and there "
             "were no final reads."
         )
-    planted_bug = run.history.header.config.get("planted_bug")
-    if planted_bug and result.verdict is not Valid.INVALID:
-        said.append(f"The store has a planted bug ({planted_bug}), but this run did not find it.")
     if run.history.torn:
         said.append(f"The last line of the history is incomplete: {run.history.torn}")
     if run.malformed:
         said.append(f"The report shows no operations, because the history is malformed: {run.malformed}")
-    if run.faults and not any(f.verified or f.foreign for f in run.faults):
-        said.append(
-            f"The run requested {count(len(run.faults), 'fault')}, but there is no evidence that any took effect. "
-            "A run without faults proves little. The table of faults shows what was tried."
-        )
     if not len(run.history):
         said.append("The history is empty: no client sent a request.")
     notices = [el("p", format_message(text), class_="notice") for text in said]
@@ -374,7 +293,7 @@ def _timeline(run: RunData, anomalies: Sequence[Anomaly], logs: log_lines.Logs) 
         lead,
         el("div", class_="stack", data_stack="run"),
         el("noscript", el("p", no_script, class_="notice")),
-        *(el("div", sections.moment(run, a, logs), class_="moment") for a in anomalies),
+        sections.outside_logs(run, anomalies[0], logs) if anomalies else None,
     )
 
 

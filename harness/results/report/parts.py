@@ -13,7 +13,6 @@ from urllib.parse import quote
 
 import msgspec
 
-from sunder.checkers.verdict import Verdict
 from sunder.harness.results.report.markup import Content, Markup, el, join, printable
 
 _SHAPES = {
@@ -43,11 +42,6 @@ def icon(verdict: str) -> Markup:
         stroke_linecap="round",
     )
     return el("svg", path, class_="icon", viewBox="0 0 16 16", aria_hidden="true")
-
-
-def tone(v: Verdict) -> str:
-    """Returns the name of a verdict's icon and colour, or `measured` if the system does not guarantee the guarantee."""
-    return str(v.valid) if v.judged else "measured"
 
 
 def favicon(verdict: str) -> str:

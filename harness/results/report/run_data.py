@@ -144,15 +144,6 @@ class RunData:
         clients = (o for o in self.witness(anomaly) if o.process not in (NEMESIS, PROBE))
         return None if any(o.key is None for o in clients) else anomaly.key
 
-    def last_answer(self, node: str, key: Any, until_ns: int) -> Operation | None:
-        """Returns this node's last successful answer to an operation on the key, up to the time `until_ns`."""
-        rows = self.clients
-        fits = (rows.type == client_operations.OK) & (rows.answered_ns <= until_ns)
-        for column, name in ((rows.node, node), (rows.key, client_operations.key_word(key))):
-            fits &= column.codes == (column.names.index(name) if name in column.names else -1)
-        found = np.flatnonzero(fits)
-        return rows.operation(int(found[rows.answered_ns[found].argmax()])) if len(found) else None
-
     def window(self, anomaly: Anomaly) -> tuple[int, int]:
         """Returns the period to show around a witness, in nanoseconds.
 

@@ -1,8 +1,7 @@
-"""The sections of the report that need no script: witnesses, faults, checkers and setup."""
+"""The sections of the report that need no script: witnesses, faults, obligations, evidence and setup."""
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -10,8 +9,7 @@ import msgspec
 import yaml
 
 from sunder.checkers.obligations import Obligation, Status
-from sunder.checkers.registry import find_checker
-from sunder.checkers.verdict import Anomaly, Valid, Verdict, and_more
+from sunder.checkers.verdict import Anomaly, Verdict, and_more
 from sunder.checkers.witness.explanation import EDGE_MEANING, WitnessText, client_name
 from sunder.harness.common import yaml_text
 from sunder.harness.config.registry import find_world
@@ -28,10 +26,9 @@ from sunder.harness.results.report.parts import (
     more,
     table,
     titled_section,
-    tone,
 )
 from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.wording import count, cut, duration, items, mapping, seconds
+from sunder.harness.results.wording import count, cut, duration, seconds
 from sunder.history.history import Operation
 from sunder.history.op import BUILT_IN, NEMESIS, Header
 
@@ -41,21 +38,24 @@ FAULTS_SHOWN = 60
 TEXT_MAX = 20_000
 NOTICE_MAX = 8
 EXAMPLES = 3
+TRACE_END_LINES = 5
 CALLS_BEFORE = 4
 """So many calls are shown before the first wrong answer. Earlier ones are folded."""
 OPERATION_MAX = 160
 CYCLE = "Each arrow leads to a transaction that must have come later. The arrows form a circle, so no order is possible."
 
 
-def witnesses(run: RunData, shown: Sequence[tuple[Verdict, Anomaly]], when: str) -> tuple[Markup, Markup]:
-    """Returns two sections: the anomalies that affect the verdict, and the others. `when` describes the first anomaly."""
+def witnesses(
+    run: RunData, shown: Sequence[tuple[Verdict, Anomaly]], advice: Markup
+) -> tuple[Markup, Markup]:
+    """Returns two sections: the anomalies that affect the verdict, and the others. `advice` follows the first proof."""
     numbered = [(number, v, a) for number, (v, a) in enumerate(shown, 1)]
     judged = [each for each in numbered if each[1].judged]
     witness = measured = Markup()
     if judged:
         number, _, first = judged[0]
         total = len(judged) + sum({v.checker: v.more for _, v, _ in judged}.values())
-        proof = el("div", *_prove(number, first, run, when), class_="inside")
+        proof = el("div", *_prove(number, first, run, advice), class_="inside")
         witness = el(
             "section",
             el("h2", "Witness ", el("span", "what proves it", class_="hint")),
@@ -86,14 +86,19 @@ def _fold_anomalies(numbered: Sequence[tuple[int, Verdict, Anomaly]], run: RunDa
     return join(*examples, more(len(rest), *rest))
 
 
-def _prove(number: int, anomaly: Anomaly, run: RunData, when: str = "") -> Iterator[Markup]:
-    """Yields the witness of an anomaly: first in words, then as a picture."""
+def _prove(number: int, anomaly: Anomaly, run: RunData, advice: Content = None) -> Iterator[Content]:
+    """Yields the witness of an anomaly in words, then the advice, and then the picture."""
     name, operations = f"a{number}", run.witness(anomaly)
-    if anomaly.trace:
-        yield el("pre", "\n".join(anomaly.trace), class_="block", tabindex=0)
     if anomaly.table:
         yield _calls(anomaly.table)
     elif operations:
+        yield _operations(run.text(anomaly), operations, name)
+    else:
+        yield el("p", "This anomaly names no operations of the history.", class_="hint")
+    if anomaly.trace:
+        yield _trace(anomaly.trace)
+    yield advice
+    if operations and not anomaly.table:
         teller, cycle = run.text(anomaly), cycle_diagram.draw_cycle(anomaly, run.by_line, name)
         diagrams = (
             witness_diagram.draw_witness(
@@ -101,7 +106,6 @@ def _prove(number: int, anomaly: Anomaly, run: RunData, when: str = "") -> Itera
             )
             for compact in (False, True)
         )
-        yield _operations(teller, operations, name)
         yield el(
             "div",
             cycle or join(*diagrams),
@@ -119,12 +123,16 @@ def _prove(number: int, anomaly: Anomaly, run: RunData, when: str = "") -> Itera
                 f"Some of these operations may not be needed for the proof: {anomaly.unproven}.",
                 class_="hint",
             )
-    else:
-        yield el("p", "This anomaly names no operations of the history.", class_="hint")
-        return
-    if when:
-        yield el("p", f"When: {when}.", class_="hint")
-    yield el("a", "Show it on the timeline", href=f"#timeline&anomaly={number}")
+    if operations:
+        yield el("a", "Show it on the timeline", href=f"#timeline&anomaly={number}")
+
+
+def _trace(lines: Sequence[str]) -> Markup:
+    """Folds the middle of a stack trace, because some languages name the error first, and others last."""
+    head, rest = lines[:TRACE_END_LINES], lines[TRACE_END_LINES:]
+    middle, tail = rest[:-TRACE_END_LINES], rest[-TRACE_END_LINES:]
+    first, folded, last = (el("pre", "\n".join(each)) for each in (head, middle, tail))
+    return el("div", first, more(len(middle), folded), last, class_="trace")
 
 
 def _calls(rows: Sequence[Sequence[str]]) -> Markup:
@@ -188,50 +196,10 @@ def operation_summary(o: Operation, teller: WitnessText) -> str:
     return cut(f"{client_name(o)}: {_request(o, teller)} → {teller.result(o)}", OPERATION_MAX)
 
 
-def moment(run: RunData, anomaly: Anomaly, logs: Logs) -> Markup:
-    """Shows what the nodes had stored when an anomaly happened. Shows nothing if the anomaly names no
-    operations.
-    """
-    if anomaly.table or not run.witness(anomaly):
-        return Markup()
+def outside_logs(run: RunData, anomaly: Anomaly, logs: Logs) -> Markup:
+    """Shows the log lines that have no time, and those of the orchestrator during an anomaly."""
     manager = find_world(run.history.header.world).orchestrator
-    return join(_replicas(run, anomaly), *_untimed(logs), *_meanwhile(logs, run.witness(anomaly), manager))
-
-
-def _replicas(run: RunData, anomaly: Anomaly) -> Markup:
-    """Shows what each node knew about the anomaly's key: its last answer to a client, and the values that it had
-    stored.
-    """
-    key = run.key(anomaly)
-    if not isinstance(key, str) or not run.history.header.nodes or key in run.history.header.nodes:
-        return Markup()
-    teller, at_ns = run.text(anomaly), max(o.end_ns for o in run.witness(anomaly))
-    observed = run.history.select_observations("replica")
-
-    def answer(node: str) -> str:
-        last = run.last_answer(node, key, at_ns)
-        if last is None or last.complete is None:
-            return "none"
-        return f"{cut(f'{_request(last, teller)} → {teller.result(last)}', OPERATION_MAX)}, at {seconds(last.complete.time)}"
-
-    def describe_stored(node: str) -> str:
-        of_node = [o for o in observed if o.node == node]
-        if not of_node:
-            return "unknown"
-        nearest = min(of_node, key=lambda o: abs(o.invoke.time - at_ns))
-        values = items(mapping(nearest.value).get(key)) or []
-        return f"{teller.ids(key, values)}, at {seconds(nearest.invoke.time)}"
-
-    rows = (
-        {
-            "Node": node,
-            f"Last answer about {cut(key, 40)}": answer(node),
-            **({"Stored values": describe_stored(node)} if observed else {}),
-        }
-        for node in run.history.header.nodes
-    )
-    hint = f"until {seconds(at_ns)}, when the last operation of the witness ended"
-    return join(heading("What each node answered", hint), table(rows, row_heads=True))
+    return join(*_untimed(logs), *_meanwhile(logs, run.witness(anomaly), manager))
 
 
 def _untimed(logs: Logs) -> list[Markup]:
@@ -340,6 +308,10 @@ def obligations(found: Sequence[Obligation]) -> Markup:
     """Shows all that the run had to prove, with the evidence."""
     if not found:
         return Markup()
+    lead = "The test had to prove all of this. The run is unknown if one obligation is open."
+    if any(each.status is Status.BROKEN for each in found):
+        lead = "What the run has decided. Its failure may have kept it from testing more."
+        found = [each for each in found if each.status is not Status.OPEN]
     rows = (
         {
             "Obligation": el("code", each.name),
@@ -355,47 +327,17 @@ def obligations(found: Sequence[Obligation]) -> Markup:
         }
         for each in sorted(found, key=lambda each: [*TONES].index(each.status))
     )
-    lead = "The test had to prove all of this. The run is invalid if one obligation is broken, and unknown if one is open."
     return titled_section("Obligations", lead, table(rows, most=FAULTS_SHOWN, row_heads=True))
 
 
-def checkers(verdicts: Sequence[Verdict], found: Sequence[Obligation]) -> Markup:
-    """Shows the result and the evidence of every checker."""
-    lead = "Each checker decides some of the obligations. Click a checker to see its evidence."
-    return titled_section(
-        "Checkers",
-        lead if verdicts else "No checker has judged this history.",
-        *(_checker(v, found) for v in verdicts),
-    )
-
-
-def _checker(v: Verdict, found: Sequence[Obligation]) -> Markup:
-    # One word would contradict the table of obligations: the checker `availability` also decides `load`.
-    own = Counter(
-        each.status for each in found if each.checker == v.checker and v.valid is not Valid.HARNESS_ERROR
-    )
-    outcome = ", ".join(f"{own[status]} {status}" for status in TONES if own[status])
-    outcome = outcome or (v.valid.replace("-", " ") if v.judged else "measured only")
-    parts: list[Markup] = []
-    if not v.judged:
-        said = f"This checker decides no obligation, so its result ({v.valid}) does not affect the verdict."
-        parts.append(el("p", said, class_="hint"))
-    if v.evidence:
-        parts.append(_render_yaml(v.evidence))
-    return el(
-        "details",
-        el(
-            "summary",
-            icon(tone(v)),
-            el("span", v.checker, class_="title"),
-            el("span", outcome, class_="outcome"),
-            el("span", format_message(v.reason or find_checker(v.checker).claim), class_="reason"),
-        ),
-        el("div", *(parts or [el("p", "No evidence was recorded.", class_="hint")]), class_="inside"),
-        class_=f"checker tone-{tone(v)}",
-        id=f"checker-{v.checker}",
-        open=v.judged and v.valid is not Valid.VALID,
-    )
+def evidence(verdicts: Sequence[Verdict]) -> Markup:
+    """Shows what each checker has measured."""
+    folded = [
+        el("details", el("summary", v.checker), _render_yaml(v.evidence), class_="more")
+        for v in verdicts
+        if v.evidence
+    ]
+    return titled_section("Evidence", "What each checker has measured.", *folded) if folded else Markup()
 
 
 class _Dumper(yaml_text.DUMPER):

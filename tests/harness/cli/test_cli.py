@@ -45,12 +45,12 @@ def lines(text: str) -> list[dict[str, Any]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "code", "word"), [(1, 0, "VALID"), (7, 1, "INVALID"), (8, 2, "UNKNOWN")])
-def test_a_run_ends_with_its_verdict_report_and_the_command_that_repeats_it(
+def test_a_run_ends_with_its_verdict_report_and_at_most_one_next_step(
     seed: int, code: int, word: str
 ) -> None:
     out, err = printed(["run", "--seed", str(seed)], code)
     assert out.splitlines()[0].startswith(f"{word}  ")
-    assert f"repeat   sunder run --seed {seed}\n" in out
+    assert out.count("\nnext ") == out.count(" sunder ") == min(1, code)
     report = next(line.split(maxsplit=1)[1] for line in out.splitlines() if line.startswith("report"))
     assert Path(report).is_file()
     assert f"seed {seed}" in err
@@ -58,7 +58,7 @@ def test_a_run_ends_with_its_verdict_report_and_the_command_that_repeats_it(
 
 def test_a_red_run_shows_its_witness() -> None:
     out, _ = printed(["run", "--seed", "7"], 1)
-    assert "    lost_writes: write 1 of x was acknowledged and is not read" in out.splitlines()
+    assert "    write 1 of x was acknowledged and is not read" in out.splitlines()
     assert any("add 1 to x" in line for line in out.splitlines()[2:])
 
 
@@ -116,19 +116,10 @@ def test_an_interrupted_run_without_a_verdict_cannot_be_replayed() -> None:
     assert "run it again with `sunder run --seed 15`" in told
 
 
-@pytest.mark.parametrize(
-    ("seed", "code", "told"),
-    [
-        (1, 0, "planted  the bug no-dots was not found by this run"),
-        (7, 1, "planted  the bug no-dots was found"),
-    ],
-)
-def test_a_run_with_a_planted_bug_always_names_the_bug(
-    monkeypatch: pytest.MonkeyPatch, seed: int, code: int, told: str
-) -> None:
+def test_a_run_with_a_planted_bug_names_the_bug(monkeypatch: pytest.MonkeyPatch) -> None:
     # Pretends to be the process with the planted bug.
     monkeypatch.setattr(run.apply, "current", lambda: Variant("no-dots", "abc", "."))
-    assert told in printed(["run", "--plant", "no-dots", "--seed", str(seed)], code).out.splitlines()
+    assert "with the planted bug no-dots" in printed(["run", "--plant", "no-dots", "--seed", "1"]).err
 
 
 def test_the_addresses_of_nodes_left_running_are_printed() -> None:
@@ -162,13 +153,13 @@ def test_a_missing_base_image_is_a_usage_error(
 
 def test_a_flag_overrides_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SUNDER_TIME", "5s")
-    assert "--time 5s" in printed(["run", "--seed", "1"]).out
-    assert "--time 60s" in printed(["run", "--seed", "1", "--time", "60s"]).out
+    assert "--time 5s" in printed(["run", "--verbose", "--seed", "1"]).out
+    assert "--time 60s" in printed(["run", "--verbose", "--seed", "1", "--time", "60s"]).out
 
 
 def test_the_settings_of_a_run_are_a_valid_config_file() -> None:
     call(["run", "--seed", "1", "--workload", "set", "--option", "sloppy=no"])
-    told = printed(["run", "--config", str(LATEST / "settings.json")]).out
+    told = printed(["run", "--verbose", "--config", str(LATEST / "settings.json")]).out
     assert "repeat   sunder run --option sloppy=false --workload set --seed 1\n" in told
 
 

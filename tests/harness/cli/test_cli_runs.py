@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 import subprocess
 import sys
@@ -12,7 +13,7 @@ from typing import Any, NamedTuple
 
 import pytest
 import yaml
-from commands import environment, python
+from commands import count_lines, environment, python
 from saved_runs import schedule_text
 
 RED = ["run", "--plant", "no-dots", "--preset", "quiet", "--time", "3s", "--seed", "1"]
@@ -123,25 +124,24 @@ def test_a_run_continues_only_from_a_moment_within_it(red: Red, until: str, told
 
 
 def test_a_run_that_fails_is_run_twice_and_its_folder_keeps_the_hash(red: Red) -> None:
-    assert "again    a second run gave the same history, byte for byte\n" in red.stdout
     kept = red.place / "runs" / "latest"
     environment = json.loads((kept / "environment.json").read_bytes())
     assert environment["again"] == "same" and len(environment["trace"]) == 32
 
 
 @pytest.mark.slow
-def test_the_command_that_a_red_run_prints_repeats_the_run(red: Red) -> None:
-    command = next(line.split(maxsplit=1)[1] for line in red.stdout.splitlines() if line.startswith("repeat"))
+def test_the_command_in_the_report_repeats_the_run(red: Red) -> None:
+    report = red.place / re.findall("(?m)^report +(.*)", red.stdout)[0]
+    [command] = re.findall("<code>(sunder run .*?)</code>", report.read_text())
     again = sunder(red.place, *command.split()[1:], "--runs", "others")
     assert again.stdout.splitlines()[0] == red.stdout.splitlines()[0]
 
 
 @pytest.mark.slow
-def test_a_red_run_prints_commands_that_lead_to_a_regression_test(red: Red) -> None:
-    next_commands = dict(line.split(maxsplit=1) for line in red.stdout.splitlines() if " sunder " in line)
-    told = sunder(red.place, *next_commands["explain"].split()[1:])
-    assert told.stdout.startswith("1 ") and "put" in told.stdout
-    assert sunder(red.place, *next_commands["shrink"].split()[1:]).returncode == 0
+def test_a_red_run_ends_with_six_lines_and_one_command(red: Red) -> None:
+    assert count_lines(re.split(r"\n(?=\S)", red.stdout, maxsplit=1)[1]) <= 6
+    [command] = re.findall(" sunder (.*)", red.stdout)
+    assert sunder(red.place, *command.split(), "--emit", "tests/regressions/test_it.py").returncode == 0
     [test] = (red.place / "tests" / "regressions").iterdir()
     assert "Found in the simulator by" in test.read_text()
 

@@ -7,7 +7,7 @@ from commands import printed, refused
 
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.cli.main import call
-from sunder.harness.results.explanation import faults_during
+from sunder.harness.results.explanation import list_causes
 from sunder.history.journal import Journal
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -73,8 +73,8 @@ def test_check_shows_the_witness_of_the_worst_anomaly(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("last", "told"),
     [
-        ("1 invoke get key=x final=true\n1 ok get [] key=x", "fault: kill n2, 0.004 s to 0.007 s"),
-        ("", "no fault was active"),
+        ("1 invoke get key=x final=true\n1 ok get [] key=x", "kill n2, 0.004 s to 0.007 s"),
+        ("", ""),
     ],
 )
 def test_explain_shows_the_faults_between_a_write_and_its_loss(last: str, told: str) -> None:
@@ -93,7 +93,7 @@ def test_explain_shows_the_faults_between_a_write_and_its_loss(last: str, told: 
         Header(nodes=("n1", "n2")),
     )
     missed = Anomaly(kind="vanished", key="x", message="1 is lost", witness=(1, 8) if last else (1,))
-    assert list(faults_during(missed, history)) == [told]
+    assert dict(list_causes(missed, history)).get("faults", "") == told
 
 
 def test_explain_shows_the_faults_of_a_jepsen_test(tmp_path: Path) -> None:
@@ -104,7 +104,7 @@ def test_explain_shows_the_faults_of_a_jepsen_test(tmp_path: Path) -> None:
     (tmp_path / "history.edn").write_text(
         "".join(f"{{:process {p} :type :{t} :f :{f} :value {v}}}\n" for p, t, f, v in steps)
     )
-    assert "fault: partition" in printed(["explain", str(tmp_path / "history.edn")], 1).out
+    assert "faults: partition" in printed(["explain", str(tmp_path / "history.edn")], 1).out
 
 
 def test_registers_that_guarantee_causality_are_judged_and_reported(tmp_path: Path) -> None:

@@ -28,7 +28,9 @@ def test_the_example_may_exit_when_its_disk_is_full(tmp_path: Path) -> None:
     """Otherwise, the first campaign of the tutorial is red."""
     place = Path(shutil.copytree(EXAMPLE, tmp_path / "kv", ignore=shutil.ignore_patterns("bin", "runs")))
     fault = "- {at: 0.2s, fault: fill-disk, nodes: n2, for: 3s}"
-    done = python("-m", "sunder", "run", "--time", "4s", "--seed", "1", "--faults", fault, at=place)
+    done = python(
+        "-m", "sunder", "run", "--verbose", "--time", "4s", "--seed", "1", "--faults", fault, at=place
+    )
     assert done.returncode == 0 and "an exit of n2, expected" in done.stdout, done.stdout + done.stderr
 
 

@@ -21,7 +21,7 @@ from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.database import Database
 from sunder.harness.results import run_folder
-from sunder.harness.results.next_steps import after_run, loading
+from sunder.harness.results.next_steps import loading
 from sunder.workloads import WORKLOADS
 
 QUICK = ["--nemesis", "partition", "--nemesis-interval", "1s", "--time", "4s", "--seed", "1"]
@@ -166,9 +166,6 @@ def test_commands_for_a_saved_run_load_none_of_its_plugins(tmp_path: Path) -> No
     command = run_folder.repeating(saved)
     assert command.startswith("sunder run --system votes --workload register ")
     assert "--world docker" in command
-    [replay, *_] = after_run("runs/latest", settings, ["evil/votes.py"], failed=False)
-    assert replay.command == "sunder replay runs/latest"
-    assert "the run used the plugin votes.py: add --plugin with your own copy" in replay.purpose
 
 
 def test_a_saved_run_cannot_put_a_command_or_an_image_into_a_suggestion() -> None:

@@ -285,7 +285,9 @@ def test_the_file_is_found_from_below_but_only_within_the_repository(
 
 @pytest.mark.slow
 def test_a_run_of_another_database_builds_nothing_and_names_its_system(file: Path) -> None:
-    told = printed(["run", "--system", "dynamo", "--nemesis", "none", "--time", "1s", "--seed", "1"]).out
+    told = printed(
+        ["run", "--verbose", "--system", "dynamo", "--nemesis", "none", "--time", "1s", "--seed", "1"]
+    ).out
     assert "repeat   sunder run --system dynamo " in told
     printed(["replay", "runs/latest"])
     assert not file.with_name("builds").exists()
@@ -360,7 +362,7 @@ def test_a_program_gets_set_up_maintenance_and_varied_settings(file: Path) -> No
     file.write_text(PROJECT + EVERYTHING)
     commit()
     assert "repeat   sunder run --option size=small --seed 8\n" in sunder(
-        "run --vary all --seed 8", file.parent
+        "run --vary all --seed 8 --verbose", file.parent
     )
     run = file.parent / "runs/latest"
     assert "started 1 n1=8000 small 3.10 I am n1" in "".join(
@@ -384,6 +386,7 @@ def test_nodes_join_once_and_a_failed_try_shows_their_logs(file: Path) -> None:
     file.write_text(file.read_text() + "timing: {formation: 1s, election: 0.1s}")
     told = sunder("try", file.parent, 254)
     assert "n1 | started 1 large" in told and "n2 | started 2 -join 10.0.0.1 large" in told
+    assert told.count("n1 | ") <= 3
     kill = '[{"at":"0.1s","fault":"kill","nodes":"n2","for":"0.1s"}]'
     python(
         "-m",

@@ -41,7 +41,7 @@ def test_an_outage_is_measured_and_a_limit_makes_the_run_invalid() -> None:
 
 @pytest.mark.slow
 def test_a_run_with_faults_says_how_long_the_database_was_down(alone: Path) -> None:
-    words = ["run", "--time", "4s", "--seed", "3"]
+    words = ["run", "--verbose", "--time", "4s", "--seed", "3"]
     out = printed([*words, "--faults", ALL_KILLED]).out
     assert re.search(r"^down     1\.\d+ s after kill n1 n2 n3 n4 n5 at 2\.0 s", out, re.M)
     assert "What the faults cost" in (alone / "runs/latest/report.html").read_text()

@@ -108,7 +108,7 @@ def test_versions_are_not_judged_if_a_delete_may_reset_them() -> None:
 )
 def test_the_console_names_what_no_checker_saw(history: list[Any], said: str, tmp_path: Path) -> None:
     out = " ".join(printed(["check", saved(tmp_path, history)]).out.split())
-    assert said in out.partition("not judged: ")[2]
+    assert said in out.partition("unjudged ")[2]
 
 
 @pytest.mark.nightly

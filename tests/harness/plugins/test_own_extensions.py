@@ -111,7 +111,7 @@ SHORT = "--time 2s --nemesis none --seed 1"
 @pytest.mark.slow
 def test_the_option_of_a_world_is_a_flag_that_a_saved_run_keeps(tmp_path: Path) -> None:
     sunder = Sunder(tmp_path, WORLD)
-    printed = sunder(f"run --zones 3 --plugin own.py {SHORT}")
+    printed = sunder(f"run --verbose --zones 3 --plugin own.py {SHORT}")
     assert "opened 3 zones" in printed
     assert "--world zoned" in printed.partition("repeat")[2]
     assert "--zones 3" in printed.partition("repeat")[2]

@@ -99,7 +99,7 @@ def test_a_damaged_run_folder_is_refused_in_one_sentence(fake: ModuleType, file:
 def test_the_fault_schedule_is_saved_with_its_run(fake: ModuleType, tmp_path: Path) -> None:
     text = "# mine\n- {at: 1s, fault: kill, nodes: n1}\n"
     (tmp_path / "mine.yaml").write_text(text)
-    out = printed(["run", "--faults", "mine.yaml", "--seed", "7"], 1).out
+    out = printed(["run", "--verbose", "--faults", "mine.yaml", "--seed", "7"], 1).out
     saved = run_folder.read_run(Path("runs/latest").resolve())
     (tmp_path / "mine.yaml").unlink()
     command = next(line.split(maxsplit=1)[1] for line in out.splitlines() if line.startswith("repeat"))

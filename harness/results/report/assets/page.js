@@ -70,7 +70,6 @@ function timeline(root, run, onSelect) {
     operations.arrange();
     const anomaly = run.anomalies[chosen.value - 1];
     run.witness = anomaly ? anomaly.operations.map((o) => ({ ...o, position: run.line.indexOf(o.line) })) : [];
-    document.querySelectorAll(".moment").forEach((box, i) => { box.hidden = i !== chosen.value - 1; });
   }
 
   function remember() {

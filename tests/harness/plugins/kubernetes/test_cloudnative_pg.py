@@ -66,7 +66,7 @@ def test_a_primary_that_is_cut_off_loses_commits_only_without_synchronous_replic
         .replace("sunder run", "-m sunder run", 1)
     )
     ended = subprocess.run(
-        [sys.executable, *command.split(), "--seed", "1"],
+        [sys.executable, *command.split(), "--seed", "1", "--verbose"],
         cwd=tmp_path,
         env=cluster,
         capture_output=True,

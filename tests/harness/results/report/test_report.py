@@ -16,8 +16,7 @@ import sample_runs
 from commands import python
 
 from sunder.checkers.obligations import decide
-from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import Anomaly, Edge, Valid, Verdict, mark_met, mark_unmet
+from sunder.checkers.verdict import Anomaly, Edge, Valid, Verdict
 from sunder.harness.judging.result import Result, build_result
 from sunder.harness.results.report.page import render
 from sunder.history.history import History
@@ -110,17 +109,15 @@ def test_the_verdict_comes_first_with_the_command_that_repeats_it(red: str) -> N
         text.index("invalid")
         < text.index("was acknowledged and is gone")
         < text.index("Broken guarantee: every acknowledged write is still there")
+        < text.index("what proves it")
         < command
-        < text.index("Witness", command)
-        < text.index("When: ")
         < text.index("Summary", command)
         < text.index("Timeline", command)
     )
     assert "1 other anomaly" in text
-    assert "resurrection measured only" in text
 
 
-def test_the_witness_says_when_a_write_was_lost_and_guesses_no_cause() -> None:
+def test_the_witness_names_the_faults_since_a_lost_write() -> None:
     history = parse(
         """
         nemesis info phase safety
@@ -161,18 +158,13 @@ def test_the_witness_says_when_a_write_was_lost_and_guesses_no_cause() -> None:
         verdicts = [Verdict(checker="lost_writes", valid=Valid.INVALID, anomalies=(anomaly,)), hint]
         return rendered(history, sample_runs.results(*verdicts)).text.rpartition("Summary")[0]
 
-    written, found = (f"{history.events[i].time / 1e9:.3f} s" for i in (put, read + 1))
     text = first_screen(lost)
-    assert f"When: written at {written}; missing at {found}, after recovery." in text
-    assert "Faults during that time: kill n2." in text
+    assert "faults kill n2, " in text
     assert "cause" not in text
     assert "1 other anomaly Lost hint: of y" in text
     # If only operations after the heal prove the anomaly, any earlier fault may be the cause.
     text = first_screen(Anomaly(kind="phantom", key="x", message="nobody wrote 7", witness=(read,)))
-    assert f"When: {found}, after recovery." in text
-    assert "No fault was active" not in text
-    text = first_screen(Anomaly(kind="phantom", key="x", message="wrong answer", witness=(put,)))
-    assert re.search(r"No fault was active; the last one had ended at \S+ s: kill n1", text)
+    assert "faults kill" not in text
 
 
 def test_only_a_command_with_a_placeholder_needs_to_be_completed(run: History) -> None:
@@ -191,7 +183,7 @@ def test_a_planted_bug_that_was_not_found_is_mentioned_with_the_verdict(
     run: History, verdict: str, said: bool
 ) -> None:
     text = rendered(run, sample_runs.results(verdict=verdict)).text
-    assert ("The store has a planted bug (hint-pop-first), but this run did not find it." in text) == said
+    assert ("the bug hint-pop-first was not found by this run" in text) == said
 
 
 def test_every_witness_is_described_and_drawn(run: History, red: str) -> None:
@@ -214,24 +206,6 @@ def test_log_lines_near_the_witness_are_shown(run: History) -> None:
     text = rendered(run, sample_runs.results(*sample_runs.verdicts(lost)), logs).text
     assert "a line of that moment" in text
     assert "a line of long after" not in text
-
-
-def test_answers_are_shown_up_to_the_last_operation_of_a_witness_that_ends_after_the_heal() -> None:
-    history = parse(
-        """
-        0       invoke put 1 key=x
-        0       ok     put 1 key=x node=n1
-        nemesis info   phase "heal"
-        1       invoke get key=x node=n2
-        1       ok     get [] key=x node=n2
-        """,
-        Header(nodes=("n1", "n2")),
-    )
-    lost = Anomaly(kind="lost", key="x", message="`put 1` is lost", witness=(0, 3), why=("", ""))
-    text = rendered(history, sample_runs.results(*sample_runs.verdicts(lost)), {"n1": "+9.0 much later"}).text
-    assert "until 0.004 s, when the last operation of the witness ended" in text
-    assert "get of x → nothing, at 0.004 s" in text
-    assert "much later" not in text
 
 
 @pytest.mark.slow
@@ -270,7 +244,6 @@ def test_a_run_without_anomalies_has_no_witness() -> None:
 def test_a_run_without_effective_faults_is_marked() -> None:
     run = sample_runs.history(seconds=12, inert=True)
     text = rendered(run, sample_runs.results(*sample_runs.verdicts(), verdict="unknown")).text
-    assert "The run requested 2 faults, but there is no evidence that any took effect." in text
     assert "0 of 2 faults verified" in text
 
 
@@ -297,7 +270,7 @@ def test_a_history_without_valid_pairs_still_has_a_verdict() -> None:
     assert "harness error" in text
 
 
-def test_verdicts_are_listed_with_the_worst_first() -> None:
+def test_the_headline_names_the_worst_checker() -> None:
     history = parse("0 invoke put 1 key=x\n0 ok put key=x")
     verdicts = [
         Verdict(checker="siblings", valid=Valid.VALID),
@@ -306,18 +279,12 @@ def test_verdicts_are_listed_with_the_worst_first() -> None:
     ]
     text = rendered(history, sample_runs.results(*verdicts)).text
     assert "unknown lost_writes No final read" in text
-    assert (
-        text.index("lost_writes unknown") < text.index("siblings valid") < text.index("causal measured only")
-    )
 
 
 def test_every_verdict_shows_its_evidence() -> None:
     history = parse("0 invoke put 1 key=x\n0 ok put key=x")
     found = Verdict(checker="lost_writes", valid=Valid.VALID, evidence={"acknowledged": 1_675, "lost": []})
-    assert (
-        "replaced by a later one acknowledged: 1675 lost: []"
-        in rendered(history, sample_runs.results(found)).text
-    )
+    assert "lost_writes acknowledged: 1675 lost: []" in rendered(history, sample_runs.results(found)).text
 
 
 def test_measured_anomalies_are_not_shown_as_witnesses() -> None:
@@ -371,14 +338,6 @@ def test_replicas_are_not_said_to_agree_if_an_anomaly_refutes_it(kind: str) -> N
     time = {"seconds": 2, "differed_seconds": 1, "watched_seconds": 2, "unit": "keys", "curve": [[2, 0]]}
     result = sample_runs.results(broken("convergence", kind, evidence={"agreement": time}))
     assert ("replicas agreed within" in rendered(parse(""), result).text) == (kind == "slow")
-
-
-def test_a_checker_does_not_contradict_the_obligation_with_its_name() -> None:
-    proofs = mark_met("availability", "read", Scope(1, "reads")), mark_unmet("load", "too little")
-    verdict = Verdict(checker="availability", valid=Valid.UNKNOWN, reason="too little", proofs=proofs)
-    text = rendered(parse(""), build_result(decide((), [verdict]), parse(""))).text
-    assert "availability met" in text and "availability 1 open, 1 met" in text
-    assert "availability unknown" not in text
 
 
 def test_the_witness_of_a_crash_does_not_deny_the_exit() -> None:

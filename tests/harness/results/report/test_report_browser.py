@@ -212,12 +212,9 @@ def test_the_timeline_shows_all_operations_of_the_chosen_anomaly(red: Path, page
     witness = page.locator(".witness canvas")
     first = witness.get_attribute("aria-label") or ""
     assert len(first.split("; ")) == page.locator("#a1 .story li").count() > 1
-    assert page.locator(".moment:visible").count() == 1
-    assert "Last answer about k1" in page.locator(".moment:visible").inner_text()
     page.get_by_label("Anomaly", exact=True).select_option("2")
     witness.scroll_into_view_if_needed()
     page.wait_for_function("() => document.querySelector('.witness canvas').ariaLabel.includes('k2')")
-    assert "Last answer about k2" in page.locator(".moment:visible").inner_text()
 
 
 def test_every_chart_has_a_description(red: Path, page: Page) -> None:
@@ -278,7 +275,7 @@ def test_the_first_screen_has_the_headline_the_command_and_the_witness(
     drawn(page, written(folder / "first.html", render(history, result, {}, title="t", command=command)))
     for width, height in ((1280, 800), (390, 844)):
         page.set_viewport_size({"width": width, "height": height})
-        for part in ("h1", "#verdict .command", "#a1 .inside > .story"):
+        for part in ("h1", "#next .command", "#a1 .inside > .story"):
             box = page.locator(part).bounding_box()
             assert box is not None, part
             assert box["x"] + box["width"] <= width and 0 < box["y"] <= height - box["height"], (part, width)
@@ -289,7 +286,7 @@ def test_a_command_wraps_only_between_its_words(folder: Path, page: Page) -> Non
     report = render(sample_runs.history(), sample_runs.results(), {}, title="t", command=command)
     drawn(page, written(folder / "wraps.html", report))
     page.set_viewport_size({"width": 390, "height": 844})
-    code = page.locator("#verdict .command code")
+    code = page.locator("#next .command code")
     heights = code.locator("span").evaluate_all(
         "all => all.map((word) => word.getBoundingClientRect().height)"
     )
@@ -314,14 +311,14 @@ def test_a_command_is_selected_if_the_clipboard_is_not_available(red: Path, page
     page.evaluate("void (navigator.clipboard.writeText = () => Promise.reject(new Error('refused')))")
     page.get_by_role("button", name="Copy the command", exact=True).click()
     page.get_by_text("Selected").wait_for()
-    assert page.evaluate("getSelection().toString()") == COMMAND
+    assert page.evaluate("getSelection().toString()") == "sunder replay runs/cart/20260101-7"
     page.evaluate(
         "void (navigator.clipboard.writeText = (text) => { window.copied = text; return Promise.resolve(); })"
     )
-    page.get_by_text("What to do next").click()
-    page.get_by_role("button", name="Copy the command: Play it again").click()
+    page.get_by_text("Other commands").click()
+    page.get_by_role("button", name="Copy the command: Repeat the run").click()
     page.get_by_text("Copied").wait_for()
-    assert page.evaluate("window.copied") == "sunder replay runs/cart/20260101-7"
+    assert page.evaluate("window.copied") == COMMAND
 
 
 def test_without_scripts_only_the_charts_are_missing(red: Path, browser: Browser) -> None:

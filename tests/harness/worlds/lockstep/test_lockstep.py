@@ -17,7 +17,7 @@ from pathlib import Path
 
 import dpkt
 import pytest
-from commands import ROOT, environment, python, run_tests
+from commands import ROOT, count_lines, environment, python, run_tests
 from containers import needs_compose, node_image
 from dask_machines import machines
 from waiting import wait_for
@@ -75,14 +75,11 @@ def test_a_seed_gives_the_same_run_with_all_kinds_of_faults_wherever_it_runs(pla
     faults = "partition,kill,stop,new-address,pause,throttle,clock,network,power,slow-disk,client"
     words, runs = f"{RUN} --time 4s --nemesis {faults} --preempt 200", list[dict[str, object]]()
     for padding in ("", "x" * 3000):
-        printed = sunder(words, place, PADDING=padding)
+        sunder(words, place, PADDING=padding)
         runs.append(read_run(place))
         (place / f"other{len(padding)}.py").touch()
     assert runs[0] == runs[1] and "the store is ready" in str(runs[0]["n1.log"])
-    assert (
-        "all times are simulated" in printed
-        and "all times are simulated" in (place / "runs/latest/report.html").read_text()
-    )
+    assert "all times are simulated" in (place / "runs/latest/report.html").read_text()
 
 
 DRIVER_WITH_A_SET = """
@@ -114,10 +111,12 @@ def test_a_driver_repeats_although_it_keeps_objects_in_a_set(place: Path) -> Non
 
 @pytest.mark.slow
 def test_a_missing_fsync_is_found_and_run_twice(failure: tuple[Path, str]) -> None:
-    _, printed = failure
-    assert "Lost write" in printed and "a second run gave the same history, byte for byte" in printed
-    [confirm] = [line for line in printed.splitlines() if line.startswith("confirm")]
-    assert confirm.endswith("--plugin tiny_store.py --world docker --times 3")
+    place, printed = failure
+    assert "Lost write" in printed
+    [after] = re.findall(r"(?s)\n(cause    perhaps the power loss of n1 .*the disk .*\nnext [^\n]*)", printed)
+    assert count_lines(after) <= 6
+    assert json.loads((place / "runs/latest/environment.json").read_text())["again"] == "same"
+    assert find_command(place, "--times").endswith("--plugin tiny_store.py --world docker --times 3")
 
 
 def find_command(place: Path, option: str) -> str:
@@ -200,7 +199,7 @@ def test_a_node_is_killed_at_a_file_operation_and_at_a_log_line(place: Path) -> 
 def test_the_last_line_of_a_node_comes_before_its_exit_and_explains_it(tmp_path: Path) -> None:
     (tmp_path / "faults.yaml").write_text("- {at: 0.2s, fault: fail-fsync, nodes: n1, for: 0.2s}")
     printed = sunder(
-        "run --world lockstep --nodes 3 --time 1s --keys 2 --faults faults.yaml --seed 1", tmp_path
+        "run --world lockstep --nodes 3 --time 1s --keys 2 --faults faults.yaml --seed 1 --verbose", tmp_path
     )
     assert 'an exit of n1, expected under fsync with "the log is broken"' in printed
 
@@ -282,7 +281,7 @@ def test_the_missing_fsync_of_the_go_example_is_found_replayed_and_shrunk(tmp_pa
     disk.write_text(disk.read_text().replace("must(disk.file.Sync())", ""))
     run, replay = "run --nemesis power --seed 1", "replay runs/latest"
     shrink = "shrink runs/latest --emit test_loss.py"
-    assert "a second run gave the same history" in sunder(run, place, 1)
+    assert "SECOND RUN DIFFERED" not in sunder(run, place, 1)
     printed = sunder(replay, place, TMUX_PANE="%" * 99)
     assert "REPRODUCED  byte for byte" in printed and "changed since" not in printed
     assert "SHRUNK" in sunder(f"{shrink} --budget 15m", place)
@@ -513,7 +512,9 @@ def write_project(place: Path, script: str, others: Mapping[str, object] = {}, *
 def test_a_service_restarts_as_its_compose_file_says_and_its_crash_is_reported(place: Path) -> None:
     """The node fails twice before it serves, and once more during the run."""
     script = "mkdir /1 || mkdir /2 && exit 3; mkdir /3 && exec timeout 1.5 SERVE; SERVE"
-    printed = sunder(f"{write_project(place, script, restart='on-failure')} --nemesis none", place, 1)
+    printed = sunder(
+        f"{write_project(place, script, restart='on-failure')} --verbose --nemesis none", place, 1
+    )
     assert (
         "crashes" in printed
         and "exit status 124" in printed

@@ -58,7 +58,7 @@ def write_store(place: Path, *, at_start: str = "", at_request: str = "") -> Non
 
 
 def sunder(words: str, at: Path, code: int) -> str:
-    done = python("-m", "sunder", *words.split(), at=at, COLUMNS="500")
+    done = python("-m", "sunder", *words.split(), "--verbose", at=at, COLUMNS="500")
     assert done.returncode == code, done.stdout + done.stderr
     return done.stdout
 

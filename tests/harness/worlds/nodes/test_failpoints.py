@@ -310,9 +310,9 @@ def test_a_kill_between_two_file_operations_is_named_and_replayed(tmp_path: Path
     fault = "[{at: 1s, fault: kill-at-failpoint, nodes: n1, failpoint: before write *, hold: 12ms, wait: 9s}]"
     own = ["--client", str(client), "--runs", str(tmp_path)]
     words = "--nodes 1 --keys 1 --concurrency 1 --time 6s --rate 50 --seed 1"
-    out = printed(["run", *own, *words.split(), "--faults", fault], exits.INVALID).out
+    out = printed(["run", "--verbose", *own, *words.split(), "--faults", fault], exits.INVALID).out
     said = "killed before `write value`, after 12 ms"
-    assert said in " ".join(out.partition("\ntested")[0].split())
+    assert said in " ".join(out.split())
     (folder,) = {str(each.parent.resolve()) for each in tmp_path.glob("*/*/history.jsonl.gz")}
     assert "killed before" in Path(folder, "report.html").read_text()
 

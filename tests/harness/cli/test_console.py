@@ -1,0 +1,44 @@
+"""The console says little about a run, and the report begins with the same."""
+
+import re
+from pathlib import Path
+
+import pytest
+from commands import count_lines, printed
+
+from sunder.checkers.obligations import decide
+from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.harness.judging.result import build_result
+from sunder.harness.results.report.page import render
+from sunder.history.text import parse
+
+
+def test_a_green_run_has_eight_lines_and_leads_with_its_data(workdir: Path) -> None:
+    out, err = printed(["run", "--seed", "1", "--time", "1s", "--rate", "30", "--nemesis", "none"])
+    assert count_lines(f"{err.splitlines()[0]}\n{out}") <= 8
+    assert re.search(r"\ndata     lost writes: 0 of \d+; unresolved siblings: 0; convergence: within", out)
+    first = Path("runs/latest/report.html").read_text().partition('id="next"')[0]
+    assert re.findall("<dt>(.*?)</dt>", first)[:3] == ["lost writes", "unresolved siblings", "convergence"]
+
+
+def test_a_crash_shows_the_end_of_its_trace_and_nothing_that_follows_from_it() -> None:
+    crash = Anomaly(kind="crash", message="Crash", trace=tuple(f"frame {n}" for n in range(30)))
+    time = {"seconds": 2, "differed_seconds": 1, "watched_seconds": 2, "unit": "keys", "curve": [[2, 0]]}
+    verdicts = [
+        Verdict(checker="crashes", valid=Valid.INVALID, anomalies=(crash,)),
+        Verdict(checker="faults", valid=Valid.UNKNOWN, reason="make the run longer"),
+        Verdict(checker="convergence", valid=Valid.VALID, evidence={"agreement": time}),
+    ]
+    result = build_result(decide((), verdicts), parse(""))
+    page = render(result.history, result, {}, title="t", command="c")
+    assert not re.search("make the run longer|within 2 s", f"{result}{page}")
+    unfolded = re.sub("(?s)<details.*?</details>", "", page)
+    assert [n for n in (0, 15, 29) if f"frame {n}" in unfolded] == [0, 29]
+
+
+@pytest.mark.parametrize(("more", "shown"), [("port: 80\ndefaults: {time: 7s}", "7s"), ("port: TODO", "60s")])
+def test_help_has_the_defaults_of_the_project(workdir: Path, more: str, shown: str) -> None:
+    Path("sunder.yaml").write_text(f"name: kv\nbuild: touch built\nclient: ./client\ncommand: ./kv\n{more}")
+    defaults = re.findall(r"\[default:\s+(\S+)]", printed(["run", "--help"]).out)
+    assert shown in defaults and not {"dynamo", "cart", "sim", "5"} & {*defaults}
+    assert not Path("built").exists()
