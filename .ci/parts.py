@@ -110,7 +110,7 @@ NIGHT = (
         "simulation",
         "long tests without containers, such as all planted bugs",
         Suite("nightly", options="--dist load"),
-        "compose tools drivers",
+        "actionlint compose tools drivers",
         minutes_max=120,
     ),
     Part("ssh", "hosts over SSH", Suite("nightly docker ssh", options="-n 3"), "image", minutes_max=40),

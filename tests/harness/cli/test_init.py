@@ -1,20 +1,34 @@
 """`sunder init` writes files that work once their gaps are filled."""
 
+import json
+import os
 import re
 import runpy
 import shutil
+import subprocess
+import sys
 from http.server import HTTPServer, SimpleHTTPRequestHandler
 from pathlib import Path
 from threading import Thread
 
 import pytest
 import yaml
-from commands import ROOT, printed, python, refused
+from commands import ROOT, environment, printed, python, refused
 
 from sunder import Node
 
 EXAMPLE = ROOT / "examples/go-store"
 WORKFLOW = ".github/workflows/sunder.yml"
+
+
+@pytest.fixture(autouse=True)
+def origin(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The file in which pip has noted where sunder came from."""
+    (folder := tmp_path_factory.mktemp("site") / "sunder_db-1.dist-info").mkdir()
+    monkeypatch.setattr(sys, "path", [str(folder.parent), *sys.path])
+    noted = {"url": "https://example.org/sunder", "vcs_info": {"vcs": "git", "commit_id": "1f2e"}}
+    (folder / "direct_url.json").write_text(json.dumps(noted))
+    return folder / "direct_url.json"
 
 
 @pytest.mark.parametrize(
@@ -33,6 +47,8 @@ def test_it_guesses_from_the_files_of_the_repository(
     Path(present).touch()
     printed(["init"])
     assert yaml.safe_load(Path("sunder.yaml").read_text())[key] == value
+    assert "pip install git+https://example.org/sunder@1f2e " in Path(WORKFLOW).read_text()
+    assert ("setup-java" in Path(WORKFLOW).read_text()) == (present == "pom.xml")
     assert "line 5: `port` still has a TODO" in refused(["run"])
 
 
@@ -72,9 +88,54 @@ def test_the_files_test_a_database(workdir: Path, language: str, client: str, ol
     shutil.copytree(EXAMPLE / "server", "server")
     shutil.copy(EXAMPLE / "go.mod", ".")
     printed(["init", "--language", language])
-    assert Path(WORKFLOW).read_text() == (EXAMPLE / WORKFLOW).read_text()
     text = Path("sunder.yaml").read_text().replace("port: TODO", "port: 8000").replace("TODO", "server")
     Path("sunder.yaml").write_text(re.sub("--id.*", "$DATA $PEERS", text))
     Path(client).write_text(Path(client).read_text().replace(old, new))
     done = python("-m", "sunder", "try", at=workdir)
     assert "ready  sunder run\n" in done.stdout, done.stdout + done.stderr
+
+
+@pytest.mark.nightly
+@pytest.mark.skipif(not shutil.which("actionlint"), reason="actionlint is not installed")
+@pytest.mark.parametrize("language", ["python", "go"])
+@pytest.mark.parametrize(
+    "present", ["go.mod", "Cargo.toml", "pom.xml", "gradlew", "Makefile", "compose.yaml"]
+)
+def test_the_workflow_passes_actionlint(workdir: Path, present: str, language: str) -> None:
+    Path(present).touch()
+    printed(["init", "--language", language])
+    subprocess.run(["actionlint", WORKFLOW], check=True)
+
+
+@pytest.mark.nightly
+def test_the_commands_of_the_workflow_pass_in_a_fresh_clone(
+    workdir: Path, origin: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only the dependencies of sunder and the setting that needs root come from this machine."""
+    subprocess.run(["git", "checkout-index", "--all", f"--prefix={workdir}/source/"], cwd=ROOT, check=True)
+    origin.write_text(json.dumps({"url": (workdir / "source").as_uri()}))
+    left_out = shutil.ignore_patterns("bin", "runs", ".github", "sunder.yaml")
+    monkeypatch.chdir(shutil.copytree(EXAMPLE, workdir / "kv", ignore=left_out))
+    printed(["init"])
+    assert Path(WORKFLOW).read_text() == (EXAMPLE / WORKFLOW).read_text()
+    described = (EXAMPLE / "sunder.yaml").read_text().partition("nightly:")[0]
+    short = "{seeds: 1, budget: 20m, defaults: {time: 3s, nemesis: kill}}"
+    Path("sunder.yaml").write_text(f"{described}nightly: {short}\npull_request: {short}")
+    steps = yaml.safe_load(Path(WORKFLOW).read_text())["jobs"]["sunder"]["steps"]
+    script = [
+        "git init -q -b main; git add .; git -c user.name=bea -c user.email=bea commit -qm Begin",
+        "git clone -q . ../clone; cd ../clone; rm -rf ../source",
+        "sudo() { :; }",
+        *(each["run"] for each in steps if "run" in each),
+    ]
+    site, summary = str(workdir / "site"), workdir / "summary.md"
+    variables = environment(
+        PIP_TARGET=site,
+        PIP_NO_DEPS="1",
+        PYTHONPATH=site,
+        PATH=f"{site}/bin:{Path(sys.executable).parent}:{os.environ['PATH']}",
+        GITHUB_BASE_REF="main",
+        GITHUB_STEP_SUMMARY=str(summary),
+    )
+    subprocess.run(["bash", "-exc", "\n".join(script)], env=variables, check=True)
+    assert "kv" in summary.read_text()

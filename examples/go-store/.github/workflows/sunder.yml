@@ -3,36 +3,40 @@ on:
   pull_request:
   schedule: [{cron: "0 1 * * *"}]
   workflow_dispatch:
+permissions: {contents: read}
+concurrency:
+  group: sunder-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 jobs:
   sunder:
-    runs-on: ubuntu-latest
-    timeout-minutes: 150
+    runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v4
-        with: {fetch-depth: 0}   # sunder builds earlier commits
+        with: {fetch-depth: 0, persist-credentials: false}   # sunder builds earlier commits, to find the guilty one
       - uses: actions/setup-go@v5
         with: {go-version-file: go.mod}
       - uses: actions/setup-python@v5
         with: {python-version: "3.11"}
-      - run: pip install "git+$SUNDER" && sunder image
-        env: {SUNDER: "${{ vars.SUNDER_REPOSITORY }}"}   # the address from which you cloned sunder
+      - run: pip install .github/sunder_db-*.whl   # add the packages that your client needs
       - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0   # for lockstep
 
       # The exit code 2 fails too. It means that too little was proved, for example because no write succeeds any more.
       - if: github.event_name == 'pull_request'
-        run: sunder campaign --since "origin/$GITHUB_BASE_REF"
+        run: sunder campaign --world lockstep --since "origin/$GITHUB_BASE_REF"
 
       - if: github.event_name != 'pull_request'
         uses: actions/cache/restore@v4   # without the earlier campaigns, every bug looks new
-        with: {path: runs, key: "campaigns-${{ github.run_id }}", restore-keys: campaigns-}
+        with: {path: runs, key: "sunder-${{ github.run_id }}-${{ github.run_attempt }}", restore-keys: sunder-}
       - if: github.event_name != 'pull_request'
-        run: sunder campaign
+        run: sunder campaign --world lockstep
+      - if: always() && github.event_name != 'pull_request'
+        run: sunder prune --yes
       - if: always() && github.event_name != 'pull_request'
         uses: actions/cache/save@v4
-        with: {path: runs, key: "campaigns-${{ github.run_id }}"}
+        with: {path: runs, key: "sunder-${{ github.run_id }}-${{ github.run_attempt }}"}
 
       - if: always()
-        run: cat runs/*/summary.md >> "$GITHUB_STEP_SUMMARY"
+        run: find runs -maxdepth 2 -name summary.md -exec cat {} + >> "$GITHUB_STEP_SUMMARY"
       - if: always()
         uses: actions/upload-artifact@v4
-        with: {name: sunder, path: runs}
+        with: {name: sunder, path: runs, retention-days: 14}

@@ -42,7 +42,7 @@ def test_a_run_that_is_three_times_as_long_has_no_larger_report(html: str):
 @pytest.mark.slow
 def test_an_excerpt_is_counted_by_its_timeline_and_shows_only_its_complete_stretch(soak: Soak, html: str):
     data, [(first, last)] = unpack(html), soak.history.complete_ranges
-    assert "<dt>operations</dt><dd>5,000</dd>" in html
+    assert "with 5,000 operations" in html
     assert sum(map(sum, data["coarse"]["counts"])) == 5_000
     assert lines_of(data) == {o.index for o in soak.history.client if first <= o.index <= last}
     assert len(data["texts"]) == data["count"] == 2_000
