@@ -333,7 +333,8 @@ def _find_disordered_changes(
         ):
             steps = [(by, "delivered it")] if change.place not in seen else []
             message = f"{_name_change(change)} was delivered twice"
-            yield anomaly("repeated", change.key, message, [*steps, (answer.op, "delivered it again")])
+            why = "delivered it again" if steps else f"this one answer has position {change.position} twice"
+            yield anomaly("repeated", change.key, message, [*steps, (answer.op, why)])
         elif change.position < highest or change.position <= answer.after:
             message = f"{_name_change(change)} was delivered after changes up to position {highest}"
             yield anomaly("reordered", change.key, message, [(answer.op, "delivered it too late")])

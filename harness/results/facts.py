@@ -80,6 +80,8 @@ def measure_data(result: Result) -> dict[str, str]:
     if time := tally.read_agreement(result.checks):
         never = f"not within {duration(time.watched_seconds * 1e9)}"
         found["convergence"] = never if time.seconds is None else f"within {duration(time.seconds * 1e9)}"
+    elif any(v.fails for v in result.checks if v.checker == "convergence"):
+        found["convergence"] = "broken"
     return found
 
 

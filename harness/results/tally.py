@@ -95,6 +95,10 @@ def make_tally(verdicts: Iterable[Verdict]) -> dict[str, int]:
     for name, (checker, field) in _SOURCES.items():
         if checker in by_name and type(found := by_name[checker].evidence.get(field)) is int:
             tally[name] = found
+    # Each write to a set carries the earlier elements too. So count the lost elements, as the verdict does.
+    elements = by_name["set_full"].evidence.get("lost_total") if "set_full" in by_name else None
+    if tally["lost writes"] and type(elements) is int and elements:
+        tally["lost writes"] = elements
     if "keys with siblings" in tally:
         tally["unresolved siblings"] = len(by_name["siblings"].anomalies) + by_name["siblings"].more
     time = read_measured_agreement(by_name.values())

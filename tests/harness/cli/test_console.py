@@ -10,6 +10,7 @@ from sunder.checkers.obligations import decide
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.judging.result import build_result
 from sunder.harness.results.report.page import render
+from sunder.history.op import Header
 from sunder.history.text import parse
 
 
@@ -42,3 +43,13 @@ def test_help_has_the_defaults_of_the_project(workdir: Path, more: str, shown: s
     defaults = re.findall(r"\[default:\s+(\S+)]", printed(["run", "--help"]).out)
     assert shown in defaults and not {"dynamo", "cart", "sim", "5"} & {*defaults}
     assert not Path("built").exists()
+
+
+def test_lost_writes_agree_with_the_lost_elements_of_a_set() -> None:
+    verdicts = [
+        Verdict(checker=name, valid=Valid.INVALID, evidence={"acknowledged": 9, "lost_total": lost})
+        for name, lost in (("set_full", 2), ("lost_writes", 8))
+    ]
+    assert "lost writes: 2 of 9" in str(
+        build_result(decide((), verdicts), parse("", Header(has_quorums=True)))
+    )
