@@ -311,7 +311,9 @@ def test_the_printed_command_names_what_the_seed_has_chosen(tmp_path: Path) -> N
         "--runs",
         str(tmp_path),
     ]
-    repeat = next(line for line in command(words)[1].splitlines() if line.startswith("repeat"))
+    repeat = next(
+        line for line in command([*words, "--verbose"])[1].splitlines() if line.startswith("repeat")
+    )
     assert "all" not in repeat.split() and "--vary" not in repeat
 
 
@@ -328,7 +330,7 @@ def test_a_failure_is_shrunk_to_the_operation_and_the_setting_that_it_needs(run:
     assert "operation compact" in out or "operation: compact" in out
     assert "checkpoint" not in out
     assert "on 1 node instead of 3" in out
-    again = sunder.replay(next(line for line in out.splitlines() if line.startswith("replay")).split()[3])
+    again = sunder.replay(next(line for line in out.splitlines() if line.startswith("next")).split()[3])
     assert (again.reproduced, again.history.header.nodes) == (True, ("n1",))
 
 

@@ -181,7 +181,7 @@ def test_the_progress_line_and_the_report_count_the_same_operations() -> None:
     assert said[-1].ok + said[-1].fail + said[-1].info == len(asked)
     every = [o for o in outcome.history.client if o.parent is None]  # the report also counts the final reads
     html = render(outcome.history, outcome, {}, title="t", command="")
-    assert f"<dt>operations</dt><dd>{len(every):,}, with" in html
+    assert f"with {len(every):,} operations" in html
 
 
 def test_the_header_contains_no_wall_clock_time_and_no_path(result: Result) -> None:

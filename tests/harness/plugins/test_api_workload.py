@@ -330,7 +330,7 @@ def test_the_report_marks_where_long_answers_differ() -> None:
 
 
 def test_a_comparison_without_a_difference_says_so() -> None:
-    assert "No difference in 1 case." in report_comparison("old", "old")
+    assert "no difference in 1 case" in report_comparison("old", "old")
 
 
 def test_a_comparison_needs_a_reference() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -104,7 +105,8 @@ def test_the_world_of_a_plugin_runs_replays_shrinks_and_has_campaigns(tmp_path: 
         return " ".join(done.stdout.split())
 
     options = "--time 1s --seed 1 --nemesis none --checkers linearizability --keys 1 --option r=1,w=1"
-    assert "a second run gave the same history" in call(f"run --world mine {options}", 1)
+    call(f"run --world mine {options}", 1)
+    assert json.loads((tmp_path / "runs/latest/environment.json").read_text())["again"] == "same"
     assert "REPRODUCED byte for byte" in call("replay runs/latest", 0)
     assert "each of them is needed" in call("shrink runs/latest --emit test_mine.py", 0)
     assert "Found in my world" in (tmp_path / "test_mine.py").read_text()

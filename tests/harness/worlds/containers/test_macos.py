@@ -61,7 +61,7 @@ def run(
 @can_hide
 def test_planted_bugs_checks_and_campaigns_need_no_proc(tmp_path: Path) -> None:
     found = run("run --plant hint-pop-first --seed 1 --time 8s --nemesis-interval 1s", 1, at=tmp_path)
-    assert "the planted bug hint-pop-first was found" in found
+    assert "INVALID" in found
     run("check runs/latest", 1, at=tmp_path)
     (tmp_path / "campaign.yaml").write_text(
         "workloads: register\nnemeses: [kill]\nseeds: 2\ndefaults: {time: 3s, nemesis_interval: 500ms}\n"

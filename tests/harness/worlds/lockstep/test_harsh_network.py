@@ -31,7 +31,7 @@ def run(mistake: str, fault: str, code: int, runs: Path, world: str = "lockstep"
         "--option",
         f"mistake={mistake}",
     ]
-    done = python("-m", "sunder", *words, at=runs, COLUMNS="500")
+    done = python("-m", "sunder", *words, "--verbose", at=runs, COLUMNS="500")
     assert done.returncode == code, done.stdout + done.stderr
     return done.stdout + done.stderr
 
