@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import screen
 from sunder.harness.judging.result import Result
-from sunder.harness.results import explanation, facts
+from sunder.harness.results.report import explanation, facts
 
 LINES_MAX, COLUMNS, LABEL_COLUMNS = 6, 100, 9
 """Without --verbose, so many lines of this width follow a witness. In a valid run, they include the verdict."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sunder.checkers.verdict import ANOMALIES_MAX, Anomaly, Findings, conclude
 from sunder.harness.judging.result import Result
-from sunder.harness.results.facts import list_details
+from sunder.harness.results.report.facts import list_details
 from sunder.history.history import History
 from sunder.history.op import Header
 

@@ -20,7 +20,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.judging.histories import FormatOptions, check_file
 from sunder.harness.judging.resource_limits import ResourceLimits
-from sunder.harness.results.explanation import anomalies_in
+from sunder.harness.results.report.explanation import anomalies_in
 
 MEASURED_MAX = 3
 

@@ -443,7 +443,6 @@ def test_each_command_of_a_campaign_works_with_a_drawn_option_that_needs_one_of_
         "replay",
         "shrink",
         "explain",
-        "check",
         "capsule",
     }
     for each in sorted(commands):

@@ -7,7 +7,7 @@ from commands import printed, refused
 
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.cli.main import call
-from sunder.harness.results.explanation import list_causes
+from sunder.harness.results.report.explanation import list_causes
 from sunder.history.journal import Journal
 from sunder.history.op import Header
 from sunder.history.text import parse

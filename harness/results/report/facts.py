@@ -17,9 +17,9 @@ from sunder.checkers.verdict import Valid, Verdict, readable
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.results import tally
-from sunder.harness.results.explanation import Fact, list_causes
 from sunder.harness.results.file_system import describe_file_system
 from sunder.harness.results.report import agreement, costs
+from sunder.harness.results.report.explanation import Fact, list_causes
 from sunder.harness.results.wording import duration, names
 from sunder.history import capture
 from sunder.history.controls import list_controls
