@@ -136,7 +136,7 @@ def _show(
     if as_json:
         screen.json(output.project(result, output.CHECK, path=str(path), **more))
         return exits.OF[result.verdict]
-    last = {"history": "; ".join(filter(None, (str(path), more["took"])))}
+    last = {"history": f"{path}; {more['took']}" if more["took"] else str(path)}
     if result.verdict is Valid.INVALID:
         last["next"] = "`sunder report` draws this witness, and what happened around it"
     console.print_result(replace(result, path=str(path) if path.is_dir() else None), last, verbose=verbose)
