@@ -96,9 +96,9 @@ def make_tally(verdicts: Iterable[Verdict]) -> dict[str, int]:
         if checker in by_name and type(found := by_name[checker].evidence.get(field)) is int:
             tally[name] = found
     # Each write to a set carries the earlier elements too. So count the lost elements, as the verdict does.
-    elements = by_name["set_full"].evidence.get("lost_total") if "set_full" in by_name else None
-    if tally["lost writes"] and type(elements) is int and elements:
-        tally["lost writes"] = elements
+    if tally["lost writes"] and "set_full" in by_name:
+        elements = sum(number for each, number in by_name["set_full"].by_kind() if each.kind == "lost")
+        tally["lost writes"] = elements or tally["lost writes"]
     if "keys with siblings" in tally:
         tally["unresolved siblings"] = len(by_name["siblings"].anomalies) + by_name["siblings"].more
     time = read_measured_agreement(by_name.values())

@@ -7,7 +7,7 @@ import pytest
 from commands import count_lines, printed
 
 from sunder.checkers.obligations import decide
-from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.checkers.verdict import Anomaly, Valid, Verdict, conclude
 from sunder.harness.judging.result import build_result
 from sunder.harness.results.report.page import render
 from sunder.history.op import Header
@@ -47,8 +47,8 @@ def test_help_has_the_defaults_of_the_project(workdir: Path, more: str, shown: s
 
 def test_lost_writes_agree_with_the_lost_elements_of_a_set() -> None:
     verdicts = [
-        Verdict(checker=name, valid=Valid.INVALID, evidence={"acknowledged": 9, "lost_total": lost})
-        for name, lost in (("set_full", 2), ("lost_writes", 8))
+        conclude(parse(""), "set_full", anomalies=[Anomaly(kind="lost", message=each) for each in "ab"]),
+        Verdict(checker="lost_writes", valid=Valid.INVALID, evidence={"acknowledged": 9, "lost_total": 8}),
     ]
     assert "lost writes: 2 of 9" in str(
         build_result(decide((), verdicts), parse("", Header(has_quorums=True)))
