@@ -47,8 +47,10 @@ def read_agreement(verdicts: Iterable[Verdict]) -> Agreement | None:
 
     Also returns None if an anomaly refutes that they agreed, because the comparison sees only a part of their state.
     """
-    verdicts = [v for v in verdicts if v.checker in ("convergence", "digests")]
-    time, is_refuted = _read_time(verdicts), any(a.kind != "slow" for v in verdicts for a in v.anomalies)
+    verdicts = [*verdicts]
+    compared = (a for v in verdicts if v.checker in ("convergence", "digests") for a in v.anomalies)
+    lacks_node = any(v.fails for v in verdicts if v.checker in ("crashes", "availability"))
+    time, is_refuted = _read_time(verdicts), lacks_node or any(a.kind != "slow" for a in compared)
     return None if time and time.seconds is not None and is_refuted else time
 
 
@@ -93,6 +95,10 @@ def make_tally(verdicts: Iterable[Verdict]) -> dict[str, int]:
     for name, (checker, field) in _SOURCES.items():
         if checker in by_name and type(found := by_name[checker].evidence.get(field)) is int:
             tally[name] = found
+    # Each write to a set carries the earlier elements too. So count the lost elements, as the verdict does.
+    if tally["lost writes"] and "set_full" in by_name:
+        elements = sum(number for each, number in by_name["set_full"].by_kind() if each.kind == "lost")
+        tally["lost writes"] = elements or tally["lost writes"]
     if "keys with siblings" in tally:
         tally["unresolved siblings"] = len(by_name["siblings"].anomalies) + by_name["siblings"].more
     time = read_measured_agreement(by_name.values())
