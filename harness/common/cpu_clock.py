@@ -68,7 +68,9 @@ class CpuShare:
 
     def explain_delay(self) -> str:
         """Says that the machine is busy, or returns ""."""
-        if self.slowdown < BUSY_SLOWDOWN:
+        if (
+            self.slowdown < BUSY_SLOWDOWN or os.getloadavg()[0] <= count_cores()
+        ):  # a run may also wait for its nodes
             return ""
         return (
             f"the machine is busy: sunder gets only {1 / self.slowdown:.0%} of the CPU time that it asks for. "

@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import cache
 from itertools import groupby
 from pathlib import Path
+from textwrap import dedent
 from typing import Any
 from urllib.parse import quote
 
@@ -25,6 +26,7 @@ from sunder.harness.campaign.outcomes.summary import (
     Counts,
     Entry,
     Summary,
+    read_witness,
     repeat_command,
     replay_command,
     total,
@@ -95,10 +97,12 @@ def _render_entries(s: Summary, folder: Path) -> Iterator[Markup]:
     for group, entries in groupby(s.entries, lambda entry: "accepted" if entry.accepted else entry.noun):
         if group in GROUPS:
             yield el("p", GROUPS[group], class_="note")
-        yield from (_render_entry(entry, folder) for entry in entries)
+        for entry in entries:
+            is_prominent = group == "bug" or entry is s.entries[0]
+            yield _render_entry(entry, folder, read_witness(folder, entry) if is_prominent else ())
 
 
-def _render_entry(entry: Entry, folder: Path) -> Markup:
+def _render_entry(entry: Entry, folder: Path, witness: Sequence[str]) -> Markup:
     """Says what broke, its proof, its cause if that is known, and the next step. The rest is folded."""
     bug, title = entry.bug, message.title(entry.bug)
     head, _, tail = bug.message.partition(": ")
@@ -106,9 +110,7 @@ def _render_entry(entry: Entry, folder: Path) -> Markup:
     if not said[1:2].isdigit():  # a node keeps its name, such as n1
         said = said[:1].upper() + said[1:]
     state = ", ".join(filter(None, (f"new {entry.noun}" if entry.new else entry.noun, entry.decision)))
-    links = (
-        [el("a", "Report with the proof", href=f"{quote(entry.run)}/{run_files.REPORT}")] if entry.run else []
-    )
+    links = [el("a", "Report", href=f"{quote(entry.run)}/{run_files.REPORT}")] if entry.run else []
     for text, name in (("Regression test", small_runs.TEST), ("Capsule for colleagues", exports.CAPSULE)):
         if bug.run and (folder / bug.run / name).is_file():
             links.append(el("a", text, href=f"{quote(bug.run)}/{name}"))
@@ -128,6 +130,7 @@ def _render_entry(entry: Entry, folder: Path) -> Markup:
         "section",
         el("h2", title, el("span", state, class_="state")),
         el("p", format_message(f"{said.rstrip('.')}. {message.conditions(bug)}".strip())),
+        el("pre", dedent("\n".join(witness))) if witness else None,
         el("p", "Introduced by ", commit) if (commit := _render_commit(bug, entry.commit_page)) else None,
         el("p", f"{message.origin(entry).capitalize()}.") if bug.excused else None,
         el("p", f"The same runs also show: {message.list_further_symptoms(entry)}.") if entry.also else None,

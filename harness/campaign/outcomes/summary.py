@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from sunder.checkers.obligations import HARNESS, decide
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import PRECEDENCE, Proof, Valid, Verdict, mark_met, mark_unmet
+from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.campaign import reach, small_runs
 from sunder.harness.campaign.begun_jobs import TOO_LATE
 from sunder.harness.campaign.jobs import Job, without_release
@@ -40,15 +41,20 @@ from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.guarantees import Checks
+from sunder.harness.judging import run_files
 from sunder.harness.judging.failure_names import LOST_WRITE, is_alarm, is_loss, lasting_kind, severity
 from sunder.harness.reproduce.conditions import name_bug
 from sunder.harness.reproduce.series import read_series
 from sunder.harness.results import run_folder
 from sunder.harness.results.next_steps import loading, next_commands
+from sunder.history.history import Malformed
+from sunder.history.journal import read_journal
+from sunder.history.stream import find_windowed_header
 
 Counts = dict[Valid, int]
 
 BUILDS_MAX = 20
+WITNESS_LINES_MAX = 10
 
 CAMPAIGN = "campaign"
 """The kind of the obligations that say what a campaign must test."""
@@ -422,6 +428,20 @@ def _shows_lost_write(folder: Path, finding: Finding) -> bool:
             if result := run_folder.read_run(folder / run_name(finding.run)).result:
                 return any(a.kind == kind for v in result.checks if v.checker == checker for a in v.anomalies)
     return "Lost write" in finding.message
+
+
+def read_witness(folder: Path, entry: Entry) -> list[str]:
+    """Returns the lines that prove an entry, or nothing if its run is missing, damaged, or too long to load."""
+    if entry.run is None:
+        return []
+    with suppress(OSError, UsageError, Malformed, LookupError):
+        run_folder.refuse_links(run := folder / entry.run)
+        result, file = run_folder.read_run(run).result, run_files.find_history(run)
+        for anomaly in result.anomalies if result and not find_windowed_header(file) else ():
+            if anomaly.message == entry.bug.message:
+                lines = witness_lines(anomaly, read_journal(file), proof=False)
+                return [*lines[:WITNESS_LINES_MAX], "..."] if lines[WITNESS_LINES_MAX:] else [*lines]
+    return []
 
 
 def _describe_builds(run: Path, bug: str) -> tuple[str, ...]:

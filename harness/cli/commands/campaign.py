@@ -393,7 +393,14 @@ def follow(running: campaigns.RunningCampaign, progress: Progress) -> bool:
             return
         if verdict is Valid.INVALID and result.error:
             screen.note(result.error)
-        if (kind := (done.job.label, verdict, *causes.fingerprints(result))) not in reported:
+        if (
+            kind := (
+                done.job.settings.system,
+                *summary.options_of([done.job.label]),
+                verdict,
+                *causes.fingerprints(result),
+            )
+        ) not in reported:
             reported.add(kind)
             screen.note(f"{verdict}: {done.job}: {result.message.removeprefix(f'{verdict}: ')}")
             if verdict is Valid.INVALID:
@@ -460,6 +467,8 @@ def print_summary(s: summary.Summary, folder: Path, *, compares: bool) -> None:
     screen.prose(f"{screen.verdict(s.verdict)}  {message.state(s)} {message.rest(s)}")
     for entry in s.red[:LISTED_MAX]:
         screen.prose(f"{entry.noun:7}  {message.example(entry.bug)}")
+        for text in summary.read_witness(folder, entry) if entry is s.red[0] else ():
+            screen.out(f"{'':7}  {text}")
         for text in (message.describe(entry), *(entry.builds if compares else ())):
             screen.prose(f"{'':7}  {text}")
     screen.out(f"page     {folder / lists.INDEX}")

@@ -13,12 +13,14 @@ from pathlib import Path
 from typing import Any
 
 import click
+import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.cli import console
 from sunder.harness.cli.options import option, with_json, with_plugins, with_verbose
 from sunder.harness.cli.settings_options import WithSettings
 from sunder.harness.common import exits, processes, screen
+from sunder.harness.common.cpu_clock import CpuShare
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration, fault_schedule, plugins
@@ -236,10 +238,14 @@ def watch_run() -> Generator[Callable[[Progress], None]]:
     """Yields a callback for the runner that shows the progress in one line. Meanwhile, SIGTERM acts like Ctrl-C."""
     began: tuple[float, float] | None = None
     anomaly, alarm, is_slow = "", "", False
+    share, furthest_seconds = CpuShare(), 0.0
     with processes.interruptible(), screen.line() as show:
 
         def report(progress: Progress) -> None:
-            nonlocal began, anomaly, alarm, is_slow
+            nonlocal began, anomaly, alarm, is_slow, furthest_seconds
+            # The plan's clock is set back after each wait.
+            furthest_seconds = max(furthest_seconds, progress.seconds)
+            progress = msgspec.structs.replace(progress, seconds=furthest_seconds)
             if not alarm and (alarm := progress.alarm):
                 screen.note(f"{alarm[:ALARM_MAX]} (not judged yet; {STOP})")
             if progress.anomaly != anomaly:
@@ -254,7 +260,8 @@ def watch_run() -> Generator[Callable[[Progress], None]]:
             passed = progress.seconds - began[1]
             pace = (now - began[0]) / passed if passed > 0 else None
             if not is_slow and (is_slow := passed > 0 and now - began[0] > SLOW_SECONDS + SLOW_PACE * passed):
-                screen.note(SLOW)
+                share.measure()
+                screen.note(share.explain_delay() or SLOW)
             show(lambda: describe(progress, pace))
 
         yield report

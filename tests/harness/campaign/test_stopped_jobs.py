@@ -131,7 +131,8 @@ def test_a_campaign_is_red_if_its_job_is_stopped_after_the_proof(end: str) -> No
     if end == "SIGKILL":
         finish(process, -signal.SIGKILL)
         process = start("--resume", BUG="none")
-    assert finish(process, 1).startswith("INVALID  night shows 1 failed run.")
+    assert (out := finish(process, 1)).startswith("INVALID  night shows 1 failed run.")
+    assert " via n1 " in out and " via n1 " in (FOLDER / "index.html").read_text(), "both show the witness"
     assert Path("stuck").read_text() == ".", "the seed must not run again"
     assert 'failures="1"' in (FOLDER / "junit.xml").read_text()
     [found] = json.loads((FOLDER / "summary.json").read_text())["bugs"]
@@ -193,6 +194,7 @@ def test_waiting_for_a_core_counts_for_no_limit_but_a_deadlock_does(monkeypatch:
     wall = cpu = 0.0
     monkeypatch.setattr(cpu_clock, "time", SimpleNamespace(monotonic=lambda: wall))
     monkeypatch.setattr(cpu_clock, "read_cpu_seconds", lambda _: cpu)
+    monkeypatch.setattr(os, "getloadavg", lambda: (999, 0, 0))
     clock, share = cpu_clock.CpuClock([1]), cpu_clock.CpuShare()
     clock()
     wall, cpu = 440, 6

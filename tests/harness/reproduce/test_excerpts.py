@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from commands import ROOT, python
+from commands import python
 
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.config import plugins
@@ -59,9 +59,10 @@ def test_an_excerpt_moves_the_replaced_leader_and_its_reader_to_the_first_leader
 
 @pytest.mark.nightly
 def test_a_stale_read_of_the_second_leader_shrinks_to_one_partition(workdir: Path) -> None:
-    """The store has no disk, so its file has the row of the tutorial for that."""
     shutil.copy(STORE, "leader.py")
-    [in_memory] = re.findall("`(tolerance: .excluded.*?)`", (ROOT / "docs/start/tutorial.md").read_text())
+    in_memory = (
+        "tolerance: {excluded_faults: {kill: no disk, stop: no disk, power: no disk, failpoint: no disk}}"
+    )
     Path("sunder.yaml").write_text(
         "name: careless\nclient: leader.py\nfiles: [leader.py]\nport: 7000\ntiming: {election: 300ms}\n"
         f"command: {Path(sys.executable).resolve()} -S leader.py $NODE\n{in_memory}\n"
