@@ -121,6 +121,8 @@ class Recording:
         # The verdict comes first, because it is small and the disk may be full.
         verdict = run_folder.as_json(output.project(result, output.SAVED))
         files = {run_files.RESULTS: verdict, **self._description(), **(more or {})}
+        if self.settings.withheld and (self.folder / run_files.SETTINGS).is_file():
+            del files[run_files.SETTINGS]  # they were read from this file, without its paths and hosts
         with self._noting():
             try:
                 run_folder.write_files(self.folder, files)

@@ -9,13 +9,17 @@ import time
 from pathlib import Path
 from types import SimpleNamespace
 
+import fake_runner
 import pytest
 from commands import printed
 from small_campaigns import campaign
 from waiting import wait_for
 
-from sunder.harness.campaign import pool, unaimed
+from sunder.harness.campaign import begun_jobs, pool, unaimed
+from sunder.harness.campaign.jobs import Job
 from sunder.harness.common import cpu_clock, screen
+from sunder.harness.config.configuration import resolve
+from sunder.harness.results.recording import Recording
 
 DATABASE = '''
 import json, os, pathlib, sunder
@@ -156,6 +160,16 @@ def test_an_unfinished_job_does_not_make_the_campaign_unknown(monkeypatch: pytes
 
     monkeypatch.setattr(pool, "CpuClock", lambda _: clock)
     assert "1 of 1 job passed; 1 job hung, or ran too long." in campaign("seeds: [1, 16]").out
+
+
+def test_the_run_of_a_killed_job_still_names_its_release() -> None:
+    Path("old").mkdir()
+    job = Job(resolve({"system": "etcd", "seed": 1, "options": {"release": "old"}}))
+    run = Recording.begin(job.settings, campaign=str(FOLDER)).folder
+    fake_runner.run(job.settings, folder=run)
+    begun_jobs.remember(FOLDER, job, run)
+    assert [done.job for done in begun_jobs.judge_all(FOLDER, {job.key: job})] == [job]
+    assert (run / "results.json").is_file() and '"release"' in (run / "settings.json").read_text()
 
 
 @pytest.mark.nightly
