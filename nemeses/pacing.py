@@ -9,7 +9,8 @@ it in the recorded run.
 from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
-from math import inf
+from itertools import pairwise
+from math import ceil, inf
 from typing import Any, cast
 
 import msgspec
@@ -87,6 +88,15 @@ def change_events(schedule: Schedule, changes: Callable[[Event], dict[str, Any]]
         ops=tuple(replace(o, **changes(o)) for o in schedule.ops),
         faults=tuple(replace(f, **changes(f)) for f in schedule.faults),
     )
+
+
+def change_gaps(schedule: Schedule, change: Callable[[int, int], float]) -> Schedule:
+    """Changes the gap before each event. `change` gets the time of the event and this gap, in nanoseconds."""
+    times = {0: 0}
+    for before_ns, at_ns in pairwise(sorted({0, *(event.time for event in schedule.events)})):
+        times[at_ns] = times[before_ns] + ceil(change(at_ns, at_ns - before_ns))
+    moved, last_ns = change_events(schedule, lambda event: {"time": times[event.time]}), max(times)
+    return msgspec.structs.replace(moved, end=max(0, schedule.end + times[last_ns] - last_ns))
 
 
 def _predecessors(matching: Matched) -> Iterator[tuple[Event, list[int]]]:

@@ -154,7 +154,7 @@ def is_gone(run: Path, search: Search, *, needs_proof: bool, fingerprint: str = 
 
     If it `needs_proof`, the build must also show the `fingerprint` clearly less often than an earlier one.
     """
-    baseline = find_baseline(run) or Series("")
+    baseline = find_baseline(run, trusts_copies=True) or Series("")
     baseline.count_only(fingerprint)
     before = baseline.rate()
     now = on_build(

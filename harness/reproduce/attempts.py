@@ -24,19 +24,22 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.common import processes, scratch
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import resource_limits
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
-from sunder.harness.reproduce import inputs, refusals, replaying
+from sunder.harness.reproduce import inputs, refusals, replaying, variations
 from sunder.harness.reproduce.ineffective import find_ineffective_faults, had_nothing_to_lose
 from sunder.harness.results import run_folder
+from sunder.harness.results.recording import Recording
 from sunder.history.limits import short
 from sunder.nemeses.pacing import reconnect_events
+from sunder.nemeses.schedule import Schedule
 
 ORIGINAL = 0
-"""The number of the attempt with the failure's own seed. Attempt N adds N to this seed."""
+"""The number of the attempt with the failure's own seed. Attempt N adds N to this seed. Negative ones are variations."""
 
 START_ATTEMPTS = 120
 """An attempt may take as long as this many short runs, on top of its own. Images may have to be built first."""
@@ -48,6 +51,7 @@ HEALTH = ("node", "formation", "heal", PROGRESS, errors.OBLIGATION)
 """The kinds of obligations that no run is too short for. If the failing run has left one open, its bug may be the cause."""
 
 Outcome = Literal["failed", "failed differently", "passed", "unknown", "error"]
+RED: tuple[Outcome, ...] = ("failed", "failed differently")
 
 
 class Attempt(msgspec.Struct, frozen=True):
@@ -59,12 +63,17 @@ class Attempt(msgspec.Struct, frozen=True):
     fingerprints: tuple[str, ...] = ()
     tested: tuple[str, ...] = ()
     """What it has tested of the things that another build may lack: failpoints, maintenance operations and guarantees."""
-    refused: str = ""
-    """An operation that a fault has held up, if a control run had to show that the build serves it (refusals.py)."""
+    folder: str = ""
+    """Where a variation that has failed is saved, within the folder of the original run."""
+
+    @property
+    def name(self) -> str:
+        if self.number < ORIGINAL:
+            return f"variation {-self.number} ({variations.get_kind(self.number)})"
+        return f"attempt {self.number}" if self.number else "the run with the original seed"
 
     def __str__(self) -> str:
-        name = "the original seed" if self.number == ORIGINAL else f"attempt {self.number}"
-        return ": ".join(filter(None, (name, self.outcome, short(" ".join(self.message.split())))))
+        return ": ".join(filter(None, (self.name, self.outcome, short(" ".join(self.message.split())))))
 
 
 class Original(msgspec.Struct, frozen=True):
@@ -94,27 +103,37 @@ class Original(msgspec.Struct, frozen=True):
     ) -> Callable[[int], tuple[Attempt, Result]]:
         """Returns a function that makes the attempt with a number, and judges it. See `replaying.replay` for the errors."""
         run = replaying.prepare(source, settings, seconds_max=seconds_max)
+        whole = source.pace(settings.world)
 
-        def run_control(number: int) -> Result:
-            whole = source.pace(settings.world)
-            schedule = reconnect_events(replace(whole, faults=()), whole)
-            control = inputs.Input(name=source.name, settings=source.settings, schedule=schedule)
-            return replaying.prepare(control, settings, seconds_max=seconds_max)(number)
+        def play(schedule: Schedule, number: int) -> Result:
+            changed = inputs.Input(name=source.name, settings=source.settings, schedule=schedule)
+            return replaying.prepare(changed, settings, seconds_max=seconds_max)(number)
+
+        def vary(number: int) -> tuple[Attempt, Result]:
+            varied, schedule = variations.vary(settings, whole, number)
+            result = play(schedule, number) if schedule else run_settings(varied)
+            # A new run has other faults, and enough operations. So a build that refuses most of them does not pass.
+            unproved = self.unproved and {*self.unproved} - {"load"}
+            bar = self if schedule else replace(self, unproved=unproved, ineffective=None)
+            attempt = bar.judge(number, result)
+            if attempt.outcome in RED and source.folder:
+                attempt = replace(attempt, folder=_save(result, varied, source.folder))
+            return attempt, result
 
         def make(number: int) -> tuple[Attempt, Result]:
+            if number < ORIGINAL:
+                return vary(number)
             attempt = self.judge(number, result := run(number))
             needs_control = attempt.outcome == "unknown" and self.ineffective is not None
-            if not needs_control or (refusal := refusals.find_refusal(result)) is None:
+            if not needs_control or refusals.find_refusal(result) is None:
                 return attempt, result
-            control = run_control(number)
+            control = play(reconnect_events(replace(whole, faults=()), whole), number)
             if control.verdict in (Valid.INVALID, Valid.HARNESS_ERROR):
                 attempt = self.judge(number, control)
                 return replace(attempt, message=f"without the faults: {attempt.message}"), control
             if problem := refusals.explain_failed_control(result, control):
                 return replace(attempt, message=problem), result
-            attempt = self.judge(number, refusals.borrow_proofs(result, control))
-            refused = refusals.describe(refusal) if attempt.outcome == "passed" else ""
-            return replace(attempt, refused=refused), result
+            return self.judge(number, refusals.borrow_proofs(result, control)), result
 
         return make
 
@@ -146,6 +165,16 @@ class Original(msgspec.Struct, frozen=True):
         if read := errors.find_read_broken_by_maintenance(result.history):
             yield f"a {read.f} failed after maintenance, which may hide a wrong answer: {read.error}"
         yield from (f"{name} was not judged" for name in self.broken if name not in judged)
+
+
+def _save(result: Result, settings: Settings, run: Path) -> str:
+    """Saves a variation within the folder of a run, so that `runs/latest` stays. Returns where, or "" if it cannot."""
+    with suppress(UsageError):
+        repeats = "replay" if result.repeated else ""
+        recording = Recording.begin(replace(settings, seed=result.seed), repeats=repeats, campaign=str(run))
+        recording.save_all(result)
+        return os.path.relpath(recording.folder, run)
+    return ""
 
 
 def _list_targets(result: Result) -> Iterator[str]:

@@ -15,7 +15,7 @@ from sunder.harness.config import configuration, plugins
 from sunder.harness.config.project.place import FILE, find_file
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
-from sunder.harness.reproduce import races, series
+from sunder.harness.reproduce import races, series, variations
 from sunder.harness.reproduce.attempts import Original
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
@@ -42,7 +42,7 @@ def test_{slug}() -> None:
 
 RATE = """\
 With the bug, it failed in {rate}.
-This test makes {times} attempts, so it misses the bug in about {overlooked:.0%} of its runs.
+This test makes {times} attempts, which miss the bug in about {overlooked:.0%} of its runs. Then it tries variations.
 """
 
 PATCH = """
@@ -98,7 +98,8 @@ def write_test(
         "broken": original.broken,
     }
     arguments: dict[str, Any] = {name: each for name, each in facts.items() if each} | {
-        "unproved": original.unproved
+        "unproved": original.unproved,
+        "variations": variations.COUNT,
     }
     reliability = ""
     if settings.world != Settings().world:

@@ -46,7 +46,7 @@ def explain_failed_control(result: Result, control: Result) -> str:
         for op, again in zip(with_faults, without, strict=True)
         if op.index in refused and again.index in refused_again
     )
-    return next((f"{describe(op)} fails even without the faults" for op in never), "")
+    return next((f"{_describe(op)} fails even without the faults" for op in never), "")
 
 
 def borrow_proofs(result: Result, control: Result) -> Result:
@@ -58,7 +58,7 @@ def borrow_proofs(result: Result, control: Result) -> Result:
     return replace(result, obligations=tuple(met.get(each.name, each) for each in result.obligations))
 
 
-def describe(op: Operation) -> str:
+def _describe(op: Operation) -> str:
     return f"the {op.f} via {op.node}" if op.node else f"the {op.f}"
 
 

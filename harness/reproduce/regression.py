@@ -1,12 +1,12 @@
 """Prepares the replay in the regression tests that `sunder shrink --emit` writes."""
 
-import warnings
 from collections.abc import Collection, Generator, Mapping, Sequence
 from typing import Any
 from unittest import SkipTest
 
 from msgspec.structs import replace
 
+from sunder.harness.common import screen
 from sunder.harness.config.loading import load
 from sunder.harness.config.plugins import load_all
 from sunder.harness.config.project.place import FILE, find_file
@@ -17,6 +17,7 @@ from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import of_schedule, retune, settings_in
 from sunder.harness.reproduce.series import Series
+from sunder.harness.reproduce.variations import COUNT
 from sunder.harness.worlds.simulator.world import Simulator
 from sunder.history.old_words import translate_names
 
@@ -32,17 +33,19 @@ def replay_in_test(
     ineffective: Collection[int] = (),
     broken: Collection[str] = (),
     plugins: Collection[str] = (),
+    variations: int = COUNT,
+    ignore: Collection[str] = (),
     inputs: object = None,
     **own: Any,
 ) -> Result:
-    """Replays a shrunk schedule with its own seed, and then with new ones. Returns the first failure, or the last result.
+    """Replays a shrunk schedule with its own seed and new ones, and searches around it. Returns the first failure, or a pass.
 
     With the bug, `failed` of `times` attempts have failed, and `void` had no verdict. This decides the number of seeds.
-    `unproved`, `ineffective` and `broken` describe the failing run (see `Original`).
+    `unproved`, `ineffective` and `broken` describe the failing run (see `Original`). `variations` and `ignore` are as in
+    `sunder fixed`.
 
     Raises AssertionError if the attempts prove nothing, for example because a fault has no effect any more. Raises
-    SkipTest if the world is not available here, and UsageError if the schedule cannot be run. Warns if the build
-    refuses so much during a fault that it passes only with a control run.
+    SkipTest if the world is not available here, and UsageError if the schedule cannot be run.
 
     `plugins` are files or modules to load first. A project is also built. `own` holds options that cannot be set in a
     schedule, such as `compose`. Paths are relative to the working directory.
@@ -64,24 +67,20 @@ def replay_in_test(
     run = Original((), unproved, ineffective, broken).prepare(
         replace(source, schedule=races.multiply(source.schedule, kind)), settings
     )
-    last: list[Result] = []
+    results: dict[int, Result] = {}
 
     def make(numbers: Sequence[int]) -> Generator[Attempt]:
         for number in numbers:
             attempt, result = run(number)
-            last[:] = [result]
+            if number == ORIGINAL or attempt.outcome == "failed":
+                results[number] = result
             yield attempt
 
-    series = Series("this build", make)
-    series.extend([ORIGINAL])
-    is_decided = series.passes(Rate(failed, times, void)) is not None
-    if not is_decided and (problem := series.find("error", "unknown")):
+    series = Series("this build", make, ignored=ignore)
+    passes = series.passes(Rate(failed, times, void)) and series.survives(variations)
+    if red := series.find("failed"):
+        screen.note(f"{red} ({', '.join(red.fingerprints)})")
+        return results[red.number]
+    if not passes and (problem := series.find_void()):
         raise AssertionError(f"{problem.message}, so this test proves nothing: shrink the failure again")
-    refused = next((each.refused for each in series.attempts.values() if each.refused), "")
-    if refused and not last[0].failures:
-        warnings.warn(
-            f"A fault held up {refused}, so this test cannot tell a fix from a needless refusal. "
-            "If the database should have served it, test the run before shrinking with `sunder fixed`.",
-            stacklevel=2,
-        )
-    return last[0]
+    return results[ORIGINAL]

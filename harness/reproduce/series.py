@@ -1,7 +1,8 @@
 """Compares builds by how often they show a failure, and keeps their attempts in the failure's run folder.
 
 A seed belongs to one build: after any change, it gives another run. So builds are compared with new seeds. The original
-seed was chosen because it fails, and counts for no rate. But if it fails again, the build still has the bug.
+seed was chosen because it fails, and counts for no rate. But if it fails again, the build still has the bug. The same
+holds for variations (variations.py).
 
 `sunder fixed`, the search for a commit, the check of a pull request and emitted tests all use a `Series`.
 """
@@ -10,9 +11,10 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Collection, Generator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
 from hashlib import sha256
 from pathlib import Path
 
@@ -21,8 +23,9 @@ import msgspec
 from sunder.harness.common import screen
 from sunder.harness.judging import run_files
 from sunder.harness.judging.failure_names import name_symptom
-from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Outcome
+from sunder.harness.reproduce.attempts import ORIGINAL, RED, Attempt, Outcome
 from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
+from sunder.harness.reproduce.variations import OTHER_GAPS, get_kind
 from sunder.harness.results import environment
 from sunder.history import limits
 from sunder.history.old_words import translate_tested
@@ -46,7 +49,7 @@ class _Line(msgspec.Struct):
     build: str
     key: str
     attempt: Attempt
-    stamp: str = ""
+    stamp: str = "--"
 
 
 @dataclass
@@ -68,6 +71,8 @@ class Series:
     """The world of the attempts, if the user has chosen one."""
     needs: frozenset[str] = frozenset()
     """What the failure may need. An attempt without the failure has no verdict unless it has tested all of this."""
+    ignored: Collection[str] = ()
+    """The fingerprints of other bugs. A variation that shows only these has no verdict."""
 
     def find(self, *outcomes: Outcome) -> Attempt | None:
         """Returns the first attempt with one of these outcomes."""
@@ -79,11 +84,11 @@ class Series:
         for each in [*self.attempts.values()]:
             self._add(each)
 
-    def extend(self, numbers: Iterable[int], *until: Outcome) -> None:
+    def extend(self, numbers: Sequence[int], *until: Outcome) -> None:
         """Makes those of the attempts that are missing. Stops if one has an outcome in `until`."""
         saved = read_series(self.run, make_stamp(self.run, self.world)).get(self.key) if self.run else None
         for attempt in saved.attempts.values() if saved else ():
-            if attempt.outcome != "error":
+            if attempt.outcome != "error" and (attempt.number >= ORIGINAL or attempt.number in numbers):
                 self._add(attempt)
         missing = [number for number in numbers if number not in self.attempts]
         if not missing or self.make is None or self.find(*until) or self._is_broken():
@@ -128,7 +133,7 @@ class Series:
 
         `before` is the rate on a build with the bug, which decides how many attempts are needed.
         """
-        self.extend(range(count_test_attempts(before) + 1), "failed", "failed differently")
+        self.extend(range(count_test_attempts(before) + 1), *RED)
         shows = None
         for times in (
             each for each in CHECKPOINTS if count_test_attempts(before) <= each <= TEST_ATTEMPTS_MAX
@@ -140,21 +145,41 @@ class Series:
         is_provable = Rate(0, TEST_ATTEMPTS_MAX).is_lower_than(before)
         return None if shows is None or is_provable else True
 
-    def __str__(self) -> str:
+    def survives(self, count: int) -> bool | None:
+        """Whether none of so many variations fails. None if some cannot be made, or most new runs have no verdict."""
+        self.extend(numbers := range(-1, -1 - count, -1), *RED)
+        if self.find(*RED):
+            return False
+        if not self.attempts.keys() >= {*numbers}:
+            return None
+        runs = [self.attempts[n].outcome for n in numbers if get_kind(n) != OTHER_GAPS]
+        return True if 2 * runs.count("passed") >= len(runs) else None
+
+    def has_also(self, fingerprints: Collection[str], count: int) -> bool:
+        """Whether up to `count` variations show all these failures."""
+        for number in range(1, 1 + count):
+            self.extend([-number])
+            if {*fingerprints} <= {name for each in self.attempts.values() for name in each.fingerprints}:
+                return True
+        return False
+
+    def find_void(self) -> Attempt | None:
+        """Returns the latest attempt without a verdict. Other gaps often leave a fault without effect, so they do not count."""
         void = (each for each in self._apply_needs() if each.outcome in ("error", "unknown"))
-        rate, problem = self.rate(), self.find("failed differently") or next(void, None)
-        nothing = (
-            "no attempt gave a verdict" if rate.times or problem else "no attempt with a new seed has ended"
-        )
-        counts = f"failed in {rate}" if rate.void < rate.times else nothing
-        return limits.printable(
-            f"{limits.short(self.name, 200)}: {counts}{f'; {problem}' if problem else ''}"
-        )
+        telling = [each for each in void if each.number >= ORIGINAL or get_kind(each.number) != OTHER_GAPS]
+        return telling[-1] if telling else None
+
+    def __str__(self) -> str:
+        rate, problem = self.rate(), self.find_void()
+        counts = f"failed in {rate}" if rate.times else "no attempt with a new seed has ended"
+        if problem and rate.void == rate.times:
+            counts = f"no attempt gave a verdict; {problem}"
+        return limits.printable(f"{limits.short(self.name, 200)}: {counts}")
 
     def _apply_needs(self) -> Generator[Attempt]:
         for each in self.attempts.values():
             missed = self.needs.difference(each.tested)
-            if missed and each.outcome in ("passed", "failed differently"):
+            if missed and each.number >= ORIGINAL and each.outcome in ("passed", "failed differently"):
                 yield Attempt(each.number, "unknown", f"unlike all failures, it did not test {min(missed)}")
             else:
                 yield each
@@ -168,6 +193,8 @@ class Series:
         shown = {*map(name_symptom, attempt.fingerprints if attempt.outcome == "failed" else ())}
         if self.fingerprint and shown and name_symptom(self.fingerprint) not in shown:
             attempt = msgspec.structs.replace(attempt, outcome="failed differently")
+        if attempt.number < ORIGINAL and attempt.fingerprints and {*attempt.fingerprints} <= {*self.ignored}:
+            attempt = msgspec.structs.replace(attempt, outcome="unknown")
         self.attempts[attempt.number] = attempt
         return attempt
 
@@ -185,14 +212,19 @@ class Series:
             self.run = None
 
 
-def is_rarer(one: Series, other: Series, times_min: int = 0) -> bool | None:
+def is_rarer(
+    one: Series, other: Series, times_min: int = 0, go_on: Callable[[int], bool] = lambda times: True
+) -> bool | None:
     """Whether the first build fails clearly less often than the other. Makes attempts on both until this is known.
 
-    Returns False if it fails at least half as often, and None if the attempts show neither.
+    Returns False if it fails at least half as often, and None if the attempts show neither. The builds take turns, so
+    that neither gets all the time. Before each turn, `go_on` gets the number of attempts at its end.
     """
-    for times in (each for each in CHECKPOINTS if each >= times_min):
-        if one.measure_at(times) is None or other.measure_at(times) is None:
+    for times in CHECKPOINTS:
+        if not go_on(times) or one.measure_at(times) is None or other.measure_at(times) is None:
             break
+        if times < times_min:
+            continue
         # In a long run, some faults always miss. Only those that took part in every failure may be needed.
         failures = [frozenset(each.tested) for each in other.attempts.values() if each.outcome == "failed"]
         one.needs = other.needs = failures[0].intersection(*failures) if failures else frozenset()
@@ -232,14 +264,14 @@ def make_stamp(run: Path, world: str) -> str:
     return ""
 
 
-def read_series(run: Path, stamp: str | None = None) -> dict[str, Series]:
-    """Returns the saved series of a run by their keys, the oldest first. Skips damaged lines, and those of another stamp."""
+def read_series(run: Path, stamp: str = "*") -> dict[str, Series]:
+    """Returns the saved series of a run by their keys, the oldest first. Skips damaged lines. `stamp` is a pattern."""
     found: dict[str, Series] = {}
     with suppress(OSError):
         for text in limits.read_stored_file(run / FILE).splitlines():
             with suppress(ValueError, msgspec.MsgspecError, RecursionError):
                 line = msgspec.json.decode(text, type=_Line)
-                if stamp not in (None, line.stamp):
+                if not fnmatchcase(line.stamp, stamp):
                     continue
                 attempt = msgspec.structs.replace(
                     line.attempt, tested=tuple(map(translate_tested, line.attempt.tested))
@@ -248,6 +280,7 @@ def read_series(run: Path, stamp: str | None = None) -> dict[str, Series]:
     return found
 
 
-def find_baseline(run: Path, stamp: str | None = None) -> Series | None:
-    """Returns the oldest saved series that shows the failure of a run. The best one would exaggerate its rate."""
-    return next((each for each in read_series(run, stamp).values() if each.rate().matched), None)
+def find_baseline(run: Path, world: str = "", *, trusts_copies: bool = False) -> Series | None:
+    """Returns the oldest saved series that shows the failure in a world. The best one would exaggerate its rate."""
+    saved = read_series(run, f"*-{world}" if trusts_copies else make_stamp(run, world))
+    return next((each for each in saved.values() if each.rate().matched), None)

@@ -1,13 +1,13 @@
 """`sunder fixed`: compares how often two builds show a saved failure."""
 
 import re
+import shlex
 import time
 from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
-from math import floor
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 from msgspec.structs import replace
@@ -16,20 +16,23 @@ from sunder.harness.campaign import projects
 from sunder.harness.campaign.config import budget_of
 from sunder.harness.campaign.repository import Repository, copy_repository, git, own_repositories
 from sunder.harness.campaign.versions import Search, on_commit
-from sunder.harness.cli.options import FILE, option, plugin_option, with_json, with_workers
+from sunder.harness.cli.options import FILE, count_option, option, plugin_option, with_json, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
+from sunder.harness.common.building import BuildFailed, run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import count_cores
 from sunder.harness.config import loading, plugins
 from sunder.harness.config.registry import find_world
+from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.failure_names import find_worst
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
-from sunder.harness.reproduce import attempts, inputs, series
-from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Build
+from sunder.harness.reproduce import attempts, inputs, series, variations
+from sunder.harness.reproduce.attempts import ORIGINAL, RED, Attempt, Build
 from sunder.harness.reproduce.confidence import CHECKPOINTS
 from sunder.harness.reproduce.series import Series
+from sunder.harness.results import run_folder
 from sunder.history.limits import printable
 
 ANSWERS = {
@@ -38,6 +41,13 @@ ANSWERS = {
     "fails differently": ("red", exits.INVALID),
     "undecided": ("yellow", exits.UNKNOWN),
 }
+
+
+class Answer(NamedTuple):
+    word: str
+    reason: str
+    step: str = ""
+    """What the user should do next."""
 
 
 @click.command(cls=WithSettings, takes=is_users_choice, brief="before after budget resume")
@@ -58,7 +68,11 @@ ANSWERS = {
     type=click.IntRange(1, CHECKPOINTS[-1]),
     default=10,
 )
-@option("--budget", "time limit", "DURATION", default="30m")
+@count_option(
+    "--variations count", "number of runs that search around the failure", default=variations.COUNT, least=0
+)
+@option("--ignore", "another bug that variations may show; may be repeated", "FINGERPRINT", multiple=True)
+@option("--budget", "time limit, with building", "DURATION", default="30m")
 @option("--resume", "continue the attempts of the last command; the builds must be unchanged")
 @with_workers
 @with_json
@@ -69,6 +83,8 @@ def fixed(
     after: str | None,
     command: str | None,
     times: int,
+    count: int,
+    ignore: tuple[str, ...],
     budget: str,
     resume: bool,
     workers: int | None,
@@ -77,9 +93,9 @@ def fixed(
 ) -> int:
     """Say whether another build has fixed a failure.
 
-    Repeats the schedule of RUN with new seeds on two builds, and compares how often they fail. A BUILD is a commit, an
-    option of the database (name=VALUE), or an environment variable (NAME=VALUE). The answer is FIXED (exit code 0), NOT
-    FIXED or FAILS DIFFERENTLY (1), or UNDECIDED (2).
+    Repeats the schedule of RUN with new seeds on two builds, and compares how often they fail. Also searches around the
+    failure on the second build. A BUILD is a commit, an option of the database (name=VALUE), or an environment variable
+    (NAME=VALUE). The answer is FIXED (exit code 0), NOT FIXED or FAILS DIFFERENTLY (1), or UNDECIDED (2).
 
     \b
         sunder fixed runs/latest --before HEAD
@@ -91,14 +107,17 @@ def fixed(
     end = time.monotonic() + budget_of(budget)
     own = {key: value for key, value in own.items() if value is not None}
     search = Search(go_on=lambda: time.monotonic() < end)
-    if repository := (_find_repository(command) if command else None):
-        repository.run_build(go_on=search.go_on)
-    for name in plugin_names:  # only now, because a client may be a program that the build makes
-        loading.load(name, builds=not command)
+    system = run_folder.read_run(path := sources.open_source(path)).settings.system
+    project = loading.find_project(system, has_input=True, named=plugin_names)
+    if building := command or (project and project.content.build):
+        screen.note(f"building: {building}")
+        run_build(building, project.folder if project and not command else Path.cwd(), search.go_on)
+    for name in (*plugin_names, *([str(project.path)] if project else [])):
+        loading.load(name, builds=False)  # only now, because a client may be a program that the build makes
     source = inputs.read(path)
     runs_max = find_world(own.get("world", source.settings.world)).runs_max()
     search = search._replace(processes=workers or min(count_cores(), runs_max))
-    repository = repository or next(map(projects.find_repository, plugins.list_projects()), None)
+    repository = _find_repository(command) if command else project and projects.find_repository(project)
     if source.folder is None or source.result is None or not source.result.fingerprints:
         raise UsageError(
             f"{source.name} is no saved failure: give the folder or the capsule of an invalid run"
@@ -111,74 +130,79 @@ def fixed(
         old.count_only(find_worst(source.result.fingerprints, source.result.checks))
         new.world = old.world = own.get("world", "")
         new.tell = old.tell = lambda each, attempt: screen.note(f"{each.name}, {attempt}")
-        screen.note(
-            f"making at least {times} attempts on each build, for at most {screen.duration(budget_of(budget))}"
-        )
-        new.extend([ORIGINAL])
-        answer, message = _decide(old, new, times, screen.note if as_json else screen.prose, search.go_on)
+        new.ignored = ignore
+        screen.note(f"comparing the builds for at most {screen.duration(max(0, end - time.monotonic()))}")
+        answer = _decide(old, new, times, count, search.go_on)
+    _report(answer, old, new, as_json=as_json)
+    return ANSWERS[answer.word][1]
+
+
+def _decide(old: Series, new: Series, times: int, count: int, go_on: Callable[[], bool]) -> Answer:
+    """Makes attempts and `count` variations, until the first failure of the new build or the proof of its fix."""
+
+    def holds(checkpoint: int) -> bool:
+        new.survives(min(checkpoint, count))  # a wrong fix fails here, so a short budget must reach it too
+        new.extend(range(checkpoint + 1), *RED)
+        return not new.find(*RED)
+
+    new.extend([ORIGINAL])
+    old.extend([1])  # even a short budget shows whether both builds work
+    is_rarer = series.is_rarer(new, old, times, holds)
+    survives = new.survives(count)
+    if red := new.find("failed") or new.find("failed differently"):
+        if not old.make and not old.attempts and red.number >= ORIGINAL:
+            new.measure()  # the next command compares its build with this one
+        return _explain_failure(red, old, new, count)
+    if is_rarer and survives:
+        return Answer("fixed", "no attempt fails any more, and chance does not explain that")
+    if not go_on():
+        return Answer("undecided", "the budget is spent", "repeat this command with --resume")
+    if void := old.find("error") or ((is_rarer or new.rate().void) and new.find_void()):
+        return Answer("undecided", f"too many runs gave no verdict, such as {void}", "remove this cause")
+    if not old.make:
+        return Answer("undecided", "the passes may be chance", "name a build with the bug in --before")
+    return Answer(
+        "undecided", "the failure is too rare even before the fix", "check --before, or raise --times"
+    )
+
+
+def _explain_failure(red: Attempt, old: Series, new: Series, count: int) -> Answer:
+    """Tells the failure from other ones, and asks the old build whether another one is new."""
+    step = "mend this, and repeat the command"
+    if red.folder and new.run:
+        step = f"read {new.run / red.folder / run_files.REPORT}"
+    if red.outcome == "failed":
+        return Answer("not fixed", red.message, step)
+    if red.number < ORIGINAL and old.has_also(red.fingerprints, count):
+        flags = shlex.join(f"--ignore={each}" for each in red.fingerprints)
+        reason = f"both builds show another failure, which may have the same cause: {red.message}"
+        return Answer("undecided", reason, f"{step}; if it is another bug, add --resume {flags}")
+    return Answer("fails differently", red.message, step)
+
+
+def _report(answer: Answer, old: Series, new: Series, *, as_json: bool) -> None:
     checkpoint = max(
         (n for n in CHECKPOINTS if new.rate(n).times == n and (old.rate(n).times == n or not old.make)),
         default=0,
     )
     certainty = new.rate(checkpoint).certainty_below(old.rate(checkpoint))
     if as_json:
-        sides = {"before": _describe(old), "after": _describe(new)}
-        screen.json({"answer": answer, "message": message, "certainty": certainty, **sides})
+        said = {"answer": answer.word, "message": answer.reason, "next": answer.step, "certainty": certainty}
+        screen.json(said | {"before": _describe(old), "after": _describe(new)})
+        return
+    screen.prose(f"{screen.paint(answer.word.upper(), ANSWERS[answer.word][0])}  {printable(answer.reason)}")
+    if red := new.find("failed") or new.find("failed differently"):
+        screen.prose(f"seen     on {new.name}, in {red.name}")
     else:
         screen.prose(f"before   {old}")
         screen.prose(f"after    {new}")
-        if refused := [each.refused for each in new.attempts.values() if each.number and each.refused]:
-            screen.prose(
-                f"refused  in {len(refused)} of these attempts, a fault held up operations such as {printable(refused[0])}, "
-                "so little was tested. If the build should have served them, repeat this with the run before shrinking."
-            )
-        if certainty:
-            screen.prose(
-                f"rarer    the failure has become rarer, with a certainty of {min(floor(certainty * 1e4), 9999) / 1e4:.2%}"
-            )
-    return ANSWERS[answer][1]
-
-
-def _decide(
-    old: Series, new: Series, times: int, show: Callable[[str], None], go_on: Callable[[], bool]
-) -> tuple[str, str]:
-    """Returns the answer and its reason. Shows a red answer at once, and measures the rates afterwards."""
-    said: list[tuple[str, str]] = []
-
-    def say(answer: str, reason: str) -> None:
-        if answer not in dict(said):
-            said.append((answer, reason))
-            show(f"{screen.paint(answer.upper(), ANSWERS[answer][0])}  {reason}")
-
-    def say_if_red() -> None:
-        if red := new.find("failed") or new.find("failed differently"):
-            say("not fixed" if red.outcome == "failed" else "fails differently", red.message)
-
-    def tell(each: Series, attempt: Attempt) -> None:
-        old.tell(each, attempt)
-        say_if_red()
-
-    new.tell = tell
-    say_if_red()
-    is_rarer = series.is_rarer(new, old, times)
-    say_if_red()  # the failure may be among the saved attempts
-    if said:
-        if not old.attempts:
-            new.measure()  # the next command compares its build with this one
-    elif is_rarer:
-        say("fixed", "no attempt fails any more, and chance does not explain that")
-    elif not go_on():
-        say("undecided", "the budget is spent: continue with --resume")
-    elif new.rate().void or old.find("error"):
-        say("undecided", "too many attempts gave no verdict: see their reasons below")
-    elif old.make is None:
-        say(
-            "undecided",
-            "no attempt has failed, but that may be chance: name a build with the bug in --before",
+        varied = [each.outcome for each in new.attempts.values() if each.number < ORIGINAL]
+        void = len(varied) - varied.count("passed")
+        screen.prose(
+            f"around   failed in 0 of {len(varied)} variations{f', {void} without a verdict' if void else ''}"
         )
-    else:
-        say("undecided", "the failure is too rare even before the fix: check --before, or raise --times")
-    return said[-1]
+    if answer.step:
+        screen.out(f"next     {printable(answer.step)}")
 
 
 def _describe(each: Series) -> dict[str, Any]:
@@ -241,15 +265,20 @@ class Builds:
             )
         if not is_replaced:
             return self.open(None)
-        if saved := series.find_baseline(self.run, series.make_stamp(self.run, self.own.get("world", ""))):
+        if saved := series.find_baseline(self.run, self.own.get("world", "")):
             saved.name = f"saved earlier as {saved.name}"
         return saved or Series("no build")
 
     def _open_here(self, name: str, build: Build) -> Series:
         def make(numbers: Sequence[int]) -> Generator[Attempt]:
-            if self.repository is not None:  # a commit may have replaced an image of the same name
-                self.repository.run_build()
-            return attempts.repeat(self.run, build, numbers, self.search.go_on, self.search.processes)
+            try:
+                if self.repository is not None:  # a commit may have replaced an image of the same name
+                    self.repository.run_build(go_on=self.search.go_on)
+            except BuildFailed:
+                if self.search.go_on():
+                    raise
+            if self.search.go_on():
+                yield from attempts.repeat(self.run, build, numbers, self.search.go_on, self.search.processes)
 
         if not build.variables:  # a compose file may need them
             inputs.settings_in(self.source, build.own.get("world", self.source.settings.world), build.own)

@@ -32,13 +32,7 @@ def without(schedule: Schedule, gone: Iterable[pacing.Event]) -> Schedule:
 
 
 def shorten_pauses(schedule: Schedule, pause_ns_max: int) -> Schedule:
-    times: dict[int, int] = {}
-    before_ns = now_ns = 0
-    for event in in_order(schedule):
-        now_ns += min(event.time - before_ns, pause_ns_max)
-        before_ns, times[id(event)] = event.time, now_ns
-    sooner = pacing.change_events(schedule, lambda event: {"time": times[id(event)]})
-    return replace(sooner, end=max(0, schedule.end - (before_ns - now_ns)))
+    return pacing.change_gaps(schedule, lambda _, gap_ns: min(gap_ns, pause_ns_max))
 
 
 def simplify_operation(schedule: Schedule, number: int) -> Iterator[Schedule]:

@@ -1,0 +1,76 @@
+"""Searches around a failure, because a wrong fix often only moves the bug away from one schedule.
+
+Variations are attempts with negative numbers. Three kinds take turns:
+
+* the schedule, with other gaps between its events;
+* a new run, which searches as a campaign does, but only with the kinds of faults and the tuning of the schedule;
+* a new run with all faults and settings that the failure had before shrinking, which may reach the bug in another way.
+"""
+
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config import configuration
+from sunder.harness.config.objects import make_settings, make_test
+from sunder.harness.config.settings import Settings
+from sunder.harness.core.spec.planning import families_in
+from sunder.harness.reproduce.conditions import list_faults
+from sunder.models.draws import Draws
+from sunder.nemeses.draw import choose
+from sunder.nemeses.pacing import change_gaps
+from sunder.nemeses.schedule import Schedule, reseeded
+
+COUNT = 30
+"""How many variations a build must survive, unless the user chooses."""
+
+KINDS = OTHER_GAPS, NEEDED_FAULTS, ALL_FAULTS = (
+    "other gaps",
+    "a new run with the needed faults",
+    "a new run with all faults",
+)
+
+FACTORS = (0.001, 0.01, 0.1, 0.5, 1, 1, 1, 2, 4)
+"""Each gap is multiplied by one of these. On average, the schedule keeps its length."""
+
+ELECTIONS = 20
+"""The length of a new run with faults, in election timeouts."""
+
+
+def get_kind(number: int) -> str:
+    return KINDS[(-number - 1) % len(KINDS)]
+
+
+def vary(settings: Settings, schedule: Schedule, number: int) -> tuple[Settings, Schedule | None]:
+    """Returns the settings of a variation, and its schedule unless it is a new run."""
+    if (kind := get_kind(number)) != OTHER_GAPS:
+        with suppress(UsageError):  # some faults are possible only in a written schedule
+            return _plan_run(settings, reseeded(schedule, number), kind), None
+    draw = Draws(schedule.seed, "gaps", number)
+    return settings, change_gaps(schedule, lambda at_ns, gap_ns: gap_ns * choose(FACTORS, draw, at_ns))
+
+
+def _plan_run(settings: Settings, schedule: Schedule, kind: str) -> Settings:
+    test = make_test(settings, schedule)
+    if kind == NEEDED_FAULTS:
+        needed = families_in(schedule.faults)
+        if "power-loss-at-failpoint" in list_faults(schedule):
+            needed.add("power")
+        settings = replace(settings, nemesis=tuple(sorted(needed)), options=make_settings(test).options)
+    seconds = ELECTIONS * test.election_ns / 1e9
+    is_dense = bool(settings.nemesis) and not (settings.outage_max_seconds or settings.latency_max_seconds)
+    planned = replace(
+        settings,
+        seed=schedule.seed,
+        time_seconds=seconds if settings.nemesis else min(seconds, settings.time_seconds),
+        dense=is_dense,
+        weather=settings.weather or (is_dense and test.world.deterministic),
+        rounds=0,
+        faults=None,
+        reseed=None,
+        fail_fast=None,
+        go_on_after=None,
+    )
+    configuration.validate(planned)
+    return planned
