@@ -22,7 +22,7 @@ from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.outcomes.database import Bug, Campaign, Commit, Finding, Outcomes, run_name
 from sunder.harness.campaign.tracing import Shape, Tracer
-from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, is_gone
+from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, is_gone, is_older
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import failure_names
 from sunder.harness.judging.failure_names import name_symptom
@@ -423,6 +423,8 @@ def _is_gone(outcomes: Outcomes, campaign: Campaign, bug: Bug, folder: Path, sea
     jobs, ran = outcomes.frequency(bug, campaign)
     if jobs:
         return False
+    if is_older(search, outcomes.example(bug).label, outcomes.since(bug).revision):
+        return None
     run = folder / bug.run if bug.run is not None else None
     may_hide = outcomes.estimate_chance_of_missing(bug) > OVERLOOKED
     if run is None or not small_runs.is_small(run):

@@ -132,6 +132,17 @@ def fail_job(settings: Settings, message: str, **fields: Any) -> FinishedJob:
     return FinishedJob(Job(settings), Result(verdict=Valid.HARNESS_ERROR, message=message, **fields))
 
 
+def is_older_release(label: str, other: str) -> bool:
+    """Whether the path of a job's release has a lower version number than that of another job.
+
+    >>> [is_older_release(f"option=release=db-{each}/bin", "release=db-2.10") for each in ("2.9", "2.11", "main")]
+    [True, False, False]
+    """
+    found = (re.search(r"\brelease=[^, ]*(?<![\d.])(\d{1,9}(\.\d{1,9})+)", each) for each in (label, other))
+    versions = [[*map(int, each[1].split("."))] for each in found if each]
+    return len(versions) == 2 and versions[0] < versions[1]
+
+
 def without_release(text: str) -> str:
     """Removes the release from options, or from the label of a job. A bug keeps its identity from build to build.
 

@@ -101,6 +101,11 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
             check=False,
         )
 
+    def precedes(self, revision: str, other: str) -> bool:
+        """Whether a commit is in the history of another one."""
+        early, late = (self.find_commit(each.removesuffix("-dirty")) for each in (revision, other))
+        return early not in ("", late) and git(self.root, "merge-base", early, late, check=False) == early
+
     def find_branch_point(self, revision: str) -> str:
         """Returns the last common commit of the checkout and another branch or commit.
 

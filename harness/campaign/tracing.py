@@ -44,6 +44,7 @@ from sunder.harness.reproduce.attempts import Build
 from sunder.harness.reproduce.conditions import Conditions
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.repetition import count_copies
+from sunder.harness.reproduce.series import read_series
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import correct_reports
 from sunder.history.history import Malformed
@@ -537,6 +538,7 @@ def _find_shapes(
     ), spare
 
 
-def _measure(events: int, run: Path) -> tuple[int, int]:
-    """Orders runs by their cost. Of those that were not shrunk, some have ended much sooner than others."""
-    return events, run_files.find_history(run).stat().st_size if events == sys.maxsize else 0
+def _measure(events: int, run: Path) -> tuple[bool, int, int]:
+    """Orders runs by their cost. `--resume` continues those with attempts. Of whole runs, some have ended much sooner."""
+    size = run_files.find_history(run).stat().st_size if events == sys.maxsize else 0
+    return not read_series(run), events, size

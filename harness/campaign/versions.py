@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from sunder.harness.campaign.jobs import without_release
+from sunder.harness.campaign.jobs import is_older_release, without_release
 from sunder.harness.campaign.outcomes.database import Commit
 from sunder.harness.campaign.repository import UNUSABLE, Checkout, Repository, explain
 from sunder.harness.campaign.scheduler import RunJobs
@@ -147,6 +147,13 @@ def on_commit(
         code, checkout.repository.build, checkout.paths, sorted(build.own.items()), plugins.hash_plugins()
     )
     return Series(name, make, run, key, tell=lambda _, attempt: search.tell(f"{name}, {attempt}"))
+
+
+def is_older(search: Search, label: str, revision: str | None) -> bool:
+    """Whether the campaign tests an older release or commit than a job has. Its passes then prove no fix."""
+    return any(is_older_release(text, label) for _, text in search.own) or any(
+        each.precedes(search.revision or "HEAD", revision or "") for each in search.repositories[:1]
+    )
 
 
 def is_gone(run: Path, search: Search, *, needs_proof: bool, fingerprint: str = "") -> bool | None:

@@ -25,7 +25,7 @@ from sunder.harness.judging import run_files
 from sunder.harness.judging.failure_names import name_symptom
 from sunder.harness.reproduce.attempts import ORIGINAL, RED, Attempt, Outcome
 from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
-from sunder.harness.reproduce.variations import OTHER_GAPS, get_kind
+from sunder.harness.reproduce.variations import OTHER_GAPS, get_kind, list_new_runs
 from sunder.harness.results import environment
 from sunder.history import limits
 from sunder.history.old_words import translate_tested
@@ -152,22 +152,25 @@ class Series:
             return False
         if not self.attempts.keys() >= {*numbers}:
             return None
-        runs = [self.attempts[n].outcome for n in numbers if get_kind(n) != OTHER_GAPS]
+        runs = [self.attempts[n].outcome for n in list_new_runs(count)]
         return True if 2 * runs.count("passed") >= len(runs) else None
 
-    def has_also(self, fingerprints: Collection[str], count: int) -> bool:
-        """Whether up to `count` variations show all these failures."""
-        for number in range(1, 1 + count):
-            self.extend([-number])
-            if {*fingerprints} <= {name for each in self.attempts.values() for name in each.fingerprints}:
-                return True
-        return False
+    def select_new_runs(self, *until: Outcome) -> Series:
+        """Returns a series whose attempts are the new runs among the variations of this one."""
+
+        def make(numbers: Sequence[int]) -> Generator[Attempt]:
+            runs = dict(enumerate(list_new_runs(2 * max(numbers)), 1))
+            self.extend([runs[n] for n in numbers], *until)
+            for number in numbers:
+                if attempt := self.attempts.get(runs[number]):
+                    yield msgspec.structs.replace(attempt, number=number)
+
+        return Series(f"{self.name}, in new runs", make)
 
     def find_void(self) -> Attempt | None:
-        """Returns the latest attempt without a verdict. Other gaps often leave a fault without effect, so they do not count."""
+        """Returns the first attempt without a verdict. Other gaps often leave a fault without effect, so they do not count."""
         void = (each for each in self._apply_needs() if each.outcome in ("error", "unknown"))
-        telling = [each for each in void if each.number >= ORIGINAL or get_kind(each.number) != OTHER_GAPS]
-        return telling[-1] if telling else None
+        return next((a for a in void if a.number >= ORIGINAL or get_kind(a.number) != OTHER_GAPS), None)
 
     def __str__(self) -> str:
         rate, problem = self.rate(), self.find_void()

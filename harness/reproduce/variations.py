@@ -42,6 +42,11 @@ def get_kind(number: int) -> str:
     return KINDS[(-number - 1) % len(KINDS)]
 
 
+def list_new_runs(count: int) -> list[int]:
+    """Returns the numbers of the new runs among the first variations."""
+    return [number for number in range(-1, -1 - count, -1) if get_kind(number) != OTHER_GAPS]
+
+
 def vary(settings: Settings, schedule: Schedule, number: int) -> tuple[Settings, Schedule | None]:
     """Returns the settings of a variation, and its schedule unless it is a new run."""
     if (kind := get_kind(number)) != OTHER_GAPS:

@@ -20,7 +20,9 @@ def main(folder: str, bug: str, run: str, *chosen: str) -> int:
     place, mistakes = Path(folder, bug), 0
 
     def git(*words: str) -> None:
-        subprocess.run(["git", "-c", "user.name=a", "-c", "user.email=a@example.org", *words], cwd=place, check=True)
+        subprocess.run(
+            ["git", "-c", "user.name=a", "-c", "user.email=a@example.org", *words], cwd=place, check=True
+        )
 
     if not place.exists():
         build_raft(bug, place)
@@ -32,7 +34,10 @@ def main(folder: str, bug: str, run: str, *chosen: str) -> int:
     for name in chosen or fixes:
         git("checkout", "--quiet", ".")
         git("apply", *fixes[name])
-        words, began = ["fixed", Path(run).resolve(), "--plugin=sunder.yaml", "--before=HEAD"], time.monotonic()
+        words, began = (
+            ["fixed", Path(run).resolve(), "--plugin=sunder.yaml", "--before=HEAD"],
+            time.monotonic(),
+        )
         code = subprocess.run([sys.executable, "-m", "sunder", *words], cwd=place, check=False).returncode
         print(f"{bug}, {name}: exit code {code} after {time.monotonic() - began:.0f} s\n", flush=True)
         mistakes += code not in ((0,) if name == RIGHT else (1, 2))

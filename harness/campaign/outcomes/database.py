@@ -13,7 +13,14 @@ import msgspec
 
 from sunder.checkers.verdict import PRECEDENCE, Valid, and_more
 from sunder.harness.campaign.avoidance import FREE_EVERY
-from sunder.harness.campaign.jobs import NOT_IDENTITY, FinishedJob, Job, anonymous, without_release
+from sunder.harness.campaign.jobs import (
+    NOT_IDENTITY,
+    FinishedJob,
+    Job,
+    anonymous,
+    is_older_release,
+    without_release,
+)
 from sunder.harness.campaign.outcomes import causes, schema
 from sunder.harness.campaign.reach import AVOIDED
 from sunder.harness.common.errors import MachineProblem, UsageError
@@ -619,12 +626,19 @@ class Outcomes:
         return dict(shown), ran
 
     def _list_affected(self, bug: Bug) -> str:
-        """Returns the ids of the configurations that have shown the bug, also with other releases, as a list for SQL."""
+        """Returns the ids of the configurations that have shown the bug, also with later releases, as a list for SQL."""
         known = self._ask("SELECT id, label FROM configuration")
-        labels = {number: without_release(label) for number, label in known}
+        labels: dict[int, str] = dict(known.fetchall())
         failed = self._ask("SELECT DISTINCT configuration FROM finding WHERE bug = ?", bug.id)
-        affected = {labels.get(number) for (number,) in failed}
-        return ", ".join(f"{number:d}" for number, label in labels.items() if label in affected)
+        affected = {labels.get(number, "") for (number,) in failed}
+        return ", ".join(
+            f"{number:d}"
+            for number, label in labels.items()
+            if any(
+                without_release(label) == without_release(each) and not is_older_release(label, each)
+                for each in affected
+            )
+        )
 
     def estimate_chance_of_missing(self, bug: Bug) -> float:
         """Returns the chance that all jobs since the bug's last campaign would miss it, if it were as frequent as before.

@@ -1,5 +1,8 @@
 """`sunder bugs`: lists the open bugs of a campaign, and records what people decide about them."""
 
+import os
+import re
+import shlex
 from datetime import date
 from pathlib import Path
 from typing import Any
@@ -66,7 +69,7 @@ def bugs(
             screen.out(f"  {message.example(entry.bug)}")
             if about := message.conditions(entry):
                 screen.out(f"  {about}")
-            screen.out(f"  {entry.command}")
+            screen.out(f"  {_fill_release(entry, folder.parent)}")
         if not entries:
             screen.note(f"no bug is open in {folder}")
         return exits.VALID
@@ -95,6 +98,14 @@ def bugs(
         screen.out(f"{name}: {str(decided[name]) or 'nothing recorded'}")
     notes.write(notes_file, decided)
     return exits.VALID
+
+
+def _fill_release(entry: summary.Entry, runs: Path) -> str:
+    """Returns the command of a bug with the path of its release, unless that may have come with a stranger's runs."""
+    for release in re.findall(r"\brelease=([^, ]+)", " ".join(entry.shown)):
+        if os.path.isdir(release) and not Path(release).resolve().is_relative_to(runs.resolve()):
+            return entry.command.replace("release=VALUE", shlex.quote(f"release={release}"))
+    return entry.command
 
 
 def find_campaign(file: Path | None, runs: Path) -> tuple[Path, Path]:

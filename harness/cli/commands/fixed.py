@@ -1,13 +1,12 @@
 """`sunder fixed`: compares how often two builds show a saved failure."""
 
 import re
-import shlex
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Generator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import click
 from msgspec.structs import replace
@@ -24,12 +23,13 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import count_cores
 from sunder.harness.config import loading, plugins
 from sunder.harness.config.registry import find_world
-from sunder.harness.judging import run_files, sources
+from sunder.harness.judging import sources
 from sunder.harness.judging.failure_names import find_worst
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.reproduce import attempts, inputs, series, variations
-from sunder.harness.reproduce.attempts import ORIGINAL, RED, Attempt, Build
+from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Build
+from sunder.harness.reproduce.comparison import Answer, Comparison
 from sunder.harness.reproduce.confidence import CHECKPOINTS
 from sunder.harness.reproduce.series import Series
 from sunder.harness.results import run_folder
@@ -41,13 +41,6 @@ ANSWERS = {
     "fails differently": ("red", exits.INVALID),
     "undecided": ("yellow", exits.UNKNOWN),
 }
-
-
-class Answer(NamedTuple):
-    word: str
-    reason: str
-    step: str = ""
-    """What the user should do next."""
 
 
 @click.command(cls=WithSettings, takes=is_users_choice, brief="before after budget resume")
@@ -132,55 +125,15 @@ def fixed(
         new.tell = old.tell = lambda each, attempt: screen.note(f"{each.name}, {attempt}")
         new.ignored = ignore
         screen.note(f"comparing the builds for at most {screen.duration(max(0, end - time.monotonic()))}")
-        answer = _decide(old, new, times, count, search.go_on)
-    _report(answer, old, new, as_json=as_json)
+        comparison = Comparison(old, new, count)
+        answer = comparison.decide(times, search.go_on)
+    _report(answer, comparison, as_json=as_json)
     return ANSWERS[answer.word][1]
 
 
-def _decide(old: Series, new: Series, times: int, count: int, go_on: Callable[[], bool]) -> Answer:
-    """Makes attempts and `count` variations, until the first failure of the new build or the proof of its fix."""
-
-    def holds(checkpoint: int) -> bool:
-        new.survives(min(checkpoint, count))  # a wrong fix fails here, so a short budget must reach it too
-        new.extend(range(checkpoint + 1), *RED)
-        return not new.find(*RED)
-
-    new.extend([ORIGINAL])
-    old.extend([1])  # even a short budget shows whether both builds work
-    is_rarer = series.is_rarer(new, old, times, holds)
-    survives = new.survives(count)
-    if red := new.find("failed") or new.find("failed differently"):
-        if not old.make and not old.attempts and red.number >= ORIGINAL:
-            new.measure()  # the next command compares its build with this one
-        return _explain_failure(red, old, new, count)
-    if is_rarer and survives:
-        return Answer("fixed", "no attempt fails any more, and chance does not explain that")
-    if not go_on():
-        return Answer("undecided", "the budget is spent", "repeat this command with --resume")
-    if void := old.find("error") or ((is_rarer or new.rate().void) and new.find_void()):
-        return Answer("undecided", f"too many runs gave no verdict, such as {void}", "remove this cause")
-    if not old.make:
-        return Answer("undecided", "the passes may be chance", "name a build with the bug in --before")
-    return Answer(
-        "undecided", "the failure is too rare even before the fix", "check --before, or raise --times"
-    )
-
-
-def _explain_failure(red: Attempt, old: Series, new: Series, count: int) -> Answer:
-    """Tells the failure from other ones, and asks the old build whether another one is new."""
-    step = "mend this, and repeat the command"
-    if red.folder and new.run:
-        step = f"read {new.run / red.folder / run_files.REPORT}"
-    if red.outcome == "failed":
-        return Answer("not fixed", red.message, step)
-    if red.number < ORIGINAL and old.has_also(red.fingerprints, count):
-        flags = shlex.join(f"--ignore={each}" for each in red.fingerprints)
-        reason = f"both builds show another failure, which may have the same cause: {red.message}"
-        return Answer("undecided", reason, f"{step}; if it is another bug, add --resume {flags}")
-    return Answer("fails differently", red.message, step)
-
-
-def _report(answer: Answer, old: Series, new: Series, *, as_json: bool) -> None:
+def _report(answer: Answer, comparison: Comparison, *, as_json: bool) -> None:
+    old, new = comparison.measured
+    varied = [each for each in comparison.new.attempts.values() if each.number < ORIGINAL]
     checkpoint = max(
         (n for n in CHECKPOINTS if new.rate(n).times == n and (old.rate(n).times == n or not old.make)),
         default=0,
@@ -188,16 +141,15 @@ def _report(answer: Answer, old: Series, new: Series, *, as_json: bool) -> None:
     certainty = new.rate(checkpoint).certainty_below(old.rate(checkpoint))
     if as_json:
         said = {"answer": answer.word, "message": answer.reason, "next": answer.step, "certainty": certainty}
-        screen.json(said | {"before": _describe(old), "after": _describe(new)})
+        screen.json(said | {"before": _describe(old), "after": _describe(new), "variations": varied})
         return
     screen.prose(f"{screen.paint(answer.word.upper(), ANSWERS[answer.word][0])}  {printable(answer.reason)}")
-    if red := new.find("failed") or new.find("failed differently"):
-        screen.prose(f"seen     on {new.name}, in {red.name}")
+    if red := comparison.find_failure():
+        screen.prose(f"seen     on {comparison.new.name}, in {red.name}")
     else:
         screen.prose(f"before   {old}")
         screen.prose(f"after    {new}")
-        varied = [each.outcome for each in new.attempts.values() if each.number < ORIGINAL]
-        void = len(varied) - varied.count("passed")
+        void = sum(each.outcome != "passed" for each in varied)
         screen.prose(
             f"around   failed in 0 of {len(varied)} variations{f', {void} without a verdict' if void else ''}"
         )
@@ -208,7 +160,11 @@ def _report(answer: Answer, old: Series, new: Series, *, as_json: bool) -> None:
 def _describe(each: Series) -> dict[str, Any]:
     rate = each.rate()
     counts = {"times": rate.times, "failed": rate.matched, "void": rate.void, "interval": rate.interval}
-    return {"build": each.name, **counts, "attempts": [each.attempts[n] for n in sorted(each.attempts)]}
+    return {
+        "build": each.name,
+        **counts,
+        "attempts": [each.attempts[n] for n in sorted(each.attempts) if n >= ORIGINAL],
+    }
 
 
 def _find_repository(command: str) -> Repository:

@@ -1,0 +1,99 @@
+"""Decides whether a new build has fixed a failure: it must never fail, and the old build too often for chance."""
+
+import shlex
+from collections.abc import Callable
+from typing import Literal, NamedTuple
+
+from sunder.harness.judging import run_files
+from sunder.harness.reproduce.attempts import ORIGINAL, RED, Attempt
+from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
+from sunder.harness.reproduce.series import Series, is_rarer
+
+FREQUENT = Rate(4, 10)
+"""If the schedule fails less often than this, new runs may be a better measure."""
+
+
+class Answer(NamedTuple):
+    word: Literal["fixed", "not fixed", "fails differently", "undecided"]
+    reason: str
+    step: str = ""
+    """What the user should do next."""
+
+
+class Comparison:
+    """Makes attempts on two builds in turn, until the first failure of the new one, or the proof of its fix."""
+
+    def __init__(self, old: Series, new: Series, variations: int) -> None:
+        self.old, self.new, self.variations = old, new, variations
+        self.measured = old, new
+        """The series whose rates are compared."""
+
+    def decide(self, times_min: int, has_time: Callable[[], bool]) -> Answer:
+        old, new = self.old, self.new
+        new.extend([ORIGINAL])
+        old.extend([1])  # even a short budget shows whether both builds work
+        if self._holds(CHECKPOINTS[0]) and self._needs_new_runs():
+            self.measured = old.select_new_runs(), new.select_new_runs(*RED)
+        before, after = self.measured
+        is_proved = is_rarer(after, before, times_min, self._holds)
+        survives = new.survives(self.variations)
+        if red := self.find_failure():
+            if not old.make and not old.attempts:
+                new.measure()  # the next command compares its build with this one
+            return self._explain(red)
+        if is_proved and survives:
+            return Answer("fixed", "no attempt fails any more, and chance does not explain that")
+        if not has_time():
+            return Answer("undecided", "the budget is spent", "repeat this command with --resume")
+        is_provable = Rate(0, before.rate().times).is_lower_than(before.rate())
+        if (
+            void := old.find("error")
+            or new.find("error")
+            or (is_provable and (after.find_void() or new.find_void()))
+        ):
+            return Answer("undecided", f"too many runs gave no verdict, such as {void}", "remove this cause")
+        if not old.make:
+            return Answer("undecided", "the passes may be chance", "name a build with the bug in --before")
+        return Answer(
+            "undecided", "the failure is too rare even before the fix", "check --before, or raise --times"
+        )
+
+    def find_failure(self) -> Attempt | None:
+        return self.new.find("failed") or self.new.find("failed differently")
+
+    def _holds(self, times: int) -> bool:
+        """Gives the new build its turn. Variations come first, because most wrong fixes fail there."""
+        self.new.survives(min(times, self.variations))
+        self.measured[1].extend(range(1, 1 + times), *RED)
+        return not self.find_failure()
+
+    def _needs_new_runs(self) -> bool:
+        """Whether the schedule fails rarely on the old build, and new runs at least as often."""
+        old = self.old
+        for times in (CHECKPOINTS[0], FREQUENT.times):
+            if not (self.variations and (rate := old.measure_at(times))) or rate.matched >= FREQUENT.matched:
+                return False
+        runs = old.select_new_runs().measure_at(FREQUENT.times)
+        return runs is not None and runs.matched >= old.rate(FREQUENT.times).matched
+
+    def _explain(self, red: Attempt) -> Answer:
+        step = "mend this, and repeat the command"
+        if red.folder and self.new.run:
+            step = f"read {self.new.run / red.folder / run_files.REPORT}"
+        if red.outcome == "failed":
+            return Answer("not fixed", red.message, step)
+        if red.number < ORIGINAL and self._is_old(red):
+            flags = shlex.join(f"--ignore={each}" for each in red.fingerprints)
+            reason = f"both builds show another failure, which may have the same cause: {red.message}"
+            return Answer("undecided", reason, f"{step}; if it is another bug, add --resume {flags}")
+        return Answer("fails differently", red.message, step)
+
+    def _is_old(self, red: Attempt) -> bool:
+        """Whether the variations of the old build show the same failures."""
+        for count in (each for each in CHECKPOINTS if each <= max(self.variations, CHECKPOINTS[0])):
+            self.old.extend([*{red.number, *range(-count, 0)}])
+            if {*red.fingerprints} <= {
+                name for each in self.old.attempts.values() for name in each.fingerprints
+            }:
+                return True
+        return False
