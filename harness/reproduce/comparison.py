@@ -38,8 +38,9 @@ class Comparison:
         is_proved = is_rarer(after, before, times_min, self._holds)
         survives = new.survives(self.variations)
         if red := self.find_failure():
-            if not old.make and not old.attempts:
-                new.measure()  # the next command compares its build with this one
+            if not (old.make or old.attempts):
+                # The next command compares its build with this one. After a wrong fix, the schedule may never fail.
+                new.measure(CHECKPOINTS[0] if red.number < ORIGINAL else CHECKPOINTS[-1])
             return self._explain(red)
         if is_proved and survives:
             return Answer("fixed", "no attempt fails any more, and chance does not explain that")

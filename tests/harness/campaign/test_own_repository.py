@@ -236,6 +236,16 @@ def test_an_old_shrunk_failure_does_not_excuse_a_new_one_that_was_not_shrunk(
     ]
 
 
+@pytest.mark.nightly
+def test_a_resumed_comparison_stays_with_its_run(
+    git: Git, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    jobs = [Finding(LOST, 1, n, "", write_job(tmp_path / "jobs" / f"job-{n}", n), None) for n in (2, 1)]
+    for findings in (jobs[:1], jobs):
+        trace(git, monkeypatch, findings, lambda *_: LOST, git.git("rev-parse", "HEAD"))
+    assert [bool(read_series(Path(str(each.run)))) for each in jobs] == [True, False]
+
+
 # The command
 
 PLUGIN = """
@@ -362,6 +372,8 @@ def test_a_pull_request_fails_for_its_commit_although_main_is_older_than_the_tes
     [saved] = Path("runs/campaign").glob("*/2*/attempts.jsonl")
     Path("server.py").write_text(SERVER)
     words = ("fixed", str(saved.parent), "--plugin", "db.py", "--build", "cp server.py built.py")
-    done = python("-m", "sunder", *words, "--before", "HEAD", "--times", "5", at=git.folder)
+    done = python(
+        "-m", "sunder", *words, "--before", "HEAD", "--times", "5", "--variations", "3", at=git.folder
+    )
     assert done.stdout.startswith("FIXED"), done.stdout + done.stderr
     assert "commit " not in done.stderr  # the campaign has made the attempts on HEAD already

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 import sunder
 from sunder.checkers.obligations import Status
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.harness.common import exits
 from sunder.harness.config.configuration import resolve, screen_settings
 from sunder.harness.judging.failure_names import find_worst
 from sunder.harness.reproduce import attempts, inputs, series
@@ -50,10 +51,12 @@ def run(failure: Path, tmp_path: Path) -> str:
 
 
 def play(letters: str, numbers: Sequence[int]) -> Generator[Attempt]:
-    """The first letter is the outcome of the original seed. The others repeat."""
+    """The first letter is the outcome of the original seed. The others repeat. Those after a blank are for variations."""
+    repeats, _, varied = letters.partition(" ")
     for n in numbers:
-        letter = letters[n and 1 + (n - 1) % len(letters[1:])]
-        yield Attempt(n, LETTERS[letter], f"reason {n}", ("convergence/diverged",) if letter == "M" else ())
+        turns = (varied or ".") if n < 0 else repeats[1:] if n else repeats[0]
+        letter = turns[(abs(n) - 1) % len(turns)]
+        yield Attempt(n, LETTERS[letter], f"reason {n}", ("convergence/diverged",) if letter in "MD" else ())
 
 
 @pytest.fixture
@@ -78,7 +81,7 @@ def ask(run: str, code: int, *words: str) -> Any:
 @pytest.mark.nightly
 def test_a_planted_bug_is_fixed_in_the_real_store(run: str) -> None:
     said = printed(["fixed", run, "--times", "5"]).out
-    assert said.startswith("FIXED") and "certainty of 97.61%" in said
+    assert said.startswith("FIXED") and "failed in 0 of 30 variations" in said
     assert "with lww-wall-clock: failed in 5 of 5" in said and "failed in 0 of 5" in said
 
 
@@ -89,14 +92,19 @@ def test_a_planted_bug_is_fixed_in_the_real_store(run: str) -> None:
         ("FF....", "..", "fixed", 0, 40),
         ("FF?", "..?", "fixed", 0, 20),
         ("FF", "..........F", "not fixed", 1, 10),
-        ("FF", "F.", "not fixed", 1, 10),
-        ("FF", "..D", "fails differently", 1, 10),
+        ("FF", "F.", "not fixed", 1, 0),
+        ("FF", "..D", "fails differently", 1, 2),
         ("F.", "..", "undecided", 2, 20),
         ("FM", "..", "undecided", 2, 20),
-        ("FF", "..M", "not fixed", 1, 10),
-        ("FF", "??", "undecided", 2, 10),
-        ("FF", "EE", "undecided", 2, 10),
+        ("FF", "..M", "not fixed", 1, 2),
+        ("FF", "?? ?", "undecided", 2, 5),
+        ("FF", "EE E", "undecided", 2, 0),
         ("FF.", ".?.", "undecided", 2, 160),
+        ("FF", ".. " + 29 * "." + "F", "not fixed", 1, 10),
+        ("FF", ".. .D", "fails differently", 1, 0),
+        ("FF", ".. ?..", "fixed", 0, 10),
+        ("FF", ".. .??", "undecided", 2, 10),
+        ("F. .F.", "..", "fixed", 0, 20),
     ],
 )
 def test_the_answer_follows_from_new_seeds_with_a_verdict(
@@ -107,10 +115,28 @@ def test_the_answer_follows_from_new_seeds_with_a_verdict(
     assert (found["answer"], found["after"]["times"]) == (answer, times)
 
 
-def test_red_comes_before_the_rates(run: str, script: Script) -> None:
-    script(old="FF", new="..F")
-    said = printed(["fixed", run, "--json", *BUILDS], 1).err
-    assert said.index("attempt 2: failed") < said.index("NOT FIXED") < said.index("attempt 3")
+def test_only_the_user_can_say_that_an_old_failure_is_unrelated(run: str, script: Script) -> None:
+    script(old="FF .......D", new=".. .D....")
+    found = ask(run, 2, *BUILDS)
+    assert found["message"].startswith("both builds show another failure")
+    assert ask(run, 0, *BUILDS, *found["next"].split()[-2:])["answer"] == "fixed"
+
+
+def test_the_builds_take_turns(run: str, script: Script) -> None:
+    made = script(old="FF", new="..")
+    ask(run, 0, *BUILDS, "--times", "40")
+    assert made[:2] == [0, 1] and made[: made.index(6)].count(5) == 2
+
+
+def test_the_budget_ends_the_build_of_a_project(run: str, tmp_path: Path) -> None:
+    (project := tmp_path / "sunder.yaml").write_text(
+        "{name: slow, build: sleep 600, client: c, command: c, port: 1}"
+    )
+    Path(run, "settings.json").write_text('{"system": "slow"}')
+    assert (
+        "the budget was spent"
+        in printed(["fixed", run, "--plugin", str(project), "--budget", "10ms"], exits.USAGE).err
+    )
 
 
 @pytest.mark.nightly
@@ -134,7 +160,7 @@ def test_the_files_for_ci_are_red_before_the_search_begins(
 
 def test_only_resume_continues_the_attempts_and_it_repeats_errors(run: str, script: Script) -> None:
     script(old="FF", new="...E.......")
-    assert "attempt 3: error: reason 3" in " ".join(printed(["fixed", run, *BUILDS]).out.split())
+    assert "attempt 3: error: reason 3" in printed(["fixed", run, *BUILDS]).err
     made = script(old="FF", new="..")
     assert (ask(run, 0, *BUILDS, "--resume")["after"]["void"], made) == (0, [3])
     script(old="FF", new="FF")
@@ -145,7 +171,7 @@ def test_a_build_that_is_gone_is_known_by_its_saved_attempts(run: str, script: S
     for file in Path(run).glob("*.json"):
         file.write_text(file.read_text().replace('"lww-wall-clock"', "null"))
     script(new="..")
-    assert "--before" in ask(run, 2)["message"]
+    assert "--before" in ask(run, 2)["next"]
     script(new="FF...")
     ask(run, 1)
     script(new="..")
@@ -161,6 +187,9 @@ def test_attempts_of_another_folder_or_world_are_made_again(run: str) -> None:
 
     assert count("..", run) == count("FF", run) == Rate(0, 5)
     assert count("FF", shutil.copytree(run, f"{run}-copy")) == count("FF", run, "docker") == Rate(5, 5)
+    assert series.find_baseline(Path(run), "docker") and not series.find_baseline(
+        Path(run), trusts_copies=True
+    )
 
 
 @pytest.mark.parametrize(
@@ -237,6 +266,13 @@ def test_equal_builds_rarely_seem_to_differ_at_any_of_the_looks(share: float) ->
             (a, b): p for (a, b), p in undecided.items() if not Rate(a, times).is_lower_than(Rate(b, times))
         }
     assert 0.001 < 1 - sum(undecided.values()) < (1 - CERTAINTY_MIN) * len(checkpoints) / len(CHECKPOINTS)
+
+
+def test_two_measures_together_rarely_call_an_unchanged_build_fixed() -> None:
+    needed = {n: next(k for k in range(n + 1) if Rate(0, n).is_lower_than(Rate(k, n))) for n in CHECKPOINTS}
+    for p in (each / 100 for each in range(1, 100)):
+        too_few = {n: sum(comb(n, k) * p**k * (1 - p) ** (n - k) for k in range(needed[n])) for n in needed}
+        assert 2 * sum((1 - p) ** n * (1 - too_few[n]) for n in needed) < 1 - CERTAINTY_MIN
 
 
 def test_an_option_replaces_the_drawn_one_but_not_the_release(tmp_path: Path) -> None:

@@ -50,20 +50,23 @@ WRITE_WITHOUT_MAJORITY = {
 
 def run_regression_test(**changes: object) -> sunder.Result:
     return replay_in_test(
-        WRITE_WITHOUT_MAJORITY | changes, failed=5, times=5, unproved=(), broken=["transactions"]
+        WRITE_WITHOUT_MAJORITY | changes,
+        failed=5,
+        times=5,
+        unproved=(),
+        broken=["transactions"],
+        variations=0,
     )
 
 
-def test_a_regression_test_passes_with_a_warning_if_its_only_write_is_refused_during_the_fault() -> None:
-    with pytest.warns(UserWarning, match="A fault held up the txn via n1"):
-        result = run_regression_test()
+def test_a_regression_test_passes_if_its_only_write_is_refused_during_the_fault() -> None:
+    result = run_regression_test()
     assert result.verdict == "unknown" and not result.failures
 
 
 def test_a_conflict_before_the_fault_is_no_refusal() -> None:
     rivals = [append(2, seconds=1.5), append(3, seconds=1.5) | {"thread": 1}]
-    with pytest.warns(UserWarning, match="A fault held up"):
-        result = run_regression_test(concurrency=2, ops=[*rivals, append(1, seconds=4)])
+    result = run_regression_test(concurrency=2, ops=[*rivals, append(1, seconds=4)])
     assert any("another transaction" in (event.error or "") for event in result.history.events)
 
 
@@ -72,10 +75,10 @@ def make_attempt(**changes: object) -> tuple[Attempt, sunder.Result]:
     return Original((), (), (), ["transactions"]).prepare(source, source.settings)(ORIGINAL)
 
 
-def test_only_an_attempt_that_passes_names_a_refusal() -> None:
+def test_no_control_stands_in_for_a_fault_without_effect() -> None:
     kill = {"fault": "kill", "nodes": ["n2", "n3"]}
     attempt, _ = make_attempt(faults=[{"time": seconds * 10**9, "fault": kill} for seconds in (2, 3)])
-    assert (attempt.outcome, attempt.refused) == ("unknown", "")
+    assert attempt.outcome == "unknown"
 
 
 def test_no_control_stands_in_for_a_run_that_has_ended_early() -> None:
@@ -145,7 +148,7 @@ def test_a_commit_without_a_majority_is_fixed_by_refusing_it(tmp_path: Path) -> 
     printed([*words.split(), str(tmp_path)], 1)
     printed(["shrink", latest, "--runs", str(tmp_path)])
     said = printed(["fixed", latest]).out
-    assert said.startswith("FIXED") and "\nrefused  in " in said
+    assert said.startswith("FIXED")
 
 
 @pytest.mark.nightly
@@ -173,7 +176,7 @@ def test_an_isolated_node_of_another_database_may_refuse_the_only_read(tmp_path:
     )
     script = (
         "from sunder.harness.reproduce.regression import replay_in_test as replay;"
-        f"print(replay({schedule}, failed=5, times=5, unproved=(), world='lockstep', plugins=['sunder.yaml']).message)"
+        f"print(replay({schedule}, failed=5, times=5, unproved=(), variations=0, world='lockstep', plugins=['sunder.yaml']).message)"
     )
     done = python("-c", script, at=place)
     assert done.returncode == 0 and done.stdout.startswith("unknown: load"), done.stdout + done.stderr

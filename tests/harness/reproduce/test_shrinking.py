@@ -29,6 +29,8 @@ def test_a_planted_bug_becomes_a_test_that_only_this_bug_fails(tmp_path: Path) -
     assert " to 2 operations and faults" in told
     assert re.search(r"client \d+: put k\d+ \d+", told)
     assert "without it the failure disappears" in told
+    test = tmp_path / "test_hint.py"
+    test.write_text(test.read_text().replace("variations=30", "variations=1"))
     clean = run_tests("test_hint.py", at=tmp_path)
     assert clean.returncode == 0, clean.stdout
     with apply.copy_with_bug(PLANTED_BUGS["hint-pop-first"]) as variant:
@@ -47,10 +49,10 @@ def test_an_emitted_test_accepts_faults_that_never_had_an_effect(
     content["ops"] = []
     with pytest.raises(AssertionError, match=r"^fault 1, a fail-fsync, had no effect"):
         replay_in_test(content)
-    assert not replay_in_test(content, ineffective=(1,)).failures
+    assert not replay_in_test(content, ineffective=(1,), variations=0).failures
     # A power loss that finds everything synced is what a mended fsync looks like, so it needs no excuse.
     content["faults"][0]["fault"]["fault"] = "power-loss"
-    assert not replay_in_test(content).failures
+    assert not replay_in_test(content, variations=0).failures
 
 
 def record_schedule(command: list[str]) -> dict[str, Any]:

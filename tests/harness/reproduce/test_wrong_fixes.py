@@ -1,0 +1,61 @@
+"""Plausible wrong fixes pass the schedule of a shrunk run, but not its variations. bench_fixed.py has more of them."""
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from commands import ROOT, python
+
+RAFT = ROOT / "tests/benchmarks/raft"
+
+TIMER = "\tgo func() {\n\t\tfor range time.Tick(time.Second) {\n\t\t\tmust(disk.file.Sync())\n\t\t}\n\t}()\n"
+
+NODES = ["n1", "n2", "n3"]
+LOSS = {
+    "format": "sunder-schedule",
+    "world": "lockstep",
+    "system": "kv",
+    "workload": "register",
+    "seed": 1,
+    "nodes": NODES,
+    "concurrency": 5,
+    "config": {"workload": "register", "nemesis": ["power"], "nodes": 3, "concurrency": 5},
+    "ops": [{"time": 0, "thread": n, "f": "put", "key": f"k{n}", "value": n + 1} for n in range(5)],
+    "faults": [{"time": 2 * 10**9, "fault": {"fault": "power-loss", "nodes": NODES}}],
+}
+
+
+def edit(file: Path, old: str, new: str) -> None:
+    assert old in file.read_text()
+    file.write_text(file.read_text().replace(old, new))
+
+
+@pytest.mark.nightly
+def test_a_sync_once_a_second_is_no_fix(tmp_path: Path) -> None:
+    ignored = shutil.ignore_patterns("bin", "runs")
+    place = Path(shutil.copytree(ROOT / "examples/go-store", tmp_path / "kv", ignore=ignored))
+    edit(place / "server/disk.go", "must(disk.file.Sync())", "")
+    (place / "loss.json").write_text(json.dumps(LOSS))
+    python("-m", "sunder", "replay", "loss.json", "--plugin=sunder.yaml", at=place)
+    edit(place / "server/main.go", "\tgo saveCoverage()", f"{TIMER}\tgo saveCoverage()")
+    edit(place / "server/main.go", '\t"syscall"', '\t"syscall"\n\t"time"')
+
+    done = python("-m", "sunder", "fixed", "runs/latest", "--plugin=sunder.yaml", at=place)
+    assert done.stdout.startswith("NOT FIXED") and "in variation" in done.stdout, done.stdout + done.stderr
+    assert (place / done.stdout.split()[-1]).is_file()
+
+    test = (
+        "from sunder.harness.reproduce.regression import replay_in_test as replay;"
+        f"print(replay({LOSS}, failed=5, times=5, world='lockstep', plugins=['sunder.yaml']).verdict)"
+    )
+    done = python("-c", test, at=place)
+    assert done.stdout.startswith("invalid") and "variation" in done.stderr, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("fix", sorted(RAFT.glob("wrong-fixes/*/*.patch")), ids=lambda each: each.stem)
+def test_a_wrong_fix_of_the_benchmark_fits_its_bug(fix: Path, tmp_path: Path) -> None:
+    shutil.copytree(RAFT / "server", tmp_path / "server")
+    for patch in (RAFT / f"bugs/{fix.parent.name}.patch", fix):
+        subprocess.run(["git", "apply", patch], cwd=tmp_path, check=True)
