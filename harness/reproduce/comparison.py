@@ -8,9 +8,13 @@ from sunder.harness.judging import run_files
 from sunder.harness.reproduce.attempts import ORIGINAL, RED, Attempt
 from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
 from sunder.harness.reproduce.series import Series, is_rarer
+from sunder.harness.reproduce.variations import list_new_runs
 
 FREQUENT = Rate(4, 10)
 """If the schedule fails less often than this, new runs may be a better measure."""
+
+OLD_VARIATIONS = 15
+"""How far to search the old build for another failure."""
 
 
 class Answer(NamedTuple):
@@ -90,11 +94,6 @@ class Comparison:
         return Answer("fails differently", red.message, step)
 
     def _is_old(self, red: Attempt) -> bool:
-        """Whether the variations of the old build show the same failures."""
-        for count in (each for each in CHECKPOINTS if each <= max(self.variations, CHECKPOINTS[0])):
-            self.old.extend([*{red.number, *range(-count, 0)}])
-            if {*red.fingerprints} <= {
-                name for each in self.old.attempts.values() for name in each.fingerprints
-            }:
-                return True
-        return False
+        """Whether the old build shows the same failures, in this variation or in the first new runs."""
+        self.old.extend([*{red.number, *list_new_runs(OLD_VARIATIONS)}])
+        return {*red.fingerprints} <= {name for a in self.old.attempts.values() for name in a.fingerprints}

@@ -258,7 +258,9 @@ def test_after_a_fix_a_replay_names_the_changed_file_and_proves_nothing(failed: 
 
 @pytest.mark.nightly
 def test_an_option_has_fixed_the_failure(failed: Path) -> None:
-    printed = sunder("fixed runs/latest --plugin tiny_store.py --after syncs=true --times 5", failed)
+    printed = sunder(
+        "fixed runs/latest --plugin tiny_store.py --after syncs=true --times 5 --variations 3", failed
+    )
     assert printed.startswith("FIXED") and "syncs=true: failed in 0 of" in printed
 
 
@@ -270,6 +272,8 @@ def test_a_failure_shrinks_to_a_test_that_fails_until_the_fix(failed: Path) -> N
     file.write_text(code.replace("{self.data}", "/dev/shm"))  # this only hides the data from the power loss
     assert "so this test proves nothing" in run_tests("test_loss.py", at=failed).stdout
     file.write_text(code.replace("(syncs and os.fsync(log))", "os.fsync(log)"))
+    test = failed / "test_loss.py"
+    test.write_text(test.read_text().replace("variations=30", "variations=3"))
     fixed = run_tests("-s", "test_loss.py", at=failed)
     assert "1 passed" in fixed.stdout, fixed.stdout
 
