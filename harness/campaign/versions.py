@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from sunder.harness.campaign.jobs import without_release
+from sunder.harness.campaign.jobs import is_older_release, without_release
 from sunder.harness.campaign.outcomes.database import Commit
 from sunder.harness.campaign.repository import UNUSABLE, Checkout, Repository, explain
 from sunder.harness.campaign.scheduler import RunJobs
@@ -149,12 +149,19 @@ def on_commit(
     return Series(name, make, run, key, tell=lambda _, attempt: search.tell(f"{name}, {attempt}"))
 
 
+def is_older(search: Search, label: str, revision: str | None) -> bool:
+    """Whether the campaign tests an older release or commit than a job has. Its passes then prove no fix."""
+    return any(is_older_release(text, label) for _, text in search.own) or any(
+        each.precedes(search.revision or "HEAD", revision or "") for each in search.repositories[:1]
+    )
+
+
 def is_gone(run: Path, search: Search, *, needs_proof: bool, fingerprint: str = "") -> bool | None:
     """Whether the campaign's build passes the regression test of a shrunk run. None if the attempts prove nothing.
 
     If it `needs_proof`, the build must also show the `fingerprint` clearly less often than an earlier one.
     """
-    baseline = find_baseline(run) or Series("")
+    baseline = find_baseline(run, trusts_copies=True) or Series("")
     baseline.count_only(fingerprint)
     before = baseline.rate()
     now = on_build(

@@ -1,5 +1,8 @@
 """`sunder bugs`: lists the open bugs of a campaign, and records what people decide about them."""
 
+import os
+import re
+import shlex
 from datetime import date
 from pathlib import Path
 from typing import Any
@@ -63,7 +66,11 @@ def bugs(
             )
         for entry in entries:
             screen.out(f"{entry.bug.id}  ({entry.noun})")
-            for text in (message.example(entry.bug), message.describe(entry), entry.command):
+            for text in (
+                message.example(entry.bug),
+                message.describe(entry),
+                _fill_release(entry, folder.parent),
+            ):
                 screen.out(f"  {text}")
         if not entries:
             screen.note(f"no bug is open in {folder}")
@@ -92,6 +99,14 @@ def bugs(
     ):
         screen.note(f"still failing the campaign: {', '.join(red)}")
     return exits.VALID
+
+
+def _fill_release(entry: summary.Entry, runs: Path) -> str:
+    """Returns the command of a bug with the path of its release, unless that may have come with a stranger's runs."""
+    for release in re.findall(r"\brelease=([^, ]+)", " ".join(entry.shown)):
+        if os.path.isdir(release) and not Path(release).resolve().is_relative_to(runs.resolve()):
+            return entry.command.replace("release=VALUE", shlex.quote(f"release={release}"))
+    return entry.command
 
 
 def find_campaign(file: Path | None, runs: Path) -> tuple[Path, Path]:
