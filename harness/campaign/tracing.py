@@ -32,6 +32,7 @@ from sunder.harness.campaign.outcomes.database import Commit, Finding, run_name
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.repository import UNUSABLE, Checkout, copy_repository, explain
 from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, Versions, find_build
+from sunder.harness.campaign.worker import Shrinking
 from sunder.harness.common import scratch, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import count_cores
@@ -60,11 +61,6 @@ EVENTS_MAX = 50
 
 JOBS_MAX, JOBS_SECONDS_MAX = 50, 100
 """How many jobs run again on another version, and how long as many short runs of their worlds may take."""
-
-PASSED_MIN = 3
-"""If fewer jobs than this pass after a commit was taken out, this may be chance. So more seeds must confirm that the
-commit was the cause.
-"""
 
 
 class Shape(NamedTuple):
@@ -126,10 +122,6 @@ class Tracer:
         """The commits that cause failures of this campaign."""
         self.left_out: dict[Commit, int] = {}
         """The guilty commits that were taken out before failed jobs ran again. The values are as in `suspects`."""
-        self.passed: set[tuple[int, int]] = set()
-        """The jobs that passed without the commits in `left_out`."""
-        self.remained: set[str] = set()
-        """The fingerprints of the failures that jobs still showed without these commits."""
         self.copies = SimpleQueue[Sequence[Checkout]]()
 
     def causes(self, folder: Path) -> Generator[tuple[Shape, Cause]]:
@@ -161,7 +153,6 @@ class Tracer:
         later = self._select_later([shape for shape in shapes if shape not in small], folder)
         yield from self._causes([s for s in shapes if s not in small and s not in later], pool)
         yield from self._find_hidden_bugs(folder, runs, pool)
-        yield from ((shape, UNKNOWN) for shape in later if not self._belongs(shape))
 
     def _of_branch(
         self,
@@ -174,7 +165,7 @@ class Tracer:
         """Compares the failures with the main branch. Looks further only as long as none of them is new."""
         if not shapes or (yield from self._has_new_cause(shapes, pool)):
             return
-        self._compare(folder)
+        self._compare(folder, runs)
         if any(before.is_lower_than(now) for before, now in self.rates.values()):
             return
         # An old bug says nothing about the same failure after other faults.
@@ -194,7 +185,7 @@ class Tracer:
             yield shape, cause
         return is_new
 
-    def _compare(self, folder: Path) -> None:
+    def _compare(self, folder: Path, runs: Path) -> None:
         """Runs the jobs of the failing configurations on the commit where the branch began, and fills `rates` and `old`.
 
         The jobs that passed run too. A harmless change can move a bug to other seeds, but does not make it more frequent.
@@ -211,7 +202,13 @@ class Tracer:
         with self._copy() as copies:
             for checkout in reversed(copies):  # as in `_is_inherited`
                 running = self._run_jobs(
-                    checkout, self.search.since, (), unbranched, branches=self.search.branches
+                    checkout,
+                    self.search.since,
+                    (),
+                    unbranched,
+                    branches=self.search.branches,
+                    runs=str(runs / "main"),  # a job that hangs is judged from its folder
+                    shrinking=Shrinking(failure_seconds=0),
                 )
                 if shown := {
                     f.job: r.fingerprints for f, r in running if r.verdict is not Valid.HARNESS_ERROR
@@ -267,7 +264,8 @@ class Tracer:
             closing(running),
         ):
             for done in running:
-                yield jobs[done.job], done.result
+                if not done.is_unfinished:
+                    yield jobs[done.job], done.result
 
     def compare_with_main(self, fingerprint: str, searched: Sequence[tuple[Cause, Shape]]) -> Cause:
         """Decides whether the main branch has the failures with this fingerprint, for which no commit was found.
@@ -301,18 +299,6 @@ class Tracer:
         explained = {f.job for f in self.findings if f.fingerprint in self.explained}
         again = {finding.job for _, finding in self._select_jobs(self._list_explained(folder))}
         return [each for each in shapes if each.jobs <= explained and each.jobs & again and self.suspects]
-
-    def _belongs(self, shape: Shape) -> bool:
-        """Whether a run that could not be shrunk shows only the bugs whose commits are known."""
-        if not shape.jobs <= self.passed:
-            return False
-        if len(shape.jobs) >= PASSED_MIN:
-            return True
-        with self._copy() as copies:
-            return any(
-                Versions(copies[i], self.search, shape.run).is_cause(commit.id)
-                for commit, i in self.left_out.items()
-            )
 
     @contextmanager
     def _copy(self) -> Generator[Sequence[Checkout]]:
@@ -452,19 +438,11 @@ class Tracer:
             for finding, result in self._run_jobs(
                 checkout, latest, without, jobs, runs=str(runs), shrinking=shrinking
             ):
-                if result.verdict is Valid.VALID:
-                    self.passed.add(finding.job)
-                elif result.verdict is Valid.INVALID:
+                if result.verdict is Valid.INVALID:
                     remaining += [
                         finding._replace(fingerprint=f, run=result.path) for f in result.fingerprints
                     ]
-        self.remained = {finding.fingerprint for finding in remaining}
         return remaining
-
-    @property
-    def vanished(self) -> set[str]:
-        """The fingerprints of the failures that were gone when their jobs ran again without the guilty commits."""
-        return {each.fingerprint for each in self.findings if each.job in self.passed} - self.remained
 
 
 def _count_runs_max(run: Path) -> int:

@@ -31,7 +31,7 @@ def read_cpu_seconds(pid: int) -> float:
 class CpuClock:
     """A clock that stands still while these processes wait for a core. Call it often, like `time.monotonic`.
 
-    It counts their CPU time. It also counts each step in which they use none at all, so that a deadlock reaches a limit too.
+    It counts their mean CPU time. It also counts each step in which they use none at all, so that a deadlock reaches a limit too.
     """
 
     def __init__(self, pids: Iterable[int]) -> None:
@@ -41,7 +41,7 @@ class CpuClock:
 
     def __call__(self) -> float:
         if (now := time.monotonic()) >= self._due:
-            used = sum(map(read_cpu_seconds, self._pids)) / len(self._pids)
+            used = sum(map(read_cpu_seconds, self._pids)) / max(1, len(self._pids))
             if self._used is not None:
                 self._seconds += STEP_SECONDS if used == self._used else max(0, used - self._used)
             self._used, self._due = used, now + STEP_SECONDS

@@ -22,6 +22,7 @@ from sunder.checkers.health.faults import describe_failpoint, seen_after
 from sunder.checkers.obligations import PROGRESS, Status
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import processes, scratch
+from sunder.harness.common.cpu_clock import CpuClock
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.build import run_settings
@@ -226,15 +227,16 @@ def repeat(
             for n in range(workers)
         ]
         stack.callback(_stop, children)
-        left, end, line = [*numbers], time.monotonic() + seconds_max, b""
+        clock = CpuClock(child.pid for child in children) if world.deterministic else time.monotonic
+        left, end, line = [*numbers], clock() + seconds_max, b""
         while left and go_on():
             is_running = any(child.poll() is None for child in children)
             line += answers.readline()
             if line.endswith(b"\n"):
                 yield (attempt := msgspec.json.decode(line, type=Attempt))
                 left.remove(attempt.number)
-                end, line = time.monotonic() + seconds_max, b""
-            elif is_running and time.monotonic() < end:
+                end, line = clock() + seconds_max, b""
+            elif is_running and clock() < end:
                 time.sleep(POLL_SECONDS)
             else:
                 said = (folder / "output").read_text(errors="replace").strip().rpartition("\n")[2]
