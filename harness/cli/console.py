@@ -37,6 +37,9 @@ def print_labelled(lines: Mapping[str, str]) -> None:
 def _print_within(listed: list[explanation.Fact], room: int) -> None:
     """Prints as many facts as possible in `room` lines. The first facts get the spare lines."""
     waiting = listed[:room]
+    if left_out := dict.fromkeys(label for label, _ in listed[room:]):
+        label, text = waiting.pop()
+        waiting.append((label, f"{text}; --verbose adds: {', '.join(left_out)}"))
     while waiting:
         lines = textwrap.wrap(
             _label(*waiting.pop(0)),

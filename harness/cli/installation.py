@@ -22,9 +22,13 @@ def pin_sunder(folder: Path) -> str:
     source = origin["url"]
     if checkout := origin.get("vcs_info"):
         source = f"{checkout['vcs']}+{source}@{checkout['commit_id']}"
-    if origin["url"].startswith("https:"):
-        return source
-    screen.note(f"CI cannot reach {source}, so sunder packs itself into {folder}: commit that too")
+    if origin["url"].startswith("https:") and not {"?", "@"} & {
+        *origin["url"]
+    }:  # these may begin or end a secret
+        return shlex.quote(source)
+    screen.note(
+        f"CI cannot reach the source of this installation, so sunder packs itself into {folder}: commit that too"
+    )
     words = ["pip", "wheel", "-q", "--no-deps", "-w", str(folder), source]
     try:
         run_build(shlex.join([sys.executable, "-m", *words]), Path.cwd())

@@ -146,11 +146,11 @@ class Series:
         return None if shows is None or is_provable else True
 
     def survives(self, count: int) -> bool | None:
-        """Whether none of so many variations fails. None if some cannot be made, or most new runs have no verdict."""
+        """Whether none of so many variations fails. None if one hangs or cannot be made, or most new runs have no verdict."""
         self.extend(numbers := range(-1, -1 - count, -1), *RED)
         if self.find(*RED):
             return False
-        if not self.attempts.keys() >= {*numbers}:
+        if any(n not in self.attempts or self.attempts[n].outcome == "error" for n in numbers):
             return None
         runs = [self.attempts[n].outcome for n in list_new_runs(count)]
         return True if 2 * runs.count("passed") >= len(runs) else None
@@ -170,7 +170,14 @@ class Series:
     def find_void(self) -> Attempt | None:
         """Returns the first attempt without a verdict. Other gaps often leave a fault without effect, so they do not count."""
         void = (each for each in self._apply_needs() if each.outcome in ("error", "unknown"))
-        return next((a for a in void if a.number >= ORIGINAL or get_kind(a.number) != OTHER_GAPS), None)
+        return next(
+            (
+                a
+                for a in void
+                if a.outcome == "error" or a.number >= ORIGINAL or get_kind(a.number) != OTHER_GAPS
+            ),
+            None,
+        )
 
     def __str__(self) -> str:
         rate, problem = self.rate(), self.find_void()

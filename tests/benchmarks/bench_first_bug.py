@@ -15,7 +15,7 @@ from tempfile import TemporaryDirectory
 
 TOP = Path(__file__).parents[2]
 
-REPLAY = re.compile(r"(?m)^ +(sunder replay (\S+).*)")
+REPLAY = re.compile(r"`(sunder replay ([^\s`]+).*)`")
 SIGN = "a progress notification said"
 """The words of the anomaly that etcd #15220 causes."""
 
@@ -33,8 +33,8 @@ def main(folder: Path, times: int) -> int:
     found = exact = 0
     for _ in range(times):
         shutil.rmtree(folder / "runs", ignore_errors=True)  # a campaign learns from the earlier ones
-        print(printed := call(campaign, folder), flush=True)
-        for command, run in REPLAY.findall(printed):
+        print(call(campaign, folder), flush=True)
+        for command, run in REPLAY.findall((folder / "runs/etcd/summary.md").read_text()):
             if SIGN in (folder / run / "results.json").read_text():
                 found += 1
                 exact += "REPRODUCED  byte for byte" in call(command, folder)

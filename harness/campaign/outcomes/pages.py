@@ -267,7 +267,7 @@ def _render_data(s: Summary) -> Markup | None:
             "System": system,
             "Writes": tally.describe_writes(s.tallies.get(system, {})) or "—",
             "Siblings": tally.describe_siblings(s.tallies.get(system, {})) or "—",
-            "Longest convergence time": Markup("; ".join(longest.get(system, ["—"]))),
+            "Longest convergence time": Markup("; if they agreed, ".join(longest.get(system, ["—"]))),
         }
         for system in sorted({*s.tallies, *longest})
     ]

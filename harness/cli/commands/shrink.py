@@ -141,9 +141,9 @@ def conclude(
         )
         if rate.times:
             screen.prose(f"    it failed in {rate}")
-        test = emitting.write_test(source, settings, shrunk, emit, rate)
-        step = " && ".join(command for _, command in next_steps.test_commands(test))
-        if settings.planted_bug is not None:
+        if test := emitting.write_test(source, settings, shrunk, emit, rate):
+            step = " && ".join(command for _, command in next_steps.test_commands(test))
+        if test and settings.planted_bug is not None:
             screen.note("the new test passes, because the bug was planted only in a copy of the store")
     lines = {"report": str(saved.folder / run_files.REPORT), "next": step}
     console.print_result(replace(last, path=str(saved.folder)), lines, verbose=verbose)

@@ -46,7 +46,7 @@ from sunder.harness.cli.main import call
 from sunder.harness.results import run_folder
 from sunder.harness.results.next_steps import next_commands
 
-def show(settings, *, as_json):
+def show(settings, **_):
     print("SETTINGS", settings)
     print("RUN", run_folder.command_of(settings))
     print("REPLAY", dict(next_commands("runs/x", settings))["replay"])

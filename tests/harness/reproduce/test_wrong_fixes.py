@@ -8,6 +8,10 @@ from pathlib import Path
 import pytest
 from commands import ROOT, python
 
+from sunder.harness.reproduce.attempts import Attempt
+from sunder.harness.reproduce.comparison import Comparison
+from sunder.harness.reproduce.series import Series
+
 RAFT = ROOT / "tests/benchmarks/raft"
 
 TIMER = "\tgo func() {\n\t\tfor range time.Tick(time.Second) {\n\t\t\tmust(disk.file.Sync())\n\t\t}\n\t}()\n"
@@ -59,3 +63,9 @@ def test_a_wrong_fix_of_the_benchmark_fits_its_bug(fix: Path, tmp_path: Path) ->
     shutil.copytree(RAFT / "server", tmp_path / "server")
     for patch in (RAFT / f"bugs/{fix.parent.name}.patch", fix):
         subprocess.run(["git", "apply", patch], cwd=tmp_path, check=True)
+
+
+def test_a_build_that_hangs_in_one_variation_is_not_fixed() -> None:
+    old = Series("old", lambda numbers: (Attempt(n, "failed") for n in numbers))
+    new = Series("new", lambda numbers: (Attempt(n, "error" if n == -28 else "passed") for n in numbers))
+    assert Comparison(old, new, 30).decide(5, lambda: True).word == "undecided"

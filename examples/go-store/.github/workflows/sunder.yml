@@ -22,7 +22,7 @@ jobs:
 
       # The exit code 2 fails too. It means that too little was proved, for example because no write succeeds any more.
       - if: github.event_name == 'pull_request'
-        run: sunder campaign --world lockstep --since "origin/$GITHUB_BASE_REF"
+        run: sunder campaign --since "origin/$GITHUB_BASE_REF"
 
       - if: github.event_name != 'pull_request'
         uses: actions/cache/restore@v4   # without the earlier campaigns, every bug looks new
