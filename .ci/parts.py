@@ -239,6 +239,7 @@ NIGHT = (
             *benchmarks(
                 "bench_from_outside.py",
                 'bench_search.py "$CI_NIGHT/search"',
+                'bench_fixed.py "$CI_NIGHT/fixed" read-unconfirmed "$CI_NIGHT/search/read-unconfirmed-1/runs/kv/latest"',
                 'bench_unaimed.py "$CI_NIGHT/score"',
             ),
         ),

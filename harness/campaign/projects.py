@@ -53,7 +53,7 @@ def make_plan(
     world: str | None,
     tell: Callable[[str], None],
     *,
-    trial_seconds: float = 0,
+    smoke_test_seconds: float = 0,
     **own: Any,
 ) -> config.Plan:
     """Returns the plan of a loaded project. The other arguments are those of `unaimed.make_plan`.
@@ -77,7 +77,7 @@ def make_plan(
             content["defaults"] = {"nemesis": [*usual["nemesis"]], **content.get("defaults", {})}
             world = world or usual.get("world")
         plan = unaimed.make_plan(
-            project.name, budget, world, tell, trial_seconds=trial_seconds, header=content, **own
+            project.name, budget, world, tell, smoke_test_seconds=smoke_test_seconds, header=content, **own
         )
     else:
         defaults = {**content.get("defaults", {}), **({"world": world} if world else {})}

@@ -49,14 +49,14 @@ def make_plan(
     world: str | None,
     tell: Callable[[str], None],
     *,
-    trial_seconds: float = 0,
+    smoke_test_seconds: float = 0,
     header: Mapping[str, Any] = {},
     **own: Any,
 ) -> config.Plan:
     """Returns a plan with more jobs than the budget allows. `own` is as in `config.read`, and `header` has keys of a
     campaign file, such as `workers`.
 
-    Without a `world`, chooses the worlds and tells why. A run of at most `trial_seconds` shows whether simulated time
+    Without a `world`, chooses the worlds and tells why. A run of at most `smoke_test_seconds` shows whether simulated time
     suits the database. Raises UsageError if the database cannot run any workload.
     """
     configuration.must_exist("system", system)
@@ -66,7 +66,7 @@ def make_plan(
     real = find_world(configuration.defaults(None, None, system).get("world", "")).confirmed_in
     implied = "ssh" if own.get("hosts") else configuration.find_implied_world(own)
     usual = _list_configurations(system, world or implied or real, own)
-    faster = [] if world else _simulate_time(usual[0], own, tell, trial_seconds)
+    faster = [] if world else _simulate_time(usual[0], own, tell, smoke_test_seconds)
     chosen = _leave_out_heavy(faster or usual, core_seconds, tell)
     shares = _divide(chosen, 1)
     if faster:
@@ -110,7 +110,7 @@ def _list_configurations(system: str, world: str | None, own: Mapping[str, Any])
 
 
 def _simulate_time(
-    usual: Settings, own: Mapping[str, Any], tell: Callable[[str], None], trial_seconds: float
+    usual: Settings, own: Mapping[str, Any], tell: Callable[[str], None], smoke_test_seconds: float
 ) -> list[Settings]:
     """Returns the configurations of a world that stands in for the usual one, or nothing if there is none that works."""
     world = next((each for each in WORLDS.values() if each.confirmed_in == usual.world), None)
@@ -120,7 +120,7 @@ def _simulate_time(
     try:
         if not (reason := world.why_unavailable()):
             found = _list_configurations(usual.system, world.name, own)
-            if not (trial_seconds > 0 and (reason := _try(found[0], trial_seconds))):
+            if not (smoke_test_seconds > 0 and (reason := _try(found[0], smoke_test_seconds))):
                 return found
     except (UsageError, MachineProblem) as problem:
         reason = str(problem)

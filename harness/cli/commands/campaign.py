@@ -49,8 +49,8 @@ from sunder.harness.results.wording import count
 
 LISTED_MAX = 10
 
-TRIAL_SHARE = 0.15
-"""The share of the remaining budget that a trial may take, such as the build of a clean clone. Jobs can do without it."""
+SMOKE_TEST_SHARE = 0.15
+"""The share of the remaining budget that a smoke test may take, such as the build of a clean clone. Jobs can do without it."""
 
 PAGE_SECONDS = 20.0
 PAGE_SHARE = 0.02
@@ -155,11 +155,18 @@ def campaign(
     # Load plugins only now, because a client may be a program that the build makes.
     for name in (*plugin_names, *([str(project.path)] if project else [])):
         load(name, progress, builds=dry_run or not (project and repository))
-    progress.tell("preparing: a trial run, and the list of jobs")
-    trial_seconds = 0 if dry_run else TRIAL_SHARE * progress.count_seconds_left()
+    progress.tell("preparing: a smoke test, and the list of jobs")
+    smoke_test_seconds = 0 if dry_run else SMOKE_TEST_SHARE * progress.count_seconds_left()
     if project:
         plan = projects.make_plan(
-            project, section, budget, world, screen.note, trial_seconds=trial_seconds, webhook=address, **own
+            project,
+            section,
+            budget,
+            world,
+            screen.note,
+            smoke_test_seconds=smoke_test_seconds,
+            webhook=address,
+            **own,
         )
     elif file is not None:
         plan = config.read(file, webhook=address, **own)
@@ -168,7 +175,7 @@ def campaign(
     else:
         name = system or plugins.system_in(str(client))
         plan = unaimed.make_plan(
-            name, budget, world, screen.note, trial_seconds=trial_seconds, webhook=address, **own
+            name, budget, world, screen.note, smoke_test_seconds=smoke_test_seconds, webhook=address, **own
         )
     tests = [*plugins.list_test_files(), *(Path(text) for _, text in plan.own_settings)]
     plan = msgspec.structs.replace(
@@ -327,7 +334,7 @@ def build(
         except BuildFailed:
             conclusion.delete_summaries(folder)
             raise
-        end = time.monotonic() + TRIAL_SHARE * progress.count_seconds_left()
+        end = time.monotonic() + SMOKE_TEST_SHARE * progress.count_seconds_left()
         try:
             if tries_clone:
                 progress.tell("preparing: building a clean clone")

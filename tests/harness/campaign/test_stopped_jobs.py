@@ -196,11 +196,11 @@ def test_preparation_is_shown_and_ends_with_the_budget(monkeypatch: pytest.Monke
     assert "of 1s] preparing: loading endless.py" in told and "so nothing was tested" in told
 
 
-def test_a_trial_run_that_takes_too_long_leaves_the_jobs_in_simulated_time(
+def test_a_smoke_test_that_takes_too_long_leaves_the_jobs_in_simulated_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(unaimed, "run_settings", lambda *_, **__: time.sleep(3600))
-    plan = unaimed.make_plan("etcd", "3m", None, print, trial_seconds=0.01)
+    plan = unaimed.make_plan("etcd", "3m", None, print, smoke_test_seconds=0.01)
     assert {each.world for each in plan.configurations} == {"lockstep"}
 
 

@@ -114,4 +114,4 @@ def test_a_long_campaign_does_not_fill_its_log_with_progress(
             show(lambda: f"{clock[0]:g} s")
     printed = [float(line.split()[0]) for line in capsys.readouterr().err.splitlines()]
     assert printed[:3] == [5, 11, 19]
-    assert 60 < len(printed) < 80, "about one line a minute"
+    assert 180 < len(printed) < 200, "about three lines a minute"

@@ -57,7 +57,7 @@ class Reduced:
 
     def check_that_it_works(self) -> None:
         assert "VALID" in self.call("run --time 3s --seed 1")
-        assert "lww-wall-clock was found" in self.call("run --plant lww-wall-clock --time 5s --seed 1", 1)
+        assert "INVALID  set_full" in self.call("run --plant lww-wall-clock --time 5s --seed 1", 1)
         self.call("campaign campaign.yaml --workers 1")
         assert [*self.folder.glob("runs/campaign/summary.md")]
 
