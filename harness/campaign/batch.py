@@ -17,6 +17,7 @@ import zlib
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from datetime import UTC, datetime
+from functools import cache
 from math import inf
 from pathlib import Path
 
@@ -86,30 +87,46 @@ def replay(packed: bytes, own: dict[str, str], numbers: Sequence[int]) -> list[a
         return [*attempts.repeat(run, attempts.Build(own=own, variables=variables), numbers)]
 
 
-def run(build: Build, execute: str, packed: bytes, seconds: float, code: bytes = b"") -> bytes | str:
+def run(
+    build: Build, execute: str, packed: bytes, seconds: float, code: bytes = b"", campaign: str = ""
+) -> bytes | str:
     """Runs packed requests one after another, and returns the packed answers. `code` contains the folders that
-    the variables of `Scheduler.build` name, if there are any.
+    the variables of `Scheduler.build` name, if there are any. `campaign` is the name for `stop`.
 
     Requests that do not start within `seconds` get no answer. If the build of this machine
     differs from the campaign's `build`, runs nothing and returns a description of this machine's build.
     """
     if environment.build() != build:
         return str(environment.build())
+    with _lock:
+        _load_plugins()  # this process judges the jobs that give no answer
     requests = msgspec.msgpack.decode(zlib.decompress(packed), type=list[Request])
-    return pack(list(_answers(requests, execute, seconds, code)))
+    return pack(list(_answers(requests, execute, seconds, code, campaign)))
 
 
-def _answers(requests: Sequence[Request], execute: str, seconds: float, code: bytes) -> Iterator[FinishedJob]:
-    began = time.monotonic()
+_load_plugins = cache(plugins.load_all)
+_stopped = set[str]()
+
+
+def stop(campaign: str) -> None:
+    """Lets the running batches of a campaign return soon. Their jobs are judged as far as they got."""
+    _stopped.add(campaign)
+
+
+def _answers(
+    requests: Sequence[Request], execute: str, seconds: float, code: bytes, campaign: str
+) -> Iterator[FinishedJob]:
+    began, left = time.monotonic(), requests[0].seconds_left or inf
+    deadline = began + left - min(SENDING_SECONDS, left / 4)
     with _worker(execute, requests[0].settings.planted_bug, code) as worker, scratch.folder("jobs") as runs:
         # Measure the time only after unpacking the code. Otherwise, a slow machine would never start a request.
         end = time.monotonic() + seconds
+        worker.is_late = lambda: time.monotonic() >= deadline or campaign in _stopped
         for request in requests:
-            if time.monotonic() >= end:
+            if time.monotonic() >= end or campaign in _stopped:
                 return
             here = msgspec.structs.replace(request, runs=str(runs) if request.runs is not None else None)
-            left = request.seconds_left or inf
-            answer = worker.run(here, began + left - min(SENDING_SECONDS, left / 4))
+            answer = worker.run(here)
             if (result := answer.result).folder and request.shrinking.covers(request.settings, result):
                 worker.backlog.add(answer.job, result.folder, result.fingerprints, request.shrinking.muted)
             # A failure that arrives after the end of the campaign is lost, so leave ample time to send it.

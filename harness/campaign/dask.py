@@ -172,6 +172,18 @@ class Cluster(Scheduler):
         self.code = batch.pack_folders(self.build.variables) if self.build else b""
         self.remedy = f"start some with `dask worker {self.address}`"
 
+    def results(self) -> Iterator[FinishedJob]:
+        """After an interrupt, still collects the running jobs, because their histories are on other machines."""
+        try:
+            yield from super().results()
+        except KeyboardInterrupt:
+            end = time.monotonic() + batch.SENDING_SECONDS
+            self.go_on, self.is_late = lambda: False, lambda: time.monotonic() >= end
+            with suppress(OSError, CancelledError, ClusterLost):
+                self.client.run(batch.stop, self.client.id, on_error="ignore")
+                yield from super().results()
+            raise
+
     def poll(self) -> Iterator[FinishedJob]:
         """Updates the list of workers. Jobs of lost workers run again elsewhere.
 
@@ -216,7 +228,7 @@ class Cluster(Scheduler):
 
     def submit(self, slot: Slot, requests: Sequence[Request]) -> Future[bytes | str]:
         packed = batch.pack(requests)
-        content = environment.build(), self.execute, packed, 2 * self.seconds, self.code
+        content = environment.build(), self.execute, packed, 2 * self.seconds, self.code, self.client.id
         future = self.client.submit(batch.run, *content, workers=[slot.worker], pure=False)
 
         async def reply() -> bytes | str:

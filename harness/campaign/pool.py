@@ -6,7 +6,7 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
@@ -22,7 +22,14 @@ from sunder.harness.campaign import begun_jobs
 from sunder.harness.campaign.jobs import FinishedJob, Job, fail_job
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.scheduler import POLL_SECONDS, Scheduler, Slot
-from sunder.harness.campaign.small_runs import OPERATIONS_SHARE, Backlog, Order, Task, limit_seconds
+from sunder.harness.campaign.small_runs import (
+    OPERATIONS_SHARE,
+    SECOND_TURN,
+    Backlog,
+    Order,
+    Task,
+    limit_seconds,
+)
 from sunder.harness.campaign.worker import Request, Shrinking
 from sunder.harness.common import screen
 from sunder.harness.common.child import Child
@@ -67,12 +74,14 @@ class Worker:
         self.backlog = Backlog()
         """The failures of its jobs, if no pool collects them."""
         self.shrunk_seconds = 0.0
+        self.is_late: Callable[[], bool] = lambda: False
+        """Ends the current job, if no pool stops this worker."""
         self._stop_seconds = 0.0
         self._stopped = False
         self._variant = ExitStack()
 
-    def run(self, request: Request, deadline: float = inf) -> FinishedJob:
-        """Runs one job, at most until its limit, or until the `deadline` on the monotonic clock.
+    def run(self, request: Request) -> FinishedJob:
+        """Runs one job, at most until its limit, or until it `is_late`.
 
         A job that is stopped or crashes is invalid if its history has a proof. Otherwise, it is unfinished after a stop,
         and a harness error after a crash.
@@ -97,7 +106,7 @@ class Worker:
         seconds_max = run_seconds + (
             request.branches * run_seconds if request.failure is None else request.failure.seconds
         )
-        line, why_stopped = self._ask(child, request, seconds_max, deadline)
+        line, why_stopped = self._ask(child, request, seconds_max)
         with suppress(msgspec.MsgspecError):
             return msgspec.json.decode(line, type=FinishedJob)
         crash = fail_job(s, _exit_reason(child), error=child.last_errors())
@@ -105,7 +114,7 @@ class Worker:
         cut = begun_jobs.judge(Path(request.runs) if request.runs else None, Job(s), why_stopped)
         return cut if why_stopped or cut.verdict is Valid.INVALID else crash
 
-    def _ask(self, child: Child, request: Request, seconds_max: float, deadline: float) -> tuple[bytes, str]:
+    def _ask(self, child: Child, request: Request, seconds_max: float) -> tuple[bytes, str]:
         """Returns the answer, and why the process had to be stopped, if it had."""
         counts_cpu = find_world(request.settings.world).deterministic
         clock = CpuClock([child.process.pid]) if counts_cpu else time.monotonic
@@ -116,7 +125,7 @@ class Worker:
             while not (why or has_answered.wait(POLL_SECONDS)):
                 if clock() >= end:
                     why = f"it reached its limit of {seconds_max:.0f} s{' of CPU time' if counts_cpu else ''}: a node or client may hang"
-                elif time.monotonic() >= deadline:
+                elif self.is_late():
                     why = begun_jobs.TOO_LATE
             if why:
                 self._end(child)
@@ -138,11 +147,12 @@ class Worker:
         If the process dies, the result of the job stays the same. Returns an empty list, because there is no new result.
         """
         left = (1 - SAVING_SHARE) * min(seconds_left, (limits.total_seconds or inf) - self.shrunk_seconds)
-        seconds, began = (
-            min(left, limits.failure_seconds or slowdown * limit_seconds(task.job.settings)),
-            time.monotonic(),
-        )
-        if seconds > 0:
+        seconds = min(left, limits.failure_seconds or slowdown * limit_seconds(task.job.settings))
+        if task.is_begun:
+            may_go_on = seconds < left < inf and not (limits.failure_seconds or limits.is_hurried)
+            seconds = min(left, SECOND_TURN * seconds) if may_go_on else 0
+        began = time.monotonic()
+        if seconds > 0 and not self.is_late():
             for_operations = OPERATIONS_SHARE * min(seconds, left / (1 + others))
             order = Order(str(task.folder), task.fingerprint, seconds, for_operations, limits.is_hurried)
             shrunk = self.run(Request(settings=task.job.settings, failure=order)).result

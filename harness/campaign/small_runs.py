@@ -49,8 +49,11 @@ TINY_EVENTS = 20
 ATTEMPTS_MAX, SECONDS_MAX = 60, 600.0
 """Shrinking one failure may take as long as this many short runs, but at most this time."""
 
+SECOND_TURN = 3
+"""If that was too short and the budget allows it, shrinking goes on later, for this many times as long."""
+
 OPERATIONS_SHARE = 1 / 3
-"""The share of this time for removing single operations, after the needs of the failure are known."""
+"""The share of the time for removing single operations, after the needs of the failure are known."""
 
 CONDITIONS = "conditions.json"
 """The file with the conditions of a failed job. A small run has it only if all its conditions are known to be needed."""
@@ -147,6 +150,8 @@ class Task(NamedTuple):
     fingerprint: str
     conditions: Conditions
     is_muted: bool
+    is_begun: bool = False
+    """Whether shrinking has run out of time before it found out what the failure needs."""
 
 
 class Backlog:
@@ -174,7 +179,7 @@ class Backlog:
         self._waiting = [
             each
             for each in self._waiting
-            if each.folder not in self._taken[each.fingerprint]
+            if (each.is_begun or each.folder not in self._taken[each.fingerprint])
             and self._count_examples(each) < (MUTED_EXAMPLES_MAX if each.is_muted else EXAMPLES_MAX)
         ]
         possible = (each for each in self._waiting if each.job.settings.world in worlds)
@@ -193,6 +198,8 @@ class Backlog:
             related = () if failure_names.is_alarm(task.fingerprint) else list_related(run)
             for each in (task.fingerprint, *related):
                 self._taken[each][task.folder] = msgspec.structs.replace(needs, faults=faults)
+        elif is_small(run) and not task.is_begun:
+            self._waiting.append(task._replace(is_begun=True))
 
     def count_unexplained(self) -> int:
         """Returns how many different failures wait that no shrunk one explains."""
@@ -202,7 +209,8 @@ class Backlog:
         )
 
     def _count_examples(self, task: Task) -> int:
-        had, taken = task.conditions, self._taken[task.fingerprint].values()
+        had = task.conditions
+        taken = [needs for job, needs in self._taken[task.fingerprint].items() if job != task.folder]
         if failure_names.is_alarm(task.fingerprint):  # it names its own bug
             return len(taken)
         return sum(had.satisfy(needs) and {*needs.faults} <= {*had.faults} for needs in taken)
@@ -211,6 +219,7 @@ class Backlog:
         examples = self._count_examples(task)
         return (
             examples > 0,
+            task.is_begun,
             not task.is_muted,
             examples,
             find_world(task.job.settings.world).attempt_seconds,
