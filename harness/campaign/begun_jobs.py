@@ -11,6 +11,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.jobs import FinishedJob, Job, run_name
 from sunder.harness.common.errors import UsageError
+from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import inputs
 from sunder.harness.results import run_folder
@@ -63,10 +64,11 @@ def _read_run(campaign: Path, key: str) -> run_folder.SavedRun | None:
 
 def _judge(job: Job, saved: run_folder.SavedRun | None, why: str) -> FinishedJob:
     path = saved and str(saved.folder)
-    # A worker that is stopped in good order has saved its verdict.
-    found = saved and (
-        saved.result or save_interrupted(Recording(saved.folder, saved.settings, saved.environment))
-    )
+    found = (
+        saved and saved.result
+    )  # a worker that is stopped in good order has saved its verdict and its report
+    if saved and not (found and (saved.folder / run_files.REPORT).is_file()):
+        found = save_interrupted(Recording(saved.folder, saved.settings, saved.environment)) or found
     if not (saved and found and found.verdict is Valid.INVALID):
         return FinishedJob(job, Result(verdict=Valid.UNKNOWN, message=why, path=path), is_unfinished=True)
     with suppress(OSError, UsageError):

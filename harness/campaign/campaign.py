@@ -103,8 +103,9 @@ class RunningCampaign:
         failed = any(
             c.planted_bug is None and c.verdict is Valid.INVALID for c in self.outcomes.counts(self.campaign)
         )
-        self.failed_at = -inf if failed else inf
-        """The time of the campaign's first failure, on the monotonic clock."""
+        must_confirm = any(bug.events for bug in self.outcomes.bugs(self.campaign).values())
+        self.failed_at = -inf if failed or must_confirm else inf
+        """The time of the first failure to examine, on the monotonic clock. The small run of an open bug is one."""
         self.hurried_at = inf
         """The time at which a new failure has ended the jobs of a short campaign."""
         self.compares_versions = compares

@@ -21,7 +21,7 @@ from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.outcomes.database import Bug, Campaign, Commit, Finding, Outcomes, run_name
 from sunder.harness.campaign.tracing import Shape, Tracer
-from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, is_gone, is_older
+from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, is_gone, is_older, lacks_fix
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import failure_names
 from sunder.harness.judging.failure_names import name_symptom
@@ -282,7 +282,8 @@ def _merge_unseen(outcomes: Outcomes, campaign: Campaign) -> None:
         heirs = (
             bug
             for bug in known.values()
-            if _explains(bug, old) and outcomes.since(bug).id >= outcomes.since(old).id
+            if _explains(bug, old)
+            and (outcomes.since(bug).id >= outcomes.since(old).id or (bug.id in seen and not old.is_final))
         )
         if heir := next(heirs, None):
             outcomes.merge(known.pop(old.id), heir, campaign)
@@ -315,7 +316,10 @@ def _is_gone(outcomes: Outcomes, campaign: Campaign, bug: Bug, folder: Path, sea
     if is_older(search, outcomes.example(bug).label, outcomes.since(bug).revision):
         return None
     run = folder / bug.run if bug.run is not None else None
-    may_hide = outcomes.estimate_chance_of_missing(bug) > OVERLOOKED
+    last_id, _, _ = max(outcomes.list_runs(bug, campaign))
+    last, *later = (each for each in outcomes.campaigns() if each.id >= last_id)
+    unfixed = [each.id for each in later if lacks_fix(search, each.revision, last.revision)]
+    may_hide = outcomes.estimate_chance_of_missing(bug, unfixed) > OVERLOOKED
     if run is None or not small_runs.is_small(run):
         may_hide |= any(each.fingerprint == bug.failure == each.bug for each in outcomes.findings(campaign))
         return True if ran and not may_hide else None

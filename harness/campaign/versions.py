@@ -156,6 +156,15 @@ def is_older(search: Search, label: str, revision: str | None) -> bool:
     )
 
 
+def lacks_fix(search: Search, revision: str | None, failed: str | None) -> bool:
+    """Whether a commit of the user's repository is one that has failed, or an older one."""
+    if not (revision and failed) or revision.endswith("-dirty") or failed.endswith("-dirty"):
+        return False
+    return any(
+        revision == failed or each.precedes(revision, failed) for each in search.repositories if each.build
+    )
+
+
 def is_gone(run: Path, search: Search, *, needs_proof: bool, fingerprint: str = "") -> bool | None:
     """Whether the campaign's build passes the regression test of a shrunk run. None if the attempts prove nothing.
 

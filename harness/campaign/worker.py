@@ -157,8 +157,11 @@ def work(
     except LateMistake as mistake:
         result = msgspec.structs.replace(mistake.result, message=f"The harness failed: UsageError: {mistake}")
     except Exception as problem:
-        if recording is not None:
+        if recording is not None and request.runs is not None:
             recording.discard()
+            cut = begun_jobs.judge(Path(request.runs), Job(request.settings), "")
+            if cut.verdict is Valid.INVALID:
+                return cut.change_result(error=traceback.format_exc())
         return fail_job(
             request.settings,
             f"The harness failed: {type(problem).__name__}: {problem}",

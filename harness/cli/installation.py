@@ -22,9 +22,8 @@ def pin_sunder(folder: Path) -> str:
     source = origin["url"]
     if checkout := origin.get("vcs_info"):
         source = f"{checkout['vcs']}+{source}@{checkout['commit_id']}"
-    if origin["url"].startswith("https:") and not {"?", "@"} & {
-        *origin["url"]
-    }:  # these may begin or end a secret
+    may_hold_secret = "?" in origin["url"] or "@" in origin["url"]
+    if origin["url"].startswith("https:") and not may_hold_secret:
         return shlex.quote(source)
     screen.note(
         f"CI cannot reach the source of this installation, so sunder packs itself into {folder}: commit that too"

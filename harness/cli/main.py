@@ -3,6 +3,7 @@
 import errno
 import os
 import sys
+import time
 import traceback
 from collections.abc import Sequence
 from contextlib import suppress
@@ -64,6 +65,7 @@ class Commands(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
+        ctx.meta["began"] = time.monotonic()  # a budget includes the import of its command
         if not args[0].startswith("-") and args[0] not in self.list_commands(ctx):
             load_named_plugins(args)
             if args[0] not in COMMANDS:

@@ -9,7 +9,9 @@ from pathlib import Path
 from sunder.harness.common.processes import count_cores
 
 STEP_SECONDS = 2.0
-"""Even on a very busy machine, a process that wants a core gets one within this time."""
+
+IDLE_SECONDS = 0.1
+"""Processes that only poll use less CPU time than this in a step."""
 
 PATIENCE_SECONDS = 20
 """Runs must have wanted this much CPU time before their share says anything."""
@@ -28,10 +30,22 @@ def read_cpu_seconds(pid: int) -> float:
     return seconds
 
 
+def is_runnable(pid: int) -> bool:
+    """Whether a thread of a process or of its descendants computes, or waits for a core."""
+    with suppress(OSError):
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            state = (thread / "stat").read_bytes().rpartition(b")")[2].split()[:1]
+            if state == [b"R"] or any(
+                is_runnable(int(each)) for each in (thread / "children").read_text().split()
+            ):
+                return True
+    return False
+
+
 class CpuClock:
     """A clock that stands still while these processes wait for a core. Call it often, like `time.monotonic`.
 
-    It counts their mean CPU time. It also counts each step in which they use none at all, so that a deadlock reaches a limit too.
+    It counts their mean CPU time. It also counts each step in which they sleep, so that a deadlock reaches a limit too.
     """
 
     def __init__(self, pids: Iterable[int]) -> None:
@@ -43,7 +57,8 @@ class CpuClock:
         if (now := time.monotonic()) >= self._due:
             used = sum(map(read_cpu_seconds, self._pids)) / max(1, len(self._pids))
             if self._used is not None:
-                self._seconds += STEP_SECONDS if used == self._used else max(0, used - self._used)
+                sleeps = used - self._used < IDLE_SECONDS and not any(map(is_runnable, self._pids))
+                self._seconds += STEP_SECONDS if sleeps else max(0, used - self._used)
             self._used, self._due = used, now + STEP_SECONDS
         return self._seconds
 

@@ -87,10 +87,15 @@ class Comparison:
             step = f"read {self.new.run / red.folder / run_files.REPORT}"
         if red.outcome == "failed":
             return Answer("not fixed", red.message, step)
-        if red.number < ORIGINAL and self._is_old(red):
+        is_old = red.number < ORIGINAL and self._is_old(red)
+        if is_old or (
+            red.number < ORIGINAL and not self.old.make
+        ):  # a build that is gone may have had it too
             flags = shlex.join(f"--ignore={each}" for each in red.fingerprints)
+            step += f"; if it is another bug, add --resume {flags}"
+        if is_old:
             reason = f"both builds show another failure, which may have the same cause: {red.message}"
-            return Answer("undecided", reason, f"{step}; if it is another bug, add --resume {flags}")
+            return Answer("undecided", reason, step)
         return Answer("fails differently", red.message, step)
 
     def _is_old(self, red: Attempt) -> bool:

@@ -73,6 +73,8 @@ class Unfinished(NamedTuple):
     job: str
     seed: int
     reason: str
+    run: str | None
+    """Its folder, relative to that of the campaign."""
 
 
 class LongestOutage(NamedTuple):
@@ -435,10 +437,10 @@ class Outcomes:
 
     def list_unfinished(self, campaign: Campaign) -> list[Unfinished]:
         rows = self._ask(
-            "SELECT label, seed, message FROM result JOIN configuration ON id = configuration WHERE campaign = ? AND cause = ?",
+            "SELECT label, seed, message, folder FROM result JOIN configuration ON id = configuration WHERE campaign = ? AND cause = ?",
             *(campaign.id, schema.UNFINISHED),
         )
-        return [Unfinished(*row) for row in rows]
+        return [Unfinished(job, seed, why, run and run_name(run)) for job, seed, why, run in rows]
 
     def counts(self, campaign: Campaign, *, final: bool = False) -> list[Count]:
         """Returns the results of each configuration, sorted by system and label.
@@ -659,11 +661,12 @@ class Outcomes:
             )
         )
 
-    def estimate_chance_of_missing(self, bug: Bug) -> float:
+    def estimate_chance_of_missing(self, bug: Bug, unfixed: Iterable[int]) -> float:
         """Returns the chance that all jobs since the bug's last campaign would miss it, if it were as frequent as before.
 
         It is 0 if one of its failed jobs has run again in the simulator, or if it has made no job invalid.
         If a campaign has avoided some faults or settings, only the share of its jobs counts that avoids nothing.
+        The campaigns with the ids in `unfixed` do not count, because their code is known to have the bug.
         """
         failed, before, after, repeated = self._ask(
             "WITH failed AS (SELECT DISTINCT campaign, digest, seed FROM finding JOIN job USING (campaign, configuration, seed)"
@@ -673,7 +676,8 @@ class Outcomes:
             " SELECT jobs, total(campaign BETWEEN earliest AND latest),"
             f"   total((campaign > latest) * iif(campaign IN avoiding, {1 / FREE_EVERY}, 1)),"
             "   total(campaign > latest AND world = 'sim' AND (digest, seed) IN (SELECT digest, seed FROM failed))"
-            f" FROM job, seen WHERE configuration IN ({self._list_affected(bug)}) AND verdict IN ('valid', 'invalid')",
+            f" FROM job, seen WHERE configuration IN ({self._list_affected(bug)}) AND verdict IN ('valid', 'invalid')"
+            f" AND campaign NOT IN ({', '.join(map(str, unfixed))})",
             bug.id,
         ).fetchone()
         return (1 - failed / (before + 1)) ** after if failed and not repeated else 0.0

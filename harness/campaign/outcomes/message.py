@@ -112,7 +112,7 @@ def _list_gaps(s: Summary) -> Iterator[str]:
         names = [name.replace(":", "", 1) for name in s.unreached]
         yield f"never reached, or without effect: {join_items(names, NAMED_MAX)}"
     if s.not_run:
-        yield f"{count(len(s.not_run), 'configuration')} did not run in time: raise the budget"
+        yield f"{count(len(s.not_run), 'configuration')} did not run in time"
 
 
 def title(bug: Bug) -> str:

@@ -174,8 +174,12 @@ def _render_coverage(s: Summary, ended: str | None) -> Markup:
         ),
         table(
             (
-                {"Unfinished, with no failure so far": f"{job} seed {seed}", "Reason": why}
-                for job, seed, why in s.unfinished
+                {
+                    "Unfinished, with no failure so far": f"{job} seed {seed}",
+                    "Reason": why,
+                    "Folder": run or "",
+                }
+                for job, seed, why, run in s.unfinished
             ),
             most=OPEN_JOBS_MAX,
         ),

@@ -239,7 +239,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
     def _prove_tests(self) -> Iterator[Proof]:
         """A campaign must test each configuration, reach each fault, and find each planted bug."""
-        judged = Counter(dict.fromkeys(self.not_run, 0))
+        judged = Counter(dict.fromkeys((*self.not_run, *self.undecided), 0))
         for each in self.counts:
             if each.planted_bug is None:  # a configuration without a judged job must be listed too
                 judged[each.label] += each.jobs if each.verdict in (Valid.VALID, Valid.INVALID) else 0
@@ -333,11 +333,12 @@ def summarise(
 
     entries = [entry(bug) for bug in outcomes.bugs(campaign).values()]
     unfinished = tuple(outcomes.list_unfinished(campaign))
-    expected = {
-        *(job.label for job in planned),
-        *(each.job for each in unfinished if each.reason != TOO_LATE),
-    }
     tested = {count.label for count in counts}
+    hung = {
+        each.job: f"seed {each.seed}: {each.reason}"
+        for each in unfinished
+        if each.reason != TOO_LATE and each.job not in tested
+    }
     return Summary(
         name=folder.name,
         campaign=campaign,
@@ -345,14 +346,14 @@ def summarise(
         gone=tuple(outcomes.find_fixed_bugs(campaign)),
         counts=counts,
         left=left,
-        not_run=tuple(sorted(expected - tested)),
+        not_run=tuple(sorted({job.label for job in planned} - tested - hung.keys())),
         untested=untested,
         unfinished=unfinished,
         omitted=omitted,
         outages=tuple(outcomes.outages(campaign)),
         convergence=tuple(outcomes.convergence(campaign)),
         tallies=outcomes.tallies(campaign),
-        undecided=outcomes.explain_open_jobs(campaign),
+        undecided=outcomes.explain_open_jobs(campaign) | hung,
         coverage=outcomes.get_coverage(campaign),
         settings=settings,
     )

@@ -75,8 +75,12 @@ def bugs(
         if not entries:
             screen.note(f"no bug is open in {folder}")
         return exits.VALID
-    shown = {entry.bug.id: entry for entry in entries}
-    known = {*decided, *shown, *(each.id for entry in entries for each in entry.also)}
+    shown = {
+        each.id: replace(entry, bug=each, kinds=(each.failure,), note_id="")
+        for entry in entries
+        for each in entry.also
+    } | {entry.bug.id: entry for entry in entries}
+    known = {*decided, *shown}
     for name in names:
         if entries and name not in known:
             raise refuse_unknown("bug", name, known)

@@ -123,7 +123,7 @@ def campaign(
         sunder campaign --system etcd --budget 1h
         sunder campaign nightly.yaml --resume
     """
-    began = time.monotonic()
+    began = click.get_current_context().meta["began"]
     project = None if file or client else loading.find_project(system, has_input=dry_run, named=plugin_names)
     section = projects.PULL_REQUEST if since else projects.NIGHTLY
     check_subject(file, project.name if project else system, client, world)
@@ -249,7 +249,8 @@ def run_campaign(
         if running.is_new:
             conclusion.delete_summaries(plan.folder)
         stopped = follow(running, progress)
-        code = conclude(running, machines, releases, base, earlier, progress, traces=not stopped)
+        summarised = conclude(running, machines, releases, base, earlier, progress, traces=not stopped)
+        code = summarised.exit_code
         if stopped:
             screen.note(f"interrupted: continue with `{resuming}`")
             return code if code == exits.INVALID else exits.INTERRUPTED
@@ -264,6 +265,12 @@ def run_campaign(
             screen.note(f"the budget is spent; {running.left} jobs were not run: continue with `{resuming}`")
         elif running.untested:
             screen.note(f"to test {', '.join(running.untested)} after all, continue with `{resuming}`")
+        elif (
+            summarised.verdict is Valid.UNKNOWN
+            and plan.shares
+            and (summarised.unreached or summarised.not_run)
+        ):
+            screen.note(f"to test what is missing, continue with `{resuming}`")
         return code
 
 
@@ -438,8 +445,8 @@ def conclude(
     progress: Progress,
     *,
     traces: bool,
-) -> int:
-    """Writes and prints the summary of the campaign so far. Returns the exit code.
+) -> summary.Summary:
+    """Writes, prints and returns the summary of the campaign so far.
 
     `earlier` is the summary that an earlier command has reported for this campaign, if any. If `traces`, first uses
     `machines` to find the commits that introduced the bugs.
@@ -466,7 +473,7 @@ def conclude(
     conclusion.write_summaries(running, summarised, earlier, lambda: progress.count_seconds_left() > 0)
     print_summary(summarised, plan.folder, compares=bool(since))
     conclusion.notify(plan, summarised, earlier)
-    return summarised.exit_code
+    return summarised
 
 
 def print_summary(s: summary.Summary, folder: Path, *, compares: bool) -> None:

@@ -17,6 +17,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 from commands import ROOT, printed, python, run_tests
+from small_campaigns import plan
 
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.campaign import batch, grouping, notes, pool, small_runs, tracing
@@ -172,6 +173,20 @@ def test_a_muted_bug_and_its_muted_symptom_hide_no_loss_that_needs_less() -> Non
 def test_a_bug_is_not_called_fixed_while_a_run_has_its_symptom() -> None:
     store_campaign(lost("kill", "kill"))
     assert store_campaign(lost("kill")).gone == ()
+
+
+def test_a_symptom_is_not_called_fixed_beside_its_older_bug() -> None:
+    store_campaign(lost("kill", "kill"))
+    store_campaign(lost("kill", "kill"), lost("kill"))
+    third = store_campaign(lost("kill", "kill"))
+    assert ([entry.bug.id for entry in third.entries], third.gone) == ([KILL], ())
+
+
+def test_a_further_symptom_is_muted_only_under_its_faults() -> None:
+    store_campaign(("kill", {LOST: None, DIVERGED: None}))
+    printed(["bugs", "dynamo", DIVERGED, "--mute"])
+    assert red(("kill", {DIVERGED: None})) == {}
+    assert red(("clock", {DIVERGED: None})) == {DIVERGED: 1}
 
 
 def test_one_fix_closes_a_bug_and_the_runs_that_only_had_its_symptom() -> None:
@@ -333,7 +348,7 @@ def test_failures_that_resemble_a_muted_bug_are_shrunk_sooner_and_longer(
 def test_another_machine_stops_shrinking_in_time_to_send_the_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     limits, job = list[float](), Job(resolve({"seed": 1}))
 
-    def fail(_: pool.Worker, request: Request, deadline: float = 0) -> FinishedJob:
+    def fail(_: pool.Worker, request: Request) -> FinishedJob:
         limits.extend([request.failure.seconds] if request.failure else [])
         return FinishedJob(job, write_run(FOLDER, "kill", LOST))
 
@@ -341,6 +356,45 @@ def test_another_machine_stops_shrinking_in_time_to_send_the_failure(monkeypatch
     request = pool.Pool(queue=Queue([]), size=1, runs="runs", seconds_left=lambda: 50).build_request(job)
     batch.run(environment.build(), "unused", batch.pack([request]), 60)
     assert len(limits) == 1 and limits[0] < 25
+
+
+@pytest.mark.parametrize(
+    ("more", "slowdown", "expected"),
+    [
+        ("budget: 9h", 1, [60, 180]),
+        ("budget: 9h", 2, [120, 360]),
+        ("", 1, [60]),
+        ("budget: 9h\nshrink: 5s", 2, [5]),
+    ],
+)
+@pytest.mark.usefixtures("fake_workers")
+def test_shrinking_gets_more_time_on_a_busy_machine_and_a_second_turn_within_a_budget(
+    monkeypatch: pytest.MonkeyPatch, more: str, slowdown: int, expected: list[int]
+) -> None:
+    limits = list[float]()
+
+    def fail(_: pool.Worker, request: Request) -> FinishedJob:
+        if request.failure:
+            limits.append(request.failure.seconds)
+            write_partly_shrunk(LOST)
+        return FinishedJob(Job(request.settings), write_run(FOLDER / "cart/1-0", "kill", LOST))
+
+    monkeypatch.setattr(pool.Worker, "run", fail)
+    monkeypatch.setattr(pool.CpuShare, "slowdown", slowdown)
+    Path("dynamo.yaml").write_text(f"seeds: 1\nworkers: 1\n{more}")
+    printed(["campaign", "dynamo.yaml"], 1)
+    assert limits == expected
+
+
+@pytest.mark.parametrize(("events", "jobs_seconds"), [("", 1000), ("1 put", 800)])
+def test_a_campaign_keeps_time_to_repeat_the_small_run_of_an_open_bug(events: str, jobs_seconds: int) -> None:
+    begun = store_campaign(lost("kill", "kill")).campaign
+    with closing(Outcomes(FOLDER / DATABASE)) as outcomes:
+        outcomes.assign(begun, msgspec.structs.replace(outcomes.bugs(begun)[KILL], events=events), [])
+        outcomes.finish(begun, begun.started)
+    with closing(RunningCampaign(plan(name="dynamo", seeds=1, budget="1000s"), resume=False)) as running:
+        running.end = 1000
+        assert running.jobs_end == jobs_seconds
 
 
 def write_partly_shrunk(*fingerprints: str) -> Path:

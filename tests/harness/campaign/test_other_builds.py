@@ -38,12 +38,18 @@ def test_only_passes_on_a_later_release_close_a_bug(tmp_path: Path) -> None:
     assert [count_open_bugs(tmp_path, *each) for each in nights] == [1, 1, 1, 0]
 
 
-def test_an_older_commit_closes_no_bug(tmp_path: Path) -> None:
+def test_only_passes_on_a_later_commit_close_a_bug(tmp_path: Path) -> None:
     git(tmp_path, "init")
     for subject in ("Begin", "Break", "Mend"):
         git(tmp_path, "-c", "user.name=a", "-c", "user.email=a@a", "commit", "--allow-empty", "-m", subject)
-    nights = (([RED], "db", "HEAD~1"), ([GREEN] * 5, "db", "HEAD~2"), ([GREEN] * 5, "db", "HEAD"))
-    assert [count_open_bugs(tmp_path, *each) for each in nights] == [1, 1, 0]
+    nights = (
+        ([RED], "db", "HEAD~1"),
+        ([GREEN] * 5, "db", "HEAD~2"),
+        ([GREEN] * 5, "db", "HEAD~1"),
+        ([GREEN], "db", "HEAD"),
+        ([GREEN] * 4, "db", "HEAD"),
+    )
+    assert [count_open_bugs(tmp_path, *each) for each in nights] == [1, 1, 1, 1, 0]
 
 
 @pytest.mark.parametrize(("release", "shown"), [("db-3.5", "db-3.5"), ("runs/theirs", "VALUE")])

@@ -8,17 +8,22 @@ import sys
 import time
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import fake_runner
 import pytest
 from commands import printed
+from dask_machines import machines
 from small_campaigns import campaign
 from waiting import wait_for
 
 from sunder.harness.campaign import begun_jobs, pool, unaimed
 from sunder.harness.campaign.jobs import Job
+from sunder.harness.campaign.worker import Request, work
 from sunder.harness.common import cpu_clock, screen
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
+from sunder.harness.config.settings import Settings
 from sunder.harness.results.recording import Recording
 
 DATABASE = '''
@@ -162,6 +167,46 @@ def test_an_unfinished_job_does_not_make_the_campaign_unknown(monkeypatch: pytes
     assert "1 of 1 job passed; 1 job hung, or ran too long." in campaign("seeds: [1, 16]").out
 
 
+@pytest.mark.nightly
+def test_a_configuration_whose_jobs_all_hang_is_unknown_for_this_reason() -> None:
+    out = finish(start(end="limit", BUG="none", THEN="spins"), 2)
+    assert "a node or client may hang" in out and "did not run" not in out
+    [job] = json.loads((FOLDER / "summary.json").read_text())["unfinished"]
+    assert (FOLDER / job["run"] / "report.html").is_file()
+
+
+@pytest.mark.nightly
+def test_a_stopped_campaign_judges_the_jobs_of_other_machines(alone: Path) -> None:
+    variables = {"BUG": "drops-all", "THEN": "spins"}
+    with machines(alone, SUNDER_PLUGINS=str(alone / "forgetful.py"), **variables) as dask:
+        dask.worker()
+        process = start("--cluster", dask.address, **variables)
+        wait_for(Path("stuck").exists)
+        process.terminate()
+        assert finish(process, 1).startswith("INVALID  night shows 1 failed run.")
+
+
+@pytest.mark.slow
+def test_an_error_of_the_harness_does_not_hide_an_earlier_proof() -> None:
+    def trip(settings: Settings, folder: Path) -> None:
+        run_settings(settings, folder=folder)
+        raise RuntimeError("tripped")
+
+    weak = resolve(
+        {
+            "seed": 1,
+            "workload": "register",
+            "checkers": "linearizability",
+            "options": "r=1,w=1",
+            "nemesis": "none",
+            "time": "1s",
+            "keys": 1,
+        }
+    )
+    result = work(Request(settings=weak, runs=str(FOLDER)), trip).result
+    assert result.verdict == "invalid" and "tripped" in result.error
+
+
 def test_the_run_of_a_killed_job_still_names_its_release() -> None:
     Path("old").mkdir()
     job = Job(resolve({"system": "etcd", "seed": 1, "options": {"release": "old"}}))
@@ -170,6 +215,9 @@ def test_the_run_of_a_killed_job_still_names_its_release() -> None:
     begun_jobs.remember(FOLDER, job, run)
     assert [done.job for done in begun_jobs.judge_all(FOLDER, {job.key: job})] == [job]
     assert (run / "results.json").is_file() and '"release"' in (run / "settings.json").read_text()
+    (run / "report.html").unlink()  # as if it was killed a little later
+    begun_jobs.remember(FOLDER, job, run)
+    assert [*begun_jobs.judge_all(FOLDER, {})] and (run / "report.html").is_file()
 
 
 @pytest.mark.nightly
@@ -215,13 +263,16 @@ def test_waiting_for_a_core_counts_for_no_limit_but_a_deadlock_does(monkeypatch:
     assert clock() == 6
     share.measure()
     assert share.explain_delay().startswith("the machine is busy: sunder gets only 1% ")
-    wall += cpu_clock.STEP_SECONDS
-    assert clock() == 6 + cpu_clock.STEP_SECONDS
+    for waits, expected in ((True, 6.01), (False, 6.01 + cpu_clock.STEP_SECONDS)):
+        monkeypatch.setattr(cpu_clock, "is_runnable", Mock(return_value=waits))
+        wall, cpu = wall + cpu_clock.STEP_SECONDS, cpu + 0.01
+        assert clock() == pytest.approx(expected)
 
 
 def test_the_cpu_time_of_a_process_includes_its_running_children() -> None:
     with subprocess.Popen(["timeout", "600", "sh", "-c", "while :; do :; done"]) as parent:
         try:
             wait_for(lambda: cpu_clock.read_cpu_seconds(parent.pid) > 0.05)
+            wait_for(lambda: cpu_clock.is_runnable(parent.pid))
         finally:
             parent.terminate()

@@ -139,3 +139,15 @@ def test_the_commands_of_the_workflow_pass_in_a_fresh_clone(
     )
     subprocess.run(["bash", "-exc", "\n".join(script)], env=variables, check=True)
     assert "kv" in summary.read_text()
+
+
+@pytest.mark.parametrize(
+    "url", ["https://hush@example.org/sunder.zip", "https://example.org/sunder.zip?token=hush"]
+)
+def test_a_secret_of_the_installation_stays_out_of_the_workflow(
+    workdir: Path, origin: Path, monkeypatch: pytest.MonkeyPatch, url: str
+) -> None:
+    origin.write_text(json.dumps({"url": url}))
+    monkeypatch.setattr("sunder.harness.cli.installation.run_build", lambda *_: None)
+    printed(["init"])
+    assert "hush" not in (workdir / WORKFLOW).read_text()

@@ -177,6 +177,8 @@ def test_a_build_that_is_gone_is_known_by_its_saved_attempts(run: str, script: S
     script(new="..")
     assert ask(run, 0)["before"]["failed"] == 10
     assert ask(shutil.copytree(run, f"{run}-of-a-stranger"), 2)["before"]["times"] == 0
+    script(new=".. .D")
+    assert ask(run, 1)["next"].endswith("--ignore=convergence/diverged")
 
 
 def test_attempts_of_another_folder_or_world_are_made_again(run: str) -> None:

@@ -28,7 +28,7 @@ jobs:
         uses: actions/cache/restore@v4   # without the earlier campaigns, every bug looks new
         with: {path: runs, key: "sunder-${{ github.run_id }}-${{ github.run_attempt }}", restore-keys: sunder-}
       - if: github.event_name != 'pull_request'
-        run: sunder campaign --world lockstep
+        run: sunder campaign --world lockstep   # change it together with `world` in sunder.yaml
       - if: always() && github.event_name != 'pull_request'
         run: sunder prune --yes
       - if: always() && github.event_name != 'pull_request'
@@ -36,7 +36,7 @@ jobs:
         with: {path: runs, key: "sunder-${{ github.run_id }}-${{ github.run_attempt }}"}
 
       - if: always()
-        run: find runs -maxdepth 2 -name summary.md -exec cat {} + >> "$GITHUB_STEP_SUMMARY"
+        run: find runs -maxdepth 2 -name summary.md -newer sunder.yaml -exec cat {} + >> "$GITHUB_STEP_SUMMARY"
       - if: always()
         uses: actions/upload-artifact@v4
         with: {name: sunder, path: runs, retention-days: 14}
