@@ -31,6 +31,7 @@ nemeses: [partition]
 defaults: {time: 0.1s, nemesis_interval: 20ms, nodes: 3, keys: 1, rate: 50, concurrency: 2, options: {anti_entropy: false}}
 seeds: %d
 """
+COUNT_JOBS = "SELECT count(*) FROM result WHERE cause IS NOT 'unfinished'"
 ROWS = 20
 PAGE_BYTES = os.sysconf("SC_PAGESIZE")
 TICKS = os.sysconf("SC_CLK_TCK")
@@ -86,7 +87,7 @@ def measure(jobs: int, workers: int, budget: str, runs: Path) -> None:
         if not (folder / DATABASE).exists():
             continue
         with closing(sqlite3.connect(folder / DATABASE)) as outcomes:
-            ((done,),) = outcomes.execute("SELECT count(*) FROM result")
+            ((done,),) = outcomes.execute(COUNT_JOBS)
         if done * ROWS // jobs <= told:
             continue
         told = done * ROWS // jobs
@@ -98,7 +99,7 @@ def measure(jobs: int, workers: int, budget: str, runs: Path) -> None:
         )
     seconds = time.monotonic() - began
     with closing(sqlite3.connect(folder / DATABASE)) as outcomes:
-        ((done,),) = outcomes.execute("SELECT count(*) FROM result")
+        ((done,),) = outcomes.execute(COUNT_JOBS)
     files = {path.name: path.stat().st_size / 1e6 for path in folder.iterdir() if path.is_file()}
     folders = sum(1 for path in folder.iterdir() if path.is_dir())
     print(

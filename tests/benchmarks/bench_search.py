@@ -121,7 +121,8 @@ def search(subject: Subject, words: list[str], folder: Path) -> str:
             red |= new
         seconds = read_cpu_seconds() - began
         run.terminate()
-    if not (jobs := Counter(verdict for [verdict] in query(folder, "SELECT verdict FROM result"))):
+    ended = query(folder, "SELECT verdict FROM result WHERE cause IS NOT 'unfinished'")
+    if not (jobs := Counter(verdict for [verdict] in ended)):
         return f"no job has ended: see {folder / 'log'}"
     [[faults]] = query(folder, "SELECT total(reached) FROM coverage WHERE name LIKE 'fault: %'")
     work = (

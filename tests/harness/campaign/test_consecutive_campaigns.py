@@ -300,8 +300,9 @@ def executions() -> Counter[int]:
 
 
 def stored() -> set[int]:
+    """Returns the seeds of the jobs that have ended. An unfinished job must run again."""
     with closing(sqlite3.connect("runs/campaign/campaign.sqlite", timeout=60)) as file:
-        rows = [seed for (seed,) in file.execute("SELECT seed FROM result")]
+        rows = [seed for (seed,) in file.execute("SELECT seed FROM result WHERE cause IS NOT 'unfinished'")]
     assert len(rows) == len(set(rows))
     return set(rows)
 

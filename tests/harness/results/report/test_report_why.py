@@ -256,8 +256,8 @@ def test_a_campaign_shows_why_without_further_steps(tmp_path: Path, monkeypatch:
         assert re.search(r"compared with 1 green run.*?<code>connection refused</code>", page)
     assert any(re.match(r"n\d → n\d \[", row) for row in list_open_rows(file.read_text()))
 
-    commands = [re.findall(r'"command"><code>(.*?)<', page)[0] for page in (index, file.read_text())]
-    assert commands[0] == commands[1]
+    replay = re.findall(r'"command"><code>(.*?)<', index)[0]
+    assert re.findall(r"<dt>Repeat the run</dt>.*?<code>(.*?)<", file.read_text()) == [replay]
 
     words = ["report", str(file.parent), "--pcap", str(tmp_path / "traffic.pcap")]
     printed(words)

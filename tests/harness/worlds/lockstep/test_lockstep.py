@@ -346,9 +346,8 @@ def test_a_campaign_finds_and_shrinks_a_failure(place: Path, has_cluster: bool) 
             printed = sunder(f"{words} --cluster {cluster.address}", place, 1)
     else:
         printed = sunder(f"{words} --workers 2", place, 1)
-    [replay] = [
-        line.strip().removeprefix("sunder ") for line in printed.splitlines() if "sunder replay" in line
-    ]
+    assert re.findall("^(bug|error)  ", printed, re.MULTILINE) == ["bug"], printed
+    [replay] = re.findall("^next +sunder (replay .*)", printed, re.MULTILINE)
     assert (
         "Lost write" in printed
         and len(json.loads(python("-m", "sunder", *replay.split(), "--dry-run", at=place).stdout)["ops"]) <= 3
