@@ -16,6 +16,7 @@ from sunder.harness.config.project.file import ProjectFile
 
 NIGHTLY, PULL_REQUEST = "nightly", "pull_request"
 
+NIGHTLY_SEEDS = "10 new"
 PULL_REQUEST_BUDGET, PULL_REQUEST_SEEDS = "10m", "2 new"
 
 
@@ -103,9 +104,10 @@ def check_campaigns(project: ProjectFile) -> None:
 
 def _read_content(project: ProjectFile, section: str) -> dict[str, Any]:
     if section == NIGHTLY:
-        budget = project.content.nightly.get("budget")
-        usual = {"budget": unaimed.BUDGET} if budget is None and _is_unaimed(project.content.nightly) else {}
-        return {"name": project.name, **project.content.nightly, **usual}
+        nightly: dict[str, Any] = {"name": project.name, **project.content.nightly}
+        if not _is_unaimed(nightly):
+            return {"seeds": NIGHTLY_SEEDS, **nightly}
+        return nightly | {"budget": unaimed.BUDGET} if nightly.get("budget") is None else nightly
     content: dict[str, Any] = {
         "name": f"{project.name}-pull-request",
         "budget": PULL_REQUEST_BUDGET,

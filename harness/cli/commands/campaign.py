@@ -346,6 +346,7 @@ def build(
             if tries_clone:
                 progress.tell("preparing: building a clean clone")
                 with copy_repository(repository) as copy, copy.at("HEAD", (), lambda: time.monotonic() < end):
+                    progress.tell("preparing")
                     screen.note("a clean clone builds too")
         except UNUSABLE as problem:
             if time.monotonic() >= end:

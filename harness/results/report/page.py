@@ -80,7 +80,9 @@ def render(
     lines = log_lines.read(logs, began if isinstance(began, int) else None, run.witness_times_ns)
     own = [pair for v in verdicts for pair in find_checker(v.checker).describe(v).items()]
     worst = shown[0] if shown and shown[0][0].fails and result.verdict is Valid.INVALID else None
-    commands = [*steps, Step("Repeat the run", command)] if command else [*steps]
+    commands = [*steps]
+    if command and all(each.command != command for each in steps):
+        commands.append(Step("Repeat the run", command))
     advice = _next_step(commands[0], history.header, environment) if commands else Markup()
     if worst:
         advice = join(_list_facts(explanation.list_causes(worst[1], history, clues.events)), advice)

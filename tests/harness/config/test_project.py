@@ -13,6 +13,7 @@ import pytest
 from commands import ROOT, command, printed, python, refused, run_tests
 
 from sunder import UsageError
+from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.projects import find_repository
 from sunder.harness.campaign.repository import copy_repository
 from sunder.harness.cli.main import call
@@ -355,6 +356,17 @@ def test_dense_rounds_give_way_to_what_the_user_asks_for(file: Path, words: str)
         PROJECT + "defaults: {world: lockstep, dense: true}\nnightly: {defaults: {outage_max: 5s}}"
     )
     printed([*words.split(), "--dry-run"])
+
+
+@pytest.mark.slow
+def test_a_nightly_campaign_that_lists_its_faults_has_new_seeds_each_night(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file.write_text(PROJECT + "nightly: {nemeses: kill}")
+    plans = list[Plan]()
+    monkeypatch.setattr("sunder.harness.cli.commands.campaign.list_jobs", plans.append)
+    printed(["campaign", "--dry-run"])
+    assert plans[0].jobs(1_000).keys().isdisjoint(plans[0].jobs(2_000))
 
 
 @pytest.mark.nightly

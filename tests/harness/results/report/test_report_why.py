@@ -257,7 +257,7 @@ def test_a_campaign_shows_why_without_further_steps(tmp_path: Path, monkeypatch:
     assert any(re.match(r"n\d → n\d \[", row) for row in list_open_rows(file.read_text()))
 
     replay = re.findall(r'"command"><code>(.*?)<', index)[0]
-    assert re.findall(r"<dt>Repeat the run</dt>.*?<code>(.*?)<", file.read_text()) == [replay]
+    assert re.findall(r"<dt>Repeat the [a-z ]+</dt>.*?<code>(.*?)<", file.read_text()) == [replay]
 
     words = ["report", str(file.parent), "--pcap", str(tmp_path / "traffic.pcap")]
     printed(words)
