@@ -7,6 +7,7 @@ import gc
 import os
 import resource
 import signal
+import zlib
 from typing import Any
 
 import msgspec
@@ -53,14 +54,21 @@ class Identity(msgspec.Struct, frozen=True):
     node: str
     token_ranges: int
     members: int
+    checksum: int | None = None
+    """Tells a flipped bit from the data of another node. Files of older releases have none."""
+
+    def with_checksum(self) -> Identity:
+        content = msgspec.json.encode((self.node, self.token_ranges, self.members))
+        return msgspec.structs.replace(self, checksum=zlib.crc32(content))
 
 
 def _identity(disk: RealDisk) -> Identity | None:
     """Reads the `Identity` of the data directory. Returns None if the file is missing or damaged."""
     try:
-        return msgspec.json.decode(disk.read(IDENTITY), type=Identity)
+        found = msgspec.json.decode(disk.read(IDENTITY), type=Identity)
     except (DiskError, msgspec.DecodeError, UnicodeDecodeError):
         return None
+    return found if found.checksum is None or found == found.with_checksum() else None
 
 
 async def _recover(config: Config, runtime: RealRuntime, node: Node) -> None:
@@ -79,7 +87,7 @@ async def _recover(config: Config, runtime: RealRuntime, node: Node) -> None:
                 f"the data in {directory} belongs to a ring with other members; "
                 "restore the old `peers` and `members`; to change the ring, use /admin/join or /admin/leave"
             )
-        now = Identity(config.node, terms.token_ranges, terms.members)
+        now = Identity(config.node, terms.token_ranges, terms.members).with_checksum()
         if now != before:
             runtime.disk.append(IDENTITY, b"")
             runtime.disk.truncate(IDENTITY, 0)

@@ -198,3 +198,15 @@ def test_a_node_does_not_start_if_its_keys_were_distributed_differently(tmp_path
             assert (status, message in complaint) == (254, True), complaint
         ring.start("a")
         assert ring.get("a", "k").body == b"x"
+
+
+@pytest.mark.slow
+def test_a_flipped_bit_does_not_make_the_data_look_like_that_of_another_ring(tmp_path: Path) -> None:
+    with NodeProcesses(tmp_path, "a", n=1, r=1, w=1) as ring:
+        ring.stop("a")
+        intact = (file := tmp_path / "a/identity").read_bytes()
+        damaged = bytearray(intact)
+        damaged[intact.index(b'"members":') + 12] ^= 1
+        file.write_bytes(damaged)
+        ring.start("a")
+        assert file.read_bytes() == intact
