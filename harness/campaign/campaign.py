@@ -69,7 +69,7 @@ class RunningCampaign:
     def __init__(
         self, plan: Plan, *, resume: bool, run_jobs: RunJobs | None = None, compares: bool = False
     ) -> None:
-        """Begins a new campaign, or continues the last one if `resume` is True.
+        """Begins a new campaign, or continues the last one if `resume` is True and the user's commit is the same.
 
         `run_jobs` is the function that runs the jobs. By default, they run on this machine. Raises UsageError if
         the campaign's folder cannot be used. `compares` says whether failures will be repeated on other versions.
@@ -92,7 +92,8 @@ class RunningCampaign:
         """The result that did not fit on the disk, if there is one."""
         self.lock, self.outcomes = _open_folder(plan)
         last = self.outcomes.last()
-        continued = last if resume else None
+        has_new_code = last is not None and plan.repository is not None and last.revision != self.revision
+        continued = last if resume and not has_new_code else None
         if last is not None and (last.finished is None or begun_jobs.list_keys(plan.folder)):
             self._recover(last)
         started = continued.started if continued is not None else _now()

@@ -145,7 +145,7 @@ def origin(entry: Entry) -> str:
     commit = entry.bug.commit
     since = f"since {commit.id if commit else entry.bug.between or entry.since.started[:10]}"
     if commit and commit.author:
-        since += f" by {commit.author}"
+        since = f'since commit {commit.id} by {commit.author}, "{cut(printable(commit.subject), TITLE_MAX)}"'
     if entry.bug.inherited:
         since = "already in the main branch"
     elif entry.bug.undecided:

@@ -275,7 +275,9 @@ def _render_data(s: Summary) -> Markup | None:
         }
         for system in sorted({*s.tallies, *longest})
     ]
-    return table(rows, most=OUTAGES_SHOWN) if rows else None
+    measured = {title for row in rows for title, cell in row.items() if cell != "—"}
+    rows = [{title: cell for title, cell in row.items() if title in measured} for row in rows]
+    return table(rows, most=OUTAGES_SHOWN) if len(measured) > 1 else None
 
 
 def _render_times(s: Summary) -> Markup | None:

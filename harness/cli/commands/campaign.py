@@ -242,7 +242,9 @@ def run_campaign(
         was_reported = running.campaign.finished is not None and (plan.folder / exports.JSON).is_file()
         earlier = conclusion.summarise_campaign(running) if was_reported else None
         goes_on = earlier is not None and any(
-            entry.unconfirmed or conclusion.lacks_commit(running, releases, entry)
+            entry.unconfirmed
+            or running.backlog.count_unexplained()
+            or conclusion.lacks_commit(running, releases, entry)
             for entry in earlier.entries
         )
         announce(running, resume=resume, goes_on=goes_on)
@@ -379,7 +381,10 @@ def announce(running: campaigns.RunningCampaign, *, resume: bool, goes_on: bool)
         amount = f"searching for {screen.duration(plan.budget_seconds)}"
     screen.note(f"{plan.name}, campaign {number}: {amount}; results go to {plan.folder}")
     if resume and running.is_new:
-        screen.note(f"--resume found no earlier campaign in {plan.folder}, so this command starts a new one")
+        which = " of this commit" if number > 1 else ""
+        screen.note(
+            f"--resume found no earlier campaign{which} in {plan.folder}, so this command starts a new one"
+        )
     elif goes_on and not running.left:
         screen.note(f"campaign {number} has run all its jobs: checking its bugs again")
     elif resume and not running.left:

@@ -477,7 +477,7 @@ def test_three_campaigns_show_three_bugs_and_then_one(repository: Repository, ca
     assert named(third) == {one: (1, False)}
     assert {bug.id for bug in third.gone} == {two, three}
     assert message.text(third) == (
-        f"nightly shows 1 bug (not new). To fix: Lost_writes-lost (since {one} by Bea)."
+        f'nightly shows 1 bug (not new). To fix: Lost_writes-lost (since commit {one} by Bea, "Simplify hints").'
         f" Fixed since the last campaign: {', '.join(f'{message.title(bug)} ({bug.id})' for bug in third.gone)};"
         " 4 of 5 jobs passed."
     )

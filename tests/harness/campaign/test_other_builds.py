@@ -5,9 +5,11 @@ from pathlib import Path
 
 import pytest
 from commands import printed
+from msgspec.structs import replace
+from small_campaigns import plan
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.campaign import DATABASE
+from sunder.harness.campaign.campaign import DATABASE, RunningCampaign
 from sunder.harness.campaign.grouping import group
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes.database import Outcomes
@@ -61,3 +63,13 @@ def test_the_command_of_a_bug_names_its_release_unless_it_came_with_the_runs(
         Path(name).mkdir(parents=True)
     count_open_bugs(Path("runs/etcd"), [RED], release)
     assert f"--option release={shown}" in printed(["bugs", "etcd"]).out
+
+
+def test_a_campaign_is_not_resumed_on_another_commit(alone: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def resume_on(revision: str) -> int:
+        monkeypatch.setattr(Repository, "revision", lambda _: revision)
+        own = replace(plan(seeds=1), repository=Repository(root=alone, build="true"))
+        with closing(RunningCampaign(own, resume=True)) as running:
+            return running.campaign.id
+
+    assert [*map(resume_on, ("aaa", "aaa", "bbb"))] == [1, 1, 2]

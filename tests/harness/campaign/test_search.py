@@ -4,6 +4,8 @@ import json
 import re
 import shutil
 import sqlite3
+import subprocess
+import sys
 from collections import Counter
 from contextlib import closing
 from itertools import chain, pairwise, takewhile
@@ -13,7 +15,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from commands import ROOT, printed, python, refused
+from commands import ROOT, environment, printed, python, refused
 from msgspec.structs import replace
 
 import sunder
@@ -478,20 +480,15 @@ def place(tmp_path: Path) -> Path:
 @pytest.mark.docker
 def test_a_database_that_lockstep_cannot_run_gets_containers(place: Path) -> None:
     unmodelled = "before=python3 -c 'import ctypes; ctypes.CDLL(None).syscall(321)'"
-    ended = python(
-        "-m",
-        "sunder",
-        "campaign",
-        "--client",
-        "tiny_store.py",
-        "--option",
-        unmodelled,
-        "--budget",
-        "2m",
-        at=place,
-        COLUMNS="500",
-    )
-    assert "none can run in lockstep" in ended.stderr and "system call 321" in ended.stderr
+    # A short budget would cut the smoke test off on a busy machine. So end the campaign at its first job.
+    words = [sys.executable, "-m", "sunder", "campaign", "--client", "tiny_store.py", "--option", unmodelled]
+    with subprocess.Popen(
+        words, cwd=place, env=environment(COLUMNS="500"), stderr=subprocess.PIPE, text=True
+    ) as process:
+        told = "".join(takewhile(lambda line: "; running " not in line, process.stderr or ()))
+        process.terminate()
+        process.communicate()
+    assert "none can run in lockstep" in told and "system call 321" in told
 
 
 @pytest.mark.nightly
