@@ -241,7 +241,7 @@ def run_campaign(
     ):
         was_reported = running.campaign.finished is not None and (plan.folder / exports.JSON).is_file()
         earlier = conclusion.summarise_campaign(running) if was_reported else None
-        goes_on = earlier is not None and any(
+        goes_on = earlier is None or any(
             entry.unconfirmed
             or running.backlog.count_unexplained()
             or conclusion.lacks_commit(running, releases, entry)
@@ -385,7 +385,7 @@ def announce(running: campaigns.RunningCampaign, *, resume: bool, goes_on: bool)
         screen.note(
             f"--resume found no earlier campaign{which} in {plan.folder}, so this command starts a new one"
         )
-    elif goes_on and not running.left:
+    elif resume and goes_on and not running.left:
         screen.note(f"campaign {number} has run all its jobs: checking its bugs again")
     elif resume and not running.left:
         screen.note(f"campaign {number} is complete: leave out --resume to start a new one")

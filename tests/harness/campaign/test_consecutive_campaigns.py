@@ -106,6 +106,8 @@ def test_resuming_a_finished_campaign_runs_nothing() -> None:
     complete = "campaign 1 is complete: leave out --resume to start a new one"
     assert complete not in campaign("seeds: 2").err
     assert complete in campaign("seeds: 2", "--resume").err
+    Path("runs/campaign/summary.json").unlink()  # as if it was killed after its last job
+    assert complete not in campaign("seeds: 2", "--resume").err
 
 
 @pytest.mark.slow
