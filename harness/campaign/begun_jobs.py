@@ -7,6 +7,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.jobs import FinishedJob, Job, run_name
@@ -20,6 +22,8 @@ from sunder.harness.results.running import save_interrupted
 from sunder.harness.results.tally import make_tally
 from sunder.history import limits
 from sunder.history.history import Malformed
+from sunder.history.journal import read_journal
+from sunder.history.stream import find_windowed_header
 
 PREFIX = "begun-"
 TOO_LATE = "the campaign ended first"
@@ -62,13 +66,21 @@ def _read_run(campaign: Path, key: str) -> run_folder.SavedRun | None:
     return None
 
 
+def _complete(saved: run_folder.SavedRun) -> Result | None:
+    """Writes the verdict and the report, unless the worker has done so before it ended."""
+    recording = Recording(saved.folder, saved.settings, saved.environment)
+    if saved.result is None:
+        return save_interrupted(recording)
+    with suppress(OSError, Malformed):
+        file = saved.folder / run_files.HISTORY
+        if not ((saved.folder / run_files.REPORT).is_file() or find_windowed_header(file)):
+            recording.report(replace(saved.result, history=read_journal(file)))
+    return saved.result
+
+
 def _judge(job: Job, saved: run_folder.SavedRun | None, why: str) -> FinishedJob:
     path = saved and str(saved.folder)
-    found = (
-        saved and saved.result
-    )  # a worker that is stopped in good order has saved its verdict and its report
-    if saved and not (found and (saved.folder / run_files.REPORT).is_file()):
-        found = save_interrupted(Recording(saved.folder, saved.settings, saved.environment)) or found
+    found = saved and _complete(saved)
     if not (saved and found and found.verdict is Valid.INVALID):
         return FinishedJob(job, Result(verdict=Valid.UNKNOWN, message=why, path=path), is_unfinished=True)
     with suppress(OSError, UsageError):

@@ -53,6 +53,9 @@ CLOSING_SHARE, CLOSING_SECONDS = 0.04, 60.0
 RESERVE = 0.2
 """The share of the budget that is reserved for shrinking after a failure. A search for its cause gets half of it."""
 
+CONFIRMING_SECONDS = 1200.0
+"""Without a failure, at most this much of the reserve is kept, to confirm that earlier bugs are gone."""
+
 BUILD_RESERVE = 0.6
 BUILD_RESERVE_SECONDS = 3600.0
 """A search in the user's repository needs builds and real nodes. So the reserve grows to this share of the budget, but
@@ -101,12 +104,10 @@ class RunningCampaign:
         self.total = len(jobs)
         self.is_new = continued is None
         self.campaign = continued or self.outcomes.begin(started, self.revision, self.total)
-        failed = any(
-            c.planted_bug is None and c.verdict is Valid.INVALID for c in self.outcomes.counts(self.campaign)
-        )
-        must_confirm = any(bug.events for bug in self.outcomes.bugs(self.campaign).values())
-        self.failed_at = -inf if failed or must_confirm else inf
-        """The time of the first failure to examine, on the monotonic clock. The small run of an open bug is one."""
+        self.shrunk_bugs = [bug for bug in self.outcomes.bugs(self.campaign).values() if bug.events]
+        """The open bugs whose small runs must be repeated after the jobs, because they may have been fixed."""
+        self.failed_at = -inf if self._has_work_left() else inf
+        """The time of the first failure to examine, on the monotonic clock."""
         self.hurried_at = inf
         """The time at which a new failure has ended the jobs of a short campaign."""
         self.compares_versions = compares
@@ -135,6 +136,12 @@ class RunningCampaign:
     @cached_property
     def green_runs(self) -> GreenRuns:
         return GreenRuns.load(self.plan.folder, self.campaign.id)
+
+    def _has_work_left(self) -> bool:
+        """Whether an earlier command of this campaign has found a failure, or had no time to confirm a fix."""
+        counts = self.outcomes.counts(self.campaign)
+        has_failed = any(each.planted_bug is None and each.verdict is Valid.INVALID for each in counts)
+        return has_failed or (not self.is_new and any(bug.unconfirmed for bug in self.shrunk_bugs))
 
     def _recover(self, killed: Campaign) -> None:
         """Does what a killed command could not do: judges its running jobs, and groups its failures."""
@@ -210,12 +217,13 @@ class RunningCampaign:
         """The time after which no further job may start. After a failure, a part of the budget is reserved for
         examining it.
         """
-        if self.plan.shrink_seconds == 0 and not self.compares:
-            return self.end
         budget_seconds = self.plan.budget_seconds or 0
+        last = self.end - (min(RESERVE * budget_seconds, CONFIRMING_SECONDS) if self.shrunk_bugs else 0)
+        if self.plan.shrink_seconds == 0 and not self.compares:
+            return last
         for_builds = min(BUILD_RESERVE * budget_seconds, BUILD_RESERVE_SECONDS) if self.plan.repository else 0
         reserve_seconds = max(RESERVE * budget_seconds, for_builds)
-        return min(self.end, self.hurried_at, max(self.end - reserve_seconds, self.failed_at))
+        return min(last, self.hurried_at, max(self.end - reserve_seconds, self.failed_at))
 
     @property
     def search_start(self) -> float:

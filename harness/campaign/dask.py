@@ -14,9 +14,10 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
+from uuid import uuid4
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import batch, pool
+from sunder.harness.campaign import batch, begun_jobs, pool
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.queue import Queue
@@ -169,20 +170,27 @@ class Cluster(Scheduler):
         self.seen = time.monotonic()
         """The last time at which the cluster had a usable worker."""
         self.waited = False
+        self.name = uuid4().hex
         self.code = batch.pack_folders(self.build.variables) if self.build else b""
         self.remedy = f"start some with `dask worker {self.address}`"
 
     def results(self) -> Iterator[FinishedJob]:
-        """After an interrupt, still collects the running jobs, because their histories are on other machines."""
         try:
             yield from super().results()
-        except KeyboardInterrupt:
-            end = time.monotonic() + batch.SENDING_SECONDS
-            self.go_on, self.is_late = lambda: False, lambda: time.monotonic() >= end
-            with suppress(OSError, CancelledError, ClusterLost):
-                self.client.run(batch.stop, self.client.id, on_error="ignore")
-                yield from super().results()
+        except (KeyboardInterrupt, GeneratorExit):
+            if self.runs and self.build is None:  # the jobs of other builds are no findings
+                with suppress(OSError, CancelledError, ClusterLost):
+                    self._fetch_failures(Path(self.runs))
             raise
+
+    def _fetch_failures(self, campaign: Path) -> None:
+        """Stops the running jobs, and leaves their failures where the campaign finds the jobs that have begun."""
+        end = time.monotonic() + batch.SENDING_SECONDS
+        self.go_on, self.is_late = lambda: False, lambda: time.monotonic() >= end
+        self.client.run(batch.stop, self.name, on_error="ignore")
+        for done in super().results():
+            if done.verdict is Valid.INVALID and done.result.folder:
+                begun_jobs.remember(campaign, done.job, done.result.folder)
 
     def poll(self) -> Iterator[FinishedJob]:
         """Updates the list of workers. Jobs of lost workers run again elsewhere.
@@ -228,7 +236,7 @@ class Cluster(Scheduler):
 
     def submit(self, slot: Slot, requests: Sequence[Request]) -> Future[bytes | str]:
         packed = batch.pack(requests)
-        content = environment.build(), self.execute, packed, 2 * self.seconds, self.code, self.client.id
+        content = environment.build(), self.execute, packed, 2 * self.seconds, self.code, self.name
         future = self.client.submit(batch.run, *content, workers=[slot.worker], pure=False)
 
         async def reply() -> bytes | str:

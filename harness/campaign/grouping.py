@@ -81,7 +81,7 @@ def group(outcomes: Outcomes, campaign: Campaign, folder: Path, search: Search =
     if search.since:
         described |= _compare_with_main(tracer, described, others)
     group_alike(outcomes, campaign, described)
-    _merge_unseen(outcomes, campaign)
+    _merge_unseen(outcomes, campaign, search.shrinking.muted)
     for bug in outcomes.bugs(campaign).values():
         search.tell(f"checking whether {bug.id} is gone")
         gone = _is_gone(outcomes, campaign, bug, folder, search)
@@ -275,15 +275,17 @@ def _describe_symptom(findings: Sequence[Finding], folder: Path) -> Bug:
     return replace(_from_finding(name, findings), conditions=shared)
 
 
-def _merge_unseen(outcomes: Outcomes, campaign: Campaign) -> None:
+def _merge_unseen(outcomes: Outcomes, campaign: Campaign, muted: frozenset[str]) -> None:
     """Gives an entry that no job has shown again to a bug that has since explained it, so that one fix closes both."""
     known, seen = outcomes.bugs(campaign), {each.bug for each in outcomes.findings(campaign)}
     for old in [each for each in known.values() if each.id not in seen and not each.commit]:
+        # A symptom may also join an older bug that is still there, unless that would mute it.
+        may_join = not old.is_final and name_symptom(old.failure) not in muted
         heirs = (
             bug
             for bug in known.values()
             if _explains(bug, old)
-            and (outcomes.since(bug).id >= outcomes.since(old).id or (bug.id in seen and not old.is_final))
+            and (outcomes.since(bug).id >= outcomes.since(old).id or (may_join and bug.id in seen))
         )
         if heir := next(heirs, None):
             outcomes.merge(known.pop(old.id), heir, campaign)

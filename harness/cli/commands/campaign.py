@@ -475,6 +475,7 @@ def conclude(
         screen.note(
             "some bugs did not appear again, but that may be chance: "
             "`--resume` repeats their shrunk runs, or else runs more jobs, to confirm the fixes"
+            + ("; only jobs on a later commit count" if plan.repository else "")
         )
     conclusion.write_summaries(running, summarised, earlier, lambda: progress.count_seconds_left() > 0)
     print_summary(summarised, plan.folder, compares=bool(since))

@@ -26,9 +26,10 @@ from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import message, summary
 from sunder.harness.campaign.outcomes.database import Bug, Commit, Outcomes, run_name
 from sunder.harness.campaign.queue import Queue
-from sunder.harness.campaign.worker import Request
+from sunder.harness.campaign.worker import Request, Shrinking
 from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.judging import run_files
+from sunder.harness.judging.failure_names import name_symptom
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import inputs, shrinking
 from sunder.harness.reproduce.conditions import Conditions
@@ -81,7 +82,7 @@ def write_run(folder: Path, conditions: str, *fingerprints: str) -> Result:
     return result
 
 
-def store_campaign(*jobs: Failed, **settings: Any) -> summary.Summary:
+def store_campaign(*jobs: Failed, muted: str = "", **settings: Any) -> summary.Summary:
     FOLDER.mkdir(parents=True, exist_ok=True)
     with closing(Outcomes(FOLDER / DATABASE)) as outcomes:
         begun = outcomes.begin("2026-01-01T00:00:00Z", "aaa", len(jobs))
@@ -93,7 +94,12 @@ def store_campaign(*jobs: Failed, **settings: Any) -> summary.Summary:
             for name, needs in failures.items():
                 if needs is not None:
                     write_run(small_runs.folder_of(folder, name), needs, name)
-        grouping.group(outcomes, begun, FOLDER)
+        grouping.group(
+            outcomes,
+            begun,
+            FOLDER,
+            tracing.Search(shrinking=Shrinking(muted=frozenset([name_symptom(muted)] if muted else []))),
+        )
         grouping.group_alike(outcomes, begun)
         return summary.summarise(FOLDER, outcomes, begun, notes=notes.read(Path("dynamo.bugs.json")))
 
@@ -180,6 +186,12 @@ def test_a_symptom_is_not_called_fixed_beside_its_older_bug() -> None:
     store_campaign(lost("kill", "kill"), lost("kill"))
     third = store_campaign(lost("kill", "kill"))
     assert ([entry.bug.id for entry in third.entries], third.gone) == ([KILL], ())
+
+
+def test_an_older_bug_that_is_muted_takes_no_symptom() -> None:
+    store_campaign(lost("kill", "kill"))
+    store_campaign(lost("kill", "kill"), lost("kill"), world="docker")
+    assert LOST in {entry.bug.id for entry in store_campaign(lost("kill", "kill"), muted=LOST).entries}
 
 
 def test_a_further_symptom_is_muted_only_under_its_faults() -> None:
