@@ -66,7 +66,7 @@ def test_a_planted_bug_is_found_in_containers(name: str, nemesis: str) -> None:
 )
 def test_the_store_without_bugs_is_valid_in_containers(settings: dict[str, Any]) -> None:
     (result,) = run_jobs([Job(resolve({"world": "docker", "seed": 1, **settings}))], 1)
-    assert result.verdict is Valid.VALID, result.result.message
+    assert result.verdict is Valid.VALID, f"{result.result.message}\n{result.result.error}"
 
 
 @pytest.mark.ssh
