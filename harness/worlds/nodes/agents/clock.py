@@ -43,6 +43,7 @@ SCAN_S = 0.1
 STOP_S = 5.0
 """The maximum time to wait until no thread uses the functions that must be overwritten."""
 READINGS_MAX = 400
+SAMPLES = 3
 SECOND = 1_000_000_000
 SLOT = struct.Struct("<qqq")
 """One slot of data in `CODE`: the offset in ns, the drift in units of 1/2**32, and the time at which the drift began."""
@@ -229,6 +230,16 @@ def true_ns() -> int:
     return timespec[0] * SECOND + timespec[1]
 
 
+def measure_boot_ns() -> int:
+    """Returns the true time at which the monotonic clock was 0.
+
+    This program may lose its core between two readings, so the quickest sample counts.
+    """
+    samples = [(true_ns(), time.monotonic_ns(), true_ns()) for _ in range(SAMPLES)]
+    before, steady_ns, after = min(samples, key=lambda each: each[2] - each[0])
+    return (before + after) // 2 - steady_ns
+
+
 LIBC = ctypes.CDLL(None)
 
 
@@ -261,7 +272,7 @@ class Clocks:
 
     def step(self) -> float:
         """Updates the clocks, and looks for new processes. Returns the number of seconds until the next call."""
-        now = self._offset(time.monotonic_ns(), true_ns())
+        now = self._offset(time.monotonic_ns())
         if now != self._now:
             self._now = now
             for pid in [*self._processes]:
@@ -281,14 +292,14 @@ class Clocks:
         for process in self._processes.values():
             process.restore()
 
-    def _offset(self, steady_ns: int, true: int) -> tuple[int, int, int]:
+    def _offset(self, steady_ns: int) -> tuple[int, int, int]:
         """Returns the current offset and drift, and the true wall clock time at which the drift began."""
         d = self._deviation
         half = d["period_ns"] // 2
         jumped = half and (steady_ns - d["phase_ns"]) % d["period_ns"] < half
         # The calculated start of the drift moves slightly when the machine adjusts its clock. Ignore changes of less
         # than one millisecond.
-        since = true - steady_ns + d["anchor_ns"] if d["rate_ppm"] else 0
+        since = measure_boot_ns() + d["anchor_ns"] if d["rate_ppm"] else 0
         if d["rate_ppm"] and self._now[1] == d["rate_ppm"] and abs(since - self._now[2]) < SECOND // 1000:
             since = self._now[2]
         return d["offset_ns"] + (d["step_ns"] if jumped else 0), d["rate_ppm"], since
@@ -321,11 +332,9 @@ class Clocks:
 
     def _read_clock(self) -> None:
         before = true_ns()
-        wall_ns = time.time_ns()
+        wall_ns, steady_ns = time.time_ns(), time.monotonic_ns()
         after = true_ns()
-        self._readings.append(
-            (time.monotonic_ns(), wall_ns - (before + after) // 2, (after - before) // 2 + 1)
-        )
+        self._readings.append((steady_ns, wall_ns - (before + after) // 2, (after - before) // 2 + 1))
 
 
 def attempt() -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import platform
 import shutil
@@ -21,6 +22,7 @@ from docker_nodes import stub_store
 from waiting import wait_for
 
 from sunder.harness.core.spec.running_world import Unsupported
+from sunder.harness.worlds.clocks import SLACK_NS
 from sunder.harness.worlds.nodes.agents import clock as agent
 from sunder.harness.worlds.nodes.mechanisms.clocks import Clocks
 from sunder.harness.worlds.nodes.running import NodesWorld
@@ -246,3 +248,29 @@ def test_an_unsupported_machine_gets_the_reason(tmp_path: Path, monkeypatch: pyt
                 await world.inject(fault)
 
     play(tmp_path, scene)
+
+
+PREEMPTED = """
+import itertools, json, os, sys, time
+from agents import clock
+
+calls, read = itertools.count(), time.monotonic_ns
+def read_slowly():
+    if next(calls) != int(sys.argv[1]):
+        return read()
+    time.sleep(0.002)
+    return [read(), time.sleep(0.002)][0]
+
+clocks, time.monotonic_ns = clock.Clocks(), read_slowly
+print(json.dumps(clocks.answer(json.loads(sys.argv[2]) | {"root": os.getpid()})))
+"""
+
+
+@intel_only
+@pytest.mark.parametrize("call", range(8))
+def test_a_drifting_clock_is_exact_wherever_the_agent_loses_its_core(call: int) -> None:
+    wanted = TRUE.drifting(200_000, time.monotonic_ns())
+    command = [sys.executable, "-S", "-c", PREEMPTED, str(call), json.dumps(msgspec.structs.asdict(wanted))]
+    answer = json.loads(subprocess.check_output(command, cwd=Path(agent.__file__).parents[1]))
+    [(at_ns, off_ns, within_ns)] = answer["readings"]
+    assert abs(off_ns - wanted.steady_ns(at_ns)) <= 3 * within_ns + SLACK_NS
