@@ -37,10 +37,11 @@ from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.scheduler import RunJobs
 from sunder.harness.campaign.worker import Shrinking
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config import plugins
 from sunder.harness.judging.failure_names import name_symptom
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.conditions import Conditions
-from sunder.harness.results.environment import revision
+from sunder.harness.results.environment import find_revision, revision
 from sunder.harness.results.recording import point_latest
 
 LOCK = ".lock"
@@ -72,7 +73,7 @@ class RunningCampaign:
     def __init__(
         self, plan: Plan, *, resume: bool, run_jobs: RunJobs | None = None, compares: bool = False
     ) -> None:
-        """Begins a new campaign, or continues the last one if `resume` is True and the user's commit is the same.
+        """Begins a new campaign, or continues the last one if `resume` is True and the tested code is the same.
 
         `run_jobs` is the function that runs the jobs. By default, they run on this machine. Raises UsageError if
         the campaign's folder cannot be used. `compares` says whether failures will be repeated on other versions.
@@ -80,7 +81,7 @@ class RunningCampaign:
         self.plan = plan
         self.compares = compares or plan.repository is not None
         self.shrinking = _plan_shrinking(plan)
-        self.revision = plan.repository.revision() if plan.repository else revision()
+        self.revision = _find_tested_revision(plan)
         self.run_jobs = run_jobs or pool.run_jobs
         self.end = inf
         """The time at which the budget is spent, on the monotonic clock."""
@@ -95,8 +96,7 @@ class RunningCampaign:
         """The result that did not fit on the disk, if there is one."""
         self.lock, self.outcomes = _open_folder(plan)
         last = self.outcomes.last()
-        has_new_code = last is not None and plan.repository is not None and last.revision != self.revision
-        continued = last if resume and not has_new_code else None
+        continued = last if resume and last is not None and last.revision == self.revision else None
         if last is not None and (last.finished is None or begun_jobs.list_keys(plan.folder)):
             self._recover(last)
         started = continued.started if continued is not None else _now()
@@ -314,6 +314,15 @@ class RunningCampaign:
 def count_working_seconds(budget_seconds: float) -> float:
     """Returns the part of a budget that is not kept for judging the last jobs, and for writing the results."""
     return budget_seconds - min(CLOSING_SHARE * budget_seconds, CLOSING_SECONDS)
+
+
+def _find_tested_revision(plan: Plan) -> str | None:
+    """Returns the revision of the user's database, or else that of sunder."""
+    if plan.repository:
+        return plan.repository.revision()
+    systems = {each.system for each in plan.configurations}
+    own = (find_revision(each.folder) for each in plugins.list_projects() if systems == {each.name})
+    return next(own, None) or revision()
 
 
 def _list_jobs(plan: Plan, started: str) -> dict[str, Job]:

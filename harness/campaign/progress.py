@@ -20,6 +20,7 @@ class Progress:
     began: float
     budget_seconds: float | None
     doing: str = "preparing"
+    has_ended: bool = False
 
     def tell(self, doing: str) -> None:
         self.doing = doing
@@ -28,6 +29,8 @@ class Progress:
         return self.began + (self.budget_seconds or inf) - time.monotonic()
 
     def describe(self) -> str:
+        if self.has_ended:
+            return ""
         budget = f" of {screen.duration(self.budget_seconds)}" if self.budget_seconds else ""
         return f"[{screen.duration(time.monotonic() - self.began)}{budget}] {self.doing}"
 

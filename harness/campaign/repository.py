@@ -28,6 +28,7 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.apply import top
 from sunder.harness.reproduce.attempts import Build
+from sunder.harness.results.environment import commit_of, find_revision
 from sunder.history.op import OWN_SYSTEMS
 
 UNUSABLE = (subprocess.CalledProcessError, BuildFailed)
@@ -86,8 +87,7 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def revision(self) -> str:
-        """Returns the current commit, with `-dirty` if files have changed."""
-        return git(self.root, "describe", "--always", "--dirty", "--abbrev=12", "--exclude", "*", check=False)
+        return find_revision(self.root) or ""
 
     def find_commit(self, revision: str) -> str:
         """Returns the hash of a branch, tag or commit, or "" if there is none."""
@@ -103,7 +103,7 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
 
     def precedes(self, revision: str, other: str) -> bool:
         """Whether a commit is in the history of another one."""
-        early, late = (self.find_commit(each.removesuffix("-dirty")) for each in (revision, other))
+        early, late = (self.find_commit(commit_of(each)) for each in (revision, other))
         return early not in ("", late) and git(self.root, "merge-base", early, late, check=False) == early
 
     def find_branch_point(self, revision: str) -> str:

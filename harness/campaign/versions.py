@@ -31,6 +31,7 @@ from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Build
 from sunder.harness.reproduce.confidence import CHECKPOINTS, attempts_needed
 from sunder.harness.reproduce.series import Series, find_baseline, is_rarer, make_key
 from sunder.harness.results import run_folder
+from sunder.harness.results.environment import DIRTY, commit_of
 from sunder.history.op import OWN_SYSTEMS
 
 PASSES_MIN = 2
@@ -94,7 +95,7 @@ class Search(NamedTuple):
 
     def find_latest(self, checkout: Checkout) -> str:
         """Returns the hash of the commit that the campaign tested, or "" if the repository lacks it."""
-        return checkout.repository.find_commit((self.revision or "HEAD").removesuffix("-dirty"))
+        return checkout.repository.find_commit(commit_of(self.revision or "HEAD"))
 
 
 def find_build(run: Path, search: Search, **variables: str) -> Build:
@@ -157,11 +158,14 @@ def is_older(search: Search, label: str, revision: str | None) -> bool:
 
 
 def lacks_fix(search: Search, revision: str | None, failed: str | None) -> bool:
-    """Whether a commit of the user's repository is one that has failed, or an older one."""
-    if not (revision and failed) or revision.endswith("-dirty") or failed.endswith("-dirty"):
+    """Whether a revision of the user's repository is one that has failed, or an older one."""
+    if not (revision and failed):
         return False
+    is_committed = DIRTY not in revision + failed
     return any(
-        revision == failed or each.precedes(revision, failed) for each in search.repositories if each.build
+        revision == failed or (is_committed and each.precedes(revision, failed))
+        for each in search.repositories
+        if each.build
     )
 
 

@@ -176,11 +176,14 @@ def line(live_seconds: float = LIVE_SECONDS) -> Generator[Callable[[Callable[[],
 
 @contextmanager
 def heartbeat(describe: Callable[[], str]) -> Generator[None]:
-    """Shows a progress line from another thread, so that no step of the `with` block can silence it."""
+    """Shows a progress line from another thread, so that no step of the `with` block can silence it.
+
+    The thread ends when `describe` returns no text.
+    """
     has_ended = threading.Event()
 
     def beat() -> None:
-        while not has_ended.wait(BEAT_SECONDS):
+        while not has_ended.wait(BEAT_SECONDS) and describe():
             show(describe)
 
     with line() as show:

@@ -88,9 +88,8 @@ class Comparison:
         if red.outcome == "failed":
             return Answer("not fixed", red.message, step)
         is_old = red.number < ORIGINAL and self._is_old(red)
-        if is_old or (
-            red.number < ORIGINAL and not self.old.make
-        ):  # a build that is gone may have had it too
+        may_be_old = red.number < ORIGINAL and not self.old.make  # the old build is gone
+        if is_old or may_be_old:
             flags = shlex.join(f"--ignore={each}" for each in red.fingerprints)
             step += f"; if it is another bug, add --resume {flags}"
         if is_old:

@@ -12,12 +12,18 @@ from typing import Any
 
 import msgspec
 
+from sunder.harness.common.building import make_environment
 from sunder.harness.config import plugins
 from sunder.harness.config.project.place import is_project_file
 from sunder.harness.config.registry import DEFAULTS
 from sunder.harness.planted_bugs.apply import PARTS, REVISION, current, top
 
 PACKAGES = ("sunder-db", "msgspec", "click", "uvloop", "httptools", "docker", "networkx")
+
+DIRTY = "-dirty"
+
+NO_CODE = ("*.md", "*.bugs.json")
+"""A change of these files makes no new revision."""
 
 
 class Build(msgspec.Struct, frozen=True):
@@ -72,7 +78,7 @@ def describe(system: str = "") -> dict[str, Any]:
 def _describe_project(system: str) -> dict[str, Any]:
     """Returns the commit of the user's database, if a project describes it."""
     files = [Path(each) for each in plugins.list_plugins() if is_project_file(each) and system in DEFAULTS]
-    return {"project": {"file": files[-1].name, "commit": _find_commit(files[-1].parent)}} if files else {}
+    return {"project": {"file": files[-1].name, "commit": find_revision(files[-1].parent)}} if files else {}
 
 
 def versions() -> dict[str, str]:
@@ -84,7 +90,7 @@ def versions() -> dict[str, str]:
 
 
 def revision() -> str | None:
-    """Returns the commit of this checkout, with `-dirty` if files have changed.
+    """Returns the revision of sunder's checkout.
 
     Outside a checkout, returns the version of the installed package, such as `0.1.0`, if there is one.
     """
@@ -92,19 +98,26 @@ def revision() -> str | None:
         return (top() / REVISION).read_text() or None
     if not (top() / ".git").exists():
         return versions().get("sunder-db")
-    return _find_commit(top())
+    return find_revision(top())
 
 
-def _find_commit(folder: Path) -> str | None:
+def find_revision(folder: Path) -> str | None:
+    """Returns the commit of a checkout, or None without one. If tracked files have changed, DIRTY and a hash follow."""
+
+    def git(*words: str) -> bytes:
+        command = ["git", "-c", "core.fsmonitor=", *words]
+        return subprocess.check_output(command, cwd=folder, env=make_environment(), stderr=subprocess.DEVNULL)
+
     try:
-        done = subprocess.run(
-            ["git", "describe", "--always", "--dirty", "--abbrev=12", "--exclude", "*"],
-            cwd=folder,
-            capture_output=True,
-            text=True,
-            timeout=10,
-            check=False,
+        commit = git("rev-parse", "--short=12", "HEAD").decode().strip()
+        changes = git(
+            "diff-index", "-p", "--full-index", "HEAD", "--", ":/", *(f":/!{each}" for each in NO_CODE)
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except (OSError, subprocess.CalledProcessError):
         return None
-    return done.stdout.strip() or None
+    return f"{commit}{DIRTY}-{hashlib.sha256(changes).hexdigest()[:6]}" if changes else commit
+
+
+def commit_of(revision: str) -> str:
+    """Returns a revision without its uncommitted changes."""
+    return revision.partition(DIRTY)[0]

@@ -250,6 +250,7 @@ def run_campaign(
         announce(running, resume=resume, goes_on=goes_on)
         if running.is_new:
             conclusion.delete_summaries(plan.folder)
+        left_before = running.left
         stopped = follow(running, progress)
         summarised = conclude(running, machines, releases, base, earlier, progress, traces=not stopped)
         code = summarised.exit_code
@@ -263,8 +264,12 @@ def run_campaign(
                 [exits.OF[lost.verdict]] if lost is not None and lost.job.settings.planted_bug is None else []
             )
             return exits.worst([code, exits.HARNESS_ERROR, *last])
-        if running.left and not plan.shares:  # otherwise, the budget is meant to end the campaign
-            screen.note(f"the budget is spent; {running.left} jobs were not run: continue with `{resuming}`")
+        if 0 < running.left == left_before and summarised.verdict is Valid.UNKNOWN:
+            screen.note("the budget was too short for one job: raise it with --budget, and add --resume")
+        elif running.left and not plan.shares:  # otherwise, the budget is meant to end the campaign
+            screen.note(
+                f"the budget is spent; {count(running.left, 'job')} did not run: continue with `{resuming}`"
+            )
         elif running.untested:
             screen.note(f"to test {', '.join(running.untested)} after all, continue with `{resuming}`")
         elif (
@@ -381,7 +386,7 @@ def announce(running: campaigns.RunningCampaign, *, resume: bool, goes_on: bool)
         amount = f"searching for {screen.duration(plan.budget_seconds)}"
     screen.note(f"{plan.name}, campaign {number}: {amount}; results go to {plan.folder}")
     if resume and running.is_new:
-        which = " of this commit" if number > 1 else ""
+        which = " of this code" if number > 1 else ""
         screen.note(
             f"--resume found no earlier campaign{which} in {plan.folder}, so this command starts a new one"
         )
@@ -478,6 +483,7 @@ def conclude(
             + ("; only jobs on a later commit count" if plan.repository else "")
         )
     conclusion.write_summaries(running, summarised, earlier, lambda: progress.count_seconds_left() > 0)
+    progress.has_ended = True
     print_summary(summarised, plan.folder, compares=bool(since))
     conclusion.notify(plan, summarised, earlier)
     return summarised

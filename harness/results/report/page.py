@@ -234,7 +234,7 @@ def _next_step(step: Step, header: Header, environment: Mapping[str, Any]) -> Ma
     if command.count("=VALUE") == 1 and "release=VALUE" in command and (software := _software(environment)):
         notes = [f"VALUE is your folder with the programs of {cut(software.split()[-1], SUBJECT_MAX)}"]
     if project := mapping(environment.get("project")):
-        commit = str(project.get("commit") or "").replace("-dirty", " with uncommitted changes")
+        commit = re.sub("-dirty.*", " with uncommitted changes", str(project.get("commit") or ""))
         notes.append(
             f"in your checkout of {header.system}, which has {project.get('file')}"
             + (f", at commit {commit}" if commit else "")

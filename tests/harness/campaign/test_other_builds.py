@@ -4,12 +4,10 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from commands import printed
-from msgspec.structs import replace
-from small_campaigns import plan
+from commands import printed, python
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.campaign import DATABASE, RunningCampaign
+from sunder.harness.campaign.campaign import DATABASE
 from sunder.harness.campaign.grouping import group
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes.database import Outcomes
@@ -65,11 +63,41 @@ def test_the_command_of_a_bug_names_its_release_unless_it_came_with_the_runs(
     assert f"--option release={shown}" in printed(["bugs", "etcd"]).out
 
 
-def test_a_campaign_is_not_resumed_on_another_commit(alone: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def resume_on(revision: str) -> int:
-        monkeypatch.setattr(Repository, "revision", lambda _: revision)
-        own = replace(plan(seeds=1), repository=Repository(root=alone, build="true"))
-        with closing(RunningCampaign(own, resume=True)) as running:
-            return running.campaign.id
+CLIENT = """
+import sunder
 
-    assert [*map(resume_on, ("aaa", "aaa", "bbb"))] == [1, 1, 2]
+class Client(sunder.Client):
+    def read(self, key): ...
+    def write(self, key, value): ...
+"""
+PROJECT = """
+name: kv
+client: client.py
+command: exit 1
+port: 8000
+nightly: {seeds: 1, retries: 0, defaults: {world: lockstep, time: 1s}}
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("build", ["", "build: 'true'"])
+def test_a_campaign_is_resumed_only_on_the_same_code(alone: Path, build: str) -> None:
+    def commit() -> None:
+        git(alone, "add", "server", "sunder.*", "client.py")
+        git(alone, "-c", "user.name=bea", "-c", "user.email=bea@example.org", "commit", "-m", "Change it")
+
+    def resume_after_writing(file: str, text: str) -> str:
+        Path(file).write_text(text)
+        return python("-m", "sunder", "campaign", "--resume", at=alone).stderr
+
+    Path("client.py").write_text(CLIENT)
+    Path("sunder.yaml").write_text(PROJECT + build)
+    Path("sunder.bugs.json").write_text("{}")
+    Path("server").touch()
+    git(alone, "init")
+    commit()
+    assert "campaign 1:" in resume_after_writing("server", "one edit")
+    assert "campaign 2:" in resume_after_writing("server", "another edit")
+    assert "campaign 2:" in resume_after_writing("sunder.bugs.json", "{ }")
+    commit()
+    assert "campaign 3:" in resume_after_writing("sunder.bugs.json", "{}")
