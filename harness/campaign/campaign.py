@@ -43,6 +43,7 @@ from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.conditions import Conditions
 from sunder.harness.results.environment import find_revision, revision
 from sunder.harness.results.recording import point_latest
+from sunder.history.op import OWN_SYSTEMS
 
 LOCK = ".lock"
 
@@ -73,15 +74,16 @@ class RunningCampaign:
     def __init__(
         self, plan: Plan, *, resume: bool, run_jobs: RunJobs | None = None, compares: bool = False
     ) -> None:
-        """Begins a new campaign, or continues the last one if `resume` is True and the tested code is the same.
+        """Begins a new campaign, or continues the last one if `resume` is True.
 
         `run_jobs` is the function that runs the jobs. By default, they run on this machine. Raises UsageError if
-        the campaign's folder cannot be used. `compares` says whether failures will be repeated on other versions.
+        the campaign's folder cannot be used, or if the last campaign tested other code and so cannot be continued.
+        `compares` says whether failures will be repeated on other versions.
         """
         self.plan = plan
         self.compares = compares or plan.repository is not None
         self.shrinking = _plan_shrinking(plan)
-        self.revision = _find_tested_revision(plan)
+        self.revision = _find_tested_revision(plan) or revision()
         self.run_jobs = run_jobs or pool.run_jobs
         self.end = inf
         """The time at which the budget is spent, on the monotonic clock."""
@@ -95,10 +97,7 @@ class RunningCampaign:
         self.unsaved: FinishedJob | None = None
         """The result that did not fit on the disk, if there is one."""
         self.lock, self.outcomes = _open_folder(plan)
-        last = self.outcomes.last()
-        continued = last if resume and last is not None and last.revision == self.revision else None
-        if last is not None and (last.finished is None or begun_jobs.list_keys(plan.folder)):
-            self._recover(last)
+        continued = self._take_over(resume=resume)
         started = continued.started if continued is not None else _now()
         self.jobs = jobs = _list_jobs(plan, started)
         self.total = len(jobs)
@@ -142,6 +141,20 @@ class RunningCampaign:
         counts = self.outcomes.counts(self.campaign)
         has_failed = any(each.planted_bug is None and each.verdict is Valid.INVALID for each in counts)
         return has_failed or (not self.is_new and any(bug.unconfirmed for bug in self.shrunk_bugs))
+
+    def _take_over(self, *, resume: bool) -> Campaign | None:
+        """Saves what the last command has left behind. Returns the campaign to continue, if any."""
+        if (last := self.outcomes.last()) is None:
+            return None
+        if last.finished is None or begun_jobs.list_keys(self.plan.folder):
+            self._recover(last)
+        if resume and last.revision != self.revision and _find_tested_revision(self.plan):
+            self.close()
+            raise UsageError(
+                f"campaign {last.id} tested {last.revision}, but the code is now {self.revision}: "
+                "leave out --resume to test the new code, or go back to the old code"
+            )
+        return last if resume else None
 
     def _recover(self, killed: Campaign) -> None:
         """Does what a killed command could not do: judges its running jobs, and groups its failures."""
@@ -317,12 +330,15 @@ def count_working_seconds(budget_seconds: float) -> float:
 
 
 def _find_tested_revision(plan: Plan) -> str | None:
-    """Returns the revision of the user's database, or else that of sunder."""
+    """Returns the revision of the database, or None if git does not know it."""
     if plan.repository:
         return plan.repository.revision()
     systems = {each.system for each in plan.configurations}
-    own = (find_revision(each.folder) for each in plugins.list_projects() if systems == {each.name})
-    return next(own, None) or revision()
+    if not systems.isdisjoint(OWN_SYSTEMS):
+        return revision()
+    return next(
+        (find_revision(each.folder) for each in plugins.list_projects() if each.name in systems), None
+    )
 
 
 def _list_jobs(plan: Plan, started: str) -> dict[str, Job]:

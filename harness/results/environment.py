@@ -23,7 +23,7 @@ PACKAGES = ("sunder-db", "msgspec", "click", "uvloop", "httptools", "docker", "n
 DIRTY = "-dirty"
 
 NO_CODE = ("*.md", "*.bugs.json")
-"""A change of these files makes no new revision."""
+"""An uncommitted change of these files makes no new revision."""
 
 
 class Build(msgspec.Struct, frozen=True):
@@ -111,7 +111,7 @@ def find_revision(folder: Path) -> str | None:
     try:
         commit = git("rev-parse", "--short=12", "HEAD").decode().strip()
         changes = git(
-            "diff-index", "-p", "--full-index", "HEAD", "--", ":/", *(f":/!{each}" for each in NO_CODE)
+            "diff-index", "-p", "--submodule=diff", "HEAD", "--", ":/", *(f":/!{each}" for each in NO_CODE)
         )
     except (OSError, subprocess.CalledProcessError):
         return None

@@ -265,7 +265,9 @@ def run_campaign(
             )
             return exits.worst([code, exits.HARNESS_ERROR, *last])
         if 0 < running.left == left_before and summarised.verdict is Valid.UNKNOWN:
-            screen.note("the budget was too short for one job: raise it with --budget, and add --resume")
+            screen.note(
+                f"the budget was too short for one job: raise --budget, and continue with `{resuming}`"
+            )
         elif running.left and not plan.shares:  # otherwise, the budget is meant to end the campaign
             screen.note(
                 f"the budget is spent; {count(running.left, 'job')} did not run: continue with `{resuming}`"
@@ -386,10 +388,7 @@ def announce(running: campaigns.RunningCampaign, *, resume: bool, goes_on: bool)
         amount = f"searching for {screen.duration(plan.budget_seconds)}"
     screen.note(f"{plan.name}, campaign {number}: {amount}; results go to {plan.folder}")
     if resume and running.is_new:
-        which = " of this code" if number > 1 else ""
-        screen.note(
-            f"--resume found no earlier campaign{which} in {plan.folder}, so this command starts a new one"
-        )
+        screen.note(f"--resume found no earlier campaign in {plan.folder}, so this command starts a new one")
     elif resume and goes_on and not running.left:
         screen.note(f"campaign {number} has run all its jobs: checking its bugs again")
     elif resume and not running.left:

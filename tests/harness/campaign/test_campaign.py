@@ -592,7 +592,7 @@ def test_the_headline_and_junit_count_the_jobs_that_ran(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_campaign_that_reached_its_time_limit_does_not_pass() -> None:
     told = campaign("seeds: [1, 2]", "--budget", "0.000001s", code=2).err
-    assert "too short for one job: raise it with --budget" in told
+    assert "too short for one job: raise --budget" in told
     assert "incomplete" not in printed(["campaign", "campaign.yaml", "--workers", "1"]).err
 
 

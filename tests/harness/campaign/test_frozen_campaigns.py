@@ -32,7 +32,8 @@ def unpack(name: str) -> None:
     file.write_text(file.read_text().replace("mutants", "planted_bugs").replace("[point]", "[failpoint]"))
 
 
-def test_a_finished_campaign_keeps_its_results() -> None:
+def test_a_finished_campaign_keeps_its_results(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sunder.harness.campaign.campaign.revision", lambda: "52b379f3257e")
     unpack("52b379f3-planted-bug")
     printed(["campaign", "frozen.yaml", "--resume"])
     assert json.loads(Path("runs/frozen/summary.json").read_text())["number"] == 1
