@@ -81,6 +81,7 @@ class Search:
             if self._keep_rounds() or self._keep_all():
                 self._remove_faults_and_settings()
                 self.knows_needs = True
+                self._remove_other_failures()
                 self._remove_nodes()
         self.oracle.is_thorough = False
         if self.source is not None:  # it may have lost its data in another way
@@ -262,6 +263,19 @@ class Search:
         if half := len(names) // 2:
             self._reset_settings(names[half:], has_needed=self._reset_settings(names[:half]))
         return False
+
+    def _remove_other_failures(self) -> None:
+        """Removes whole kinds of operations while another checker fails too, if the proof has no operation, as for a crash.
+
+        A frequent bug shows in every long run. A campaign cannot tell this failure from it until it is gone.
+        """
+        for kind in sorted({each.f for each in self.best.ops}):
+            assert self.found is not None
+            if self.found.find_proof() or all(
+                name == self.failure[0] for name, _, _ in self.found.result.failures
+            ):
+                return
+            self._remove([each for each in self.best.ops if each.f == kind], f"any {kind}")
 
     def _remove_nodes(self) -> None:
         """Moves to the smallest cluster that shows the failure, among the sizes that the seed may choose."""

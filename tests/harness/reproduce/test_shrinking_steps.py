@@ -353,6 +353,22 @@ def test_lockstep_finds_the_round_the_fault_and_the_settings_with_several_seeds(
     assert small.nodes < 5
 
 
+def test_a_campaign_separates_a_failure_from_a_frequent_bug_without_time_for_single_operations(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def run(_: Settings, candidate: Schedule, **__: Any) -> Result:
+        reads = any(each.f == "get" for each in candidate.ops)
+        stale = outcome(candidate, ("linearizability", "stale-read", "k1") if reads else None)
+        own = outcome(candidate, WANTED if four_and_a_kill(candidate) else None)
+        return msgspec.structs.replace(own, checks=own.checks + stale.checks)
+
+    replace_runs(monkeypatch, run)
+    ops = tuple(msgspec.structs.replace(o, f="get") if o.order % 2 else o for o in schedule().ops)
+    source = saved("lockstep", msgspec.structs.replace(schedule(), ops=ops))
+    _, found = shrinking.shrink(source, {}, [WANTED], 1e6, "lockstep", operations_seconds=0)
+    assert found.result and found.result.failures == {WANTED}
+
+
 def lose_by_chance(monkeypatch: pytest.MonkeyPatch, every: int) -> None:
     """Replaces runs with fake ones, in which a kill loses one in so many copies of put 4."""
 
