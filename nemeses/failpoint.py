@@ -28,6 +28,9 @@ SEND_UNSYNCED, SEND_AFTER_SILENCE = "after send with unsynced data", "after send
 WRITE_ACROSS_SECTORS = "after a write across sectors"
 """The failpoints that only lockstep sees."""
 
+NOT_REACHED = "did not reach the failpoint"
+"""Part of the evidence of a fault that has waited in vain."""
+
 DESTRUCTIVE = ("after delete *", "after truncate *")
 
 MOMENTS = {

@@ -36,6 +36,7 @@ from sunder.harness.reproduce.ineffective import find_ineffective_faults, had_no
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
 from sunder.history.limits import short
+from sunder.nemeses.failpoint import SEND_UNSYNCED
 from sunder.nemeses.pacing import reconnect_events
 from sunder.nemeses.schedule import Schedule
 
@@ -158,7 +159,9 @@ class Original(msgspec.Struct, frozen=True):
             if self.ineffective is not None and fault not in self.ineffective:
                 yield f"fault {fault}, a {name}, had no effect"
         for each in result.obligations:
-            if each.name == "fault:power" and had_nothing_to_lose(result):
+            if each.name.startswith("fault:") and had_nothing_to_lose(
+                result, each.name.removeprefix("fault:")
+            ):
                 continue
             was_open = self.unproved is None or each.name in self.unproved
             if each.status is Status.OPEN and (not was_open or each.name.partition(":")[0] in HEALTH):
@@ -181,7 +184,8 @@ def _save(result: Result, settings: Settings, run: Path) -> str:
 def _list_targets(result: Result) -> Iterator[str]:
     """Yields the failpoints that faults have hit, and the maintenance operations that have worked."""
     for fault in filter(describe_failpoint, result.history.nemesis):
-        yield f"the failpoint `{seen_after(fault).get('failpoint')}`"
+        if (name := seen_after(fault).get("failpoint")) != SEND_UNSYNCED:  # a right fix may remove this one
+            yield f"the failpoint `{name}`"
     for _, each in maintenance.list_attempts(result.history):
         if each.has_worked:
             yield f"the operation `{each.operation}`"

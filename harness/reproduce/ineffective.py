@@ -1,10 +1,11 @@
 """Finds the faults that had no effect in an attempt to repeat a run."""
 
-from sunder.checkers.health.faults import faults_without_effect
+from sunder.checkers.health.faults import description, family_of, faults_without_effect, seen_after
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.repetition import count_copies
 from sunder.history.history import Operation
 from sunder.history.op import NEMESIS
+from sunder.nemeses.failpoint import NOT_REACHED, SEND_UNSYNCED
 from sunder.nemeses.fault import FAMILY_OF
 
 
@@ -26,14 +27,16 @@ def find_ineffective_faults(result: Result) -> dict[int, str]:
     }
 
 
-def had_nothing_to_lose(result: Result) -> bool:
-    """Whether power losses had no effect, and only because all data was synced."""
-    idle = [o for o in result.history.at(faults_without_effect(result.history)) if o.f == "power-loss"]
+def had_nothing_to_lose(result: Result, family: str) -> bool:
+    """Whether faults of a family had no effect, and only because all data was synced."""
+    idle = [o for o in result.history.at(faults_without_effect(result.history)) if family_of(o) == family]
     return bool(idle) and all(map(_found_all_synced, idle))
 
 
 def _found_all_synced(fault: Operation) -> bool:
-    """Whether a power loss has ended running nodes that had nothing to lose. That is what a mended fsync looks like."""
+    """Whether a power loss had nothing to lose, or a node never sent with unsynced data. A mended fsync looks like this."""
+    if description(fault).get("failpoint") == SEND_UNSYNCED:
+        return NOT_REACHED in str(seen_after(fault).get("problem"))
     if fault.f != "power-loss" or fault.type != "ok":
         return False
     states = {"before": "running", "after": "dead"}

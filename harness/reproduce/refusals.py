@@ -28,7 +28,10 @@ def find_refusal(result: Result) -> Operation | None:
     late = [op for op in history.client if op.index > history.phases.get("heal", NEVER)]
     if {op.f for op in late} != {op.f for op in late if _is_served(op)} or lacks_more_than_successes(history):
         return None
-    if not _find_starved(result) or (had_nothing_to_lose(result) and not _has_written(history)):
+    if not _find_starved(result) or (
+        any(had_nothing_to_lose(result, each) for each in ("power", "failpoint"))
+        and not _has_written(history)
+    ):
         return None
     ends = [end for _, end in fault_windows(history)]
     held = (op for op in scheduled if op.index in refused or any(op.index < end < op.end for end in ends))

@@ -24,6 +24,7 @@ from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
 from sunder.nemeses.failpoint import (
     ANY_MOMENT,
     MOMENTS,
+    NOT_REACHED,
     Catalog,
     CrashAtFailpoint,
     FailpointFault,
@@ -266,7 +267,7 @@ def _explain_miss(node: str, fault: FailpointFault, seen: FailpointAnswer, known
     if fault.failpoint == ANY_MOMENT:
         return f"{node} reached none of the armed moments {wait}"
     if fault.failpoint:
-        return f"{node} did not reach the failpoint `{fault.failpoint}` {wait}: correct its name, or increase `wait`"
+        return f"{node} {NOT_REACHED} `{fault.failpoint}` {wait}: correct its name, or increase `wait`"
     if known:
         return f"{node} reached none of the armed failpoints {wait}"
     return f"{node} showed no failpoints: it was idle or very slow, or it has no symbols and writes no files"

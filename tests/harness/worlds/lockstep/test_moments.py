@@ -7,6 +7,9 @@ from typing import Any
 import pytest
 from commands import python
 
+from sunder import check
+from sunder.harness.judging.result import Result
+from sunder.harness.reproduce.attempts import Original
 from sunder.history.history import History
 from sunder.history.journal import read_journal
 
@@ -35,13 +38,15 @@ def list_hits(history: History) -> list[str | None]:
     return [op.value["after"].get("failpoint") for op in history.nemesis if op.f.endswith("failpoint")]
 
 
-@pytest.mark.parametrize(
-    "syncs", [pytest.param(False, marks=pytest.mark.slow), pytest.param(True, marks=pytest.mark.nightly)]
-)
-def test_a_node_crashes_at_a_message_only_if_it_has_unsynced_data(tmp_path: Path, syncs: bool) -> None:
-    name = "after send with unsynced data"
-    history = run(tmp_path, f"--nodes 1 --rate 20 --time 1s --option syncs={syncs}".lower(), crash(0.1, name))
-    assert list_hits(history) == [None if syncs else name]
+@pytest.mark.slow
+def test_a_sync_ends_the_crashes_at_messages_with_unsynced_data_and_passes_as_a_fix(tmp_path: Path) -> None:
+    name, results = "after send with unsynced data", list[Result]()
+    for syncs, hit in (("false", name), ("true", None)):
+        history = run(tmp_path, f"--nodes 1 --rate 20 --time 2s --option syncs={syncs}", crash(0.1, name))
+        assert list_hits(history) == [hit]
+        results.append(check(tmp_path / "runs/latest"))
+    before, after = (Original.of(results[0], is_shrunk=True).judge(1, each) for each in results)
+    assert (after.outcome, after.message, after.tested) == ("passed", "", before.tested)
 
 
 @pytest.mark.nightly
