@@ -1,9 +1,12 @@
 """Finds the faults that had no effect in an attempt to repeat a run."""
 
+from sunder.checkers.health.errors import READS
+from sunder.checkers.health.failover import MAY_CHANGE_NOTHING
 from sunder.checkers.health.faults import description, family_of, faults_without_effect, seen_after
+from sunder.checkers.health.outages import kind_of
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.repetition import count_copies
-from sunder.history.history import Operation
+from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS
 from sunder.nemeses.failpoint import NOT_REACHED, SEND_UNSYNCED
 from sunder.nemeses.fault import FAMILY_OF
@@ -23,20 +26,30 @@ def find_ineffective_faults(result: Result) -> dict[int, str]:
     return {
         place + 1: first.f
         for place, first in enumerate(made[:steps])
-        if all(o.index in idle and not _found_all_synced(o) for o in made[place::steps])
+        if all(o.index in idle and not _found_all_synced(o, result.history) for o in made[place::steps])
     }
 
 
 def had_nothing_to_lose(result: Result, family: str) -> bool:
     """Whether faults of a family had no effect, and only because all data was synced."""
     idle = [o for o in result.history.at(faults_without_effect(result.history)) if family_of(o) == family]
-    return bool(idle) and all(map(_found_all_synced, idle))
+    return bool(idle) and all(_found_all_synced(o, result.history) for o in idle)
 
 
-def _found_all_synced(fault: Operation) -> bool:
-    """Whether a power loss had nothing to lose, or a node never sent with unsynced data. A mended fsync looks like this."""
-    if description(fault).get("failpoint") == SEND_UNSYNCED:
-        return NOT_REACHED in str(seen_after(fault).get("problem"))
+def is_write(op: Operation) -> bool:
+    return kind_of(op) not in (*READS, *MAY_CHANGE_NOTHING)
+
+
+def _found_all_synced(fault: Operation, history: History) -> bool:
+    """Whether a power loss had nothing to lose, or has waited in vain for unsynced data while a write succeeded.
+
+    That is what a mended fsync looks like.
+    """
+    if fault.f == "power-loss-at-failpoint" and description(fault).get("failpoint") == SEND_UNSYNCED:
+        has_written = any(
+            o.type == "ok" and is_write(o) and fault.index < o.end < fault.end for o in history.client
+        )
+        return has_written and NOT_REACHED in str(seen_after(fault).get("problem"))
     if fault.f != "power-loss" or fault.type != "ok":
         return False
     states = {"before": "running", "after": "dead"}

@@ -7,13 +7,11 @@ build refuses it, so the run seems to test nothing. A control run decides: the s
 from msgspec.structs import replace
 
 from sunder.checkers.health.availability import fault_windows, lacks_more_than_successes
-from sunder.checkers.health.errors import READS, Causes, find_losers, identify_client, is_answer, is_conflict
-from sunder.checkers.health.failover import MAY_CHANGE_NOTHING
-from sunder.checkers.health.outages import kind_of
+from sunder.checkers.health.errors import Causes, find_losers, identify_client, is_answer, is_conflict
 from sunder.checkers.obligations import Status
 from sunder.checkers.registry import find_checker
 from sunder.harness.judging.result import Result
-from sunder.harness.reproduce.ineffective import had_nothing_to_lose
+from sunder.harness.reproduce.ineffective import had_nothing_to_lose, is_write
 from sunder.history.history import NEVER, History, Operation
 from sunder.nemeses.schedule import select_scheduled_operations
 from sunder.workloads.keys import list_keys
@@ -23,15 +21,12 @@ def find_refusal(result: Result) -> Operation | None:
     """Returns an operation that a fault has held up, if such operations may explain why a run has tested too little."""
     history, causes = result.history, Causes(result.history)
     scheduled, refused = _list_scheduled(history), _find_refused(history)
-    if any(_is_write(op) and op.index in refused and causes.is_calm(op) for op in scheduled):
+    if any(is_write(op) and op.index in refused and causes.is_calm(op) for op in scheduled):
         return None  # for example, the build only starts more slowly
     late = [op for op in history.client if op.index > history.phases.get("heal", NEVER)]
     if {op.f for op in late} != {op.f for op in late if _is_served(op)} or lacks_more_than_successes(history):
         return None
-    if not _find_starved(result) or (
-        any(had_nothing_to_lose(result, each) for each in ("power", "failpoint"))
-        and not _has_written(history)
-    ):
+    if not _find_starved(result) or (had_nothing_to_lose(result, "power") and not _has_written(history)):
         return None
     ends = [end for _, end in fault_windows(history)]
     held = (op for op in scheduled if op.index in refused or any(op.index < end < op.end for end in ends))
@@ -90,7 +85,7 @@ def _list_scheduled(history: History) -> list[Operation]:
 def _find_refused(history: History) -> set[int]:
     """Returns the events of the scheduled operations that have failed, except those that lost to a successful rival."""
     scheduled = _list_scheduled(history)
-    winners = [op for op in scheduled if op.type == "ok" and _is_write(op)]
+    winners = [op for op in scheduled if op.type == "ok" and is_write(op)]
 
     def has_lost(op: Operation) -> bool:
         end = op.complete.index if op.complete else op.index
@@ -101,11 +96,7 @@ def _find_refused(history: History) -> set[int]:
 
 
 def _has_written(history: History) -> bool:
-    return any(op.type == "ok" and _is_write(op) for op in _list_scheduled(history))
-
-
-def _is_write(op: Operation) -> bool:
-    return kind_of(op) not in (*READS, *MAY_CHANGE_NOTHING)
+    return any(op.type == "ok" and is_write(op) for op in _list_scheduled(history))
 
 
 def _is_served(op: Operation) -> bool:

@@ -10,6 +10,7 @@ from commands import python
 from sunder import check
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.attempts import Original
+from sunder.harness.reproduce.ineffective import find_ineffective_faults
 from sunder.history.history import History
 from sunder.history.journal import read_journal
 
@@ -47,6 +48,13 @@ def test_a_sync_ends_the_crashes_at_messages_with_unsynced_data_and_passes_as_a_
         results.append(check(tmp_path / "runs/latest"))
     before, after = (Original.of(results[0], is_shrunk=True).judge(1, each) for each in results)
     assert (after.outcome, after.message, after.tested) == ("passed", "", before.tested)
+
+
+@pytest.mark.nightly
+def test_a_node_that_writes_nothing_does_not_pass_as_one_that_syncs(tmp_path: Path) -> None:
+    fault, refusal = crash(0.1, "after send with unsynced data"), "                raise OSError\n"
+    run(tmp_path, "--nodes 1 --rate 20 --time 1s", fault, at_write=refusal)
+    assert find_ineffective_faults(check(tmp_path / "runs/latest")) == {1: fault["fault"]}
 
 
 @pytest.mark.nightly
