@@ -111,7 +111,14 @@ def find_revision(folder: Path) -> str | None:
     try:
         commit = git("rev-parse", "--short=12", "HEAD").decode().strip()
         changes = git(
-            "diff-index", "-p", "--submodule=diff", "HEAD", "--", ":/", *(f":/!{each}" for each in NO_CODE)
+            "diff-index",
+            "-p",
+            "--full-index",
+            "--submodule=diff",
+            "HEAD",
+            "--",
+            ":/",
+            *(f":/!{each}" for each in NO_CODE),
         )
     except (OSError, subprocess.CalledProcessError):
         return None
