@@ -8,7 +8,6 @@ is a value near its minimum, so garbage that waits for a collection does not cou
 all the way, and at the end at least half as fast as at the beginning.
 """
 
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby, pairwise
@@ -219,19 +218,6 @@ def _prove_sampled(header: Header, samples: Samples, name: str) -> Proof:
     )
 
 
-def _percentiles(history: History) -> dict[str | None, int]:
-    """Returns the 99th percentile of each node's latency, in nanoseconds.
-
-    A slow node serves few operations. Its percentile is then a lower bound: the latency that SLOW_MIN of them reach.
-    """
-    tallies = {node: history.timeline.tally([node]) for node in history.timeline.nodes}
-    return {
-        node: each.latency_ns(QUANTILE if each.ok >= OPERATIONS_MIN else 1 - (SLOW_MIN - 0.5) / each.ok) or 0
-        for node, each in tallies.items()
-        if each.ok >= SLOW_MIN
-    }
-
-
 def _prove_latency(history: History, limit_ns: int) -> Proof:
     name, text, timeline = "limit:latency", RESOURCES["latency"].text, history.timeline
     tallies = {node: timeline.tally([node]) for node in timeline.nodes}
@@ -245,10 +231,15 @@ def _prove_latency(history: History, limit_ns: int) -> Proof:
                 name,
                 f"only {each.ok} operations succeeded through {node}, and {slow}: raise --time or --rate",
             )
-    for node, count in _count_slow_failures(history, limit_ns).items():
+    for node, own in _list_calm_failures(history).items():
+        # A client that gives up before the limit shows neither that it is met, nor that it is broken.
+        count = sum(history.weigh(op) for op in own if op.error_class == "timeout" or _took_ns(op) > limit_ns)
         if count > (1 - QUANTILE) * (total := timeline.tally([node]).total):
-            slow = f"failed after more than {text(limit_ns)}, while no fault was active"
-            return mark_unmet(name, f"{count:,} of {total:,} operations through {node or 'any node'} {slow}")
+            return mark_unmet(
+                name,
+                f"{count:,} of {total:,} operations through {node or 'any node'} got no answer in time, while no fault "
+                f"was active: raise --time, and let the client wait longer than {text(limit_ns)}",
+            )
     top = max(percentiles, key=percentiles.__getitem__)
     scope = Scope.of_answers(history).counting(timeline.tally().ok, "operations")
     return mark_met(
@@ -256,28 +247,44 @@ def _prove_latency(history: History, limit_ns: int) -> Proof:
     )
 
 
-def _count_slow_failures(history: History, limit_ns: int) -> Counter[str | None]:
-    """Counts them for each node. Otherwise, a node could meet the limit by never answering its slow requests."""
-    counts, causes = Counter[str | None](), Causes(history)
+def _list_calm_failures(history: History) -> dict[str | None, list[Operation]]:
+    """Returns the operations of each node that did not succeed, although no fault was active."""
+    found: dict[str | None, list[Operation]] = {}
+    causes = Causes(history)
     for op in history.client if history.header.keeps_books else ():
-        is_failure = op.type != "ok" and op.complete is not None and op.parent is None
-        if is_failure and isinstance(op.process, int) and _took_ns(op) > limit_ns and causes.is_calm(op):
-            counts[op.node] += history.weigh(op)
-    return counts
+        if op.type != "ok" and op.parent is None and isinstance(op.process, int) and causes.is_calm(op):
+            found.setdefault(op.node, []).append(op)
+    return found
 
 
 def _slow_nodes(history: History, limit_ns: int) -> Iterator[Anomaly]:
-    text = RESOURCES["latency"].text
-    for node, percentile_ns in _percentiles(history).items():
-        if percentile_ns > limit_ns:
-            message = (
-                f"Limit exceeded: the slowest 1 % of the operations through {node or 'any node'} took "
-                f"{text(percentile_ns)} or more; the limit is {text(limit_ns)}"
+    """Finds the nodes whose 99th percentile exceeds the limit. If a node has few operations, SLOW_MIN of them must.
+
+    Slow failures count too. Otherwise, a node could meet the limit by never answering its slow requests.
+    """
+    text, failures = RESOURCES["latency"].text, _list_calm_failures(history)
+    for node in history.timeline.nodes:
+        served = history.timeline.tally([node])
+        failed = [op for op in failures.get(node, ()) if _took_ns(op) > limit_ns]
+        count = sum(map(history.weigh, failed))
+        total = served.ok + count
+        fast_min = QUANTILE * total if total >= OPERATIONS_MIN else total - SLOW_MIN + 0.5
+        through = f"operations through {node or 'any node'}"
+        if fast_min > served.ok:
+            least, slowest = text(min(map(_took_ns, failed))), [max(failed, key=_took_ns)]
+            found = (
+                f"{count:,} of {total:,} {through} failed after {least} or more, while no fault was active"
             )
+        elif fast_min > 0 and (percentile_ns := served.latency_ns(fast_min / served.ok) or 0) > limit_ns:
+            least = text(min([percentile_ns, *map(_took_ns, failed)]))
+            found = f"the slowest 1 % of the {through} took {least} or more"
             # An excerpt may have none of the slow operations.
-            slow = [op for op in _find_slowest(history, node) if _took_ns(op) > limit_ns]
-            steps = [(op, f"one of them, which took {text(_took_ns(op))}") for op in slow]
-            yield anomaly("latency", None, message, steps, obligation="limit:latency")
+            slowest = [op for op in _find_slowest(history, node) if _took_ns(op) > limit_ns]
+        else:
+            continue
+        steps = [(op, f"one of them, which took {text(_took_ns(op))}") for op in slowest]
+        message = f"Limit exceeded: {found}; the limit is {text(limit_ns)}"
+        yield anomaly("latency", None, message, steps, obligation="limit:latency")
 
 
 def _find_slowest(history: History, node: str | None) -> list[Operation]:

@@ -124,7 +124,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     files_max: Annotated[int | None, Help("fail if a node has more open files and sockets", low=1)] = None
     latency_max_seconds: Annotated[
         float | None,
-        Help("fail if more than 1 % of a node's successful operations take longer", low=0.00001, high=240),
+        Help(
+            "fail if more than 1 % of a node's operations take longer, or get no answer",
+            low=0.00001,
+            high=240,
+        ),
     ] = None
     runs: Annotated[str, Help("directory for run folders", "DIRECTORY")] = "runs"
     leave_running: Annotated[

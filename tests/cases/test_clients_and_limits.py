@@ -39,7 +39,7 @@ def test_a_known_error_needs_no_fault_but_still_counts_against_the_latency(tmp_p
     options = "--option defect=hangs-sometimes --time 20s --nemesis none --latency-max 100ms"
     result = simulate(tmp_path, f"{options} --known-error 'no answer in'")
     assert "explained (known: " in select_obligations(result, "met")["errors"]
-    assert "failed after more than 100 ms" in select_obligations(result, "open")["limit:latency"]
+    assert "failed after 1 s or more" in select_obligations(result, "broken")["limit:latency"]
     refused = copy_case(tmp_path).sunder("run --known-error Error")
     assert refused.returncode == exits.USAGE and "would excuse unrelated" in refused.stderr
 
