@@ -41,6 +41,9 @@ HARNESS_CLASSES: tuple[HarnessErrorClass, ...] = get_args(HarnessErrorClass)
 DEFECTS = ("damage", "bug")
 """Errors of these classes need a cause even if the operation had no effect."""
 
+ANSWERS = ("unchanged", "garbled")
+"""The classes of failures in which the database has answered."""
+
 UNSENT = ("no-connection", "connection-refused")
 
 

@@ -21,6 +21,7 @@ from sunder.checkers.health.outages import kind_of
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Proof, and_more, how_often, mark_met, mark_unmet
 from sunder.history.errors import (
+    ANSWERS,
     CLIENT_EXITED,
     DEFECTS,
     UNREADABLE,
@@ -44,9 +45,6 @@ READS = (*PLAIN_READS, "balances", "txn that only reads")
 PLAIN_WRITES = ("put", "add", "enqueue", "send")
 REFUSALS_MAX = 4
 """A race may refuse a plain write. If one client meets more refusals in a row, the database does not serve it."""
-
-ANSWERS = ("unchanged", "garbled")
-"""The classes of failures in which the database has answered."""
 
 OF_CLIENT: dict[ErrorClass, str] = {
     "client-exited": "Let the client answer with an error, and pass on whatever the database returns",

@@ -37,6 +37,7 @@ from sunder.checkers.verdict import (
     conclude,
     get_guarantee_options,
 )
+from sunder.history.errors import ANSWERS
 from sunder.history.history import History, Operation
 from sunder.history.op import is_auditor
 
@@ -46,7 +47,7 @@ OUTAGE_NS_MIN = 100_000_000
 KIND_GAP = 20
 """If only one kind of operation fails, this counts as an outage only if it lasts this many times longer than the
 average time between two successes of this kind. The reason is that some kinds, such as `cas`, often fail in a healthy
-database."""
+database. It never excuses errors that last longer than the user's limit."""
 
 SILENCE_NS_MAX = 1_000_000_000
 """An outage ends if no client sends a request for this long, although at least one client is free. Without requests,
@@ -144,17 +145,19 @@ class Outages(Checker):
             kind_ns = max(shortest_ns, KIND_GAP * _mean_gap_ns(history, asked))
             # A kind that fails even without faults may also fail between two outages by chance.
             excused = max if _is_reliable(asked, faults) else sum
+            least_ns = kind_ns if allowed is None else min(kind_ns, int(allowed * 1e9))
             partial = [
                 outage
-                for outage in _outages(history, asked, kind_ns, only)
+                for outage in _outages(history, asked, least_ns, only)
                 # Count only the time outside of complete outages, because after a complete outage, it takes a moment
                 # until an operation of each kind has succeeded.
                 if outage.ns - excused([0, *map(outage.common_ns, complete)]) >= kind_ns
+                or (allowed is not None and _count_refused_ns(outage, complete) > allowed * 1e9)
             ]
             every += partial
             longest = [
                 max(filter(None, both), key=lambda outage: outage.ns, default=None)
-                for both in zip(longest, _longest(faults, partial, kind_ns), strict=True)
+                for both in zip(longest, _longest(faults, partial, least_ns), strict=True)
             ]
         hindered = list(_hindered_clients(history))
         p99_ms_before, *p99_ms = _slowest_ms(
@@ -255,11 +258,15 @@ def _kinds(operations: Sequence[Operation]) -> dict[str, list[Operation]]:
 
 def kind_of(op: Operation) -> str:
     """Returns the kind of an operation. Transactions have several, because a database may refuse only some of them."""
-    asked: Any = op.invoke.value
-    if op.f != "txn" or type(asked) is not list:
-        return op.f
+    return op.f if op.f != "txn" else kind_of_request(op.f, op.invoke.value)
+
+
+def kind_of_request(f: str, asked: Any) -> str:
+    """Like `kind_of`, from the name and the argument of an operation."""
+    if f != "txn" or type(asked) is not list:
+        return f
     steps = cast("list[Any]", asked)
-    if all(type(step) is list and step[:1] == ["r"] for step in steps):
+    if all(type(step) in (list, tuple) and [*step[:1]] == ["r"] for step in steps):
         return "txn that only reads"
     return "txn that writes" if len(steps) == 1 else "txn with several steps that writes"
 
@@ -298,6 +305,21 @@ def _mean_gap_ns(history: History, operations: Sequence[Operation]) -> int:
         else len(gaps)
     )
     return (sum(gaps) - max(gaps)) // (count - 1) if min(count, len(gaps)) > 1 else sum(gaps)
+
+
+def _count_refused_ns(outage: Outage, complete: Sequence[Outage]) -> int:
+    """Returns for how long errors prove the outage of one kind. The time until a client next tries this kind is left out.
+
+    Returns 0 if complete outages explain all errors, or if one is an answer, as of a `cas` that finds another value.
+    """
+    near = [each for each in complete if outage.common_ns(each)]
+    is_own = any(
+        all(op.end_ns < each.begin_ns or each.end_ns < op.invoke.time for each in near)
+        for op in outage.waiting
+    )
+    if not is_own or any(op.type == "fail" and op.error_class in ANSWERS for op in outage.waiting):
+        return 0
+    return min(outage.end_ns, max(op.end_ns for op in outage.waiting)) - outage.begin_ns
 
 
 def _is_reliable(operations: Sequence[Operation], faults: Sequence[Fault]) -> bool:
