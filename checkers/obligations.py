@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.checkers.health.departures import Doubt
+from sunder.checkers.health.formation import has_never_formed
 from sunder.checkers.health.gaps import GapDoubt
 from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.scope import Scope
@@ -126,14 +127,19 @@ def decide(
 
     `waived` maps names of obligations to the user's reasons. `failure` says which anomalies an error of sunder may have
     caused, so that they prove nothing. If a verdict is a harness error, so is the run's, unless it is invalid.
-    `doubts` say where sunder has departed from the user's description, or from Linux.
+    `doubts` say where sunder has departed from the user's description, or from Linux. If the cluster never formed,
+    no anomaly proves anything.
     """
     by_checker = {verdict.checker: verdict for verdict in verdicts if verdict.checker != HARNESS}
     names = [*names]
     names += [name for v in by_checker.values() if v.judged for name in _added_by(v, names)]
     found = [_outcome(name, by_checker.get(checker_of(name)), waived) for name in dict.fromkeys(names)]
 
+    is_split = any(o.status is Status.OPEN and has_never_formed(by_checker.get(o.name)) for o in found)
+
     def find_cause(checker: str, anomaly: Anomaly) -> str:
+        if is_split:
+            return "the cluster never formed"
         if failure and not anomaly.trace and failure(checker, anomaly):  # no error explains a stack trace
             return FAILED
         return next((d.text for d in doubts if d.explains(find_checker(checker), anomaly)), "")

@@ -46,6 +46,8 @@ class Recorder:
         self._silence_ns = self._heard_ns = 0
         self.answered = ""
         """The node that answered a client most recently."""
+        self.serving = set[str]()
+        """All nodes that have answered a client."""
         self.phase = ""
         """The current phase of the run."""
         self._retired: set[Process] = set()
@@ -106,6 +108,7 @@ class Recorder:
                 self.served_ns[op.f] = self._heard_ns = op.time
                 self.latest_served[op.f] = asked
                 self.answered = op.node or self.answered
+                self.serving.add(self.answered)
 
     @contextmanager
     def merging(self, catch_up: Callable[[], None]) -> Generator[None]:

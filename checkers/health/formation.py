@@ -21,6 +21,9 @@ from sunder.history.history import History, Operation
 
 ONLY_OPEN = "so it is only known that all nodes accepted connections"
 
+NEVER_FORMED = "never_formed"
+"""The evidence with this name lists the nodes that never joined the cluster. No anomaly of such a run proves a bug."""
+
 UNSHARED_MIN = 4
 """Replaces VALUES_MIN if no value at all has passed from one node to another."""
 
@@ -57,9 +60,21 @@ class Formed(msgspec.Struct, frozen=True, omit_defaults=True):
     """How long the harness has tried in vain, if the nodes do less at the end than before the faults."""
     bypassed: tuple[str, ...] = ()
     """The nodes whose clients sent the reads of a control to other nodes, as drivers with their own routing do."""
+    exited: tuple[str, ...] = ()
+    """The nodes that had exited before the first fault, and had not returned their canary."""
+
+    @property
+    def outsiders(self) -> tuple[str, ...]:
+        """The nodes that have not joined the cluster."""
+        return tuple(dict.fromkeys([*self.exited, *self.missed, *self.silent]))
 
     def problem(self) -> str:
         """Says why the cluster has not formed. Returns "" if nothing shows this."""
+        if self.exited:
+            return (
+                f"the cluster never formed: {', '.join(self.exited)} exited at the start. "
+                "Read the nodes' logs, and check how the nodes find each other"
+            )
         if self.unreached:
             return (
                 f"the client never connects to {', '.join(self.unreached)}, so it tests other nodes or another database. "
@@ -123,17 +138,23 @@ class Formation(Checker):
 
     def check(self, history: History) -> Verdict:
         proof = _proof(history)
+        outsiders = [] if proof.is_met else _list_outsiders(history)
         weak = "whether the nodes form one cluster, because the client cannot write a key of sunder's choice"
         return conclude(
             history,
             self,
             proofs=[proof],
+            evidence={NEVER_FORMED: outsiders} if outsiders else {},
             not_judged=[
                 weak if proof.text.endswith(ONLY_OPEN) else "",
                 _standbys(history),
                 _bypassed(history),
             ],
         )
+
+
+def has_never_formed(verdict: Verdict | None) -> bool:
+    return verdict is not None and NEVER_FORMED in verdict.evidence
 
 
 def list_standbys(history: History, *, at_first: bool = False) -> tuple[str, ...]:
@@ -143,6 +164,14 @@ def list_standbys(history: History, *, at_first: bool = False) -> tuple[str, ...
         with suppress(msgspec.ValidationError):
             return msgspec.convert(op.value, Formed).standbys
     return ()
+
+
+def _list_outsiders(history: History) -> list[str]:
+    for op in history.select_observations(Formation.name)[:1]:
+        with suppress(msgspec.ValidationError):
+            formed = msgspec.convert(op.value, Formed)
+            return [*formed.outsiders] or ([] if formed.saw else _by_workload(history)[1])
+    return []
 
 
 def _standbys(history: History) -> str:

@@ -311,6 +311,7 @@ def open_session(
         header = msgspec.structs.replace(header, windows=True)
     journal = MemoryJournal(header) if folder is None else Journal(folder / run_files.HISTORY, header)
     recorder = Recorder(journal, world.now_ns)
+    recorder.serving = cluster.served
     keys = Keys(test, is_judged_live=has_windows)
     journal.listener = keys.note
     world.report_to(recorder)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from sunder.checkers.health.formation import has_never_formed
 from sunder.checkers.obligations import Decision
 from sunder.checkers.verdict import PRECEDENCE, Anomaly, Valid, Verdict
 from sunder.harness.common.errors import UsageError
@@ -106,6 +107,11 @@ class Result(Decision, frozen=True, kw_only=True, omit_defaults=True):
     def failures(self) -> frozenset[Failure]:
         """The checker, the kind and the key of each of these anomalies."""
         return frozenset((v.checker, a.kind, a.key) for v in self.checks if v.fails for a in v.anomalies)
+
+    @property
+    def never_formed(self) -> bool:
+        """Whether some nodes never joined the cluster. The obligation `formation` is then open, and no anomaly counts."""
+        return any(each.judged and has_never_formed(each) for each in self.checks)
 
     @property
     def folder(self) -> Path | None:

@@ -24,14 +24,14 @@ from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.database import ELSEWHERE, Database, defines
 from sunder.harness.core.spec.maintenance import maintenance
 from sunder.harness.core.spec.parts import Deployment
-from sunder.harness.worlds.nodes.program import BEGUN
+from sunder.harness.worlds.nodes.program import SERVED
 from sunder.workloads import WORKLOADS
 
 NODES = 3
 """The number of nodes, if the file does not say it."""
 
 JOIN_ELECTIONS = 3
-"""Nodes wait this many election timeouts before they join, so that the first node can elect itself."""
+"""Nodes wait this many election timeouts before they join, so that the cluster has a leader, and the node before has joined."""
 
 OF_ONE_NODE = ("image", "packages", "command", "files", "templates", "environment", "nodes", "join")
 """The keys that a compose file replaces."""
@@ -126,8 +126,8 @@ def _describe_nodes(project: ProjectFile) -> dict[str, Any]:
 
 
 def _join_once(arguments: str, database: Database) -> str:
-    """Returns shell code that gives these arguments only to the first start of a node."""
-    return f"$([ -e {BEGUN} ] || {{ sleep {JOIN_ELECTIONS * database.test.election_ns / 1e9:g}; printf '%s ' {arguments}; }})"
+    """Returns shell code that gives these arguments to each start of a node, until it has served."""
+    return f"$([ -e {SERVED} ] || {{ sleep {JOIN_ELECTIONS * database.test.election_ns / 1e9:g}; printf '%s ' {arguments}; }})"
 
 
 def _place_files(project: ProjectFile, entries: Sequence[str]) -> dict[str, Path]:
@@ -203,7 +203,7 @@ def _make_parts(project: ProjectFile) -> Iterator[tuple[str, Any]]:
                 )
         if topic is Deployment:
             members["variables"] = property(lambda part: variables.list_options(content, part.database))
-            members = ({"start_order": "first-alone"} if content.join else {}) | members
+            members = ({"start_order": "one-by-one"} if content.join else {}) | members
             members |= {"sizes": sizes} if (sizes := _list_sizes(content)) else {}
         yield f"_{section}", type(topic.__name__, (topic,), members)()
 

@@ -85,6 +85,8 @@ class RunningCluster(Cluster):
         self._drained: dict[Any, list[Any]] = {}
         self.understood = set[str]()
         """The methods of the client that have returned a correct answer."""
+        self.served = set[str]()
+        """All nodes, except those that were silent or had exited before the first fault, and have served no client since."""
         self._has_begun = False
         self.backup: Any = None
         """The latest backup, until it is restored."""

@@ -62,11 +62,13 @@ def list_signals(cluster: RunningCluster) -> list[Signal]:
 async def prove_clients(cluster: RunningCluster) -> None:
     """Raises UsageError if a value does not pass from node to node, or from client to client."""
     formed, controls = cluster.formation.first, cluster.controls
-    if formed is None or formed.unanswered or not are_wanted(cluster):
+    if formed is None or formed.unanswered or formed.exited or not are_wanted(cluster):
         return
     if formed.unreached or formed.missed:
         advice = ". `sunder try` shows the nodes' logs" if formed.missed else ""
         raise refuse_set_up(formed.problem() + advice)
+    if formed.outsiders:  # the run ends at once, and its verdict says why
+        return
     controls.add("replication", formed.saw if formed.saw[1:] else ())
     with controls.timing("clients", asyncio.get_running_loop().time):
         controls.add("clients", filter(None, [await _pass_value(cluster)]))
@@ -164,7 +166,7 @@ async def prove_connections(cluster: RunningCluster, count: CountCallers) -> Non
         *(list_canary_operations(cluster) if formed.saw else ()),
         *(each.canary_operations for each in list_signals(cluster)),
     ]
-    if not ways or formed.unanswered:
+    if not ways or formed.unanswered or formed.outsiders:
         return
     control = _ConnectionControl(cluster, count, ways[0], may_write=bool(formed.saw))
     # One node after the other, so that the requests of one client cannot count for another.

@@ -21,6 +21,7 @@ from sunder.harness.core.spec.client import describe, on_client
 from sunder.harness.core.spec.database import defines
 from sunder.harness.core.spec.parts import Replication, Timing
 from sunder.harness.core.spec.properties import Violated, properties_of
+from sunder.history.cluster_state import EXITED
 from sunder.history.errors import UNSENT, ClassifiedError
 from sunder.history.op import Op
 from sunder.workloads.canaries import CanaryOperations
@@ -94,7 +95,18 @@ class Formation:
         if Replication.of(database).read_every_node:
             sockets.begin(self.cluster.nodes)
             with self.cluster.controls.timing("replication", asyncio.get_running_loop().time):
-                self.first = await self.prove()
+                formed = await self.prove()
+            self.first = replace(formed, exited=await self._list_exited(formed))
+        mute = (*self.first.exited, *self.first.silent) if self.first else ()
+        self.cluster.served |= {*self.cluster.world.nodes} - {*mute}
+
+    async def _list_exited(self, formed: Formed) -> tuple[str, ...]:
+        """A node that has exited may look like a standby, and without canaries nothing asks it."""
+        nodes = self.cluster.world.nodes
+        if len(nodes) == 1 or {*formed.saw} >= {*nodes}:
+            return ()
+        absent = await self.cluster.world.absent()
+        return tuple(node for node in nodes if absent.get(node) == EXITED and node not in formed.saw)
 
     def refuses_by_design(self, node: str) -> bool:
         """Whether only one node served reads before the faults, and another node than this one leads now."""

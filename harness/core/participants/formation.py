@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import msgspec
 
-from sunder.harness.core.cluster import sockets
+from sunder.harness.core.cluster import controls, sockets
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
 
@@ -17,7 +17,11 @@ class FormationProof(Participant):
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
-        self.session.recorder.observe("formation", msgspec.to_builtins(self.session.cluster.formation.first))
+        """Ends the run if the cluster has not formed, because faults would then test something else."""
+        session, formed = self.session, self.session.cluster.formation.first
+        session.recorder.observe("formation", msgspec.to_builtins(formed))
+        if formed and formed.outsiders and controls.are_wanted(session.cluster):
+            session.stopping.set()
         yield
 
     async def finish(self) -> None:

@@ -243,6 +243,8 @@ class ClusterView(Protocol):
     """The suffix of all keys."""
     understood: set[str]
     """The methods of the client that have returned a correct answer."""
+    served: set[str]
+    """All nodes, except those that were silent or had exited before the first fault, and have served no client since."""
 
     @property
     def test(self) -> Test: ...

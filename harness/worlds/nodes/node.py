@@ -21,7 +21,7 @@ from sunder.harness.worlds.nodes.children import Children
 from sunder.harness.worlds.nodes.listener import EPHEMERAL, Listener
 from sunder.harness.worlds.nodes.log_files import LogFiles
 from sunder.harness.worlds.nodes.process_table import ProcessTable, Server
-from sunder.harness.worlds.nodes.program import ASSERTIONS, BEGUN, FOLDER, LOG, SDK_OUTPUT, Program
+from sunder.harness.worlds.nodes.program import ASSERTIONS, BEGUN, FOLDER, LOG, SDK_OUTPUT, SERVED, Program
 from sunder.harness.worlds.nodes.remote import Remote
 from sunder.harness.worlds.nodes.start_order import StartOrder
 from sunder.harness.worlds.processes import Signal, describe_signal
@@ -377,6 +377,8 @@ class RunningNode(ABC):
             if self.is_unplugged:
                 await self.plug_in()
                 self.is_unplugged = False
+            if SERVED in str(self.program.command) and self.program.has_served():
+                await self.write(SERVED, b"")
             launched_ns = time.monotonic_ns()
             self._launches += 1
             is_new = await self.start_program()

@@ -40,6 +40,9 @@ ASSERTIONS = f"{FOLDER}/assertions"
 BEGUN = f"{FOLDER}/begun"
 """If the command of a node names this file, it exists once the run has begun."""
 
+SERVED = f"{FOLDER}/served"
+"""If the command of a node names this file, it exists at each start after the node has served."""
+
 JARS = "/opt/jars"
 """The folder of the jars that the program needs, in sunder's own containers."""
 
@@ -94,6 +97,7 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     """A function that returns the program for another version of the system. None if there is no other version."""
     joining: Callable[[Mapping[str, str], int], Program] | None = None
     """A function that returns the program of a new member, from the members' addresses and the number of the join."""
+    has_served: Callable[[], bool] = lambda: False
 
     def mentions(self, address: str) -> bool:
         """Whether the command, the environment or a file contains an IPv4 address."""

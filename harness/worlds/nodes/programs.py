@@ -112,6 +112,7 @@ class Programs:
             stop_seconds=Timing.of(database).stop_seconds,
             another=lambda version: self._upgrade(version).build(node, addresses),
             joining=lambda members, number: self._join(number).build(node, members),
+            has_served=lambda: node in self.cluster.served,
         )
 
     def _join(self, number: int) -> Programs:

@@ -417,6 +417,25 @@ def test_nodes_join_once_and_a_failed_try_shows_their_logs(file: Path) -> None:
     assert "started 2 large" in Path("runs/latest/nodes/n2.log").read_text()
 
 
+@pytest.mark.nightly
+def test_nodes_join_in_turn_and_keep_their_arguments_until_they_have_served(file: Path) -> None:
+    """n3 exits soon after its first start."""
+    settings = "join: -join $FIRST\n" + EVERYTHING.replace("nodes: 1", "nodes: 3")
+    file.write_text(PROJECT.replace("$PEERS", "$JOIN") + settings + "timing: {formation: 1s, election: 0.1s}")
+    exits_once = """
+if sys.argv[1] == "3" and not os.path.exists("has-run"):
+    open("has-run", "w").close()
+    import signal; signal.alarm(1)
+"""
+    server = SERVER.replace("), None", "), {}").replace("\nlistener", f"{exits_once}listener")
+    file.with_name("server.py").write_text(server)
+    assert "UNKNOWN  formation: the cluster never formed: n3 exited" in sunder("run", file.parent, 2)
+    kill = '[{"at":"0.1s","fault":"kill","nodes":"n3","for":"0.1s"}]'
+    words = ["run", "--waive", "formation", "--time", "2s", "--recovery-time", "1s", "--faults", kill]
+    python("-m", "sunder", *words, at=file.parent)
+    assert Path("runs/latest/nodes/n3.log").read_text().count("started 3 -join") == 2
+
+
 @pytest.mark.slow
 def test_a_run_of_a_campaign_has_the_inputs_of_its_replay() -> None:
     """Even the size of the environment changes the run of a client program."""
