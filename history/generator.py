@@ -319,6 +319,8 @@ def choose_operations(gen: Generator, choose: Choose, follow: Follow) -> Generat
 def skip_operations(gen: Generator, count: int) -> Generator | None:
     """Returns the generator without its first `count` operations, or None if this type of generator can't skip any.
 
+    A generator of another module may have a method `skip` for this.
+
     >>> later = skip_operations(stagger(0, fn("load", lambda ctx, i: Ask("put", "x", i))), 1_000_000)
     >>> next(sequence(later, draws(1))).value
     1000000
@@ -330,7 +332,8 @@ def skip_operations(gen: Generator, count: int) -> Generator | None:
             rest = skip_operations(gen.gen, count)
             return None if rest is None else _Stagger(gen.interval_ns, rest, gen.number + count)
         case _:
-            return None
+            skip: Callable[[int], Generator] | None = getattr(gen, "skip", None)
+            return skip(count) if skip else None
 
 
 def sequence(gen: Generator, draw: Draw) -> Iterator[Ask]:

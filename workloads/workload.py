@@ -93,6 +93,8 @@ class Workload:
     """Whether a user's model defines its operations. They are then methods of the client, and any of them may change data."""
     canary_operations: tuple[CanaryOperations, ...] = ()
     """The ways to change and read a new key. They prove that the cluster has formed, and that a restore took effect."""
+    proves_recovery: bool = False
+    """Whether its own participant repeats its operations after the heal, so that the runner need not."""
     may_ignore_key: bool = False
     """Whether clients may ignore the key in a run with one key. A canary would then change the workload's data."""
 
@@ -122,8 +124,8 @@ class Workload:
     def generator(self, options: Options) -> Generator:
         """Returns the generator of the clients' operations. It need not end, because the run has a time limit.
 
-        The harness also uses this generator after the heal: a new client then performs a few operations on a new key, to
-        show that the system works again.
+        The harness also uses this generator after the heal: a new client then performs a few operations, to show that
+        every kind works again.
         """
         raise NotImplementedError
 

@@ -111,7 +111,7 @@ class Availability(Checker):
             if op.type == "ok" and op.complete is not None and op.end < heal:
                 served[op.f].append(op)
             if op.index > heal:
-                after_heal[op.f][op.type] += count
+                after_heal[kind_of(op)][op.type] += count
             elif at := bisect_left(begins, op.index):
                 end = windows[at - 1][1]  # the end of the last fault window that began before the operation
                 if op.index < end and (op.type != "ok" or op.end < end):

@@ -10,6 +10,7 @@ from contextlib import aclosing
 from sunder.harness.core.participant import Participants
 from sunder.harness.core.participants import list_participants
 from sunder.harness.core.rounds.final_reads import read_final_state
+from sunder.harness.core.rounds.late_operations import perform_every_kind
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.observation import Observation
 from sunder.harness.core.rounds.recovery import recover
@@ -51,15 +52,17 @@ async def run_rounds(session: Session) -> None:
         await start_exited_nodes(session)
         await session.nemesis.administrator.finish()
 
-        # The nodes repair their data, and serve clients again. Clients test this with a new key.
+        # The nodes repair their data, and serve clients again. Every kind of operation must succeed.
         session.recorder.begin("recovery")
         await participants.wind_down()
-        new_key = await recover(session, examiner.start_stopwatch())
+        late_keys = await recover(session, examiner.start_stopwatch())
         await observation.stop()
 
         # Clients read every key.
         session.recorder.begin("final")
         await participants.before_final_reads()
         for part in session.parts():
-            await read_final_state(part, new_key)
+            await read_final_state(part, late_keys.get(part.workload.name, ()))
+            if part.workload.has_model:
+                await perform_every_kind(part)
         await participants.finish()

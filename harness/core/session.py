@@ -70,6 +70,8 @@ class Session:
     """Set this to end the run at once, without a heal. No further operation, fault or round begins."""
     auditors: Iterator[int] = field(default_factory=count)
     """The numbers for the names of auditors."""
+    late_clients: Iterator[int] = field(default_factory=lambda: count(1))
+    """The same for the clients that work after the heal."""
     errors: list[str] = field(default_factory=list[str])
     """The errors of the harness, such as an exception in a workload. The database did not cause them."""
     fatal: list[Exception] = field(default_factory=list[Exception])

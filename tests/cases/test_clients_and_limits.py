@@ -86,7 +86,7 @@ def test_a_client_that_raises_at_a_missing_value_is_shown(tmp_path: Path) -> Non
         ),
         pytest.param(
             f"read-only-after-restart --time 8s {KILL} --workload counter",
-            "invalid: availability: Never recovered: no node accepted a write",
+            "invalid: availability: Never recovered: no add succeeded",
             id="never-counts-again",
         ),
     ],

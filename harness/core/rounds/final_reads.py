@@ -10,12 +10,12 @@ from sunder.harness.core.spec.parts import Replication, Timing
 from sunder.history.op import READER
 
 
-async def read_final_state(session: Session, new_key: str) -> None:
+async def read_final_state(session: Session, late_keys: Sequence[str]) -> None:
     """Reads the state of every node, then every key through the cluster, then the state of every node again.
 
-    `new_key` is the key that clients used only after the heal, or "" if there is none.
+    `late_keys` are those that clients used after the heal.
     """
-    keys = [*dict.fromkeys([*session.list_final_keys(), *filter(None, [new_key])])]
+    keys = [*dict.fromkeys([*session.list_final_keys(), *late_keys])]
     await session.inspector.before_final_reads(keys)
     await _read(session, await _read_through_every_node(session, keys), READER, session.world.nodes)
     await session.inspector.after_final_reads()

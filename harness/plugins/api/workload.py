@@ -40,6 +40,7 @@ LEVELS = 'write `guarantees = {"api": "linearizable"}`, or "one node" to keep ea
 class Api(PassThrough, frozen=True, kw_only=True):
     needs_leader = True  # other nodes refuse writes, and their reads may be stale
     calls_per_operation = 7
+    proves_recovery = True  # each case is repeated serially
 
     def generator(self, options: Options) -> Generator:
         return stagger(int(1e9 / options.rate / CASES_PER_OPERATION), self.asks(options))

@@ -88,7 +88,7 @@ def ended(
         recorder.begin("recovery")
         await recover(session, Stopwatch(session, 1, 0))
         recorder.begin("final")
-        await read_final_state(session, "")
+        await read_final_state(session, ())
 
     world.run(last_phases())
     names = [name for name in ("lost_writes", "convergence") if name in header.guarantees]
@@ -254,7 +254,7 @@ def test_final_reads_wait_for_a_standby_only_if_another_one_serves(
     database = type("Replicated", (Formed,), {"client": type("Toy", (Client,), {"answer": answer})})()
     session = open_session(open_cluster(database, world, schedule=Schedule(keys=("x",))))
     session.cluster.formation.refuses_by_design = lambda node: node != "n1"
-    world.run(read_final_state(session, ""))
+    world.run(read_final_state(session, ()))
     done = read_journal(session.journal.bytes()).operations
     assert {o.invoke.node for o in done if (o.f, o.type) == ("get", "ok")} == read
     assert world.now_ns() < 6e9 < sunder.Timing.of(database).last_read_seconds * 1e9

@@ -142,14 +142,14 @@ def test_a_node_that_answers_no_read_does_not_delay_the_end_for_each_key() -> No
             raise sunder.Indefinite("no answer")
 
     run = session(world, keys=[*map(str, range(100))], answer=silent)
-    world.run(read_final_state(run, ""))
+    world.run(read_final_state(run, ()))
     assert world.now_ns() <= 30 * SECOND
     assert {o.key for o in recorded(run).client if o.type == "ok"} == {*run.test.schedule.keys}
 
 
 def test_every_key_is_read_through_every_node_that_clients_use() -> None:
     run = session(SlowWorld(0))
-    run.world.run(read_final_state(run, ""))
+    run.world.run(read_final_state(run, ()))
     reads = [(o.key, o.node, o.type) for o in recorded(run).client]
     assert {(key, node) for key, node, _ in reads} == {
         (key, node) for key in "xy" for node in run.world.nodes
@@ -159,7 +159,7 @@ def test_every_key_is_read_through_every_node_that_clients_use() -> None:
 
 def test_replicas_that_clients_never_use_are_not_read() -> None:
     run = session(SlowWorld(0), Uncompared)
-    run.world.run(read_final_state(run, ""))
+    run.world.run(read_final_state(run, ()))
     assert len(recorded(run).client) == 2
 
 
@@ -167,7 +167,7 @@ def test_the_final_reads_of_a_node_run_at_the_same_time() -> None:
     world = VirtualWorld()
 
     run = session(world, keys=[f"k{i}" for i in range(80)], answer=lambda _node, _key: world.sleep(SECOND))
-    world.run(read_final_state(run, ""))
+    world.run(read_final_state(run, ()))
     read = [(o.node, o.key) for o in recorded(run).client if o.type == "ok"]
     assert len(read) == len({*read}) == 240
     assert world.now_ns() <= 12 * SECOND

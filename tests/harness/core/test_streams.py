@@ -91,7 +91,7 @@ def run(defect: str, **methods: Any) -> tuple[sunder.Verdict, sunder.History]:
         session.recorder.begin("safety")
         await run_load(session)
         session.recorder.begin("final")
-        await read_final_state(session, "")
+        await read_final_state(session, ())
         session.cluster.streams.close()
 
     world.run(phases())
