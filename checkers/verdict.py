@@ -224,6 +224,8 @@ class Checker:
     """Whether it can judge the operations on a few keys without the rest of the history."""
     needs_final_reads: ClassVar[bool] = True
     """If not, no beginning of a valid history may be invalid, even while some operations are open."""
+    keeps_anomalies: ClassVar[bool] = False
+    """Whether the same holds for a checker that needs the final reads, because they only show further anomalies."""
     spans_keys: ClassVar[bool] = False
     """Whether it also judges the order in which a client uses different keys."""
     watches: ClassVar[str] = ""
@@ -239,6 +241,11 @@ class Checker:
     def check(self, history: History) -> Verdict:
         """Judges a history. May raise `Undecidable`."""
         raise NotImplementedError
+
+    @classmethod
+    def proves_early(cls) -> bool:
+        """Whether no later operation can refute an anomaly, so that `--fail-fast` may end a run at it."""
+        return cls.keeps_anomalies or not cls.needs_final_reads
 
     @classmethod
     def list_obligations(cls, header: Header) -> list[str]:

@@ -118,6 +118,7 @@ def _is_sum(total: int, amounts: list[int], unanswered: UnansweredSums) -> bool 
 class Counter(Checker):
     name = "counter"
     claim = "every acknowledged increment is counted"
+    keeps_anomalies = True
     guarantee = bool | CounterGuarantee
     levels = CONSISTENCY_LEVELS
     usual_level = "ordered-sequential"  # reads may be stale, but one order must explain all results

@@ -61,6 +61,7 @@ class Partition(msgspec.Struct, frozen=True):
 class PartitionedLog(Checker):
     name = "partitioned_log"
     claim = "the log keeps every record, once and in order"
+    keeps_anomalies = True
     guarantee = bool
     levels = ("linearizable",)
     only_if_guaranteed = True

@@ -21,6 +21,7 @@ from sunder.history.history import History, Operation
 class UniqueIds(Checker):
     name = "unique_ids"
     claim = "no id is generated twice"
+    keeps_anomalies = True
     guarantee = bool | UniqueIdsGuarantee
     levels = CONSISTENCY_LEVELS
     only_if_guaranteed = True

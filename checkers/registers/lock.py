@@ -27,6 +27,7 @@ class Lock(Checker):
 
     name = "lock"
     claim = "at most one client holds a lock"
+    keeps_anomalies = True
     guarantee = bool | LockGuarantee
     levels = ("linearizable",)
     only_if_guaranteed = True

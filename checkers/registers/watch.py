@@ -77,6 +77,7 @@ class WatchAnswer:
 class Watch(Checker):
     name = "watch"
     claim = "a watch delivers every change, once and in order"
+    keeps_anomalies = True
     finds = "delivery"
     guarantee = bool
     levels = ("linearizable",)

@@ -29,6 +29,7 @@ class Bank(Checker):
 
     name = "bank"
     claim = "transfers never change the total of all accounts"
+    keeps_anomalies = True
     guarantee = bool | BankGuarantee
     levels = CONSISTENCY_LEVELS
     usual_level = "ordered-sequential"  # reads may be stale, but one order must explain all results

@@ -25,6 +25,7 @@ class Transactions(Checker):
 
     name = "transactions"
     claim = "concurrent transactions do not disturb each other"
+    keeps_anomalies = True
     guarantee = bool | Literal[*LEVELS] | Isolation
     usual_level = None
     other_levels = {name: name for name in LEVELS}

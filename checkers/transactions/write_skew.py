@@ -16,6 +16,7 @@ class WriteSkew(Checker):
 
     name = "write_skew"
     claim = "transactions are serializable, so only one of two conflicting ones succeeds"
+    keeps_anomalies = True
     guarantee = bool
     only_if_guaranteed = True
     first_anomaly = "by-write"

@@ -206,7 +206,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ] = None
     go_on_after: Annotated[
         tuple[Phrase, ...] | None,
-        Help("a fingerprint at which `--dense --fail-fast` does not stop; may be repeated", by_file=True),
+        Help("a fingerprint at which `--fail-fast` does not stop a short run; may be repeated", by_file=True),
     ] = None
     alarm_lines: Annotated[
         tuple[Pattern, ...] | None,

@@ -85,15 +85,15 @@ def start_judge(test: Test, folder: Path | None) -> Generator[JudgeProcess | Pre
     if folder is None or not has_judge(test):
         yield None
         return
-    if not is_judged_live(test):
-        yield PrefixJudge(folder / run_files.HISTORY, test.go_on_after)
+    path, is_simulated = folder / run_files.HISTORY, test.world.deterministic
+    whole = None if is_judged_live(test) else PrefixJudge(path, test.go_on_after)
+    if whole and is_simulated:  # the time stands still while it works, so it disturbs no client
+        yield whole
         return
     from sunder.harness.judging.judge_process import JudgeProcess
 
-    must_repeat = (
-        test.fail_fast and test.world.deterministic
-    )  # each run of a seed must stop at the same event
-    with closing(JudgeProcess(folder / run_files.HISTORY, reads_ahead=not must_repeat)) as live:
+    must_repeat = test.fail_fast and is_simulated  # each run of a seed must stop at the same event
+    with closing(JudgeProcess(path, whole, reads_ahead=not must_repeat)) as live:
         live.start()
         try:
             yield live
@@ -130,7 +130,7 @@ def _record_in_world(
 
 def _judge(test: Test, recorded: Recorded, live: JudgeProcess | PrefixJudge | None) -> Judged:
     failure = _find_failure(recorded)
-    if live is not None and not isinstance(live, PrefixJudge):
+    if live is not None and not isinstance(live, PrefixJudge) and is_judged_live(test):
         return live.conclude(failure)
     history = read_journal(recorded.journal)
     return Judged(judge(history, failure=failure, witnesses=test.observes), history)

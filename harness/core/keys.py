@@ -5,11 +5,13 @@ from __future__ import annotations
 import heapq
 import math
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from sunder.harness.core.spec.guarantees import Checks
-from sunder.harness.core.spec.live_judging import wants_windows
+from sunder.harness.core.spec.live_judging import USUAL_RATE_MAX, is_long
 from sunder.harness.core.spec.parts import Replication
 from sunder.history.generator import NEVER, SECOND, Ask, Generator
 from sunder.history.op import BACKUP, NEMESIS, Op, Process, is_auditor
@@ -90,8 +92,10 @@ class Keys:
         self._test, self._draw, self._is_judged_live = test, Draws(test.seed), is_judged_live
         self._reads = {part.final_f for part in parts_of(test.workload) if not part.has_transactions}
         # A replay has the keys of its schedule. It needs the lifetime only to prove new keys, as its original did.
-        was_judged_live = test.schedule is not None and wants_windows(test)
-        self.lifetime = choose_lifetime(test, is_judged_live=is_judged_live or was_judged_live)
+        was_judged_live = test.schedule is not None and is_long(test)
+        self.lifetime = choose_lifetime(
+            test, lambda: self.disturbed_ns, is_judged_live=is_judged_live or was_judged_live
+        )
         self.are_fixed = False
         self.events = self._rounds = 0
         self.disturbed_ns = -math.inf

@@ -24,7 +24,7 @@ from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.inspector import Inspector
-from sunder.harness.core.spec.live_judging import is_long, wants_windows
+from sunder.harness.core.spec.live_judging import is_long
 from sunder.harness.core.spec.parts import Diagnostics, Replication
 from sunder.harness.core.spec.planning import Seeds, list_seeds, plan_faults
 from sunder.harness.core.spec.progress import Progress
@@ -95,7 +95,7 @@ class Session:
     @property
     def is_soak(self) -> bool:
         """Whether the clients go on between the rounds."""
-        return self.judge is not None and is_long(self.test)
+        return self.has_windows
 
     def parts(self) -> list[Session]:
         """Returns a session for each workload of this run."""
@@ -140,7 +140,7 @@ class Session:
 
     def count_unjudged(self) -> int:
         """Returns by how many events the live judge is behind."""
-        return self.keys.events - self.judge.events if self.judge else 0
+        return self.keys.events - self.judge.events if self.judge and self.has_windows else 0
 
     def report_progress(self) -> None:
         if self.progress is not None:
@@ -156,7 +156,7 @@ class Session:
             self.progress(progress)
 
     async def unless_stopped(self, work: Coroutine[Any, Any, None]) -> None:
-        """Does some work, but cancels it when the first failure stops a search."""
+        """Does some work, but cancels it when the first failure stops the run."""
         if self.judge is None or self.has_windows:
             return await work
         working = self.world.spawn(work, name="work")
@@ -173,24 +173,27 @@ class Session:
     async def repeating(self, *steps: Callable[[], Awaitable[bool]], pause_ns: int) -> AsyncGenerator[None]:
         """Repeats each step in a task of its own, with a pause whenever it returns False.
 
-        At the end, waits for the steps in progress. An error of a step stops the run, and is raised then.
+        At the end, waits for the steps in progress, but for no pause. An error of a step stops the run, and is raised then.
         """
 
         async def repeat(step: Callable[[], Awaitable[bool]]) -> None:
             try:
                 while goes_on:
-                    if not await step():
+                    working.add(step)
+                    has_more = await step()
+                    working.remove(step)
+                    if goes_on and not has_more:
                         await self.world.sleep(pause_ns)
             except Exception:
                 self.stopping.set()
                 raise
 
-        goes_on = True
+        goes_on, working = True, set[object]()
         tasks = [self.world.spawn(repeat(step), name=step.__name__) for step in steps]
         try:
             yield
             goes_on = False
-            for task in tasks:
+            for task in [task for task, step in zip(tasks, steps, strict=True) if step in working]:
                 await task
         finally:
             for task in tasks:
@@ -309,7 +312,7 @@ def open_session(
         implied = [family for family in test.needed_families if family not in test.families]
         _require_support(cluster, supports | {family: world.support(family) for family in implied})
     header = _make_header(test, world.nodes, supports)
-    if has_windows := judge is not None and wants_windows(test):
+    if has_windows := judge is not None and is_long(test):
         header = msgspec.structs.replace(header, windows=True)
     journal = MemoryJournal(header) if folder is None else Journal(folder / run_files.HISTORY, header)
     recorder = Recorder(journal, world.now_ns)

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from sunder.harness.judging.live import Findings, JudgeFailed, Question
+from sunder.harness.judging.prefix_judge import PrefixJudge
 from sunder.harness.judging.verdicts import Failure, Judged, prepare_header
 from sunder.harness.judging.windows import WindowJudge, judge_windows
 from sunder.history.stream import JournalStream
@@ -41,9 +42,12 @@ class _Crash(NamedTuple):
 class JudgeProcess:
     """A `LiveJudge` in a second process. Call `start` before the run opens any connection or thread, and `close` at the end."""
 
-    def __init__(self, path: Path, *, reads_ahead: bool = True) -> None:
-        """Unless it `reads_ahead`, the judge works only during questions. Their answers then depend only on the history."""
-        self._path, self._reads_ahead = path, reads_ahead
+    def __init__(self, path: Path, whole: PrefixJudge | None = None, *, reads_ahead: bool = True) -> None:
+        """In a run without windows, `whole` answers the questions, and nobody calls `conclude`.
+
+        Unless it `reads_ahead`, the judge works only during questions. Their answers then depend only on the history.
+        """
+        self._path, self._whole, self._reads_ahead = path, whole, reads_ahead
         self._pid = 0
         self._anomaly = self._crash = ""
         self._turn = threading.Lock()
@@ -124,6 +128,8 @@ class JudgeProcess:
         with suppress(EOFError, BrokenPipeError, ConnectionResetError):
             pipe.poll(None)  # now the file has its header
             try:
+                while self._whole:
+                    pipe.send(self._whole.ask(pipe.recv()))
                 self._answer_all(pipe, announce)
             except Exception:
                 pipe.send(_Crash(traceback.format_exc().strip()))
@@ -152,8 +158,6 @@ class JudgeProcess:
                 case "nodes":
                     judge.judge_nodes()
                     pipe.send(Findings(self._anomaly))
-                case "suspicion":  # auditors stand in for the final reads of windows
-                    pipe.send(Findings())
                 case "unsettled":
                     pipe.send(Findings(self._anomaly, unsettled=judge.list_unsettled()))
                 case "latest":

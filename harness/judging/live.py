@@ -11,9 +11,8 @@ from sunder.history.op import Op
 
 DISK_FULL = "The disk is full, so the rest of the run could not be judged. Free some space."
 
-Question = Literal["anomaly", "nodes", "suspicion", "unsettled", "latest"]
-"""`anomaly` judges the complete windows and the lasting keys, and `nodes` the exits and alarms.
-`suspicion` asks the checkers that need the final reads to be sure. The others ask for their field of `Findings`."""
+Question = Literal["anomaly", "nodes", "unsettled", "latest"]
+"""`anomaly` judges the answers so far, and `nodes` the exits and alarms. The others ask for their field of `Findings`."""
 
 
 class Findings(msgspec.Struct, frozen=True):

@@ -1,15 +1,19 @@
 """Looks for the first failure of a short run, by judging its whole history so far. The run's verdict does not use this."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 
+from sunder.checkers.health.faults import family_of
 from sunder.checkers.obligations import checker_of
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.running import check_all
-from sunder.checkers.verdict import Checker
+from sunder.checkers.verdict import Checker, Verdict
 from sunder.harness.judging import failure_names, verdicts
 from sunder.harness.judging.live import Findings, Question
+from sunder.history.excerpt import Excerpt
+from sunder.history.history import History
 from sunder.history.journal import read_journal
+from sunder.history.op import BACKUP
 
 
 class PrefixJudge:
@@ -26,21 +30,24 @@ class PrefixJudge:
     def ask(self, question: Question) -> Findings:
         history = read_journal(self._path)
         counted = dict.fromkeys(map(checker_of, history.header.obligations))
-        names = [name for name in counted if name in CHECKERS and _can_answer(CHECKERS[name], question)]
-        decision = verdicts.conclude(history, check_all(history, names, witnesses=False))
+        checkers = [CHECKERS[name] for name in counted if name in CHECKERS]
+        if question == "nodes":
+            found = _check(history, (each for each in checkers if each.finds in ("crash", "alarm")))
+        elif any(op.complete is None and family_of(op) == BACKUP for op in history.nemesis):
+            return Findings()  # a history that ends during a restore may look wrong
+        else:
+            # Without the clients' operations, no latency is judged. Later operations may still lower it.
+            observations = Excerpt(history.header, history.harness_events)
+            found = [
+                *_check(history, (each for each in checkers if each.proves_early())),
+                *_check(observations, (each for each in checkers if each.watches)),
+            ]
+        decision = verdicts.conclude(history, found)
         for each in failure_names.fingerprints(history.header, decision.checks):
             if each not in self._ignored and failure_names.name_symptom(each) not in self._ignored:
                 return Findings(each)
         return Findings()
 
 
-def _can_answer(checker: type[Checker], question: Question) -> bool:
-    match question:
-        case "anomaly":
-            return not checker.needs_final_reads or bool(checker.watches)
-        case "nodes":
-            return checker.finds in ("crash", "alarm")
-        case "suspicion":
-            return checker.needs_final_reads and checker.subject == "answers"
-        case "unsettled" | "latest":
-            return False
+def _check(history: History, checkers: Iterable[type[Checker]]) -> Sequence[Verdict]:
+    return check_all(history, [each.name for each in checkers], witnesses=False)

@@ -173,7 +173,7 @@ class WindowJudge:
             return
         self._lasting_index = len(self._stream) + max(2 * len(window.events), len(self._stream) // 4)
         history = Excerpt(self._header, [*self._phases, *window.events])
-        names = [name for name in self._checkers if not CHECKERS[name].needs_final_reads]
+        names = [name for name in self._checkers if CHECKERS[name].proves_early()]
         for verdict in check_all(history, names, witnesses=False):
             self._announce(verdict)
 
@@ -373,7 +373,9 @@ class WindowJudge:
             if len(self._invalid) > ANOMALIES_MAX and window not in self._invalid[:ANOMALIES_MAX]:
                 more = verdict.more + len(verdict.anomalies[1:])
                 verdict = replace(verdict, anomalies=verdict.anomalies[:1], more=more)
-            self._announce(verdict)
+            # An element that the first read has missed may still arrive.
+            if CHECKERS[verdict.checker].proves_early() or window.places:
+                self._announce(verdict)
         window.verdicts[verdict.checker] = verdict
 
     def _watch(self) -> None:

@@ -122,7 +122,9 @@ def test_a_defect_is_named(tmp_path: Path, options: str, message: str) -> None:
 def test_a_run_that_is_judged_while_it_lasts_finds_the_defect(
     tmp_path: Path, options: str, level: str, checker: str
 ) -> None:
-    result = simulate(tmp_path, f"--fail-fast --rate 100 --option defect={options}", LEVEL=level)
+    result = simulate(
+        tmp_path, f"--fail-fast --rate 100 --option defect={options}", LEVEL=level, LENGTH="long"
+    )
     assert checker in select_obligations(result, "broken"), result["message"]
 
 
@@ -171,7 +173,7 @@ def test_a_program_that_uses_only_the_first_node_fails_its_control(tmp_path: Pat
     ("name", "options"),
     [
         ("ok-workers-prefix-of-module", "--rate max"),
-        ("ok-windows-rows-from-set-up", "--workload counter --fail-fast"),
+        ("ok-windows-rows-from-set-up", "--workload counter"),
     ],
 )
 def test_a_correct_database_with_an_unusual_client_is_valid(tmp_path: Path, name: str, options: str) -> None:

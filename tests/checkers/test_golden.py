@@ -46,11 +46,9 @@ def read_golden(file: Path) -> History:
     return parse(text, header)
 
 
-@pytest.mark.parametrize(
-    "checker", [name for name, each in CHECKERS.items() if each.judges_windows and not each.needs_final_reads]
-)
+@pytest.mark.parametrize("checker", [name for name, each in CHECKERS.items() if each.proves_early()])
 def test_no_beginning_of_a_valid_history_is_invalid(checker: str) -> None:
-    """`--fail-fast` judges the lasting keys while operations are open."""
+    """`--fail-fast` judges a history while operations are open."""
     files = [*GOLDEN.glob(f"{checker}/ok-*.txt")]
     for file in files:
         history = read_golden(file)

@@ -79,7 +79,8 @@ LIMITS = {"memory_max": "150MB", "disk_max": "100MB", "files_max": 150}
 DATA = "linearizability|lost_writes"
 ANYWHERE = {"clients": ("anywhere",)}
 BACKUP = {"backup": ("backup",)}
-WINDOWS = {"fail_fast": True}
+WINDOWS = {"windows": True}
+"""No option of sunder: test_fooling.py lets such a run count as long."""
 PLAIN = {**ANYWHERE, **dict.fromkeys(("properties", "backup", "preload", "earlier", "waiver"), ("no",))}
 
 VARIANTS = {

@@ -42,6 +42,12 @@ class Fooling(Database):
     guarantees = {guarantees!r}
 """
 
+LONG = """
+from sunder.harness.core.spec import live_judging
+
+live_judging.OPERATIONS_MIN = 0
+"""
+
 SMALL = {"nodes": 3, "time": "7s", "rate": 80, "concurrency": 6, "keys": 3, "seed": 1, "recovery_time": "6s"}
 
 NEED_LITTLE_LOAD = ("node:", "log:", "fault:", "heal:", "property:")
@@ -75,7 +81,6 @@ def run(row: Row, folder: Path, **more: object) -> subprocess.CompletedProcess[s
     guarantees = {"register": "".join(part.guarantee for part in parts) or "linearizable"}
     for file in ("server.py", "database.py", "own_faults.py"):
         shutil.copy(HERE / file, folder)
-    (folder / "client.py").write_text(CLIENT.format(bases=bases, guarantees=guarantees))
     faults = [yaml.safe_load(f"{{{fault}}}") for each in (*parts, variant) for fault in each.faults]
     options = {**SMALL, "world": variant.world, "options": {"defect": name}}
     options |= {"faults": faults} if faults else {"nemesis": "none"}
@@ -83,6 +88,10 @@ def run(row: Row, folder: Path, **more: object) -> subprocess.CompletedProcess[s
         options["rate"] = 25
     for each in (variant, *parts):
         options |= each.options
+    is_long = options.pop("windows", False)
+    (folder / "client.py").write_text(
+        CLIENT.format(bases=bases, guarantees=guarantees) + (LONG if is_long else "")
+    )
     return python("-c", RUN, json.dumps(options | more), at=folder, SUNDER_PLUGINS="own_faults.py")
 
 
@@ -111,9 +120,6 @@ def attempt(name: str, folder: Path) -> Path | None:
         assert "a control before the load has failed" in process.stderr and variant.control in process.stderr
         return None
     assert process.returncode == 0, process.stderr
-    if run_id := read_saved(folder, "environment.json").get("run_id"):  # `fail_fast` has kept the containers
-        with open_engine() as client:
-            reap_containers(client, run=run_id)
     ended, history = read_saved(folder, "results.json"), folder / "runs/latest/history.jsonl.gz"
     assert_not_fooled(name, ended)
     # The saved history alone gives the same verdict, without the client and its faults.

@@ -67,10 +67,6 @@ class Plan:
         """Lets the present round be the last one."""
         del self.steps[self.position + len(self.next_round[0]) + 1 :]
 
-    def drop_remaining(self) -> None:
-        """Lets the round that has just settled be the last one."""
-        del self.steps[self.position :]
-
     # Time
 
     @property

@@ -1,4 +1,4 @@
-"""`--fail-fast`: ends a run at its first anomaly.
+"""`--fail-fast`: ends a run at its first proof of a failure. It changes nothing before that, and so no verdict.
 
 The run asks the live judge at fixed times, and waits for each answer. Simulated time stands still meanwhile, so each run of a
 seed stops at the same moment. On real nodes, the clients go on.
@@ -36,13 +36,8 @@ class FailFast(Participant):
         await session.world.processes(recovered=False)
         await session.alarms.poll()
         await self._judge_nodes()
-        if not session.has_windows:
+        if not session.has_windows and session.test.world.deterministic:  # real clients would have to wait
             await self._stop_if_found("anomaly")
-            if session.nemesis.plan.remaining and (await session.ask_judge("suspicion")).anomaly:
-                session.nemesis.record_left_out(
-                    "a checker suspected a failure, which only the final reads can prove"
-                )
-                session.nemesis.plan.drop_remaining()
 
     async def _await_anomaly(self) -> bool:
         session, now_ns = self.session, self.session.world.now_ns()

@@ -32,19 +32,17 @@ def is_long(test: Test) -> bool:
 
 def is_judged_live(test: Test) -> bool:
     """Whether the run of this test is judged in windows while it lasts."""
-    return wants_windows(test) and test.schedule is None and not explain_obstacle(test)
+    return is_long(test) and test.schedule is None and not explain_obstacle(test)
 
 
 def wants_windows(test: Test) -> bool:
-    """Windows need other keys, and lose some figures. So a search in simulated time fails fast without them."""
-    # A history that ends during a restore may look wrong.
-    can_do_without = test.dense and test.world.deterministic and BACKUP not in test.families
-    return is_long(test) or (test.fail_fast and not can_do_without)
+    """Whether a job of a campaign must not fail fast: it needs windows, or would leave its containers behind."""
+    return is_long(test) or not test.world.deterministic
 
 
 def has_judge(test: Test) -> bool:
     """Whether the run has a `LiveJudge`, with windows or without."""
-    return is_judged_live(test) or (test.fail_fast and test.schedule is None and not wants_windows(test))
+    return is_judged_live(test) or (test.fail_fast and test.schedule is None and not is_long(test))
 
 
 def explain_obstacle(test: Test) -> str:
@@ -75,12 +73,12 @@ def _list_checkers(test: Test) -> list[str]:
 
 def find_problems(test: Test) -> Iterator[str]:
     """Yields the reasons why a test cannot be judged as the user wants, or does not fit into the memory."""
-    if test.go_on_after and (wants_windows(test) or not test.fail_fast) and test.schedule is None:
-        yield "--go-on-after needs a short run with --fail-fast and --dense, in simulated time: leave it out"
+    if test.go_on_after and (is_long(test) or not test.fail_fast) and test.schedule is None:
+        yield "--go-on-after needs a short run with --fail-fast: leave it out"
     if test.schedule is not None or has_judge(test):
         return
     if test.fail_fast:
-        yield f"--fail-fast judges the run while it lasts, but {explain_obstacle(test)}: leave it out"
+        yield f"--fail-fast judges a long run in windows, but {explain_obstacle(test)}: leave it out"
     elif _count_operations(test) > OPERATIONS_MIN and _estimate_bytes(test) > (free_bytes() or math.inf):
         yield (
             f"judging this run would need about {_estimate_bytes(test) / 1e9:,.0f} GB of memory, because "

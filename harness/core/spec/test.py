@@ -126,7 +126,7 @@ class Test:
     fail_fast: bool = False
     """Whether the first anomaly ends the run. Containers then stay as they are, until `sunder reap` removes them."""
     go_on_after: Sequence[str] = ()
-    """The fingerprints of failures at which `fail_fast` does not stop a dense run in simulated time."""
+    """The fingerprints of failures at which `fail_fast` does not stop a short run."""
 
     seed: int = field(default_factory=lambda: secrets.randbits(31))
     """Decides every random choice."""

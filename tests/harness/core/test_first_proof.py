@@ -18,6 +18,7 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.judging.failure_names import name_symptom
 from sunder.harness.results.tally import read_agreement
 from sunder.history.generator import SECOND
+from sunder.history.op import ENDED_EARLY
 from sunder.nemeses import KILL, PARTITION
 from sunder.workloads import REGISTER
 
@@ -68,11 +69,11 @@ def test_a_search_does_not_wait_for_a_stuck_node_after_its_proof() -> None:
 
 
 @pytest.mark.slow
-def test_a_checker_that_needs_the_final_reads_gets_them_early(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_run_goes_on_if_the_final_reads_may_refute_its_anomaly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(CHECKERS["linearizability"], "needs_final_reads", True)
-    result = search(LogStore(reads="local"), time_seconds=60)
+    result = search(LogStore(reads="local"), time_seconds=2)
     assert result.verdict == "invalid" and "final" in result.history.phases
-    assert result.history.last_ns < 30 * SECOND
+    assert not any(event.f == ENDED_EARLY for event in result.history.harness_events)
 
 
 @pytest.mark.parametrize(("world", "fails_fast"), [("lockstep", True), ("docker", None), ("sim", None)])

@@ -267,32 +267,38 @@ def test_the_convergence_time_is_measured_in_lockstep(seconds: float) -> None:
 # Keys that last, and keys that retire
 
 
+@pytest.fixture
+def windows(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(live_judging, "OPERATIONS_MIN", 0)
+
+
 @pytest.mark.slow
+@pytest.mark.usefixtures("windows")
 def test_some_keys_last_so_that_a_bug_of_old_keys_shows() -> None:
-    result = run(LogStore(defect="version-wraps"), time_seconds=40, rate=100, fail_fast=True)
+    result = run(LogStore(defect="version-wraps"), time_seconds=40, rate=100)
     assert result.verdict == "invalid"
     assert all(generation_of(each.key) is None for each in result.anomalies)
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("windows")
 def test_retired_keys_are_compared_on_all_nodes() -> None:
     gap = "[{at: 5s, fault: partition, between: [[n1, n2], [n3]], for: 4s}]"
-    result = run(EventualLogStore(reads="local", defect="skips-gap"), gap, time_seconds=30, fail_fast=True)
+    result = run(EventualLogStore(reads="local", defect="skips-gap"), gap, time_seconds=30)
     assert {each.kind for each in result.anomalies} >= {"diverged"}
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("windows")
 def test_old_keys_are_read_right_after_a_restart() -> None:
     kill = "[{at: 7s, fault: kill, nodes: n1, for: 3s}]"
-    assert (
-        run(LogStore(defect="serves-before-replay"), kill, time_seconds=20, fail_fast=True).verdict
-        == "invalid"
-    )
+    assert run(LogStore(defect="serves-before-replay"), kill, time_seconds=20).verdict == "invalid"
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("windows")
 def test_no_key_retires_if_the_client_cannot_use_new_keys() -> None:
-    result = run(LogStore(defect="fixed-rows"), fail_fast=True)
+    result = run(LogStore(defect="fixed-rows"))
     assert result.verdict == "valid", result
     assert not any(generation_of(op.key) for op in result.history.client)
     [said] = (each.not_judged for each in result.checks if each.checker == "availability")

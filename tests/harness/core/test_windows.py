@@ -152,6 +152,18 @@ def test_an_anomaly_shows_during_the_run_and_fail_fast_ends_it_there() -> None:
 
 
 @pytest.mark.slow
+def test_a_short_run_on_real_nodes_fails_fast_without_windows(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Forgetting(Register):
+        def read(self, key: str) -> Any:
+            return None
+
+    monkeypatch.setattr(live_judging, "OPERATIONS_MIN", math.inf)
+    result = run(Forgetting, time_seconds=600, fail_fast=True)
+    assert result.verdict == "invalid" and [*result.history.phases] == ["safety"]
+    assert not result.history.header.windows
+
+
+@pytest.mark.slow
 def test_a_waived_guarantee_does_not_end_the_run() -> None:
     result = run(Losing, fail_fast=True, waive=["linearizability"])
     assert Losing.lost and "final" in result.history.phases and not any(each.anomaly for each in heard)
