@@ -2,10 +2,10 @@
 
 Retiring keys come in generations. In generation 17, the key `k3` becomes `k3-w17`. Nobody writes a retired key, so its
 last write must stay, and its history can be judged alone and forgotten. Lasting keys find the bugs of old age, such as a
-version that wraps around.
+version that wraps around. If a generation is long, its keys change in parts: `k3-0-w17` is followed by `k3-1-w17`.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, cast
 
 import msgspec
@@ -26,6 +26,10 @@ class Lifetime(msgspec.Struct, frozen=True, kw_only=True):
     ns: int = NEVER
     operations_min: int = 0
     operations_max: int
+    key_ns: int = NEVER
+    """How long one key of a generation is used."""
+    epoch: Callable[[], object] = lambda: None
+    """A generation also ends when the result of this function changes."""
 
 
 class _Retiring(msgspec.Struct, frozen=True):
@@ -38,7 +42,7 @@ class _Retiring(msgspec.Struct, frozen=True):
     moving: frozenset[str] | None
     """The keys that may retire. None for all."""
 
-    def rename(self, ask: Ask, generation: int, number: int, ctx: Context) -> Ask:
+    def rename(self, ask: Ask, generation: int, number: int, age_ns: int, ctx: Context) -> Ask:
         if not (self.moving is None or ask.key is None or ask.key in self.moving):
             return ask
         if ask.key in self.lasting and not generation % self.lasts_every:
@@ -46,6 +50,10 @@ class _Retiring(msgspec.Struct, frozen=True):
             budget = self.lifetime.operations_max
             if number < budget or ctx.draw("lasting", number) % number < budget:
                 return ask
+        if ask.key is not None and (key_ns := self.lifetime.key_ns) < self.lifetime.ns:
+            # The keys change at different times, so that some key has always just had its last write.
+            part = (age_ns + ctx.draw("part", ask.key) % key_ns) // key_ns
+            ask = msgspec.structs.replace(ask, key=f"{ask.key}-{part}")
         return in_generation(ask, generation)
 
 
@@ -58,19 +66,22 @@ class _Generations(msgspec.Struct, frozen=True):
     first: int = 0
     """The number of the generation's first operation."""
     began_ns: int = 0
+    epoch: object = None
 
     def op(self, ctx: Context) -> Step | None:
         if (step := self.gen.op(ctx)) is None:
             return None
         ask, gen = step
         rules, number, generation, first = self.rules, self.number, self.generation, self.first
+        life, epoch = rules.lifetime, self.epoch
         began_ns = self.began_ns if number else ctx.time
         if isinstance(ask, Ask) and ask.f in rules.operations:
-            life, age = rules.lifetime, number - first
-            if age >= life.operations_max or (age >= life.operations_min and ctx.time - began_ns >= life.ns):
+            age, epoch = number - first, life.epoch()
+            is_old = age >= life.operations_min and ctx.time - began_ns >= life.ns
+            if is_old or age >= life.operations_max or (age and epoch != self.epoch):
                 generation, first, began_ns = generation + 1, number, ctx.time
-            ask, number = rules.rename(ask, generation, number, ctx), number + 1
-        return ask, _Generations(gen, rules, number, generation, first, began_ns)
+            ask, number = rules.rename(ask, generation, number, ctx.time - began_ns, ctx), number + 1
+        return ask, _Generations(gen, rules, number, generation, first, began_ns, epoch)
 
 
 def retire_keys(

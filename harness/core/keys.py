@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 GENERATION_NS = 2 * SECOND
 """The length of a generation in a run that is judged while it lasts."""
 
+KEY_NS_MIN = SECOND // 10
+"""If later writes can hide a lost one, each key of such a generation is used only for this time, or for a few operations."""
+
 KEYS_MAX = 600
 """Other runs use about this many keys, if only retired keys can show lost writes. All of them are read at the end."""
 
@@ -56,17 +59,26 @@ def can_retire(workload: Workload) -> bool:
     return bool(workload.generation_operations_max)
 
 
-def choose_lifetime(test: Test, *, is_judged_live: bool) -> Lifetime | None:
-    """Returns how long the generations of keys last. Returns None if all keys can last."""
+def choose_lifetime(test: Test, last_fault: Callable[[], object], *, is_judged_live: bool) -> Lifetime | None:
+    """Returns how long the generations of keys last. Returns None if all keys can last.
+
+    `last_fault` identifies the latest step of the nemesis. The writes before a fault are the most likely to get lost.
+    """
     parts = [part for part in parts_of(test.workload) if can_retire(part)]
     if not parts:
         return None
     least = OPERATIONS_PER_KEY_MIN * test.keys
     most = min(part.generation_operations_max for part in parts) * max(1, test.keys // 10)
-    if is_judged_live:
-        return Lifetime(ns=GENERATION_NS, operations_min=least, operations_max=most)
+    usual = Lifetime(ns=GENERATION_NS, operations_min=least, operations_max=most)
     if any(_hides_lost_writes(test, part) for part in parts):
-        return Lifetime(ns=test.time_ns * test.keys // KEYS_MAX, operations_min=least, operations_max=most)
+        if is_judged_live:
+            return replace(
+                usual, key_ns=max(KEY_NS_MIN, int(least * SECOND / min(test.rate, USUAL_RATE_MAX)))
+            )
+        usual = replace(usual, ns=test.time_ns * test.keys // KEYS_MAX)
+        return usual if test.dense else replace(usual, epoch=last_fault)  # a dense run has too many faults
+    if is_judged_live:
+        return usual
     grows = any(part.values_grow for part in parts)
     return Lifetime(operations_max=most) if grows and test.time_seconds > SAME_KEYS_SECONDS_MAX else None
 
@@ -165,8 +177,9 @@ class Keys:
         """Returns the name under which clients use a key of the workload now, such as `k3-w17` for `k3`."""
         if not self._generations:
             return key
-        moved = in_generation(Ask("", key), max(self._generations)).key
-        return key if key in self.used and moved not in self.used else moved
+        newest = max(self._generations)
+        moved = (name for name in reversed(self._generations[newest]) if name.startswith(f"{key}-"))
+        return next(moved, key if key in self.used else in_generation(Ask("", key), newest).key)
 
     # Retired keys
 
