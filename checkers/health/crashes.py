@@ -279,6 +279,9 @@ class _Node:
             return mark_unmet(name, self._doubts[0])
         if down is not None:
             return mark_unmet(name, f"{self._node} did not serve clients again after the last fault ({down})")
+        if replaced := _find_replacement(self._history, self._node):
+            when = logs.when(replaced.invoke.time)
+            return mark_unmet(name, f"{self._node} did not start again, so sunder replaced it{when}")
         if self._up == "":
             return mark_unmet(name, f"nothing shows that {self._node} was back after the last fault")
         caused = f"; sunder ended its process {how_often(self._caused)}" if self._caused else ""
@@ -290,6 +293,12 @@ class _Node:
             "; ".join([f"{self._node} {never}{caused}", *dict.fromkeys(self.excepted)]),
             Scope.of_run(self._history, self._caused + 1, "processes", [self._node]),
         )
+
+
+def _find_replacement(history: History, node: str) -> Operation | None:
+    """Returns the first replacement of a broken node. Unlike a planned fault, it is inside the step that ends a round."""
+    steps = (op for op in history.nemesis if op.f in ("replace", "wipe") and op.parent is not None)
+    return next((op for op in steps if node in expected.nodes_hit(op, history.header.nodes)), None)
 
 
 def _is_part_of(child: Exit, ended: Exit) -> bool:

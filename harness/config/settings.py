@@ -232,6 +232,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         bool | None,
         Help("real nodes: sync the disks once after the cluster has formed, as most runs do"),
     ] = None
+    replace_broken_nodes: Annotated[
+        bool | None,
+        Help("real nodes: replace a node that does not start after a round, and go on", by_file=True),
+    ] = None
 
     withheld: tuple[tuple[str, str], ...] = ()
     """Settings that a file contained, although only the user may choose them (`configuration.read_saved_settings`). They have no effect.

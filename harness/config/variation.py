@@ -103,6 +103,14 @@ def list_families(settings: Settings) -> tuple[str, ...]:
     return tuple(each for each in _list_families(replace(settings, seed=0, vary=None)) if each not in unsafe)
 
 
+def can_replace_nodes(settings: Settings) -> bool:
+    """Whether `replace_broken_nodes` can have an effect in a run with these settings. They need not have it on."""
+    test = make_test(replace(settings, replace_broken_nodes=True))
+    return bool(test.replacement_family) and (
+        test.script is not None or test.has_own_rounds or test.rounds > 1
+    )
+
+
 def _list_exposed(settings: Settings) -> dict[str, set[str]]:
     """Returns the options that are at an unsafe default, each with the families from which other values protect."""
     # A failpoint cuts the power only in a run that has this family too.

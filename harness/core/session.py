@@ -335,7 +335,7 @@ def open_session(
         metrics=samples.Writer(folder / samples.FILE) if folder is not None else None,
         progress=progress,
         keys=keys,
-        alarms=AlarmWatch(cluster, test.families, recorder),
+        alarms=AlarmWatch(cluster, test.possible_families, recorder),
         judge=judge,
     )
 

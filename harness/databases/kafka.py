@@ -104,7 +104,7 @@ class Kafka(sunder.Database):
         first = brokers.index(number(node))
         order = [*brokers[first:], *brokers[:first]]
         # A node that leaves the cluster must not have the only copy.
-        counts = range(3 if "membership" in self.test.families else self.replicas_min, 4)
+        counts = range(3 if "membership" in self.test.possible_families else self.replicas_min, 4)
         moved = range(min(3, self.test.keys))
         self.reassign(cluster, {f"partition{i}": order[: counts[(first + i) % len(counts)]] for i in moved})
 

@@ -115,7 +115,7 @@ class Nats(sunder.Database):
         client, usual = await cluster.connect(node), min(5, len(cluster.nodes))
         config = (await manage(client, "STREAM.INFO.KV_sunder"))["config"]
         # A node that leaves the cluster must not have the only copy.
-        fewer = usual if "membership" in self.test.families else min(usual, self.replicas_min)
+        fewer = usual if "membership" in self.test.possible_families else min(usual, self.replicas_min)
         if fewer == usual:
             return False
         wanted = fewer if config["num_replicas"] == usual else usual

@@ -49,7 +49,8 @@ FAULTS_MAX = 4
 
 GROUPS = {
     "What to test": "system options client plugin_names workload checkers waive fail_fast go_on_after vary preset planted_bug",
-    "Faults": "nemesis rounds nemesis_interval faults dense weather failpoints file_system synced_start creeping_rot unrestricted",
+    "Faults": "nemesis rounds nemesis_interval faults dense weather failpoints file_system synced_start "
+    "replace_broken_nodes creeping_rot unrestricted",
     "Limits": "outage_max convergence_max memory_max disk_max files_max latency_max alarm_lines known_lines known_errors",
     "Clients": "time recovery_time rate concurrency keys hold preload",
     "Where it runs": "world nodes spares hosts compose roles containers leave_running",

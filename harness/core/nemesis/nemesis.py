@@ -25,15 +25,16 @@ from sunder.harness.core.nemesis.probes import Probes
 from sunder.harness.core.nemesis.targets import Targets
 from sunder.harness.core.nemesis.unfinished import Unfinished
 from sunder.harness.core.spec.inspector import Inspector
-from sunder.harness.core.spec.parts import Membership, Replication
+from sunder.harness.core.spec.parts import Membership, Replication, Tolerance
 from sunder.harness.core.spec.planning import Budget
 from sunder.harness.core.spec.running_world import ON_INJECTED, Unsupported
+from sunder.history.cluster_state import EXITED
 from sunder.history.generator import NEVER
 from sunder.history.op import BACKUP, ENDED_EARLY, LEFT_OUT, MAINTENANCE, NEMESIS, Op
 from sunder.history.recorder import Recorder
 from sunder.nemeses import fault as faults
 from sunder.nemeses.custom import DEAD, UNHEALED, Custom, EndCustom
-from sunder.nemeses.disk import MendDisk
+from sunder.nemeses.disk import MendDisk, Wipe
 from sunder.nemeses.draw import Draw
 from sunder.nemeses.fault import Action, Disruption, Evidence, Quiesce, Settle
 from sunder.nemeses.membership import Join, Leave, Replace, SettleRing
@@ -286,6 +287,26 @@ class Nemesis:
         if nodes:
             await self._inject_unplanned(Restart(nodes))
             self.effects.ended_ns = self._world.now_ns()
+
+    async def replace_broken_nodes(self) -> str:
+        """Gives an empty disk to each node that has exited again, if the others are a majority and have all data.
+
+        Returns why the run cannot go on if a node has left the cluster and could not join it again. Otherwise, returns "".
+        """
+        database, family = self._cluster.database, self._test.replacement_family
+        absent = await self._world.absent() if family else {}
+        at_risk = {*absent, *self._budget.spent, *self._cluster.unusable}
+        if len(at_risk) >= min(Replication.of(database).copies_min, len(self._world.nodes) / 2):
+            return ""
+        spared = {*Tolerance.of(database).protected, *self._cluster.unusable}
+        for node in self._world.nodes:
+            if absent.get(node) == EXITED and node not in spared:
+                fault = Replace(node, node) if family == "membership" else Wipe((node,))
+                if (await self._inject_unplanned(fault)).type == "ok":
+                    await self._inject_unplanned(faults.undo(fault))
+                if node in self._cluster.unusable:
+                    return f"{node} did not start, and could not be replaced"
+        return ""
 
     async def _quiesce(self) -> Evidence:
         """Heals everything and waits until all replicas agree. Restarts nodes with damaged disks, to find the damage."""

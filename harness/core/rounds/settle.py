@@ -59,7 +59,7 @@ class Examiner:
         step = session.nemesis.begin_settle()  # records the step, and calls `Plan.begin_settle`
         await session.nemesis.heal_all()
         began_ns = world.now_ns()
-        await start_exited_nodes(session)
+        problem = await start_exited_nodes(session, may_replace=self._load.round.has_more)
         stopwatch = self.start_stopwatch()  # times the convergence
         # Each workload has its part of the session. None is read after the last round, because reads could repair
         # what the examination at the end must see.
@@ -76,7 +76,7 @@ class Examiner:
         ]
         tasks.append(world.spawn(comparison.run(), name="comparison"))
         try:
-            problem = await self._await_nodes(stopwatch)
+            problem = problem or await self._await_nodes(stopwatch)
             comparison.nodes_are_back()
             if self._load.round.has_more and not problem:
                 problem = await participants.after_round(
@@ -166,11 +166,17 @@ class Examiner:
         return ""
 
 
-async def start_exited_nodes(session: Session) -> None:
-    """Starts the nodes that have exited by themselves, as an operator would. The checker `crashes` judges their exits."""
+async def start_exited_nodes(session: Session, *, may_replace: bool = False) -> str:
+    """Starts the nodes that have exited by themselves, as an operator would. The checker `crashes` judges their exits.
+
+    Returns why the run cannot go on after a replacement, or "".
+    """
     if Tolerance.of(session.database).expected_exits or session.nemesis.restarts_nodes:
         absent = await session.world.absent()
         exited = (
             node for node, why in absent.items() if why == EXITED and node not in session.cluster.unusable
         )
         await session.nemesis.start_again(tuple(exited))
+        if may_replace:
+            return await session.nemesis.replace_broken_nodes()
+    return ""

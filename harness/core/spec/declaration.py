@@ -5,7 +5,7 @@ from __future__ import annotations
 from sunder.checkers.registry import find_checker
 from sunder.harness.core.spec.client import has_leader
 from sunder.harness.core.spec.database import Database, defines
-from sunder.harness.core.spec.guarantees import list_levels
+from sunder.harness.core.spec.guarantees import Checks, list_levels
 from sunder.harness.core.spec.maintenance import Operation, find_operations
 from sunder.harness.core.spec.parts import Membership, Replication, Tolerance
 from sunder.workloads import WORKLOADS
@@ -53,6 +53,17 @@ def knows_leader(database: Declared) -> bool:
 def can_rejoin(database: Declared) -> bool:
     """Whether a node that has left the cluster can join it again."""
     return defines(Membership.of(database), "join")
+
+
+def find_replacement_family(database: Database) -> str:
+    """Returns the family of faults that can give a node an empty disk without harm to the guarantees, or ""."""
+    refused = list_refused_faults(database)
+    if Replication.of(database).copies_min < 2:
+        return ""
+    if can_rejoin(database) and "membership" not in refused:
+        return "membership"
+    # A database that computes its guarantees may promise more in a run that has not asked for wipes.
+    return "" if "wipe" in refused or defines(Checks.of(database), "guarantees_by_checker") else "wipe"
 
 
 def list_refused_faults(database: Declared) -> dict[str, str]:

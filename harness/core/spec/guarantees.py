@@ -44,7 +44,7 @@ class Checks(Part):
 def collect(database: Database, workload: Workload) -> dict[str, Any]:
     """Returns all guarantees of a run: those that the database declares, and those that only a waiver can remove."""
     declared, test = Checks.of(database).guarantees_by_checker(workload), database.test
-    always = {"availability": True, **of_nodes(database, test.families)}
+    always = {"availability": True, **of_nodes(database, test.possible_families)}
     if Replication.of(database).read_every_node or not (
         test.world.simulated or Diagnostics.of(database).inspector is not Inspector
     ):
@@ -73,7 +73,7 @@ def derive(database: Database, workload: Workload) -> dict[str, Any]:
     found: dict[str, Any] = {
         "availability": database.client.load is None or {"operations": _list_needed_operations(workload)},
         "formation": True,
-        **of_nodes(database, database.test.families),
+        **of_nodes(database, database.test.possible_families),
     }
     declared = describe_to(workload, database)
     seconds_max = database.test.convergence_max_seconds

@@ -15,6 +15,7 @@ from sunder.checkers.verdict import Checker
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.declaration import find_replacement_family
 from sunder.harness.core.spec.fault import Fault
 from sunder.harness.core.spec.parts import Replication, Timing, Tolerance
 from sunder.harness.core.spec.world import World
@@ -101,6 +102,8 @@ class Test:
     kinder, and `posix` is harsher."""
     synced_start: bool = True
     """Whether the disks of real nodes are synced once after the cluster has formed."""
+    replace_broken_nodes: bool = False
+    """Whether a node that does not start after a round gets an empty disk, so that the run goes on. It cannot be valid then."""
 
     rate: float = 100.0
     """The operations per second, over all clients. With `math.inf`, clients make no pauses, as with `--rate max`."""
@@ -194,6 +197,18 @@ class Test:
         return tuple(dict.fromkeys([*chosen, *(self.script.families if self.script else ())]))
 
     @property
+    def replacement_family(self) -> str:
+        """The family of faults that replaces a broken node, or "" if this run replaces none."""
+        is_wanted = self.replace_broken_nodes and not self.unrestricted and len(self.nodes) > 2
+        is_possible = is_wanted and self.world.is_disposable and self.world.can_empty_disks(self.database)
+        return find_replacement_family(self.database) if is_possible else ""
+
+    @property
+    def possible_families(self) -> tuple[str, ...]:
+        """The families whose faults may occur: the chosen ones, and the one that replaces a broken node."""
+        return tuple(dict.fromkeys(filter(None, (*self.families, self.replacement_family))))
+
+    @property
     def needed_families(self) -> tuple[str, ...]:
         """The families that the world and the database must support. A power loss at a failpoint also needs `power`."""
         written = [*(self.schedule.faults if self.schedule else ())]
@@ -201,7 +216,7 @@ class Test:
             # A saved run may name nodes of a compose file that is not loaded yet. The script's own check reports wrong names.
             with suppress(UsageError):
                 written += self.script.plan(self.all_nodes, Draws(self.seed))
-        families = [*self.families]
+        families = [*self.possible_families]
         if any(isinstance(each.fault, PowerLossAtFailpoint) for each in written):
             families.append("power")
         if any(isinstance(each.fault, Restart) and each.fault.new_address for each in written):

@@ -126,6 +126,10 @@ class World:
         """Whether the nodes run in the database's own images, instead of on machines that sunder prepares."""
         return False
 
+    def can_empty_disks(self, database: Database) -> bool:
+        """Whether sunder can start a real node anew, with an empty data directory."""
+        return False
+
     def finds_running_nodes(self, database: Database) -> bool:
         """Whether the nodes run before the test starts, and continue afterwards."""
         return False

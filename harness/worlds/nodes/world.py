@@ -44,6 +44,9 @@ class RealWorld(World):
         """Whether sunder decides which program each node runs, so that it can change the program."""
         return not self.finds_running_nodes(database)
 
+    def can_empty_disks(self, database: Database) -> bool:
+        return self.starts_programs(database) and bool(database.data or not self.uses_images(database))
+
     def _find_running_world(self) -> type[NodesWorld]:
         from sunder.harness.worlds.nodes.running import NodesWorld
 
@@ -116,9 +119,7 @@ class RealWorld(World):
         for option in ("release", "upgrade_to"):
             if (folder := getattr(Releases.of(database), option)) and not Path(folder).is_dir():
                 yield f"there is no folder {folder} for the option {option}: unpack a release of {name} there"
-        if "membership" in test.families and not (
-            self.starts_programs(database) and (database.data or not self.uses_images(database))
-        ):
+        if "membership" in test.families and not self.can_empty_disks(database):
             yield (
                 "membership needs nodes that sunder starts from `command`, or from `image` and `data`: "
                 f"add them to {name}, or leave out membership"
