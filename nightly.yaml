@@ -28,11 +28,6 @@ parts:
     defaults: {time: 10s, nemesis_interval: 2s, rate: 50, keys: 100}
     seeds: 100 new
 
-  # Planted bugs test the tests. If no seed finds one of them, the campaign is red, because its valid jobs then prove little.
-  # At least three of four seeds find each of these bugs.
-  - planted_bugs: [hint-pop-first, no-dots, w-one-short, merkle-keys-only, rebuild-from-memory, serve-before-transfer]
-    seeds: 8 new
-
   # Real nodes in containers. These jobs run one at a time, while the simulator uses the other cores.
   # They are skipped if no Docker engine answers.
   - workloads: [register, set]

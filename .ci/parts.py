@@ -180,8 +180,7 @@ NIGHT = (
         "the benchmarks that take minutes",
         benchmarks(
             "compare.py",
-            "bench_campaign.py 500",
-            "bench_cluster.py 50 1",
+            "bench_campaign.py",
             "bench_disk.py 1",
             "bench_docker.py 1",
             "bench_faults.py",

@@ -123,7 +123,7 @@ def decide(
     failure: MayExplain | None = None,
     doubts: Sequence[Doubt | GapDoubt] = (),
 ) -> Decision:
-    """Returns the verdict of a run or a campaign: invalid if an obligation is broken, valid if all are met, else unknown.
+    """Returns the verdict of a run: invalid if an obligation is broken, valid if all are met, else unknown.
 
     `waived` maps names of obligations to the user's reasons. `failure` says which anomalies an error of sunder may have
     caused, so that they prove nothing. If a verdict is a harness error, so is the run's, unless it is invalid.
@@ -254,15 +254,20 @@ def _conclusion(checks: Sequence[Verdict], found: Sequence[Obligation]) -> tuple
         return Valid.INVALID, f"{broken[0].checker}: {broken[0].reason}{also}"
     if error := next((verdict for verdict in checks if verdict.valid is Valid.HARNESS_ERROR), None):
         return Valid.HARNESS_ERROR, f"{error.checker}: {error.reason}"
-    if unproved := [each for each in found if each.status is Status.OPEN]:
-        first = min(unproved, key=lambda each: (each.name != PROGRESS, _cause_first(each.name)))
-        return Valid.UNKNOWN, f"{first.name}: {first.text}"
+    if unproved := sort_open(found):
+        return Valid.UNKNOWN, f"{unproved[0].name}: {unproved[0].text}"
     passed = dict.fromkeys(each.checker for each in found if each.status is Status.MET)
     if not passed:
         return Valid.UNKNOWN, "nothing was judged"
     waived = [each.name for each in found if each.status is Status.WAIVED]
     without = f", but the user has waived {', '.join(waived)}" if waived else ""
     return Valid.VALID, f"all checks passed ({', '.join(passed)}){without}"
+
+
+def sort_open(found: Iterable[Obligation]) -> list[Obligation]:
+    """Returns the open obligations. The first is the headline of an unknown run."""
+    unproved = (each for each in found if each.status is Status.OPEN)
+    return sorted(unproved, key=lambda each: (each.name != PROGRESS, _cause_first(each.name)))
 
 
 def _cause_first(name: str) -> bool:

@@ -67,8 +67,16 @@ def _verdicts(history: History, wanted: list[str], around: Around, *, witnesses:
     first = sorted(wanted, key=lambda name: name not in history.header.guarantees)
     found = {name: run_checker(name, history, around) for name in first}
     verdicts = [found[name] for name in wanted]
-    if not (witnesses and any(verdict.judged and verdict.anomalies for verdict in verdicts)):
+    if not any(verdict.judged and verdict.anomalies for verdict in verdicts):
         return found
+    from sunder.checkers.witness import damage  # noqa: PLC0415  valid histories do not need it
+
+    if witnesses:
+        verdicts = _with_witnesses(history, verdicts, around)
+    return {name: damage.name_losses(each) for name, each in zip(wanted, verdicts, strict=True)}
+
+
+def _with_witnesses(history: History, verdicts: list[Verdict], around: Around) -> list[Verdict]:
     from sunder.checkers.witness import damage  # noqa: PLC0415  valid histories do not need it
     from sunder.checkers.witness.minimal_witness import minimise_witnesses  # noqa: PLC0415  valid histories do not need it
 
@@ -82,12 +90,12 @@ def _verdicts(history: History, wanted: list[str], around: Around, *, witnesses:
             damage.with_first_anomaly(history, v, again, CHECKERS[v.checker]) if (again := judge(v)) else v
             for v in verdicts
         ]
-        minimal = minimise_witnesses(history, ordered, [CHECKERS[name]() for name in wanted])
+        minimal = minimise_witnesses(history, ordered, [CHECKERS[each.checker]() for each in verdicts])
         verdicts = [
             damage.explain_damage(history, v, again, original) if (again := judge(v)) else v
             for v, original in zip(minimal, verdicts, strict=True)
         ]
-    return dict(zip(wanted, verdicts, strict=True))
+    return verdicts
 
 
 def _judge_part(name: str, history: History) -> Verdict:

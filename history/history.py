@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 import msgspec
 
 from sunder.history import compiled
-from sunder.history.errors import ErrorClass
-from sunder.history.old_words import classify_old_error
+from sunder.history.errors import ErrorClass, classify_text
 from sunder.history.op import MAINTENANCE, NEMESIS, PROBE, Header, Op, Process
 from sunder.history.timeline import Timeline
 
@@ -88,7 +87,7 @@ class Operation(msgspec.Struct, gc=False):
     @property
     def error_class(self) -> ErrorClass:
         """The class of that error. If the history has none, the default classifier decides."""
-        return (self.complete and self.complete.error_class) or classify_old_error(self.error)
+        return (self.complete and self.complete.error_class) or classify_text(self.error)
 
 
 class Malformed(Exception):

@@ -29,7 +29,6 @@ from sunder.history.limits import (
     unpack_body,
     unreadable,
 )
-from sunder.history.old_words import has_old_events, translate_event, translate_header
 from sunder.history.op import BOM, FORMAT, NEMESIS, PROBE, VERSION, Header, Op
 from sunder.history.stored import Lines, Stored, check_length, without_gc
 
@@ -234,7 +233,7 @@ def decode_header(line: bytes) -> Header:
     try:
         kind = _KIND.decode(line) if len(line) <= HEADER_BYTES_MAX else _Kind()
         if kind == _Kind(FORMAT, VERSION):
-            return translate_header(_HEADER.decode(line))
+            return _HEADER.decode(line)
         if kind.format == FORMAT and kind.version is not None:
             raise Malformed(describe_other_version(kind.version, VERSION))
     except UNDECODABLE as problem:
@@ -343,8 +342,6 @@ def _decode_chunks(
 def decode_events(text: bytes, first: int) -> list[Op]:
     """Decodes one event from each line. `first` is the index of the first event. Raises Malformed for a wrong line."""
     events = _decode_lines(text, first)
-    if has_old_events(text):
-        events = [*map(translate_event, events)]
     for index, op in enumerate(events, start=first):
         if op.index != index:
             raise Malformed(

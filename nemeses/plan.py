@@ -8,7 +8,6 @@ from collections.abc import Callable, Collection
 import msgspec
 
 from sunder.history.generator import NEVER
-from sunder.history.old_words import first_name_of
 from sunder.history.op import BACKUP
 from sunder.nemeses import client, disk, membership, partition, series
 from sunder.nemeses.custom import Custom
@@ -252,11 +251,11 @@ class Injections:
         burst = self._burst
         # The families that were injected least come first. So every requested family occurs, even in a short run.
         order = sorted(
-            families, key=lambda f: (self._uses[f], draw("burst-order", burst, first_name_of(f)), f)
+            families, key=lambda f: (self._uses[f], draw("burst-order", burst, name_in_draws(f)), f)
         )
         count = between(1, min(3, len(families)), draw, "burst-size", burst) if families else 0
         for name in order[:count]:
-            start = at_ns + draw("burst-offset", burst, first_name_of(name)) % (interval_ns // 4 + 1)
+            start = at_ns + draw("burst-offset", burst, name_in_draws(name)) % (interval_ns // 4 + 1)
             # Wait until earlier faults of this kind are healed. If this takes too long, skip the injection.
             start = max(start, *(self._free_ns.get(lock, 0) for lock in self._locks(name)))
             if start < min(self._end_ns, at_ns + interval_ns):
@@ -415,3 +414,8 @@ def creeping(nodes: tuple[str, ...], time_ns: int, interval_ns: int, draw: Draw)
     events.append(TimedFault(at_ns, Kill(nodes), number))
     events.append(TimedFault(at_ns + interval_ns // 4, Restart(nodes), number + 1))
     return [e for e in events if e.time < time_ns]
+
+
+def name_in_draws(family: str) -> str:
+    """Returns the name that a family has in the purposes of random numbers, so that a saved seed keeps its plan."""
+    return "point" if family == "failpoint" else family

@@ -23,7 +23,6 @@ from sunder.history.generator import (
 )
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.journal import UNDECODABLE, describe_decoding_error
-from sunder.history.old_words import has_old_faults, translate_settings, translate_step
 from sunder.history.op import NEMESIS
 from sunder.nemeses.failpoint import WAIT_NS_MAX, AtFailpoint
 from sunder.nemeses.fault import Action, Disruption, Heal, Restart, Settle, tag_of, takes_nodes, undo
@@ -277,22 +276,14 @@ def _decode_schedule(content: bytes) -> Schedule:
     try:
         if (version := msgspec.json.decode(content, type=_Version).version) != VERSION:
             raise Malformed(limits.describe_other_version(version, VERSION))
-        schedule = msgspec.json.decode(_translate_faults(content), type=Schedule)
+        schedule = msgspec.json.decode(content, type=Schedule)
     except UNDECODABLE as problem:
         raise Malformed(
             f"this is not a schedule ({describe_decoding_error(problem)}); use the output of `sunder replay --dry-run`"
         ) from None
     if wrong := _mistake(schedule):
         raise Malformed(wrong)
-    return msgspec.structs.replace(schedule, config=translate_settings(schedule.config))
-
-
-def _translate_faults(content: bytes) -> bytes:
-    if not has_old_faults(content):
-        return content
-    fields = msgspec.json.decode(content, type=dict[str, Any])
-    steps = msgspec.convert(fields.get("faults", []), list[Any])
-    return msgspec.json.encode({**fields, "faults": [*map(translate_step, steps)]})
+    return schedule
 
 
 def _mistake(schedule: Schedule) -> str:

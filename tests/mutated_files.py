@@ -31,10 +31,9 @@ from typing import Any
 import msgspec
 
 HERE = Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE), str(HERE / "harness")]
+sys.path.insert(0, str(HERE))
 
-import many_campaigns  # noqa: E402  the paths above lead to it
-from saved_runs import schedule_text  # noqa: E402
+from saved_runs import schedule_text  # noqa: E402  the path above leads to it
 
 from sunder.harness.cli.main import call  # noqa: E402
 from sunder.harness.judging import run_files  # noqa: E402
@@ -286,14 +285,12 @@ class Samples:
                 code = call(["run", *flags, "--workload", workload, "--seed", str(seed), "--runs", str(runs)])
             assert code in (0, 1, 2), code
         self.runs = [p.parent for p in runs.glob(f"*/*/{run_files.SETTINGS}")]
-        many_campaigns.add_campaign(runs / "campaign", seeds=2)
-        self.campaign = runs / "campaign"
         self.texts = {name: text.encode() for name, text in TEXTS.items()}
 
 
 TEXTS = {
     "campaign.yaml": "workloads: [cart, register]\nnemeses: [[partition, kill], none]\nseeds: 1..3\nuntil: 06:30\nbudget: 1h\n"
-    "defaults: {time: 1s, rate: 20}\nsettings: [{w: 2}, {w: 3, sloppy: false}]\nplanted_bugs: [none, no-dots]\n",
+    "defaults: {time: 1s, rate: 20}\nsettings: [{w: 2}, {w: 3, sloppy: false}]\n",
     "settings.yaml": "workload: register\nnemesis: partition,kill\ntime: 10s\nseed: 7\nnodes: 5\nkeys: 10\nvalue_bytes: 100\n"
     "faults:\n  - {at: 1s, fault: kill, nodes: n1, for: 2s}\n",
     "faults.yaml": "- {at: 1s, fault: kill, nodes: minority, for: 2s}\n- {at: 2s, fault: partition, shape: halves, for: 1s}\n"
@@ -346,7 +343,7 @@ class Input:
     def __init__(self, samples: Samples, work: Path, random: Random) -> None:
         self.commands: list[list[str]] = []
         kinds = [self.history] * 50 + [self.text] * 20 + [self.run] * 14 + [self.schedule] * 8
-        kind = random.choice([*kinds, *[self.capsule] * 5, *[self.database] * 3])
+        kind = random.choice([*kinds, *[self.capsule] * 5])
         self.kind = kind.__name__
         kind(samples, work, random)
 
@@ -407,13 +404,6 @@ class Input:
             "faults.yaml": ["run", "--faults"],
         }
         self.commands = [[*words[name], name, "--dry-run"]]
-
-    def database(self, samples: Samples, work: Path, random: Random) -> None:
-        folder = work / "runs" / "campaign"
-        shutil.copytree(samples.campaign, folder)
-        name = random.choice([p.name for p in folder.iterdir() if p.is_file()])
-        replaced(folder, name, random)
-        self.commands = [["prune", "runs"]]
 
 
 # Running

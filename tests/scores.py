@@ -14,10 +14,9 @@ from statistics import median
 
 import markdown_table as markdown
 import msgspec
+from other_process import run_each
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.jobs import Job
-from sunder.harness.campaign.pool import run_jobs
 from sunder.harness.common.processes import count_cores
 from sunder.harness.config.configuration import resolve
 from sunder.harness.planted_bugs.apply import PlantedBug, top
@@ -40,10 +39,10 @@ class Score(msgspec.Struct, frozen=True, kw_only=True):
 def score(bug: PlantedBug, seeds: int = SEEDS_MAX) -> Score:
     """Tests one seed after another until the right checker reports the bug."""
     asked = {"planted_bug": bug.name, "preset": bug.preset}
-    jobs = [Job(resolve({**asked, "seed": seed})) for seed in range(1, seeds + 1)]
-    with closing(run_jobs(jobs, 1)) as results:
+    settings = [resolve({**asked, "seed": seed}) for seed in range(1, seeds + 1)]
+    with closing(run_each(settings)) as results:
         for runs, result in enumerate(results, 1):
-            seen_by = tuple(dict.fromkeys(f.split("/")[0] for f in result.result.fingerprints))
+            seen_by = tuple(dict.fromkeys(f.split("/")[0] for f in result.fingerprints))
             if result.verdict is Valid.INVALID and set(seen_by) & set(bug.seen_by):
                 return Score(bug=bug.name, runs=runs, seen_by=seen_by)
     return Score(bug=bug.name, runs=seeds)

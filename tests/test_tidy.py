@@ -202,11 +202,9 @@ RETIRED = {
 KEEP_OLD_WORDS = (
     "108-ci-and-the-night.md",
     "tests.md",
-    "upgrades.py",
-    "old_words.py",
     "CHANGELOG.md",
 )
-"""These files record the old words, translate them, or describe `.ci/night`."""
+"""These files record the old words, or describe `.ci/night`."""
 
 
 @pytest.mark.slow

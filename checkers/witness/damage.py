@@ -11,6 +11,7 @@ It changes only how anomalies are ordered and described, never the verdict.
 
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -87,13 +88,8 @@ def explain_damage(history: History, verdict: Verdict, judge: Judge, original: V
 
     `original` is the verdict before `with_first_anomaly`.
     """
-    anomalies = [
-        _as_loss(history, each) if verdict.checker == "linearizability" else each
-        for each in verdict.anomalies
-    ]
-    kinds = Counter[str](verdict.evidence.get("kinds") or {})
-    kinds.update(each.kind for each in anomalies)
-    kinds.subtract(each.kind for each in verdict.anomalies)
+    verdict = name_losses(verdict, partial(_as_loss, history))
+    anomalies = [*verdict.anomalies]
     node = _differing_node(history, judge, anomalies[0])
     if node is None:  # the anomalies may have different causes, so the worst comes first
         anomalies.sort(key=lambda each: each.kind not in LOST)
@@ -104,13 +100,30 @@ def explain_damage(history: History, verdict: Verdict, judge: Judge, original: V
         if original.anomalies[0].message in original.reason
         else ""
     )
-    evidence = verdict.evidence | {"kinds": dict(+kinds)} | ({"differing_node": node} if node else {})
+    evidence = verdict.evidence | ({"differing_node": node} if node else {})
     return replace(
         verdict,
         anomalies=tuple(anomalies),
         reason=summary + reason_of(anomalies, verdict.more),
         evidence=evidence,
     )
+
+
+def name_losses(verdict: Verdict, examine: Callable[[Anomaly], Anomaly] = lambda each: each) -> Verdict:
+    """Gives the kind `lost` to the stale reads that the final reads prove to be lost writes. `examine` may find more.
+
+    The checker cannot do that itself, because a witness alone must give the same kind as the whole history.
+    """
+    if verdict.checker != "linearizability" or not verdict.anomalies:
+        return verdict
+    anomalies = tuple(
+        replace(each, kind="lost") if each.message.startswith("Lost write") else examine(each)
+        for each in verdict.anomalies
+    )
+    kinds = Counter[str](verdict.evidence.get("kinds") or {})
+    kinds.update(each.kind for each in anomalies)
+    kinds.subtract(each.kind for each in verdict.anomalies)
+    return replace(verdict, anomalies=anomalies, evidence=verdict.evidence | {"kinds": dict(+kinds)})
 
 
 def _visible_at(history: History, anomaly: Anomaly) -> int:
@@ -235,8 +248,6 @@ def _as_loss(history: History, anomaly: Anomaly) -> Anomaly:
     """
     if anomaly.kind != "stale-read":
         return anomaly
-    if anomaly.message.startswith("Lost write"):  # the final reads prove it
-        return replace(anomaly, kind="lost")
     *earlier, read = history.at(anomaly.proof)
     if not anomaly.message.startswith("Stale read") or read.f not in ("get", "cas"):
         return anomaly

@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
+import hashlib
 import itertools
 import math
+import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from operator import itemgetter
+from datetime import datetime
+from functools import lru_cache
 from pathlib import Path
 from typing import Annotated, Any, cast
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import replace
 
 from sunder.harness.campaign import notes
-from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.notes import Note
-from sunder.harness.campaign.outcomes import webhook
-from sunder.harness.campaign.repository import Repository, own_repositories
+from sunder.harness.campaign.records import Started
+from sunder.harness.campaign.repository import Repository
 from sunder.harness.common.decoding import decode
 from sunder.harness.common.errors import UsageError, positive_seconds, refuse_unknown
 from sunder.harness.common.yaml_text import read_yaml
@@ -26,13 +29,17 @@ from sunder.harness.config.loading import choose_system
 from sunder.harness.config.objects import world_settings
 from sunder.harness.config.registry import DATABASES, MissingDriver, find_world, fitting, options_of_system
 from sunder.harness.config.settings import BUILT_IN, SEED_MAX, Settings
+from sunder.harness.core.spec.guarantees import Checks
+from sunder.harness.results import environment
 from sunder.harness.worlds.containers.world import ContainerWorld
-from sunder.history.op import OWN_SYSTEMS
 
 JOBS_MAX = 1_000_000
 """The maximum number of jobs in a campaign. More would need too much memory."""
 
 CONFIGURATIONS_MAX = 20_000
+
+NOTIFY = ("always", "change", "failure")
+"""When to post the summary: after every campaign, only if its entries have changed, or only if it does not pass."""
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,46 +57,51 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of a campaign file."""
+    """All that the user has asked of a campaign, in its file and on the command line."""
 
     name: str
     parts: tuple[Part, ...]
     file: File
     """The keys of the file that concern the whole campaign, such as `retries`."""
-    budget_seconds: float | None = None
     workers: int | None = None
     runs: str = "runs"
     webhook: str | None = None
+    notes_file: Path | None = None
     notes: dict[str, Note] = {}
-    """What people decided about bugs, by the id of the bug."""
+    """What people decided, by the id of the entry."""
     repository: Repository | None = None
-    """The user's repository, if the file has a build command."""
-    began: float | None = None
-    """When the budget began, on the monotonic clock. By default, it begins with the first job."""
+    """The repository with the database's code, if sunder can build its commits."""
+    base: str = ""
+    """The commit with which a pull request is compared."""
     planted: str | None = None
-    """A bug that is planted in all jobs. The campaign treats it like a real one."""
+    """A bug that is planted in the build. The campaign treats it like a real one."""
+    fails_on_unknown: bool = False
     shares: dict[tuple[str, str], float] = {}
     """If only the budget ends the campaign, maps each world and workload to its share of the time."""
     omitted: tuple[str, ...] = ()
     """The workloads that the database has, but that do not fit into this campaign."""
 
+    def with_notes(self, file: Path) -> Plan:
+        return replace(self, notes_file=file, notes=notes.read(file))
+
     def plant(self, bug: str) -> Plan:
         """Returns the same campaign with a planted bug, in a folder of its own. Raises UsageError if the bug does not fit."""
-        replace = msgspec.structs.replace
         parts = [
             replace(
                 part, configurations=tuple(replace(each, planted_bug=bug) for each in part.configurations)
             )
             for part in self.parts
         ]
-        planted = replace(self, name=f"{self.name}-with-{bug}", parts=tuple(parts), planted=bug)
+        planted = replace(
+            self, name=f"{self.name}-with-{bug}", parts=tuple(parts), planted=bug, repository=None
+        )
         for each in planted.configurations:
             configuration.validate(each)
         return planted
 
     @property
     def folder(self) -> Path:
-        """The folder for the campaign's database, its summaries, and the run folders of failures."""
+        """The folder for the campaign's log, its summaries, and its run folders."""
         return Path(self.runs) / self.name
 
     @property
@@ -97,56 +109,79 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         return tuple(itertools.chain.from_iterable(part.configurations for part in self.parts))
 
     @property
-    def repositories(self) -> tuple[Repository, ...]:
-        """The repositories in which to search for the causes of failures."""
-        if self.repository:
-            return (self.repository,)
-        if self.planted:
-            return ()
-        return own_repositories() if any(each.system in OWN_SYSTEMS for each in self.configurations) else ()
+    def labelled(self) -> dict[str, Settings]:
+        return {label(each): each for each in self.configurations}
 
     @property
-    def own_settings(self) -> set[tuple[str, str]]:
-        """The settings that only the user may choose, such as hosts. Each is a pair of its key and its value as text."""
-        return {pair for each in self.configurations for pair in configuration.own_settings(each).items()}
+    def shrinks(self) -> bool:
+        return self.file.shrink is not False
 
     @property
     def shrink_seconds(self) -> float | None:
-        """The time limit for shrinking one failure. None for the usual limit."""
-        if self.file.shrink is None:
-            return None
-        return positive_seconds("shrink", str(self.file.shrink)) if self.file.shrink else 0.0
+        """The time limit for shrinking one failure, if the user has chosen one."""
+        return positive_seconds("shrink", self.file.shrink) if isinstance(self.file.shrink, str) else None
+
+    @property
+    def traces(self) -> bool:
+        """Whether failures are repeated on other commits. The verdict on a pull request always needs that."""
+        return self.repository is not None and (self.shrinks or bool(self.base))
 
     def missing(self, *, optional: bool) -> dict[str, str]:
-        """Returns the systems that cannot run here, each with the reason. Considers only parts with this value of
-        `optional`.
-        """
-        return {
-            name: reason
-            for part in self.parts
-            if part.optional == optional
-            for name, reason in part.missing.items()
-        }
+        """Returns the systems of the optional parts, or of the others, that cannot run here, each with the reason."""
+        parts = (part for part in self.parts if part.optional == optional)
+        return {name: reason for part in parts for name, reason in part.missing.items()}
 
-    def jobs(self, first_new: int = 1) -> dict[str, Job]:
-        """Returns the jobs by key, in the order in which they run.
+    def list_jobs(self, first_new: int = 1) -> list[tuple[str, int]]:
+        """Returns the label and the seed of each job, in the order in which they run.
 
         New seeds count up from `first_new`, and differ between configurations, so that these draw different constants
         and faults. The seeds of each part are spread over the whole campaign. A job that is in several parts runs once.
         """
-        spread: list[tuple[float, str, Job]] = []
-        places = {
-            digest: i for i, digest in enumerate(dict.fromkeys(Job(c).digest for c in self.configurations))
-        }
+        spread: list[tuple[float, str, int]] = []
+        places = {name: place for place, name in enumerate(self.labelled)}
         for part in self.parts:
-            named = [(Job(c).digest, c) for c in part.configurations]
-            for place, number in enumerate(part.seeds):
-                for digest, settings in named:
-                    seed = number if number >= 0 else first_new + (-1 - number) * len(places) + places[digest]
-                    job = Job(msgspec.structs.replace(settings, seed=seed))
-                    spread.append((place / len(part.seeds), f"{digest}-{seed}", job))
-        spread.sort(key=itemgetter(0))
-        return {key: job for _, key, job in spread}
+            names = [*map(label, part.configurations)]
+            for (place, number), name in itertools.product(enumerate(part.seeds), names):
+                seed = number if number >= 0 else first_new + (-1 - number) * len(places) + places[name]
+                spread.append((place / len(part.seeds), name, seed))
+        spread.sort(key=lambda each: each[0])
+        return [*dict.fromkeys((name, seed) for _, name, seed in spread)]
+
+    def describe(self, at: datetime, first_seed: int) -> Started:
+        """Returns what the log must know about the plan."""
+        waived: list[str] = []
+        for each in self.configurations:
+            waived += [*(each.waive or ()), *Checks.of(DATABASES[each.system]).waived]
+            waived += [f"all guarantees but {', '.join(each.checkers)}"] if each.checkers else []
+        return Started(
+            name=self.name,
+            at=at,
+            first_seed=first_seed,
+            revision=self.repository.revision() if self.repository else environment.revision(),
+            configurations=self.labelled,
+            untested=self.missing(optional=False),
+            omitted=self.omitted,
+            waived=tuple(dict.fromkeys(waived)),
+            base=self.base,
+            fails_on_unknown=self.fails_on_unknown,
+            notes_file=os.path.relpath(self.notes_file, self.folder) if self.notes_file else "",
+        )
+
+
+@lru_cache(maxsize=CONFIGURATIONS_MAX)
+def label(settings: Settings) -> str:
+    """Returns a configuration in words. It stays the same when a release adds settings.
+
+    >>> label(Settings(nodes=3, faults="[{at: 1s, fault: kill}]", seed=7))
+    'workload=cart nodes=3 faults=#84c0ea'
+    """
+    s = replace(settings, seed=None, runs="runs", leave_running=False)
+    s = replace(s, faults=s.faults and f"#{hashlib.sha256(s.faults.encode()).hexdigest()[:6]}")
+    # The default workload depends on the system, so the label always names the workload.
+    words = configuration.flags(s, also=() if s.preset else ("workload",))
+    return "".join(
+        f" {word[2:]}" if word.startswith("--") else f"={' '.join(word.split())}" for word in words
+    ).strip()
 
 
 _Names = str | Annotated[list[str], Meta(min_length=1)] | None
@@ -161,13 +196,12 @@ class _Part(msgspec.Struct, kw_only=True):
     nemeses: str | Annotated[list[str | list[str]], Meta(min_length=1)] | None = None
     worlds: _Names = None
     settings: dict[str, Any] | Annotated[list[dict[str, Any]], Meta(min_length=1)] | None = None
-    planted_bugs: str | Annotated[list[str | None], Meta(min_length=1)] | None = None
     defaults: dict[str, Any] = {}
     seeds: Any = None
     optional: bool = False
 
 
-AXES = ("presets", "systems", "workloads", "nemeses", "worlds", "settings", "planted_bugs")
+AXES = ("presets", "systems", "workloads", "nemeses", "worlds", "settings")
 
 
 class File(_Part, kw_only=True):
@@ -183,11 +217,9 @@ class File(_Part, kw_only=True):
     workers: Annotated[int, Meta(ge=1)] | None = None
     again: Annotated[float, Meta(ge=0, le=1)] = 0.02
     """The share of passing jobs that run twice, to check that both runs are equal. Failing jobs run twice too. For a real
-    database, that ends when a worker has seen one of them repeat."""
-    branches: Annotated[int, Meta(ge=0, le=1000)] = 0
-    """How many other seeds to try from a rare moment of each valid run (see `reseeding.RareMoments`)."""
+    database, that ends when one of them has repeated."""
     retries: Annotated[int, Meta(ge=0, le=100)] = 1
-    """How many times to retry a job that ended in a harness error."""
+    """How many times to retry a job whose error may be a matter of chance."""
     notify: str = "always"
     pages: str | None = None
     """The address at which other people can open the campaign's folder."""
@@ -196,10 +228,9 @@ class File(_Part, kw_only=True):
 def read(path: Path, **own: Any) -> Plan:
     """Reads a campaign file. Raises UsageError if the file is not valid.
 
-    `own` contains the settings that only the user may choose, such as `runs`, `hosts` and `webhook`.
+    `own` contains the settings that only the user may choose, such as `runs` and `hosts`.
     """
-    read = plan(read_yaml(path), name=path.stem, source=str(path), **own)
-    return msgspec.structs.replace(read, notes=notes.read(notes.file_for(path)))
+    return plan(read_yaml(path), name=path.stem, source=str(path), **own).with_notes(notes.file_for(path))
 
 
 def read_header(path: Path) -> File:
@@ -208,7 +239,7 @@ def read_header(path: Path) -> File:
     The result always has a name. Raises UsageError if the file is not valid.
     """
     file = decode(read_yaml(path), File, str(path))
-    return msgspec.structs.replace(file, name=checked_name(file.name or path.stem, str(path)))
+    return replace(file, name=checked_name(file.name or path.stem, str(path)))
 
 
 def checked_name(name: object, source: str) -> str:
@@ -230,15 +261,17 @@ def plan(content: Mapping[str, Any], *, name: str, source: str, **own: Any) -> P
         own["options"] = dict(configuration.read({"options": own["options"]})["options"])
     file = decode(content, File, source)
     name = checked_name(file.name or name, source)
-    if file.notify not in webhook.WHEN:
-        raise refuse_unknown(f"notify in {source}", file.notify, webhook.WHEN)
+    if file.notify not in NOTIFY:
+        raise refuse_unknown(f"notify in {source}", file.notify, NOTIFY)
+    if file.budget is not None:
+        budget_of(file.budget)
     if file.shrink:
         positive_seconds("shrink", str(file.shrink))
     if file.pages is not None and not re.fullmatch(r"https?://\S+", file.pages):
         raise UsageError(
             f"{source}: pages cannot be {file.pages!r}: write the address of the campaign's folder, such as https://ci.example.org/nightly"
         )
-    for_jobs = {field: value for field, value in own.items() if field not in ("runs", "webhook")}
+    for_jobs = {field: value for field, value in own.items() if field != "runs"}
     parts = tuple(_parts(file, content, source, for_jobs))
     if not any(part.configurations for part in parts):
         raise UsageError(next(reason for part in parts for reason in part.missing.values()))
@@ -251,10 +284,8 @@ def plan(content: Mapping[str, Any], *, name: str, source: str, **own: Any) -> P
         name=name,
         parts=parts,
         file=file,
-        budget_seconds=None if file.budget is None else budget_of(file.budget),
         workers=file.workers,
         runs=own.get("runs", Settings().runs),
-        webhook=webhook.address(own["webhook"]) if own.get("webhook") else None,
     )
 
 
@@ -302,7 +333,6 @@ def _axes(part: _Part, source: str) -> list[list[dict[str, Any]]]:
         _expand_names("nemesis", part.nemeses, "", source),
         _expand_names("world", part.worlds, "", source),
         written if isinstance(written, list) else [written],
-        _expand_names("planted_bug", part.planted_bugs, "all", source),
     ]
 
 
@@ -316,7 +346,7 @@ def _configurations(
     """Yields the settings for each combination of values in `axes`. Puts systems without a driver into `missing`."""
     for choice in itertools.product(*axes):
         chosen = _merge_settings([defaults, *choice], source)
-        for key in ("seed", "runs", "leave_running", "fail_fast"):
+        for key in ("seed", "runs", "leave_running", "fail_fast", "planted_bug", "reseed"):
             if key in chosen:
                 raise UsageError(f"{source}: {key} cannot be set for a configuration: remove it there")
         chosen |= choose_system(chosen, has_input=True)
@@ -373,9 +403,9 @@ def _expand_names(kind: str, value: object, all_of_them: str, source: str) -> li
         if names == [all_of_them]:
             names = list(known)
         for name in names:
-            if name not in (*known, None, "none"):
-                raise refuse_unknown(f"{kind.replace('_', ' ')} in {source}", name, (*known, all_of_them))
-    return [{} if kind == "planted_bug" and name in (None, "none") else {kind: name} for name in names]
+            if name not in known:
+                raise refuse_unknown(f"{kind} in {source}", name, (*known, all_of_them))
+    return [{kind: name} for name in names]
 
 
 def seeds_of(value: object, source: str) -> list[int]:

@@ -1,60 +1,92 @@
-"""Finds the old runs that `sunder prune` deletes."""
+"""Finds the runs whose bugs are closed, closes the bug of a run, and finds the old runs that `sunder prune` deletes."""
 
 import os
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.campaign.index import Index
-from sunder.harness.campaign.jobs import Job
-from sunder.harness.campaign.outcomes.database import NotWritten, open_outcomes
+from sunder.harness.campaign import log, notes
+from sunder.harness.campaign.config import label
+from sunder.harness.campaign.entries import Entry, list_entries
+from sunder.harness.campaign.records import Closed
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
+from sunder.harness.judging.failure import Failure
 from sunder.harness.results import run_folder
 
 BLOCK_BYTES = 512
 """The size of the blocks that `st_blocks` counts. It is the same on every file system."""
 
 
+def close_entry(run: Path, failure: Failure) -> str | None:
+    """Closes the entry that has this failure of a job or of a small run. Returns its id, or None if no campaign has it."""
+    run = run.resolve()
+    for folder in (each for each in run.parents[1:3] if (each / log.FILE).is_file()):
+        job = "/".join(run.relative_to(folder).parts[:2])
+        with log.open_log(folder) as opened:
+            for entry in _list_entries(opened):
+                if entry.failure.symptom == failure.symptom and any(
+                    each.job.run == job for each in entry.all_runs
+                ):
+                    opened.append(Closed(entry=entry.id, at=datetime.now(UTC)))
+                    return entry.id
+    return None
+
+
+def _list_entries(opened: log.Log) -> list[Entry]:
+    file = opened.find_notes()
+    return list_entries(opened.records, notes.read(file) if file else {}) if opened.records else []
+
+
 def find_deletable(root: Path, keep: int) -> Iterator[Path]:
     """Yields the folders of runs that passed, except for the `keep` newest of each configuration.
 
-    A run with a planted bug counts as passed even if it is invalid, because it was meant to find the bug. A failed run of a
-    campaign counts as passed when all bugs that it found are fixed.
+    A run with a planted bug counts as passed even if it is invalid, because it was meant to find the bug. So does a run of
+    a campaign if it was stopped without a failure, or if all its entries are closed.
     """
-    seen: Counter[str] = Counter()
-    found = Index(root)
-    fixed = {
-        f"{campaign}/{run}".lstrip("/")
-        for campaign in found.campaigns
-        for run in _list_fixed_runs(root / campaign)
-    }
-    for path in found.runs:
-        try:
-            run = run_folder.read_run(root / path)
-        except UsageError:  # keep runs of other releases, because they cannot be read
-            continue
-        verdict = run.result.verdict if run.result else None
-        is_of_campaign = "/".join(path.split("/")[:-2]) in found.campaigns
-        if verdict is Valid.UNKNOWN and is_of_campaign and run.environment.get("interrupted"):
-            verdict = Valid.VALID  # most campaigns end with such a job
-        if verdict not in (Valid.VALID, Valid.INVALID) or not (root / path / run_files.REPORT).is_file():
-            continue  # skip runs without a report, because they are still being written
-        if verdict is Valid.VALID or run.settings.planted_bug is not None or path in fixed:
-            kind = f"{Job(run.settings).digest} {run.settings.withheld}"
-            seen[kind] += 1
-            if seen[kind] > keep:
-                yield root / path
+    seen, (runs, campaigns) = Counter[str](), _walk(root)
+    closed = {run for campaign in campaigns for run in _list_closed_runs(campaign)}
+    for folder in sorted(runs, key=lambda each: each.name, reverse=True):  # the name begins with the time
+        with suppress(UsageError):  # keep runs of other releases, because they cannot be read
+            run = run_folder.read_run(folder)
+            verdict = run.result.verdict if run.result else None
+            was_stopped = run.environment.get("interrupted") and folder.parent.parent in campaigns
+            is_expected = run.settings.planted_bug is not None or folder in closed
+            has_passed = {Valid.VALID: True, Valid.UNKNOWN: was_stopped, Valid.INVALID: is_expected}
+            if (
+                verdict and has_passed.get(verdict) and (folder / run_files.REPORT).is_file()
+            ):  # else it is being written
+                seen[kind := f"{label(run.settings)} {run.settings.withheld}"] += 1
+                yield from [folder] if seen[kind] > keep else []
 
 
-def _list_fixed_runs(campaign: Path) -> list[str]:
+def _walk(root: Path) -> tuple[list[Path], list[Path]]:
+    """Returns the folders of all runs and of all campaigns below a directory. Follows no links."""
+    runs, campaigns = list[Path](), list[Path]()
+    for directory, folders, files in os.walk(root):
+        is_run = run_files.SETTINGS in files and Path(directory) != root
+        folders[:] = [] if is_run else [each for each in folders if not each.startswith(".")]
+        runs += [Path(directory)] if is_run else []
+        campaigns += [Path(directory)] if log.FILE in files else []
+    return runs, campaigns
+
+
+def _list_closed_runs(campaign: Path) -> set[Path]:
     try:
-        with open_outcomes(campaign / DATABASE) as outcomes:
-            return outcomes.fixed_runs()
-    except (UsageError, NotWritten):
-        return []  # keep everything, because the database is damaged or from another release, or the disk is full
+        with log.open_log(campaign) as opened:
+            entries = _list_entries(opened)
+    except (UsageError, log.NotWritten):
+        return (
+            set()
+        )  # keep everything, because the log is damaged or from another release, or the disk is full
+    closed, still_open = (
+        {run.job.run for e in entries if e.is_closed is is_closed for run in e.all_runs}
+        for is_closed in (True, False)
+    )
+    return {campaign / each for each in closed - still_open}
 
 
 def disk_space(folder: Path) -> int:

@@ -5,8 +5,6 @@ from pathlib import Path
 from subprocess import CalledProcessError
 from typing import Any
 
-from msgspec.structs import replace
-
 from sunder.harness.campaign import config, notes, unaimed
 from sunder.harness.campaign.repository import Repository, git
 from sunder.harness.common.decoding import decode
@@ -88,10 +86,10 @@ def make_plan(
                 raise UsageError(f"`{section}` chooses its own worlds: leave out --world")
     for other in {each.system for each in plan.configurations} - {project.name}:
         raise project.refuse(
-            f"`{section}` would test {other}, and not {project.name}: remove its `presets`, `planted_bugs` and `systems`",
+            f"`{section}` would test {other}, and not {project.name}: remove its `presets` and `systems`",
             section,
         )
-    return replace(plan, notes=notes.read(find_notes(project)))
+    return plan.with_notes(find_notes(project))
 
 
 def check_campaigns(project: ProjectFile) -> None:

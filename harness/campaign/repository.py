@@ -12,23 +12,23 @@ import subprocess
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from uuid import uuid4
 
 import msgspec
 
-from sunder.harness.campaign.outcomes.database import Commit
+from sunder.harness.campaign.records import Commit
 from sunder.harness.common import scratch, screen
 from sunder.harness.common.building import BuildFailed, make_environment, run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_text
-from sunder.harness.config import configuration
+from sunder.harness.config import configuration, plugins
 from sunder.harness.config.project.database import OF_ONE_NODE
 from sunder.harness.config.project.file import read_project
 from sunder.harness.config.project.place import CLIENT_FOLDER
 from sunder.harness.config.settings import Settings
-from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.apply import top
-from sunder.harness.reproduce.attempts import Build
-from sunder.harness.results.environment import commit_of, find_revision
+from sunder.harness.reproduce.executor import Build
+from sunder.harness.results.environment import find_revision
 from sunder.history.op import OWN_SYSTEMS
 
 UNUSABLE = (subprocess.CalledProcessError, BuildFailed)
@@ -49,8 +49,6 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
     """The folder in which `build` runs."""
     project: str = ""
     """The `sunder.yaml` that has the command, if any. Each commit is built as its own copy of this file says."""
-    variable: str = ""
-    """For sunder's own store: the environment variable that makes a new process use the code of a copy."""
 
     @property
     def client_folder(self) -> str:
@@ -59,7 +57,7 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
 
     def covers(self, system: str) -> bool:
         """Whether this repository has the code of a database."""
-        return (system in OWN_SYSTEMS) == bool(self.variable)
+        return (system in OWN_SYSTEMS) != bool(self.build)
 
     def with_checks(self, files: Iterable[Path]) -> Repository:
         """Returns the repository with these files, and the source of the client program, as those of the test.
@@ -101,11 +99,6 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
             check=False,
         )
 
-    def precedes(self, revision: str, other: str) -> bool:
-        """Whether a commit is in the history of another one."""
-        early, late = (self.find_commit(commit_of(each)) for each in (revision, other))
-        return early not in ("", late) and git(self.root, "merge-base", early, late, check=False) == early
-
     def find_branch_point(self, revision: str) -> str:
         """Returns the last common commit of the checkout and another branch or commit.
 
@@ -127,10 +120,10 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
         except OSError:  # git is not installed
             return ""
 
-    def run_build(self, root: Path | None = None, go_on: Callable[[], bool] = lambda: True) -> None:
+    def run_build(self, root: Path | None = None, is_late: Callable[[], bool] = lambda: False) -> None:
         """Builds the database in the checkout, or in its copy at `root`.
 
-        Raises BuildFailed if the command fails, or if `go_on` returns False before it has ended.
+        Raises BuildFailed if the command fails, or if it `is_late` before its end.
         """
         command, root = self.build, root or self.root
         if self.project and (root / self.project).is_file():
@@ -139,23 +132,14 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
             except UsageError as problem:
                 raise BuildFailed(str(problem)) from None
         if command:
-            run_build(command, root / self.folder, go_on)
+            run_build(command, root / self.folder, lambda: not is_late())
 
 
-def own_repositories() -> tuple[Repository, ...]:
-    """Returns sunder's own repository twice, or nothing if sunder does not run from a checkout.
-
-    With the first, only the store comes from an earlier commit, so that changes of the simulator have no influence.
-    With the second, all of sunder does.
-    """
-    if not (top() / ".git").exists():
-        return ()
+def find_own_repository() -> Repository | None:
+    """Returns sunder's own repository, which has the built-in databases, unless sunder does not run from a checkout."""
     # Tests and texts cannot cause a failure, and often conflict when a commit is taken out.
-    whole = (".", ":!tests", ":!*.md")
-    return (
-        Repository(root=top(), paths=apply.PACKAGES, variable=apply.VARIABLE),
-        Repository(root=top(), paths=whole, checks=("checkers",), variable="PYTHONPATH"),
-    )
+    own = Repository(root=top(), paths=(".", ":!tests", ":!*.md"), checks=("checkers",))
+    return own if (top() / ".git").exists() else None
 
 
 def find_repository(file: Path, build: str, code: Iterable[str]) -> Repository:
@@ -190,38 +174,17 @@ class Checkout:
         self.copy = copy
         self.paths = repository.paths
         self.has_built = False
-        self.git("clone", "--quiet", "--shared", "--sparse", str(repository.root), ".")
-        if repository.variable == apply.VARIABLE:
-            self.git("sparse-checkout", "set", *self.paths)
-            variant = apply.Variant(planted_bug="", digest="", directory=str(copy))
-            (copy / apply.MANIFEST).write_bytes(msgspec.json.encode(variant))
-        else:
-            self.git("sparse-checkout", "disable")
+        self.git("clone", "--quiet", "--shared", "--no-checkout", str(repository.root), ".")
 
     def git(self, *words: str, check: bool = True, text: str = "") -> str:
         return git(self.copy, *words, check=check, text=text)
 
-    def adapt(self, build: Build) -> Build:
-        """Returns what makes a process test the copy, as `build` makes it test the checkout."""
-        variable = self.repository.variable
-        return Build(
-            own={key: self.locate(text) for key, text in build.own.items()},
-            variables={variable: str(self.copy)} if variable else {},
-            plugins=tuple(map(self.locate, build.plugins)),
-            folder=self.locate(build.folder),
-        )
-
     def adapt_settings(self, settings: Settings) -> Settings:
-        """Returns the settings for a job in the copy. The user must have confirmed those that are `withheld`."""
-        # Relative paths within the repository stay, because the job's folder keeps them, and the copy does not last.
-        own = {
-            key: text
-            if os.path.relpath(located := self.locate(text), self.locate(".")) == os.path.normpath(text)
-            else located
-            for key, text in settings.withheld
-        }
-        values = configuration.merge_settings(configuration.values(settings), configuration.read(own))
-        return msgspec.structs.replace(configuration.settings_of(values), withheld=())
+        """Returns the settings for a job in the copy."""
+        own = {key: self.locate(text) for key, text in configuration.own_settings(settings).items()}
+        return configuration.settings_of(
+            configuration.merge_settings(configuration.values(settings), configuration.read(own))
+        )
 
     def locate(self, word: str) -> str:
         """Returns a word of a command line for use in the copy. A path into the user's repository then leads into the copy."""
@@ -232,10 +195,8 @@ class Checkout:
         return f"{path}/".replace(f"{self.repository.root}/", f"{self.copy}/")[:-1]
 
     @contextmanager
-    def at(
-        self, commit: str, without: Sequence[str] = (), go_on: Callable[[], bool] = lambda: True
-    ) -> Generator[None]:
-        """Checks out a commit, takes out the changes of the commits in `without`, and builds the database.
+    def at(self, commit: str, without: Sequence[str], is_late: Callable[[], bool]) -> Generator[Build]:
+        """Checks out a commit, takes out the changes of the commits in `without`, and yields its build.
 
         Raises one of UNUSABLE if the changes to take out conflict with later ones, if the build fails, or if the commit
         is missing, for example because the clone is shallow.
@@ -252,8 +213,13 @@ class Checkout:
                 parents=True, exist_ok=True
             )  # the commit may lack the working directory
             self.has_built = True
-            self.repository.run_build(self.copy, go_on)
-            yield
+            self.repository.run_build(self.copy, is_late)
+            yield Build(
+                variables={} if self.repository.build else {"PYTHONPATH": str(self.copy)},
+                plugins=tuple(map(self.locate, plugins.list_plugins())),
+                folder=self.locate("."),
+                stamp=uuid4().hex,
+            )
         finally:
             for path in lent:
                 path.unlink(missing_ok=True)
@@ -289,7 +255,7 @@ class Checkout:
     def _take_out(self, commit: str) -> None:
         """Reverts the changes of a commit in the copy. Raises CalledProcessError if they conflict with later changes."""
         commit = self.git("rev-parse", "--verify", "--end-of-options", f"{commit}^0")
-        if self.git("merge-base", "HEAD", commit) != commit or self._is_reverted(commit):
+        if self.git("merge-base", "HEAD", commit) != commit:
             return  # this version does not contain the change
         # Unlike `diff`, `diff-tree` ignores the user's settings, such as colours and external tools.
         change = self.git(
@@ -297,19 +263,6 @@ class Checkout:
         )
         # Git expects an empty line after the change of a binary file.
         self.git("apply", "--3way", "--allow-empty", "--whitespace=nowarn", "-", text=f"{change}\n\n")
-
-    def _is_reverted(self, commit: str) -> bool:
-        """Returns whether a later commit reverted this one. Searches only up to the commit that is checked out."""
-        undone = self._ids_of_changes("diff-tree", "-p", commit, f"{commit}~1", "--", *self.paths)
-        later = self._ids_of_changes("log", "-p", "--no-merges", f"{commit}..HEAD", "--", *self.paths)
-        return not undone.isdisjoint(later)
-
-    def _ids_of_changes(self, *words: str) -> set[str]:
-        """Runs a git command that prints changes, and returns their patch ids, which do not depend on line numbers."""
-        return {
-            line.split()[0]
-            for line in self.git("patch-id", "--stable", text=f"{self.git(*words)}\n").splitlines()
-        }
 
     def changes_only_checks(self, commit: str) -> bool:
         """Whether the commit changes how the database is tested, but neither its code nor how its nodes start."""
@@ -342,7 +295,8 @@ class Checkout:
         # Put the date last. If a commit has no subject, an empty last line would be lost.
         about = self.git("log", "-1", "--no-show-signature", "--format=%h%n%an%n%s%n%as", commit)
         number, author, subject, date = about.encode(errors="replace").decode().split("\n")
-        return Commit(id=number, author=author, date=date, subject=subject)
+        url = (forge := self.repository.forge()) and f"{forge}/commit/{number}"
+        return Commit(id=number, author=author, date=date, subject=subject, url=url)
 
 
 @contextmanager

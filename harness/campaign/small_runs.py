@@ -1,295 +1,160 @@
-"""Shrinks the failures of a campaign's jobs to small runs. Each small run gets a folder of its own inside the folder
-of the job.
+"""Shrinks the failures of jobs to small runs, and repeats those of earlier campaigns.
 
-The small run contains only the faults, settings and operations that the bug needs.
+A small run has only the faults, settings and operations that the failure needs. Its folder is inside that of its job.
 """
 
 from __future__ import annotations
 
-import hashlib
 import re
 import shutil
-from collections import Counter, defaultdict
-from collections.abc import Container, Iterable
-from contextlib import suppress
-from math import inf
+import time
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
+from hashlib import sha256
 from pathlib import Path
-from typing import NamedTuple
 
-import msgspec
+from msgspec.structs import replace
 
-from sunder.harness.campaign.jobs import Job
-from sunder.harness.common.errors import UsageError
+from sunder.harness.campaign.config import Plan
+from sunder.harness.campaign.entries import Entry, Run
+from sunder.harness.campaign.job import name_run
+from sunder.harness.campaign.records import Recheck, SmallRun
 from sunder.harness.config import configuration
-from sunder.harness.config.registry import WORLDS, find_world
-from sunder.harness.config.settings import Settings
-from sunder.harness.judging import failure_names, run_files
+from sunder.harness.config.registry import find_world
+from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.reproduce import emitting, inputs, shrinking
-from sunder.harness.reproduce.conditions import Conditions, find_conditions
-from sunder.harness.reproduce.inputs import Input
-from sunder.harness.reproduce.repetition import count_copies
-from sunder.harness.reproduce.shrinking import Shrunk
-from sunder.harness.results import environment, run_folder, wording
-from sunder.harness.results.recording import Recording
-from sunder.history import limits
-from sunder.history.history import Malformed
-from sunder.history.old_words import translate_names
+from sunder.harness.reproduce.attempts import RED, Repeater
+from sunder.harness.reproduce.conditions import find_conditions
+from sunder.harness.reproduce.confidence import Rate
+from sunder.harness.reproduce.executor import Build, Task
+from sunder.harness.reproduce.series import Series, make_key
+from sunder.harness.results.wording import count
 from sunder.nemeses.fault import tag_of
-from sunder.nemeses.schedule import Schedule, load_schedule
-
-EXAMPLES_MAX = 4
-"""A failure is not shrunk if its run has all that this many shrunk failures of its kind have needed."""
-
-MUTED_EXAMPLES_MAX = 20
-"""The same limit for the symptom of a muted bug, where a wrong match would hide a new bug."""
-
-TINY_EVENTS = 20
-"""A run with at most this many operations and faults hardly shows two bugs by chance."""
-
-ATTEMPTS_MAX, SECONDS_MAX = 60, 600.0
-"""Shrinking one failure may take as long as this many short runs, but at most this time."""
-
-SECOND_TURN = 3
-"""If that was too short and the budget allows it, shrinking goes on later, for this many times as long."""
-
-OPERATIONS_SHARE = 1 / 3
-"""The share of the time for removing single operations, after the needs of the failure are known."""
-
-CONDITIONS = "conditions.json"
-"""The file with the conditions of a failed job. A small run has it only if all its conditions are known to be needed."""
-
-CONDITIONS_BYTES_MAX = 20_000
 
 TEST = "test_bug.py"
-NAME_MAX = 100
 
-EVENTS = "shrunk_to"
-"""The key in a small run's environment.json for its operations and faults in words, such as `3 puts, 1 partition`."""
+EXAMPLES_MAX, TURNS_MAX = 4, 3
+"""A campaign shrinks at most this many runs of an entry, because another bug may hide among them. One run gets this many
+turns to find out what it needs."""
 
+ATTEMPTS_MAX, SECONDS_MAX = 60, 600.0
+"""A turn may take as long as this many short runs, but at most this time."""
 
-def kinds(schedule: Schedule) -> Counter[str]:
-    """Counts the operations and faults in a schedule, by name."""
-    return Counter([*(op.f for op in schedule.ops), *(tag_of(each.fault) for each in schedule.faults)])
+SAVING_SHARE, OPERATIONS_SHARE = 0.1, 1 / 3
+"""The share of a turn for its last attempt and its files, and for removing single operations once the needs are known."""
 
-
-def folder_of(job: Path, fingerprint: str) -> Path:
-    """Returns the folder for the small run that shows one failure of a job."""
-    # A plugin's checker may use any text as the kind of an anomaly, so replace characters that are unsafe in paths.
-    usual = fingerprint.replace("/", "-")
-    name = re.sub(r"[^\w.-]+", "-", usual, flags=re.ASCII).strip(".-")[:NAME_MAX]
-    if name != usual:
-        name += f"-{hashlib.sha256(fingerprint.encode()).hexdigest()[:8]}"
-    return job / name
+VARIATIONS = 6
+"""How many variations of a small run must pass. `sunder fixed` runs more."""
 
 
-def showing(job: Path) -> dict[str, Path]:
-    """Returns the small run of each failure in a job's run folder, by fingerprint.
+class Shrink(Task, frozen=True, kw_only=True):
+    """Shrinks one failure of the job in `folder`. Goes on with its small run, if an earlier turn has left one."""
 
-    If a failure has no small run of its own, returns another small run that also shows it.
-    """
-    found, readable = dict[str, Path](), set[Path]()
-    for test in sorted(job.glob(f"*/{TEST}")):
-        try:
-            saved = run_folder.read_run(test.parent).result
-        except UsageError:
-            continue  # a damaged file must not prevent the summary of the campaign
-        readable.add(test.parent)
-        for fingerprint in saved.fingerprints if saved else ():
-            own = folder_of(job, fingerprint)
-            found[fingerprint] = own if (own / TEST).is_file() else test.parent
-    with suppress(UsageError):  # a small run may show another kind of loss than its job
-        whole = run_folder.read_run(job).result
-        found |= {
-            f: run for f in (whole.fingerprints if whole else ()) if (run := folder_of(job, f)) in readable
-        }
-    return found
+    answer = SmallRun
 
-
-def read_conditions(run: Path) -> Conditions | None:
-    """Returns what `write_conditions` has written. Returns None if the file is missing or damaged."""
-    try:
-        with limits.regular(run / CONDITIONS) as file:
-            return msgspec.json.decode(
-                translate_names(file.read(CONDITIONS_BYTES_MAX).decode()), type=Conditions
-            )
-    except (OSError, ValueError, RecursionError, Malformed):
-        return None
-
-
-def write_conditions(run: Path, settings: Settings, schedule: Schedule) -> None:
-    run_folder.write_file(run / CONDITIONS, run_folder.as_json(find_conditions(settings, schedule)))
-
-
-def count_events(run: Path) -> float:
-    """Returns the number of operations and faults in one copy of a small run, or infinity if it is damaged."""
-    try:
-        schedule = load_schedule(run / run_files.SCHEDULE)
-    except Malformed:
-        return inf
-    return len(schedule.events) // count_copies(schedule)
-
-
-def list_related(run: Path) -> list[str]:
-    """Returns the fingerprints of a tiny run, which probably have one cause. Leaves out alarms: each names its own bug."""
-    with suppress(UsageError):
-        if count_events(run) <= TINY_EVENTS and (result := run_folder.read_run(run).result) is not None:
-            return [each for each in result.fingerprints if not failure_names.is_alarm(each)]
-    return []
-
-
-def is_small(run: Path) -> bool:
-    """Returns whether this run folder contains a small run instead of a complete one."""
-    return (run / TEST).is_file()
-
-
-class Task(NamedTuple):
-    """One kind of failure in the run folder of a job."""
-
-    job: Job
-    folder: Path
-    fingerprint: str
-    conditions: Conditions
-    is_muted: bool
-    is_begun: bool = False
-    """Whether shrinking has run out of time before it found out what the failure needs."""
-
-
-class Backlog:
-    """The failures that wait to be shrunk. Those that most probably show a new bug come first."""
-
-    def __init__(self) -> None:
-        self._waiting: list[Task] = []
-        self._taken: defaultdict[str, dict[Path, Conditions]] = defaultdict(dict)
-        """For each fingerprint, what the failure of each job needs, as far as this is known."""
-
-    def add(self, job: Job, folder: Path, fingerprints: Iterable[str], muted: Container[str] = ()) -> None:
-        """Takes the failures of a job. `muted` has the symptoms of muted bugs."""
-        for fingerprint in fingerprints:
-            is_muted = failure_names.name_symptom(fingerprint) in muted and not failure_names.is_alarm(
-                fingerprint
-            )
-            task = Task(job, folder, fingerprint, read_conditions(folder) or Conditions(), is_muted)
-            if read_conditions(folder_of(folder, fingerprint)):
-                self.finish(task)
-            else:
-                self._waiting.append(task)
-
-    def take(self, worlds: Container[str] = WORLDS) -> Task | None:
-        """Removes the next failure that can be shrunk in one of these worlds, and returns it."""
-        self._waiting = [
-            each
-            for each in self._waiting
-            if (each.is_begun or each.folder not in self._taken[each.fingerprint])
-            and self._count_examples(each) < (MUTED_EXAMPLES_MAX if each.is_muted else EXAMPLES_MAX)
-        ]
-        possible = (each for each in self._waiting if each.job.settings.world in worlds)
-        if task := min(possible, key=self._rank, default=None):
-            self._waiting.remove(task)
-            self._taken[task.fingerprint][task.folder] = task.conditions
-        return task
-
-    def finish(self, task: Task) -> None:
-        """Notes what a failure has turned out to need."""
-        run = folder_of(task.folder, task.fingerprint)
-        needs, had = read_conditions(run), task.conditions
-        if needs is not None:
-            # If a milder fault was enough, the example is one for the fault that the job had.
-            faults = needs.faults if {*needs.faults} <= {*had.faults} else had.faults
-            related = () if failure_names.is_alarm(task.fingerprint) else list_related(run)
-            for each in (task.fingerprint, *related):
-                self._taken[each][task.folder] = msgspec.structs.replace(needs, faults=faults)
-        elif is_small(run) and not task.is_begun:
-            self._waiting.append(task._replace(is_begun=True))
-
-    def count_unexplained(self) -> int:
-        """Returns how many different failures wait that no shrunk one explains."""
-        new = (each for each in self._waiting if not self._count_examples(each))
-        return len(
-            {(each.fingerprint, each.conditions.faults, *each.conditions.options.items()) for each in new}
-        )
-
-    def _count_examples(self, task: Task) -> int:
-        had = task.conditions
-        taken = [needs for job, needs in self._taken[task.fingerprint].items() if job != task.folder]
-        if failure_names.is_alarm(task.fingerprint):  # it names its own bug
-            return len(taken)
-        return sum(had.satisfy(needs) and {*needs.faults} <= {*had.faults} for needs in taken)
-
-    def _rank(self, task: Task) -> tuple[object, ...]:
-        examples = self._count_examples(task)
-        return (
-            examples > 0,
-            task.is_begun,
-            not task.is_muted,
-            examples,
-            find_world(task.job.settings.world).attempt_seconds,
-            len(self._taken[task.fingerprint]),
-            failure_names.severity(task.fingerprint),
-            len(task.conditions.words),  # each costs attempts
-        )
-
-
-def limit_seconds(settings: Settings) -> float:
-    """Returns the time limit for shrinking one failure."""
-    return min(ATTEMPTS_MAX * find_world(settings.world).attempt_seconds, SECONDS_MAX)
-
-
-class Order(msgspec.Struct, frozen=True):
-    """Tells a worker which failure to shrink, and for how long."""
-
-    folder: str
-    fingerprint: str
+    failure: Failure
     seconds: float
     operations_seconds: float
-    is_hurried: bool = False
+
+    @property
+    def seconds_max(self) -> float:
+        return self.seconds + super().seconds_max
+
+    def __str__(self) -> str:
+        return f"shrinking {self.failure.fingerprint}"
+
+    def run(self) -> SmallRun:
+        symptom = self.failure.symptom
+        name = f"{re.sub(r'[^A-Za-z0-9]+', '-', symptom)[:60]}-{sha256(symptom.encode()).hexdigest()[:6]}"
+        folder, nothing = Path(self.folder, name), SmallRun(job=name_run(self.folder), failure=self.failure)
+        whole = inputs.read(folder.parent)
+        source = inputs.read(folder) if (folder / TEST).is_file() else whole
+        if not source.list_anomalies(self.failure):
+            return nothing
+        own, wanted, began = configuration.own_settings(self.settings), [self.failure], time.monotonic()
+        settings, shrunk = shrinking.shrink(source, own, wanted, self.seconds, None, self.operations_seconds)
+        if shrunk.result is None or shrunk.wanted is None:
+            return replace(nothing, is_cut=time.monotonic() - began > self.seconds / 2)
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir()
+        if problems := shrinking.save(whole, settings, shrunk, folder).problems:
+            raise OSError(problems[0])
+        emitting.write_test(whole, settings, shrunk, folder / TEST)
+        schedule, checks = shrunk.schedule, shrunk.result.checks
+        kinds = Counter([*(op.f for op in schedule.ops), *(tag_of(each.fault) for each in schedule.faults)])
+        return SmallRun(
+            job=nothing.job,
+            failure=shrunk.wanted,
+            run=f"{nothing.job}/{name}",
+            message=list_failures(settings.system, checks).get(replace(shrunk.wanted, marks=()), ""),
+            size=len(schedule.events),
+            events=", ".join(count(n, kind) for kind, n in kinds.items())
+            + (f", repeated {shrunk.copies} times" if shrunk.copies > 1 else ""),
+            needs=find_conditions(settings, schedule) if shrunk.knows_needs else None,
+            passes={each.checker: not each.fails for each in checks if each.judged},
+            is_cut=not shrunk.knows_needs,
+        )
 
 
-def shrink(order: Order, settings: Settings) -> None:
-    """Writes the small run of a failure, and its regression test. Writes nothing if the failure does not appear again.
+def list_backlog(entries: Sequence[Entry], tried: Sequence[SmallRun]) -> list[tuple[Entry, Run]]:
+    """Returns the next run to shrink for each entry that needs one. Those that most probably show a new bug come first.
 
-    `settings` are those of the job, with its hosts and paths. An interrupt is raised again, after the run is written.
+    `tried` has the results of this campaign so far. A muted symptom is left alone, and so is what the base has too.
     """
-    job, own = Path(order.folder), configuration.own_settings(settings)
-    folder = folder_of(job, order.fingerprint)
-    if order.is_hurried and is_small(folder):
-        return  # a new run would lose the attempts that the search for commits has saved
-    sources = [inputs.read(job)]
-    if is_small(folder):  # continue where an earlier command ran out of time
-        with suppress(UsageError):
-            sources.insert(0, inputs.read(folder))
-    for source in sources:
-        for signature, failure in source.signatures().items():
-            if failure_names.fingerprint(settings.system, *signature) == order.fingerprint:
-                small, shrunk = shrinking.shrink(
-                    source,
-                    own,
-                    [failure],
-                    order.seconds,
-                    None,
-                    order.operations_seconds,
-                    is_hurried=order.is_hurried,
-                )
-                _save(sources[-1], small, shrunk, folder)
-                if shrunk.interrupted:
-                    raise KeyboardInterrupt
-                return
+    turns = Counter((each.job, each.failure.symptom) for each in tried)
+    is_cut = {(each.job, each.failure.symptom): each.is_cut for each in tried}
+    backlog: list[tuple[tuple[object, ...], Entry, Run]] = []
+    for entry in (
+        e for e in entries if e.is_failure and not e.is_inherited and (e.needs or not e.is_excused)
+    ):
+        runs = [run for run in entry.runs if run.job.run]
+        examples = sum(run.key in turns for run in runs)
+        is_explained = entry.needs is not None or any(run.small and run.small.needs for run in runs)
+        begun = [
+            run for run in runs if is_cut.get(run.key) and turns[run.key] < TURNS_MAX and not is_explained
+        ]
+        fresh = [run for run in runs if run.key not in turns and examples < EXAMPLES_MAX]
+        if run := min([*begun, *fresh], key=_estimate_cost, default=None):
+            backlog.append(((is_explained, examples, bool(entry.clue), run.failure.severity), entry, run))
+    return [(entry, run) for _, entry, run in sorted(backlog, key=lambda each: each[0])]
 
 
-def _save(source: Input, settings: Settings, shrunk: Shrunk, folder: Path) -> None:
-    if shrunk.result is None:
-        return
-    shutil.rmtree(folder, ignore_errors=True)  # an earlier command may have run out of time
-    folder.mkdir()
-    events = ", ".join(wording.count(n, kind) for kind, n in kinds(shrunk.schedule).items())
-    if shrunk.copies > 1:
-        events += f", repeated {shrunk.copies} times"
-    around = {**environment.describe(settings.system), "shrunk_from": source.name, EVENTS: events}
-    recording = Recording(
-        folder, msgspec.structs.replace(settings, seed=shrunk.result.seed), around, is_replay=True
+def _estimate_cost(run: Run) -> tuple[bool, float, int]:
+    """Each fault and option of a run costs attempts."""
+    return not run.small, find_world(run.job.settings.world).attempt_seconds, len(run.job.conditions.words)
+
+
+def plan_turn(plan: Plan, entry: Entry, run: Run, seconds_left: float, others: int) -> Shrink:
+    """Returns the task that shrinks a run. It spares some time for the `others` that wait for the same worker."""
+    left = (1 - SAVING_SHARE) * seconds_left
+    usual = min(ATTEMPTS_MAX * find_world(run.job.settings.world).attempt_seconds, SECONDS_MAX)
+    seconds = min(left, plan.shrink_seconds or usual)
+    return Shrink(
+        settings=run.job.settings,
+        folder=str(plan.folder / run.job.run),
+        failure=replace(run.failure, marks=entry.failure.marks),
+        seconds=seconds,
+        operations_seconds=OPERATIONS_SHARE * min(seconds, left / (1 + others)),
     )
-    recording.save_all(shrunk.result)
-    if recording.problems:
-        raise OSError(recording.problems[0])
-    emitting.write_test(source, settings, shrunk, folder / TEST)
-    if shrunk.knows_needs:
-        write_conditions(folder, settings, shrunk.schedule)
+
+
+def recheck(
+    entry: Entry,
+    repeater: Repeater,
+    build: Build,
+    own: Mapping[str, str],
+    key: object,
+    others: Collection[str],
+) -> Recheck | None:
+    """Repeats the small run of an entry, with new seeds and variations. Returns None if the time was too short.
+
+    `own` has the paths and hosts of this campaign, and `key` identifies it. `others` are the symptoms of other entries.
+    """
+    make, saved_as = partial(repeater.repeat, build, own), make_key(key, entry.failure)
+    series = Series("this campaign", make, repeater.run, saved_as, entry.failure, ignored=others)
+    passes = series.passes(Rate()) and series.survives(VARIATIONS)
+    if passes is None and repeater.is_late():
+        return None
+    problem = None if passes else series.find(*RED) or series.find_void()
+    return Recheck(run=entry.example.folder, passes=passes, message=str(problem or ""))

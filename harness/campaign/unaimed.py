@@ -39,9 +39,6 @@ HEAVY_COST, HEAVY_SECONDS_MIN = 50, 300
 """A job in simulated time takes minutes if the calls of each operation, times the seconds of a short run, reach this cost.
 Such a workload needs this much of a campaign."""
 
-JOBS_PER_SECOND_MAX, JOBS_MAX = 2, 100_000
-"""More runs than one core can do in a second, and the most jobs of a campaign."""
-
 
 def make_plan(
     system: str,
@@ -53,7 +50,7 @@ def make_plan(
     header: Mapping[str, Any] = {},
     **own: Any,
 ) -> config.Plan:
-    """Returns a plan with more jobs than the budget allows. `own` is as in `config.read`, and `header` has keys of a
+    """Returns a plan that only the budget ends. `own` is as in `config.read`, and `header` has keys of a
     campaign file, such as `workers`.
 
     Without a `world`, chooses the worlds and tells why. A run of at most `smoke_test_seconds` shows whether simulated time
@@ -80,11 +77,7 @@ def make_plan(
             tell(
                 f"most jobs run {main.where}, and a tenth of the time goes to jobs {real.where}, for the real kernel and its TCP"
             )
-    most = min(JOBS_MAX, core_seconds * JOBS_PER_SECOND_MAX)
-    parts = [
-        _write_part(each, math.ceil(share * most), header.get("defaults", {}), budget)
-        for each, share in shares
-    ]
+    parts = [_write_part(each, header.get("defaults", {}), budget) for each, _ in shares]
     defaults = {"system": system, "nemesis": ALL, "vary": ALL, **header.get("defaults", {})}
     content = {**header, "defaults": defaults, "budget": budget, "parts": parts}
     plan = config.plan(content, name=system, source=system, **own)
@@ -164,7 +157,7 @@ def _divide(configurations: Sequence[Settings], share: float) -> list[tuple[Sett
     return [(each, share * WORKLOADS[each.workload].campaign_weight / total) for each in configurations]
 
 
-def _write_part(settings: Settings, seeds: int, chosen: Mapping[str, Any], budget: str) -> dict[str, Any]:
+def _write_part(settings: Settings, chosen: Mapping[str, Any], budget: str) -> dict[str, Any]:
     """Returns a part of a campaign file. The user's `chosen` settings stay."""
     measures_outages = settings.outage_max_seconds or "outage_max" in chosen  # dense rounds cannot do that
     own = {
@@ -175,7 +168,6 @@ def _write_part(settings: Settings, seeds: int, chosen: Mapping[str, Any], budge
         "workloads": settings.workload,
         "worlds": settings.world,
         "defaults": {key: value for key, value in own.items() if key not in chosen},
-        "seeds": f"{seeds} new",
     }
 
 

@@ -3,6 +3,7 @@
 import contextlib
 import gc
 import os
+import select
 import subprocess
 import sys
 import tempfile
@@ -19,10 +20,10 @@ _Request = TypeVar("_Request")
 class Child:
     """A child process that answers requests. The parent uses this class, and the child calls `serve_parent`."""
 
-    def __init__(self, module: str, argument: str, environment: Mapping[str, str], folder: str = ".") -> None:
+    def __init__(self, module: str, environment: Mapping[str, str], folder: str = ".") -> None:
         self._errors: IO[bytes] = tempfile.TemporaryFile()  # noqa: SIM115  closed in `close`
         self.process = subprocess.Popen(
-            [sys.executable, "-P", "-m", module, argument],
+            [sys.executable, "-P", "-m", module],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self._errors,
@@ -32,16 +33,29 @@ class Child:
             start_new_session=True,
         )
 
-    def ask(self, request: object) -> bytes:
-        """Sends a request and returns the answer as a line of JSON. If the process exits before it has answered, the
-        line is empty or incomplete.
-        """
+    def send(self, request: object) -> None:
         assert self.process.stdin is not None
-        assert self.process.stdout is not None
         with contextlib.suppress(BrokenPipeError):
             self.process.stdin.write(msgspec.json.encode(request) + b"\n")
             self.process.stdin.flush()
+
+    def has_answered(self, seconds_max: float) -> bool:
+        """Waits at most this long. Returns whether the process has begun to answer, or has exited."""
+        assert self.process.stdout is not None
+        (output := select.poll()).register(self.process.stdout, select.POLLIN)
+        return bool(output.poll(1000 * seconds_max))
+
+    def receive(self) -> bytes:
+        """Returns the answer as a line of JSON. If the process exits before it has answered, the line is incomplete."""
+        assert self.process.stdout is not None
         return self.process.stdout.readline()
+
+    def wait(self, seconds_max: float) -> int:
+        """Returns the exit code. Kills the process if it has not exited after this time."""
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self.process.wait(seconds_max)
+        self.process.kill()
+        return self.process.wait()
 
     def last_errors(self) -> str:
         """Returns the last 4,000 bytes of the process's error output."""

@@ -39,7 +39,6 @@ from sunder.harness.core.spec.world import World
 from sunder.harness.judging.verdicts import must_be_obligations
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.worlds.simulator.world import needs_real_nodes
-from sunder.history.old_words import translate_settings
 from sunder.models.disk.file_systems import DEFAULT_FILE_SYSTEM
 from sunder.nemeses.fault import FAMILY
 from sunder.workloads import WORKLOADS
@@ -70,7 +69,6 @@ def list_options() -> Mapping[str, Option]:
 @lru_cache(4)
 def _collect_options(worlds: tuple[type[World], ...]) -> dict[str, Option]:
     general, own = options.options_of(Settings), [o for w in worlds for o in list_own_options(w).values()]
-    # Don't change this order: the ids of campaign jobs depend on it.
     at = [o.key for o in general].index("waive")
     return {o.key: o for o in (*general[:at], *own, *general[at:])}
 
@@ -129,23 +127,16 @@ def _with_values(s: Settings, changed: Mapping[str, Any]) -> Settings:
     return msgspec.structs.replace(s, **fields, of_world=of_world)
 
 
-OBSOLETE = ("pace", "swarm", "windows")
-"""The settings that only older saved runs contain. They are ignored."""
-
-
 def read_saved_settings(written: Mapping[str, Any], *, source: str) -> Settings:
     """Reads settings that sunder saved in a file. Raises UsageError if they are not valid. Does not check whether a run
     with them is possible.
     """
-    kept = {key: value for key, value in translate_settings(written).items() if key not in OBSOLETE}
+    kept = dict(written)
     if (
         isinstance(name := kept.get("world"), str) and name not in WORLDS
     ):  # its plugin declares the other keys
         kept = {key: value for key, value in kept.items() if key in list_options()}
-    settings = settings_of(read(kept, source))
-    if "file_system" not in kept and uses_file_system(settings):  # the run is older than these two settings
-        settings = msgspec.structs.replace(settings, file_system="ext4", synced_start=False)
-    return screen_settings(settings)
+    return screen_settings(settings_of(read(kept, source)))
 
 
 def uses_file_system(s: Settings) -> bool:

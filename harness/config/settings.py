@@ -86,8 +86,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         tuple[tuple[float, int], ...] | None,
         Help("from TIME on, choose operations and faults with this SEED", "TIME:SEED,...", by_file=True),
     ] = None
-    """The seeds that replace `seed` during the run, each with the time in seconds from which it is used
-    (harness/reproduce/reseeding.py)."""
+    """The seeds that replace `seed` during the run, each with the time in seconds from which it is used."""
     planted_bug: Annotated[
         str | None,
         Help("plant this known bug in the built-in store before the run", "BUG", "plant", by_file=True),

@@ -20,11 +20,11 @@ from sunder.harness.config.settings import ALL, SIZES, Settings
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.test import Test
-from sunder.history.old_words import first_name_of
 from sunder.history.op import MAINTENANCE
 from sunder.models.draws import Draws
 from sunder.nemeses.dense import SEPARATIONS, list_lots, pair_families
 from sunder.nemeses.fault import FAMILY, FAMILY_OF
+from sunder.nemeses.plan import name_in_draws
 from sunder.nemeses.rotation import HARD_CRASHES
 
 T = TypeVar("T")
@@ -175,7 +175,7 @@ def _draw_families(settings: Settings, draw: Draws) -> Settings:
     possible = list_families(settings)
     lots = enumerate(list_lots(name for name in possible if name != MAINTENANCE))
     order = [
-        name for _, name in sorted(lots, key=lambda each: draw("families", each[0], first_name_of(each[1])))
+        name for _, name in sorted(lots, key=lambda each: draw("families", each[0], name_in_draws(each[1])))
     ]
     if not order:
         raise UsageError("no fault is possible here: `sunder doctor` says why")

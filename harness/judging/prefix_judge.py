@@ -8,7 +8,8 @@ from sunder.checkers.obligations import checker_of
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Checker, Verdict
-from sunder.harness.judging import failure_names, verdicts
+from sunder.harness.judging import verdicts
+from sunder.harness.judging.failure import list_failures
 from sunder.harness.judging.live import Findings, Question
 from sunder.history.excerpt import Excerpt
 from sunder.history.history import History
@@ -43,9 +44,9 @@ class PrefixJudge:
                 *_check(observations, (each for each in checkers if each.watches)),
             ]
         decision = verdicts.conclude(history, found)
-        for each in failure_names.fingerprints(history.header, decision.checks):
-            if each not in self._ignored and failure_names.name_symptom(each) not in self._ignored:
-                return Findings(each)
+        for each in list_failures(history.header.system, decision.checks):
+            if each.fingerprint not in self._ignored and each.symptom not in self._ignored:
+                return Findings(each.fingerprint)
         return Findings()
 
 

@@ -12,7 +12,7 @@ from sunder.checkers.health.formation import has_never_formed
 from sunder.checkers.obligations import Decision
 from sunder.checkers.verdict import PRECEDENCE, Anomaly, Valid, Verdict
 from sunder.harness.common.errors import UsageError
-from sunder.harness.judging import failure_names
+from sunder.harness.judging.failure import list_failures
 from sunder.history.history import History
 from sunder.history.op import Header
 
@@ -24,8 +24,8 @@ else:
         Any  # msgspec evaluates the annotations, but most callers need only one of these modules
     )
 
-Failure = tuple[str, str, Any]
-"""The checker, the kind of anomaly and the key of a failure."""
+AnomalyKey = tuple[str, str, Any]
+"""Picks out one anomaly of a run: its checker, its kind and its key."""
 
 
 class Recorded(msgspec.Struct, frozen=True, kw_only=True):
@@ -104,7 +104,7 @@ class Result(Decision, frozen=True, kw_only=True, omit_defaults=True):
         return tuple(a for v in self.checks if v.fails for a in v.anomalies)
 
     @property
-    def failures(self) -> frozenset[Failure]:
+    def failures(self) -> frozenset[AnomalyKey]:
         """The checker, the kind and the key of each of these anomalies."""
         return frozenset((v.checker, a.kind, a.key) for v in self.checks if v.fails for a in v.anomalies)
 
@@ -150,7 +150,9 @@ def build_result(decision: Decision, history: History, **more: Any) -> Result:
     """Returns the result for a decision on this history. `more` sets further fields."""
     return Result(
         **msgspec.structs.asdict(decision),
-        fingerprints=failure_names.fingerprints(history.header, decision.checks),
+        fingerprints=tuple(
+            each.fingerprint for each in list_failures(history.header.system, decision.checks)
+        ),
         error=_find_traceback(decision.checks),
         history=history,
         seed=history.header.seed,

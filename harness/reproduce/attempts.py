@@ -1,16 +1,12 @@
-"""Repeats a failure on one build of a database, and says how each attempt has ended.
-
-Another build may have other plugins, or even another sunder. So `repeat` runs this file in a new process.
-"""
+"""Repeats a failure on one build of a database, and says how each attempt has ended."""
 
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
-import time
-from collections.abc import Callable, Collection, Generator, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from datetime import UTC, datetime
+from functools import lru_cache
 from pathlib import Path
 from typing import Literal
 
@@ -21,20 +17,19 @@ from sunder.checkers.health import errors, maintenance
 from sunder.checkers.health.faults import describe_failpoint, seen_after
 from sunder.checkers.obligations import PROGRESS, Status
 from sunder.checkers.verdict import Valid
-from sunder.harness.common import processes, scratch
-from sunder.harness.common.cpu_clock import CpuClock
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config import plugins
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import resource_limits
+from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import inputs, refusals, replaying, variations
+from sunder.harness.reproduce.executor import Build, Executor, NoAnswer, Task
 from sunder.harness.reproduce.ineffective import find_ineffective_faults, had_nothing_to_lose
-from sunder.harness.results import run_folder
-from sunder.harness.results.recording import Recording
+from sunder.harness.results import run_folder, unusual
+from sunder.harness.results.recording import Recording, create_folder
 from sunder.history.limits import short
 from sunder.nemeses.failpoint import SEND_UNSYNCED
 from sunder.nemeses.pacing import reconnect_events
@@ -45,9 +40,6 @@ ORIGINAL = 0
 
 START_ATTEMPTS = 120
 """An attempt may take as long as this many short runs, on top of its own. Images may have to be built first."""
-
-HEAL_SECONDS = 60.0
-POLL_SECONDS = 0.05
 
 HEALTH = ("node", "formation", "heal", PROGRESS, errors.OBLIGATION)
 """The kinds of obligations that no run is too short for. If the failing run has left one open, its bug may be the cause."""
@@ -62,7 +54,7 @@ class Attempt(msgspec.Struct, frozen=True):
     number: int
     outcome: Outcome
     message: str = ""
-    fingerprints: tuple[str, ...] = ()
+    failures: tuple[Failure, ...] = ()
     tested: tuple[str, ...] = ()
     """What it has tested of the things that another build may lack: failpoints, maintenance operations and guarantees."""
     folder: str = ""
@@ -81,7 +73,8 @@ class Attempt(msgspec.Struct, frozen=True):
 class Original(msgspec.Struct, frozen=True):
     """What the failing run has shown. An attempt passes only if it tests at least as much."""
 
-    fingerprints: Collection[str]
+    failures: Collection[Failure]
+    """Without any, every failure counts."""
     unproved: Collection[str] | None
     """Its open obligations, if they are known. A shrunk run has several, because it does so little."""
     ineffective: Collection[int] | None
@@ -90,11 +83,11 @@ class Original(msgspec.Struct, frozen=True):
     """The guarantees that it has broken."""
 
     @classmethod
-    def of(cls, result: Result, *, is_shrunk: bool) -> Original:
+    def of(cls, result: Result, failures: Collection[Failure], *, is_shrunk: bool) -> Original:
         unproved = tuple(each.name for each in result.obligations if each.status is Status.OPEN)
         declared = result.history.header.guarantees
         return cls(
-            result.fingerprints,
+            failures,
             unproved,
             tuple(find_ineffective_faults(result)) if is_shrunk else None,
             tuple(each.checker for each in result.checks if each.fails and declared.get(each.checker)),
@@ -147,9 +140,11 @@ class Original(msgspec.Struct, frozen=True):
         judged = {each.checker for each in result.obligations if each.status in (Status.MET, Status.BROKEN)}
         tested = tuple(sorted({*_list_targets(result), *judged.intersection(self.broken)}))
         if result.verdict is Valid.INVALID:
-            is_same = not self.fingerprints or any(each in self.fingerprints for each in result.fingerprints)
-            outcome = "failed" if is_same else "failed differently"
-            return Attempt(number, outcome, message, result.fingerprints, tested)
+            marks = [mark for each in self.failures for mark in each.marks]
+            found = list_failures(result.history.header.system, result.checks)
+            shown = unusual.add_marks(found, result.recorded.logs, marks)
+            is_same = not self.failures or any(each.is_among(shown) for each in self.failures)
+            return Attempt(number, "failed" if is_same else "failed differently", message, shown, tested)
         gap = next(self._list_gaps(result, judged), "" if judged else message)
         return Attempt(number, "unknown" if gap else "passed", gap, tested=tested)
 
@@ -174,8 +169,9 @@ class Original(msgspec.Struct, frozen=True):
 def _save(result: Result, settings: Settings, run: Path) -> str:
     """Saves a variation within the folder of a run, so that `runs/latest` stays. Returns where, or "" if it cannot."""
     with suppress(UsageError):
+        folder = create_folder(run, settings.title, result.seed, datetime.now(UTC), latest=False)
         repeats = "replay" if result.repeated else ""
-        recording = Recording.begin(replace(settings, seed=result.seed), repeats=repeats, campaign=str(run))
+        recording = Recording.begin(replace(settings, seed=result.seed), repeats=repeats, folder=folder)
         recording.save_all(result)
         return os.path.relpath(recording.folder, run)
     return ""
@@ -191,120 +187,64 @@ def _list_targets(result: Result) -> Iterator[str]:
             yield f"the operation `{each.operation}`"
 
 
-class Build(msgspec.Struct, frozen=True, kw_only=True):
-    """What makes a process test one build of a database. All of it comes from the user, and none from a saved run."""
+class Repeat(Task, frozen=True, kw_only=True):
+    """Makes one attempt to repeat a failure of the run in `folder`."""
 
-    own: dict[str, str] = {}
-    """Settings as text, such as hosts, or the options of the database."""
-    variables: dict[str, str] = {}
-    plugins: tuple[str, ...] = msgspec.field(default_factory=plugins.list_names)
-    folder: str = "."
-    """The working directory."""
+    answer = Attempt
 
+    failure: Failure
+    number: int
+    own: dict[str, str]
+    """The settings that only the user may choose, such as hosts, as text."""
 
-Repeat = Callable[[Path, Build, Sequence[int], Callable[[], bool], int], Generator[Attempt]]
-"""A function like `repeat`."""
+    @property
+    def seconds_max(self) -> float:
+        s = self.settings
+        with_control = 2 * (s.time_seconds + s.recovery_time_seconds)
+        return with_control + START_ATTEMPTS * find_world(s.world).attempt_seconds
 
-
-def repeat(
-    run: Path,
-    build: Build,
-    numbers: Sequence[int],
-    go_on: Callable[[], bool] = lambda: True,
-    workers: int = 1,
-) -> Generator[Attempt]:
-    """Makes the attempts with these numbers, and yields each when it ends. Stops if `go_on` returns False.
-
-    Up to `workers` of them run at once, unless they would share their nodes. If a process dies or hangs, its attempts
-    are errors.
-    """
-    settings = run_folder.read_run(run).settings
-    world = find_world(build.own.get("world", settings.world))
-    has_own_nodes = world.is_disposable and "containers" not in build.own
-    workers = min(workers if has_own_nodes else 1, len(numbers))
-    seconds_max = 2 * (settings.time_seconds + settings.recovery_time_seconds)  # with a control run
-    seconds_max += START_ATTEMPTS * world.attempt_seconds
-    with scratch.folder("attempts") as folder, ExitStack() as stack:
-        answers = stack.enter_context((folder / "answers").open("w+b"))
-        children = [
-            _start(_Request(str(run.absolute()), build, [*numbers][n::workers]), folder)
-            for n in range(workers)
-        ]
-        stack.callback(_stop, children)
-        clock = CpuClock(child.pid for child in children) if world.deterministic else time.monotonic
-        left, end, line = [*numbers], clock() + seconds_max, b""
-        while left and go_on():
-            is_running = any(child.poll() is None for child in children)
-            line += answers.readline()
-            if line.endswith(b"\n"):
-                yield (attempt := msgspec.json.decode(line, type=Attempt))
-                left.remove(attempt.number)
-                end, line = clock() + seconds_max, b""
-            elif is_running and clock() < end:
-                time.sleep(POLL_SECONDS)
-            else:
-                said = (folder / "output").read_text(errors="replace").strip().rpartition("\n")[2]
-                why = (
-                    f"there was no result after {seconds_max:.0f} s"
-                    if is_running
-                    else said or "its process died"
-                )
-                yield from (Attempt(number, "error", why) for number in left)
-                return
+    def run(self) -> Attempt:
+        return _prepare(self.folder, self.failure, tuple(self.own.items()))(self.number)[0]
 
 
-class _Request(msgspec.Struct):
-    run: str
-    build: Build
-    numbers: list[int]
-
-
-def _start(request: _Request, folder: Path) -> subprocess.Popen[bytes]:
-    # The request names the plugins, perhaps at another path.
-    variables = {**os.environ, plugins.VARIABLE: "", **request.build.variables}
-    with (folder / "output").open("ab") as output:
-        return subprocess.Popen(
-            [sys.executable, "-P", "-m", __name__, msgspec.json.encode(request), folder / "answers"],
-            env=processes.child_environment({"PYTHONPATH": str(apply.top()), **variables}),
-            stdout=output,
-            stderr=output,
-        )
-
-
-def _stop(children: Sequence[subprocess.Popen[bytes]]) -> None:
-    for child in children:
-        child.terminate()  # SIGTERM lets an attempt on real nodes repair what it broke
-    for child in children:
-        with suppress(subprocess.TimeoutExpired):
-            child.wait(HEAL_SECONDS)
-        child.kill()
-        child.wait()
-
-
-def _answer(request: _Request, answers: Path) -> None:
-    """Makes the attempts in this process, and appends a line to `answers` for each."""
-    os.chdir(request.build.folder)
-    plugins.load_all()
-    for name in request.build.plugins:
-        plugins.load(name)
-    source, own, planted = inputs.read(Path(request.run)), request.build.own, apply.current()
+@lru_cache(maxsize=1)
+def _prepare(
+    run: str, failure: Failure, chosen: tuple[tuple[str, str], ...]
+) -> Callable[[int], tuple[Attempt, Result]]:
+    source, own, planted = inputs.read(Path(run)), dict(chosen), apply.current()
     settings = inputs.settings_in(source, own.get("world", source.settings.world), own)
-    settings = replace(settings, planted_bug=(planted and planted.planted_bug) or None)
+    settings = replace(settings, planted_bug=planted and planted.planted_bug)
     assert source.result is not None, source.name
-    result = replace(
-        source.result, history=source.read_history() or source.result.history, repeated=source.schedule
-    )
-    original = Original.of(result, is_shrunk="shrunk_from" in source.environment)
-    make = original.prepare(inputs.retune(source, own), settings, resource_limits.SECONDS)
-    for number in request.numbers:
-        with answers.open("ab") as file:
-            file.write(msgspec.json.encode(make(number)[0]) + b"\n")
+    history = source.read_history() or source.result.history
+    failures = [failure, *(each for each in source.list_failures() if each.symptom != failure.symptom)]
+    result = replace(source.result, history=history, repeated=source.schedule)
+    original = Original.of(result, failures, is_shrunk="shrunk_from" in source.environment)
+    return original.prepare(inputs.retune(source, own), settings, resource_limits.SECONDS)
 
 
-if __name__ == "__main__":
-    processes.exit_with_parent()
-    try:
-        with processes.interruptible():
-            _answer(msgspec.json.decode(sys.argv[1], type=_Request), Path(sys.argv[2]))
-    except UsageError as problem:
-        sys.exit(" ".join(str(problem).split()))
+class Repeater(msgspec.Struct, frozen=True):
+    """Makes the attempts to repeat one failure of a saved run, as long as time is left."""
+
+    executor: Executor
+    run: Path
+    failure: Failure
+    is_late: Callable[[], bool]
+    tell: Callable[[str], None]
+    """Receives the progress."""
+
+    def repeat(self, build: Build, own: Mapping[str, str], numbers: Sequence[int]) -> Generator[Attempt]:
+        """Yields each attempt when it ends. If a process dies or hangs, its attempt is an error."""
+        saved = run_folder.read_run(self.run).settings
+        containers = tuple(filter(None, own.get("containers", "").split(",")))
+        settings = replace(saved, world=own.get("world", saved.world), containers=containers)
+        folder = str(self.run.absolute())
+        tasks = (
+            Repeat(settings=settings, folder=folder, failure=self.failure, number=each, own=dict(own))
+            for each in numbers
+        )
+        with closing(self.executor.run_all(tasks, build, self.is_late)) as answers:
+            for task, answer in answers:
+                if not isinstance(answer, NoAnswer):
+                    yield answer
+                elif answer.cause != "stopped":
+                    yield Attempt(task.number, "error", answer.message)

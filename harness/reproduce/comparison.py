@@ -10,9 +10,6 @@ from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
 from sunder.harness.reproduce.series import Series, is_rarer
 from sunder.harness.reproduce.variations import list_new_runs
 
-FREQUENT = Rate(4, 10)
-"""If the schedule fails less often than this, new runs may be a better measure."""
-
 OLD_VARIATIONS = 15
 """How far to search the old build for another failure."""
 
@@ -36,7 +33,7 @@ class Comparison:
         old, new = self.old, self.new
         new.extend([ORIGINAL])
         old.extend([1])  # even a short budget shows whether both builds work
-        if self._holds(CHECKPOINTS[0]) and self._needs_new_runs():
+        if self._holds(CHECKPOINTS[0]) and self.variations and old.prefers_new_runs():
             self.measured = old.select_new_runs(), new.select_new_runs(*RED)
         before, after = self.measured
         is_proved = is_rarer(after, before, times_min, self._holds)
@@ -72,15 +69,6 @@ class Comparison:
         self.measured[1].extend(range(1, 1 + times), *RED)
         return not self.find_failure()
 
-    def _needs_new_runs(self) -> bool:
-        """Whether the schedule fails rarely on the old build, and new runs at least as often."""
-        old = self.old
-        for times in (CHECKPOINTS[0], FREQUENT.times):
-            if not (self.variations and (rate := old.measure_at(times))) or rate.matched >= FREQUENT.matched:
-                return False
-        runs = old.select_new_runs().measure_at(FREQUENT.times)
-        return runs is not None and runs.matched >= old.rate(FREQUENT.times).matched
-
     def _explain(self, red: Attempt) -> Answer:
         step = "mend this, and repeat the command"
         if red.folder and self.new.run:
@@ -90,7 +78,7 @@ class Comparison:
         is_old = red.number < ORIGINAL and self._is_old(red)
         may_be_old = red.number < ORIGINAL and not self.old.make  # the old build is gone
         if is_old or may_be_old:
-            flags = shlex.join(f"--ignore={each}" for each in red.fingerprints)
+            flags = shlex.join(f"--ignore={each.fingerprint}" for each in red.failures)
             step += f"; if it is another bug, add --resume {flags}"
         if is_old:
             reason = f"both builds show another failure, which may have the same cause: {red.message}"
@@ -100,4 +88,5 @@ class Comparison:
     def _is_old(self, red: Attempt) -> bool:
         """Whether the old build shows the same failures, in this variation or in the first new runs."""
         self.old.extend([*{red.number, *list_new_runs(OLD_VARIATIONS)}])
-        return {*red.fingerprints} <= {name for a in self.old.attempts.values() for name in a.fingerprints}
+        shown = [each for attempt in self.old.attempts.values() for each in attempt.failures]
+        return all(each.is_among(shown) for each in red.failures)

@@ -8,7 +8,6 @@ from sunder.harness.config import configuration
 from sunder.harness.config.objects import read_tuning
 from sunder.harness.config.registry import options_of_system
 from sunder.harness.config.settings import Settings
-from sunder.harness.judging.failure_names import is_alarm
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.fault import Action, Custom, Disruption, tag_of
@@ -51,7 +50,6 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The options that shrinking may reset. Their values do not tell bugs apart: any low threshold may do."""
     options: dict[str, str] = {}
     """The other options that the user has chosen. They may change a guarantee, so they always stay."""
-    nodes: int = 0
     protections: dict[str, tuple[str, ...]] = {}
     """The tuning that makes the database safer, each with the faults that must then do no harm."""
 
@@ -59,7 +57,7 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def words(self) -> tuple[str, ...]:
         """What tells these conditions from others.
 
-        >>> Conditions(faults=("kill",), tuning={"snapshot_count": "10"}, options={"reads": "local"}, nodes=3).words
+        >>> Conditions(faults=("kill",), tuning={"snapshot_count": "10"}, options={"reads": "local"}).words
         ('kill', 'snapshot_count', 'reads=local')
         """
         tuning = dict.fromkeys(name if name in self.settings else KNOBS for name in self.tuning)
@@ -81,14 +79,18 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def implied(self) -> set[str]:
-        """The words, and the milder faults that its faults include."""
-        return {*self.words, *(each for name in self.faults for each in MILDER.get(name, ()))}
+        """The faults, and the milder ones that they include."""
+        return {*self.faults, *(each for name in self.faults for each in MILDER.get(name, ()))}
 
-    def satisfy(self, needs: Conditions) -> bool:
+    @property
+    def all_harms(self) -> set[str]:
+        """The harms of the implied faults. Most faults cause an outage too."""
+        return Conditions(faults=tuple(self.implied)).harms | ({OUTAGE} if self.faults else set[str]())
+
+    def allow(self, needs: Conditions) -> bool:
         """Whether a bug with these needs can show under these conditions."""
-        return (
-            {*needs.words} <= self.implied and needs.options == self.options and not self.protect_from(needs)
-        )
+        has_all = needs.harms <= self.all_harms and needs.settings.keys() <= self.tuning.keys()
+        return has_all and needs.options == self.options and not self.protect_from(needs)
 
     def protect_from(self, needs: Conditions) -> bool:
         """Whether a setting rules out a bug that was only seen without it. A failure despite it is another bug."""
@@ -101,7 +103,6 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             faults=tuple(sorted({*self.faults, *other.faults} & self.implied & other.implied)),
             tuning={name: value for name, value in self.tuning.items() if name in other.tuning},
             options=dict(sorted(self.options.items() & other.options.items())),
-            nodes=self.nodes if self.nodes == other.nodes else 0,
             protections=self.protections | other.protections,
         )
 
@@ -118,7 +119,6 @@ def find_conditions(settings: Settings, schedule: Schedule) -> Conditions:
         faults=tuple(sorted(list_faults(schedule))),
         tuning=tuning,
         options={name: known[name].text(value) for name, value in own if not known[name].is_tuning},
-        nodes=len(schedule.nodes) - settings.spares,
         protections={name: faults for name in read_tuning(schedule) if (faults := known[name].protects_from)},
     )
 
@@ -128,17 +128,6 @@ def risks_first_files(settings: Settings, schedule: Schedule) -> bool:
     return settings.synced_start is False and any(
         name.startswith("power-loss") for name in list_faults(schedule)
     )
-
-
-def name_bug(fingerprint: str, needs: Conditions) -> str:
-    """Returns the id of a bug. An alarm keeps its fingerprint, because its stack trace or log line names the bug.
-
-    >>> name_bug("set_full/lost/nats", Conditions(faults=("power-loss",), tuning={"sync_interval": "always"}))
-    'set_full/lost/nats+power-loss+sync_interval'
-    """
-    if is_alarm(fingerprint):
-        return fingerprint
-    return "+".join((fingerprint, *(() if needs.faults else ("no-fault",)), *needs.words))
 
 
 def list_faults(schedule: Schedule) -> list[str]:

@@ -7,27 +7,25 @@ The second process uses another hash seed and other memory addresses, so a resul
 """
 
 import gc
+import math
 import os
 import pkgutil
 import random
 import secrets
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import closing
-from typing import Any
 
 import msgspec
 
 from sunder.checkers.obligations import HARNESS, decide
 from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.common import processes, screen
-from sunder.harness.common.child import Child, serve_parent
-from sunder.harness.config import plugins
+from sunder.harness.common import screen
 from sunder.harness.config.objects import make_settings
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.test import Test
 from sunder.harness.judging.result import Result
-from sunder.harness.planted_bugs import apply
+from sunder.harness.reproduce.executor import Build, NoAnswer, Task, Worker
 
 EXECUTE = "sunder.harness.config.build:run_settings"
 """The function with which other processes run a test, as `module:function`."""
@@ -62,7 +60,7 @@ def confirm_failure(test: Test, result: Result) -> Result:
     is_long = result.history.is_excerpt
     if is_long or not result.recorded.trace or result.verdict not in (Valid.INVALID, Valid.HARNESS_ERROR):
         return result
-    with closing(SecondProcess(EXECUTE)) as second, screen.line() as show:
+    with closing(SecondProcess()) as second, screen.line() as show:
         show(lambda: "running the same seed again, to check that it gives the same history")
         result = second.confirm(result, make_settings(test))
     if result.folder is not None and result.again == SAME:
@@ -108,14 +106,33 @@ def digest(result: Result) -> dict[str, str]:
     }
 
 
+class SecondRun(Task, frozen=True, kw_only=True):
+    """Repeats a run, and returns its `digest`."""
+
+    answer = dict[str, str]
+
+    execute: str
+    """The function that runs a test, as `module:function`."""
+
+    @property
+    def seconds_max(self) -> float:
+        return math.inf  # the first run has ended, and the caller can stop this one
+
+    def run(self) -> dict[str, str]:
+        gc.disable()  # the worker collects garbage only between runs
+        blocks = scattered_memory(random.Random(os.environ.get(HASH_SEED)))
+        result = pkgutil.resolve_name(self.execute)(self.settings)
+        del blocks
+        return digest(result)
+
+
 class SecondProcess:
     """Repeats runs in a second process, which is started when it is first needed."""
 
-    def __init__(self, execute: str) -> None:
-        """`execute` names the function that runs a test, as `module:function`."""
+    def __init__(self, execute: str = EXECUTE) -> None:
         self.execute = execute
-        self._hash_seed = ""
-        self._child: Child | None = None
+        self._hash_seed = str(secrets.randbelow(HASH_SEEDS))
+        self._worker = Worker()
 
     def confirm(self, result: Result, settings: Settings) -> Result:
         """Repeats a finished run. Returns its result with `again` set, and with a harness error if the runs differ."""
@@ -124,27 +141,17 @@ class SecondProcess:
 
     def compare(self, result: Result, settings: Settings) -> str:
         """Repeats a finished run. Returns SAME, or a sentence about the first difference."""
-        child = self._child = self._child or self._start()
-        line = child.ask(settings)
-        if not line.endswith(b"\n"):
-            errors = " ".join(child.last_errors().split())[-300:]
-            self.close()
-            return f"the second run did not finish: {errors or 'it printed no error'}"
-        mine, other = digest(result), msgspec.json.decode(line, type=dict[str, str])
-        if mine == other:
+        task = SecondRun(settings=settings, execute=self.execute)
+        other = self._worker.run(task, Build(variables={HASH_SEED: self._hash_seed}))
+        if isinstance(other, NoAnswer):
+            return f"the second run did not finish: {other.message}"
+        if (mine := digest(result)) == other:
             return SAME
         return f"{_difference(mine, other)}; the second run had {HASH_SEED}={self._hash_seed}"
 
-    def _start(self) -> Child:
-        self._hash_seed = str(secrets.randbelow(HASH_SEEDS))
-        environment = {**os.environ, HASH_SEED: self._hash_seed}
-        return Child("sunder.harness.reproduce.determinism", self.execute, environment)
-
     def close(self) -> None:
         """Ends the process. The next run starts a new one."""
-        if self._child is not None:
-            self._child.close()
-        self._child = None
+        self._worker.close()
 
 
 def scattered_memory(draw: random.Random) -> list[bytes]:
@@ -161,25 +168,3 @@ def scattered_memory(draw: random.Random) -> list[bytes]:
     blocks = [bytes(size) for size in sizes]
     draw.shuffle(blocks)
     return blocks[: len(blocks) // 2]
-
-
-def answering(execute_name: str) -> Callable[[Settings], dict[str, str]]:
-    """Loads everything that a run needs. Returns a function that runs a test and returns its `digest`."""
-    execute: Callable[..., Any] = pkgutil.resolve_name(execute_name)
-    apply.current()  # raises an error if this process has not imported the planted bug
-    plugins.load_all()
-    gc.disable()  # collect garbage only between runs
-    draw = random.Random(os.environ.get(HASH_SEED))
-
-    def answer(settings: Settings) -> dict[str, str]:
-        blocks = scattered_memory(draw)
-        result = execute(settings)
-        del blocks
-        return digest(result)
-
-    return answer
-
-
-if __name__ == "__main__":
-    processes.exit_with_parent()
-    serve_parent(Settings, lambda: answering(sys.argv[1]))

@@ -55,7 +55,10 @@ Keep the bug next to this test, so that CI can show that the test fails with it.
 def measure(settings: Settings, shrunk: Shrunk, folder: Path, seconds: float) -> Rate:
     """Returns how often a shrunk run fails with new seeds. Saves the attempts in its folder, for `sunder fixed`."""
     assert shrunk.result is not None, shrunk
-    original, end = Original.of(shrunk.result, is_shrunk=True), time.monotonic() + seconds
+    original, end = (
+        Original.of(shrunk.result, [*filter(None, [shrunk.wanted])], is_shrunk=True),
+        time.monotonic() + seconds,
+    )
     schedule = races.multiply(shrunk.played, find_world(settings.world))
     make = original.prepare(Input(name=str(folder), settings=settings, schedule=schedule), settings)
 
@@ -89,7 +92,7 @@ def write_test(
     alike.sort(key=lambda a: a.key != wanted[2])
     message = alike[0].message if alike else result.message
     planted = f", with the planted bug {source.settings.planted_bug}" if source.settings.planted_bug else ""
-    original = Original.of(result, is_shrunk=True)
+    original = Original.of(result, (), is_shrunk=True)
     facts = {
         "failed": rate.matched,
         "times": rate.times,

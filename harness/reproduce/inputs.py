@@ -25,9 +25,10 @@ from sunder.harness.config.registry import WORLDS, find_world, fitting, options_
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.planning import families_in
 from sunder.harness.core.spec.test import Test
-from sunder.harness.judging import failure_names, run_files, sources
+from sunder.harness.judging import run_files, sources
+from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.judging.resource_limits import ResourceLimits
-from sunder.harness.judging.result import Failure, Result, build_result
+from sunder.harness.judging.result import AnomalyKey, Result, build_result
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.judging.windows import judge_windows
 from sunder.harness.reproduce import capsule
@@ -71,25 +72,23 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         """Whether the original run has itself followed a schedule, as replays and shrunk runs do."""
         return bool(self.environment.get("scheduled"))
 
-    def failures(self) -> list[tuple[str, str, Any]]:
-        """Returns the anomalies of the original run, worst first. Each one is a tuple of the checker, the kind and the
-        key.
-        """
-        return [(verdict.checker, anomaly.kind, anomaly.key) for verdict, anomaly in self._anomalies()]
+    def list_failures(self) -> list[Failure]:
+        """Returns the failures of the original run. The first is the one that it stands for: by default, the worst."""
+        found = list_failures(self.settings.system, self.result.checks if self.result else ())
+        ordered = sorted(found, key=lambda each: each.severity)
+        chosen = msgspec.convert(self.environment.get(run_folder.FAILURE), Failure | None)
+        if chosen is None or all(each.symptom != chosen.symptom for each in ordered):
+            return ordered
+        return [chosen, *(each for each in ordered if each.symptom != chosen.symptom)]
 
-    def signatures(self) -> dict[tuple[str, str], tuple[str, str, Any]]:
-        """Maps the signature of each failure that a campaign lists to its first anomaly, as in `failures`."""
-        listed = failure_names.signatures(self.result.checks if self.result else ())
-        found: dict[tuple[str, str], tuple[str, str, Any]] = {}
-        for verdict, anomaly in self._anomalies():
-            if (name := failure_names.signature(verdict.checker, anomaly)) in listed:
-                found.setdefault(name, (verdict.checker, anomaly.kind, anomaly.key))
-        return found
+    def list_anomalies(self, failure: Failure) -> list[AnomalyKey]:
+        """Returns the anomalies that show a failure."""
+        return [key for key in self._list_keys() if self.identify(key).symptom == failure.symptom]
 
-    def find_signature(self, failure: Failure) -> tuple[str, str]:
-        """Returns the signature of one of the `failures`. Two crashes with different stack traces differ in it."""
-        found = (a for v, a in self._anomalies() if (v.checker, a.kind, a.key) == failure)
-        return next((failure_names.signature(failure[0], a) for a in found), failure[:2])
+    def identify(self, key: AnomalyKey) -> Failure:
+        """Returns the failure that an anomaly of the original run shows, without marks."""
+        found = next(a for v, a in self._anomalies() if (v.checker, a.kind, a.key) == key)
+        return Failure.of(self.settings.system, key[0], found)
 
     def choose_failures(self, name: str | None) -> list[Failure]:
         """Returns the failures to look for: the first with this name (checker or checker/kind), or by default all of them.
@@ -100,19 +99,18 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
             raise UsageError(
                 f"{self.name} does not say which failure to look for: run it with `sunder replay {self.name}`, or give a run folder"
             )
-        if not failure_names.signatures(self.result.checks):
+        if not (known := [each for each in self.list_failures() if self.list_anomalies(each)]):
             raise UsageError(
                 f"{self.name} shows no failure, so there is nothing to shrink: choose a run that is invalid"
             )
-        known = self.failures()
         if name is None:
             return known
-        if named := [failure for failure in known if name in (failure[0], "/".join(failure[:2]))]:
-            return named[:1]
-        names = dict.fromkeys("/".join(failure[:2]) for failure in known)
+        if named := [key for key in self._list_keys() if name in (key[0], "/".join(key[:2]))]:
+            return [self.identify(named[0])]
+        names = dict.fromkeys("/".join(key[:2]) for key in self._list_keys())
         raise UsageError(f"{self.name} shows no {name!r}: choose one of {', '.join(names)}")
 
-    def anomaly(self, failure: tuple[str, str, Any]) -> Anomaly | None:
+    def anomaly(self, failure: AnomalyKey) -> Anomaly | None:
         """Returns the original run's anomaly with this checker, kind and key.
 
         If an operation of its witness is part of a larger operation, names the larger one instead. The witness names
@@ -142,6 +140,9 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
 
     def read_history(self) -> History | None:
         return journals.read_journal(self.journal) if self.journal else self.stretch
+
+    def _list_keys(self) -> list[AnomalyKey]:
+        return [(verdict.checker, anomaly.kind, anomaly.key) for verdict, anomaly in self._anomalies()]
 
     def _anomalies(self) -> list[tuple[Verdict, Anomaly]]:
         verdicts = self.result.checks if self.result is not None else ()
@@ -303,7 +304,7 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
     settings = settings_from(
         configuration.merge_settings(configuration.values(source.settings), {**overrides, "world": world})
     )
-    if settings.dense and world != source.settings.world:  # failing fast may need windows there
+    if settings.dense and world != source.settings.world:  # containers would stay behind after a failure
         settings = msgspec.structs.replace(settings, fail_fast=None, go_on_after=None)
     configuration.check_names(settings)
     configuration.check_world_settings(settings)

@@ -19,7 +19,6 @@ from sunder.harness.reproduce.inputs import of_schedule, retune, settings_in
 from sunder.harness.reproduce.series import Series
 from sunder.harness.reproduce.variations import COUNT
 from sunder.harness.worlds.simulator.world import Simulator
-from sunder.history.old_words import translate_names
 
 
 def replay_in_test(
@@ -63,7 +62,6 @@ def replay_in_test(
         load(str(find_file() or name) if name == FILE else name, is_default=False)
     source = of_schedule(schedule, world)
     settings, source = settings_in(source, world, own), retune(source, own)
-    unproved = unproved and [*map(translate_names, unproved)]
     run = Original((), unproved, ineffective, broken).prepare(
         replace(source, schedule=races.multiply(source.schedule, kind)), settings
     )
@@ -79,7 +77,7 @@ def replay_in_test(
     series = Series("this build", make, ignored=ignore)
     passes = series.passes(Rate(failed, times, void)) and series.survives(variations)
     if red := series.find("failed"):
-        screen.note(f"{red} ({', '.join(red.fingerprints)})")
+        screen.note(f"{red} ({', '.join(each.fingerprint for each in red.failures)})")
         return results[red.number]
     if not passes and (problem := series.find_void()):
         raise AssertionError(f"{problem.message}, so this test proves nothing: shrink the failure again")

@@ -19,13 +19,13 @@ from sunder.harness.config.build import build_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
-from sunder.harness.judging import failure_names, resource_limits
+from sunder.harness.judging import resource_limits
+from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.judging.result import Attempts, Result
 from sunder.harness.reproduce.changes import note_changed_inputs, note_changes
 from sunder.harness.reproduce.ineffective import find_ineffective_faults
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.reproduce.reseeding import branch
-from sunder.harness.results import run_folder
+from sunder.harness.results import run_folder, unusual
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import Watch, run_in_folder
 from sunder.history.journal import read_journal
@@ -55,7 +55,7 @@ def replay(
     check_finished(source)
     note_changes(source.environment)
     attempt = prepare(source, settings, saves=saves, seconds_max=seconds_max, allowed=allowed, watch=watch)
-    return _compare(source, _make_attempts(source, settings, attempt, times))
+    return _compare(source, settings, _make_attempts(source, settings, attempt, times))
 
 
 def prepare(
@@ -124,11 +124,11 @@ def _make_attempts(
     first = attempt(0)
     has_other_inputs = note_changed_inputs(source.environment, first)
     must_be_equal = _is_exact(source, settings) and source.journal is not None and not has_other_inputs
-    if settings.dense and settings.fail_fast and find_world(settings.world).simulated:
+    if settings.fail_fast and find_world(settings.world).simulated:
         must_be_equal = False  # a schedule lacks the probes for the judge
     if source.environment.get("interrupted"):
         must_be_equal = False  # the replay goes on to its end
-    if must_be_equal and not _is_identical(first, source) and _reproduces(first, source.result):
+    if must_be_equal and not _is_identical(first, source) and _reproduces(first, source, settings):
         screen.note(
             "the verdict is the same, but the history differs: the code has changed since the run, or is not deterministic"
         )
@@ -143,23 +143,30 @@ def _is_identical(result: Result, source: Input) -> bool:
     return bool(result.recorded.trace) and result.recorded.trace == source.environment.get("trace")
 
 
-def _reproduces(result: Result, original: Result | None) -> bool:
-    """Whether an attempt has the original verdict, and at least one of the original failures, if there were any.
+def _reproduces(result: Result, source: Input, settings: Settings) -> bool:
+    """Whether an attempt has the original verdict, and the failure that the original run stands for.
 
-    Failures are equal if they have the same signature: the checker, and the kind of anomaly.
+    In another world, any of its failures counts, because some checkers see more in one world than in another.
     """
-    if original is None or result.verdict is not original.verdict:
+    if source.result is None or result.verdict is not source.result.verdict:
         return False
-    wanted = failure_names.signatures(original.checks)
-    return not wanted or bool(wanted & failure_names.signatures(result.checks))
+    wanted, shown = source.list_failures(), _list_shown(result, source)
+    wanted = wanted[:1] if settings.world == source.settings.world else wanted
+    return not wanted or any(each.is_among(shown) for each in wanted)
 
 
-def _compare(source: Input, attempts: Iterable[Result]) -> Result:
+def _list_shown(result: Result, source: Input) -> tuple[Failure, ...]:
+    marks = [mark for each in source.list_failures() for mark in each.marks]
+    return unusual.add_marks(
+        list_failures(source.settings.system, result.checks), result.recorded.logs, marks
+    )
+
+
+def _compare(source: Input, settings: Settings, attempts: Iterable[Result]) -> Result:
     """Compares the attempts with the original run. Keeps only one of them in memory."""
     original = source.result
-    wanted = failure_names.signatures(original.checks if original else ())
     chosen, times, matched, is_identical = None, 0, 0, False
-    seen, ineffective = set[tuple[str, str]](), dict[int, str]()
+    seen, ineffective = set[Failure](), dict[int, str]()
     for result in attempts:
         times += 1
         ineffective |= find_ineffective_faults(result)
@@ -168,9 +175,9 @@ def _compare(source: Input, attempts: Iterable[Result]) -> Result:
             if result.verdict is Valid.INVALID:
                 break
             continue
-        seen |= failure_names.signatures(result.checks)
+        seen.update(_list_shown(result, source))
         is_identical |= times == 1 and _is_identical(result, source)
-        same = _reproduces(result, original)
+        same = _reproduces(result, source, settings)
         if same or not matched:  # keep the last attempt that reproduces, or else the last one
             chosen = result
         matched += same
@@ -179,7 +186,7 @@ def _compare(source: Input, attempts: Iterable[Result]) -> Result:
         times=times,
         matched=matched if original else None,
         is_identical=is_identical,
-        missing=tuple(f"{checker} ({kind})" for checker, kind in wanted if (checker, kind) not in seen),
+        missing=tuple(str(each) for each in source.list_failures() if not each.is_among(seen)),
         ineffective=ineffective,
     )
     return replace(chosen, attempts=summary)
@@ -212,6 +219,12 @@ def prepare_branches(
     branches = {seed: branch(settings, seconds, seed) for seed in seeds}
     configuration.validate(next(iter(branches.values())))
     return branches
+
+
+def branch(settings: Settings, seconds: float, seed: int) -> Settings:
+    """Returns the settings of a run that is the same up to this time, and then continues with another seed."""
+    earlier = [part for part in settings.reseed or () if part[0] < seconds]
+    return replace(settings, reseed=(*earlier, (seconds, seed)))
 
 
 def _check_moment(source: Input, seconds: float) -> None:

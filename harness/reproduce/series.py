@@ -14,21 +14,20 @@ from collections import Counter
 from collections.abc import Callable, Collection, Generator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from fnmatch import fnmatchcase
 from hashlib import sha256
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from sunder.harness.common import screen
 from sunder.harness.judging import run_files
-from sunder.harness.judging.failure_names import name_symptom
+from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.attempts import ORIGINAL, RED, Attempt, Outcome
 from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
 from sunder.harness.reproduce.variations import OTHER_GAPS, get_kind, list_new_runs
 from sunder.harness.results import environment
 from sunder.history import limits
-from sunder.history.old_words import translate_tested
 
 FILE = "attempts.jsonl"
 
@@ -37,6 +36,9 @@ UNSEEN_MAX = 20
 
 ALIKE_FAILURES_MIN = 3
 """In fewer than UNSEEN_MAX attempts, it takes this many failures to say that a build is no better than another one."""
+
+FREQUENT = Rate(4, 10)
+"""If the schedule fails less often than this, new runs may be a better measure."""
 
 TEST_ATTEMPTS, TEST_ATTEMPTS_MAX = 10, 20
 """How many attempts a regression test makes if the rate of its failure is unknown, and if the failure is rare."""
@@ -63,7 +65,7 @@ class Series:
     """The run folder that keeps the attempts."""
     key: str = ""
     """Identifies the build. The series continues the saved attempts with this key, but repeats those with an error."""
-    fingerprint: str = ""
+    failure: Failure | None = None
     """The failure that counts. By default, all failures of the original run do."""
     tell: Callable[[Series, Attempt], None] = lambda series, attempt: None
     attempts: dict[int, Attempt] = field(default_factory=dict[int, Attempt])
@@ -72,15 +74,15 @@ class Series:
     needs: frozenset[str] = frozenset()
     """What the failure may need. An attempt without the failure has no verdict unless it has tested all of this."""
     ignored: Collection[str] = ()
-    """The fingerprints of other bugs. A variation that shows only these has no verdict."""
+    """The fingerprints or symptoms of other bugs. An attempt that shows only these has no verdict."""
 
     def find(self, *outcomes: Outcome) -> Attempt | None:
         """Returns the first attempt with one of these outcomes."""
         return next((each for each in self.attempts.values() if each.outcome in outcomes), None)
 
-    def count_only(self, fingerprint: str) -> None:
+    def count_only(self, failure: Failure) -> None:
         """Counts only this failure, also in the attempts so far."""
-        self.fingerprint = fingerprint
+        self.failure = failure
         for each in [*self.attempts.values()]:
             self._add(each)
 
@@ -163,9 +165,17 @@ class Series:
             self.extend([runs[n] for n in numbers], *until)
             for number in numbers:
                 if attempt := self.attempts.get(runs[number]):
-                    yield msgspec.structs.replace(attempt, number=number)
+                    yield replace(attempt, number=number)
 
         return Series(f"{self.name}, in new runs", make)
+
+    def prefers_new_runs(self) -> bool:
+        """Whether new runs are the better measure: the schedule fails rarely, and they fail at least as often."""
+        for times in (CHECKPOINTS[0], FREQUENT.times):
+            if not (rate := self.measure_at(times)) or rate.matched >= FREQUENT.matched:
+                return False
+        runs = self.select_new_runs().measure_at(FREQUENT.times)
+        return runs is not None and runs.matched >= self.rate(FREQUENT.times).matched
 
     def find_void(self) -> Attempt | None:
         """Returns the first attempt without a verdict. Other gaps often leave a fault without effect, so they do not count."""
@@ -200,11 +210,13 @@ class Series:
         return says_nothing and (counts["error"] >= CHECKPOINTS[0] or counts.total() >= CHECKPOINTS[1])
 
     def _add(self, attempt: Attempt) -> Attempt:
-        shown = {*map(name_symptom, attempt.fingerprints if attempt.outcome == "failed" else ())}
-        if self.fingerprint and shown and name_symptom(self.fingerprint) not in shown:
-            attempt = msgspec.structs.replace(attempt, outcome="failed differently")
-        if attempt.number < ORIGINAL and attempt.fingerprints and {*attempt.fingerprints} <= {*self.ignored}:
-            attempt = msgspec.structs.replace(attempt, outcome="unknown")
+        shown = attempt.failures
+        if self.failure and shown:
+            is_same = self.failure.is_among(shown)
+            attempt = replace(attempt, outcome="failed" if is_same else "failed differently")
+        is_other = attempt.outcome == "failed differently" or (attempt.number < ORIGINAL and not self.failure)
+        if is_other and shown and all({each.fingerprint, each.symptom} & {*self.ignored} for each in shown):
+            attempt = replace(attempt, outcome="unknown")
         self.attempts[attempt.number] = attempt
         return attempt
 
@@ -274,23 +286,20 @@ def make_stamp(run: Path, world: str) -> str:
     return ""
 
 
-def read_series(run: Path, stamp: str = "*") -> dict[str, Series]:
-    """Returns the saved series of a run by their keys, the oldest first. Skips damaged lines. `stamp` is a pattern."""
+def read_series(run: Path, stamp: str) -> dict[str, Series]:
+    """Returns the saved series of a run with this stamp by their keys, the oldest first. Skips damaged lines."""
     found: dict[str, Series] = {}
     with suppress(OSError):
         for text in limits.read_stored_file(run / FILE).splitlines():
             with suppress(ValueError, msgspec.MsgspecError, RecursionError):
-                line = msgspec.json.decode(text, type=_Line)
-                if not fnmatchcase(line.stamp, stamp):
-                    continue
-                attempt = msgspec.structs.replace(
-                    line.attempt, tested=tuple(map(translate_tested, line.attempt.tested))
-                )
-                found.setdefault(line.key, Series(line.build)).attempts[attempt.number] = attempt
+                if (line := msgspec.json.decode(text, type=_Line)).stamp == stamp:
+                    found.setdefault(line.key, Series(line.build)).attempts[line.attempt.number] = (
+                        line.attempt
+                    )
     return found
 
 
-def find_baseline(run: Path, world: str = "", *, trusts_copies: bool = False) -> Series | None:
+def find_baseline(run: Path, world: str = "") -> Series | None:
     """Returns the oldest saved series that shows the failure in a world. The best one would exaggerate its rate."""
-    saved = read_series(run, f"*-{world}" if trusts_copies else make_stamp(run, world))
+    saved = read_series(run, make_stamp(run, world))
     return next((each for each in saved.values() if each.rate().matched), None)

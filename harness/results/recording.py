@@ -69,19 +69,18 @@ class Recording:
         return run_folder.command_of(self.settings, self.variables, folder=self.folder)
 
     @classmethod
-    def begin(cls, settings: Settings, *, repeats: str = "", campaign: str = "") -> Recording:
+    def begin(cls, settings: Settings, *, repeats: str = "", folder: Path | None = None) -> Recording:
         """Creates the folder, and writes the settings and the environment, so that an interrupted run can still be read.
 
         If this run repeats another one, `repeats` is `replay`, `small` or `diff`. The folder's name then contains this word.
-        `campaign` is the folder of the run's campaign, if any. Raises UsageError if the folder cannot be written.
+        A campaign gives a `folder` that it has created. Raises UsageError if the folder cannot be written.
         """
         assert settings.seed is not None, settings
         now = datetime.now(UTC)
         title = f"{settings.title}-{repeats}" if repeats else settings.title
-        runs = Path(campaign or settings.runs)
-        folder = create_folder(runs, title, settings.seed, now, latest=not campaign)
+        variables: Mapping[str, str] = {} if folder else os.environ  # campaigns ignore these variables
+        folder = folder or create_folder(Path(settings.runs), title, settings.seed, now)
         started = {**surroundings.describe(settings.system), "started": f"{now:%Y-%m-%dT%H:%M:%SZ}"}
-        variables: Mapping[str, str] = {} if campaign else os.environ  # campaigns ignore these variables
         copies, missing = plugins.copies(settings)
         started |= {"not_copied": missing} if missing else {}
         recording = cls(folder, settings, started, bool(repeats), variables)

@@ -14,12 +14,16 @@ from sunder.harness.config.fault_schedule import join_lines
 from sunder.harness.config.project.place import find_file
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
+from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import Result
 from sunder.harness.results import output
 from sunder.history import limits
-from sunder.history.old_words import has_old_faults, translate_names, translate_settings
 
 T = TypeVar("T")
+
+
+FAILURE = "failure"
+"""The key in a run's environment for the failure that the run stands for. Campaigns and shrinking write it."""
 
 
 class SavedRun(msgspec.Struct, frozen=True):
@@ -52,6 +56,7 @@ class _Environment(msgspec.Struct):
     plugins: dict[str, str] = {}
     not_copied: list[str] = []
     revision: str | None = None
+    failure: Failure | None = None
 
 
 def write_file(path: Path, content: bytes | str) -> None:
@@ -131,7 +136,7 @@ def read_run(path: Path) -> SavedRun:
 
 def _read_environment(path: Path) -> dict[str, Any]:
     """Reads an environment.json file. Raises UsageError if it is damaged."""
-    environment = translate_settings(_content(path, dict[str, Any]))
+    environment = _content(path, dict[str, Any])
     try:
         msgspec.convert(environment, _Environment)
     except msgspec.ValidationError as problem:
@@ -148,8 +153,7 @@ def _read_result(path: Path) -> Result:
         result = output.parse_saved(_content(path, dict[str, msgspec.Raw]))
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as problem:
         raise UsageError(f"{path} cannot be read: {problem}") from None
-    obligations = (msgspec.structs.replace(o, name=translate_names(o.name)) for o in result.obligations)
-    return msgspec.structs.replace(result, path=str(path.parent), obligations=tuple(obligations))
+    return msgspec.structs.replace(result, path=str(path.parent))
 
 
 def _content(path: Path, kind: type[T]) -> T:
@@ -207,7 +211,7 @@ def list_logs(folder: Path) -> dict[str, LogFile]:
 def repeating(saved: SavedRun) -> str:
     """Returns the command that repeats a saved run."""
     file = saved.folder / run_files.FAULTS
-    is_usable = file.is_file() and not file.is_symlink() and not has_old_faults(limits.read_stored_file(file))
+    is_usable = file.is_file() and not file.is_symlink()
     return command_of(saved.settings, folder=saved.folder if is_usable else None)
 
 

@@ -4,8 +4,9 @@ Lines are compared by their templates, which leave out times, numbers and ids.
 """
 
 import re
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
+from itertools import chain
 from pathlib import Path
 
 import msgspec
@@ -13,6 +14,7 @@ import msgspec
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.judging import run_files
+from sunder.harness.judging.failure import Failure
 from sunder.history import limits
 from sunder.history.alarms import CONTROL_LINE
 from sunder.history.errors import generalize
@@ -25,7 +27,7 @@ LOG_MAX = 16 << 20
 """Only this many characters of each log are compared."""
 LINE_MAX, TEMPLATE_MAX, KINDS_MAX, NODES_MAX = 2_000, 160, 100, 100
 
-_SEVERE = re.compile(r"(?i)\b(warn|err|fatal|panic|crit|severe|fail|corrupt)|exception")
+_SEVERE = re.compile(r"(?i)\b(warn|wrn|err|fatal|ftl|panic|crit|severe|fail|corrupt)|exception")
 
 
 class Kind(msgspec.Struct):
@@ -56,17 +58,39 @@ def make_template(text: str) -> str:
     return " ".join(re.sub(r"#(?:[-\s.,:/]+#)+", "#", general).split())[:TEMPLATE_MAX]
 
 
-def list_templates(history: History, logs: Mapping[str, log_lines.Text]) -> set[str]:
-    """Returns the templates of all log lines and errors of a run."""
-    return {make_template(each.text) for each in _list_lines(history, logs)}
+def list_templates(logs: Mapping[str, log_lines.Text]) -> dict[str, str]:
+    """Maps the template of each log line to the first such line."""
+    found: dict[str, str] = {}
+    for each in _list_log_lines(logs):
+        found.setdefault(make_template(each.text), each.text[:LINE_MAX])
+    return found
+
+
+def list_errors(history: History) -> set[str]:
+    """Returns the templates of the errors that clients got."""
+    return {make_template(each.text) for each in _list_errors(history)}
+
+
+def is_warning(line: str) -> bool:
+    """Whether a log line reads like a warning or an error."""
+    return _SEVERE.search(line) is not None
+
+
+def add_marks(
+    failures: Iterable[Failure], logs: Mapping[str, str], marks: Sequence[str]
+) -> tuple[Failure, ...]:
+    """Returns the failures of a run, each with those of the `marks` that its logs have."""
+    templates = list_templates(logs) if marks else ()
+    shown = tuple(each for each in marks if each in templates)
+    return tuple(msgspec.structs.replace(each, marks=shown) for each in failures)
 
 
 def compare_with_green(
     history: History, logs: Mapping[str, log_lines.Text], usual: Container[str], green_runs: int
 ) -> Comparison:
     """Returns the lines of a run that no green run has. `usual` has the templates of these runs."""
-    lines = (each for each in _list_lines(history, logs) if make_template(each.text) not in usual)
-    return Comparison(_count(lines), green_runs)
+    lines = chain(_list_log_lines(logs), _list_errors(history))
+    return Comparison(_count(each for each in lines if make_template(each.text) not in usual), green_runs)
 
 
 def compare_with_earlier(lines: Iterable[Line], start_ns: int, end_ns: int) -> Comparison:
@@ -86,12 +110,15 @@ def read(folder: Path) -> Comparison | None:
         return None
 
 
-def _list_lines(history: History, logs: Mapping[str, log_lines.Text]) -> Iterator[Line]:
-    """Yields all log lines and errors, without their times."""
+def _list_log_lines(logs: Mapping[str, log_lines.Text]) -> Iterator[Line]:
+    """Yields all log lines, without their times."""
     for node, log in logs.items():
         for line in log[:LOG_MAX].splitlines():
             if line != CONTROL_LINE and (text := log_lines.strip_time(node, line)):
                 yield Line(0, node, text)
+
+
+def _list_errors(history: History) -> Iterator[Line]:
     for each in history.client:
         if each.parent is None and each.complete is not None and each.complete.error:
             yield Line(0, CLIENTS, str(each.complete.error))
@@ -109,4 +136,4 @@ def _count(lines: Iterable[Line]) -> list[Kind]:
 
 
 def _is_harmless(kind: Kind) -> bool:
-    return CLIENTS not in kind.nodes and not _SEVERE.search(kind.example)
+    return CLIENTS not in kind.nodes and not is_warning(kind.example)

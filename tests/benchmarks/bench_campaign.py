@@ -1,124 +1,90 @@
-"""Runs a campaign of many very short jobs, and shows the memory of its processes.
+"""Measures how long a campaign with many jobs takes to resume, and to write its page.
 
-    python tests/benchmarks/bench_campaign.py [JOBS] [WORKERS] [BUDGET]
+    python tests/benchmarks/bench_campaign.py [JOBS]
 
-The jobs are as short as possible, so that the costs of the campaign itself become visible. Each worker has a second
-process, in which it repeats some of the jobs. The output contains the resident memory of the controller, of the largest
-worker, and of the largest second process. BUDGET is a time such as 50m, after which no job begins. All files are written
-to a temporary folder, which is removed at the end.
+The log gets JOBS outcomes, by default 100,000. They are copies of those of a short campaign, with other seeds. Both times are
+compared with those for 1,000 outcomes.
 """
 
-from __future__ import annotations
-
-import os
-import sqlite3
+import shutil
 import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import closing
+from contextlib import chdir
+from itertools import cycle
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
-import msgspec
+from msgspec.structs import replace
 
-from sunder.harness.campaign.campaign import DATABASE
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign import config, render
+from sunder.harness.campaign.log import open_log
+from sunder.harness.campaign.records import Outcome
+from sunder.harness.campaign.triage import triage
 
+FEW_JOBS, RED_EVERY = 1_000, 30
+
+FILE, FOLDER = Path("many.yaml"), Path("runs/many")
 CAMPAIGN = """
-name: many
-workloads: [cart, set]
-nemeses: [partition]
-defaults: {time: 0.1s, nemesis_interval: 20ms, nodes: 3, keys: 1, rate: 50, concurrency: 2, options: {anti_entropy: false}}
-seeds: %d
+seeds: 1..%d
+shrink: false
+workers: 1
+defaults: {time: 2s, nemesis_interval: 0.5s, nodes: 3, keys: 2, workload: register, nemesis: [partition, kill]}
+settings: [{}, {options: {r: 1, w: 1}, checkers: [linearizability]}]
 """
-COUNT_JOBS = "SELECT count(*) FROM result WHERE cause IS NOT 'unfinished'"
-ROWS = 20
-PAGE_BYTES = os.sysconf("SC_PAGESIZE")
-TICKS = os.sysconf("SC_CLK_TCK")
+"""The jobs of the second configuration fail."""
+
+COMMAND = [sys.executable, "-m", "sunder", "campaign", str(FILE)]
 
 
-class Process(msgspec.Struct, frozen=True):
-    """The memory and CPU time of a process. `depth` is 0 for the controller, 1 for a worker, and 2 for a worker's child
-    process."""
-
-    pid: int
-    depth: int
-    resident_mb: float
-    cpu_seconds: float
-
-
-def tree(pid: int, depth: int = 0) -> Iterator[Process]:
-    """Yields a process and all its descendants that still run."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        tasks = Path(f"/proc/{pid}/task").glob("*/children")
-        children = [child for task in tasks for child in task.read_text().split()]
-    except (FileNotFoundError, ProcessLookupError):
-        return
-    cpu = (int(fields[11]) + int(fields[12])) / TICKS
-    yield Process(pid, depth, int(fields[21]) * PAGE_BYTES / 1e6, cpu)
-    for child in children:
-        yield from tree(int(child), depth + 1)
+def fill_log(jobs: int) -> None:
+    """Appends copies of the outcomes in the log. Their seeds are none of the campaign's own."""
+    with open_log(FOLDER) as log:
+        real = log.select(Outcome)
+        green, red = ([job for job in real if job.verdict is each] for each in (Valid.VALID, Valid.INVALID))
+        assert green and red, real
+        for number, passed, failed in zip(range(jobs), cycle(green), cycle(red)):
+            job = passed if number % RED_EVERY else failed
+            log.append(replace(job, settings=replace(job.settings, seed=1_000 + number)))
 
 
-def measure(jobs: int, workers: int, budget: str, runs: Path) -> None:
-    (runs / "many.yaml").write_text(CAMPAIGN % (jobs // 2))
-    began = time.monotonic()
-    campaign = subprocess.Popen(
-        [
-            *(sys.executable, "-m", "sunder", "campaign", "many.yaml"),
-            *("--workers", str(workers), "--budget", budget),
-        ],
-        cwd=runs,
-        stdout=subprocess.DEVNULL,
-        env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])},
-    )
-    folder = runs / "runs" / "many"
-    cpu: dict[int, float] = {}
-    told, done, peak = -1, 0, 0.0
-    print(
-        f"{'jobs':>9} {'controller MB':>14} {'worker MB':>10} {'child MB':>8} {'jobs/s':>8} {'CPU ms/job':>12}"
-    )
-    while campaign.poll() is None:
-        time.sleep(0.5)
-        seen = list(tree(campaign.pid))
-        cpu.update({p.pid: p.cpu_seconds for p in seen})
-        peak = max([peak, *(p.resident_mb for p in seen if p.depth == 0)])
-        if not (folder / DATABASE).exists():
-            continue
-        with closing(sqlite3.connect(folder / DATABASE)) as outcomes:
-            ((done,),) = outcomes.execute(COUNT_JOBS)
-        if done * ROWS // jobs <= told:
-            continue
-        told = done * ROWS // jobs
-        large = [max((p.resident_mb for p in seen if p.depth == depth), default=0.0) for depth in range(3)]
-        rate, each = done / (time.monotonic() - began), 1_000 * sum(cpu.values()) / max(done, 1)
-        print(
-            f"{done:9,} {large[0]:14.1f} {large[1]:10.1f} {large[2]:8.1f} {rate:8.1f} {each:12.1f}",
-            flush=True,
-        )
-    seconds = time.monotonic() - began
-    with closing(sqlite3.connect(folder / DATABASE)) as outcomes:
-        ((done,),) = outcomes.execute(COUNT_JOBS)
-    files = {path.name: path.stat().st_size / 1e6 for path in folder.iterdir() if path.is_file()}
-    folders = sum(1 for path in folder.iterdir() if path.is_dir())
-    print(
-        f"{done:,} jobs in {seconds:.0f} s (exit code {campaign.returncode}): {done / seconds:.1f} a second on {workers} workers"
-    )
-    print(
-        f"CPU {1_000 * sum(cpu.values()) / done:.1f} ms per job; the controller used at most {peak:.1f} MB, including the summary"
-    )
-    print(
-        f"{folders} folders of runs; "
-        + ", ".join(f"{name} {size:.1f} MB" for name, size in sorted(files.items()))
-    )
+def time_resuming() -> float:
+    """Returns the seconds until a resumed campaign has made the folder of its first job."""
+    before, began = {*FOLDER.glob("*/*")}, time.monotonic()
+    with subprocess.Popen([*COMMAND, "--resume"], stdout=subprocess.DEVNULL) as campaign:
+        while {*FOLDER.glob("*/*")} <= before:
+            assert campaign.poll() is None, campaign.returncode
+            time.sleep(0.05)
+        campaign.kill()
+        return time.monotonic() - began
+
+
+def time_page() -> float:
+    """Returns the seconds that a running campaign needs to sort its jobs into entries, and to write its page."""
+    plan = config.read(FILE)
+    with open_log(FOLDER) as log:
+        began = time.monotonic()
+        render.write_progress(plan, triage(plan.folder, log.records, plan.notes), "")
+        return time.monotonic() - began
+
+
+def measure(jobs: int) -> tuple[float, float]:
+    shutil.rmtree(FOLDER)
+    shutil.copytree("short", FOLDER, symlinks=True)
+    fill_log(jobs)
+    return time_resuming(), time_page()
+
+
+def main(jobs: int) -> None:
+    FILE.write_text(CAMPAIGN % 5)
+    subprocess.run(COMMAND, stdout=subprocess.DEVNULL, check=False)
+    shutil.copytree(FOLDER, "short", symlinks=True)
+    FILE.write_text(CAMPAIGN % 50)  # so that jobs are left
+    for name, few, many in zip(("resuming", "the page"), measure(FEW_JOBS), measure(jobs), strict=True):
+        print(f"{name}: {many:.2f} s with {jobs:,} jobs, {many / few:.1f} times as long as with {FEW_JOBS:,}")
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory(prefix="bench-campaign-") as made:
-        measure(
-            int(sys.argv[1]) if len(sys.argv) > 1 else 5_000,
-            int(sys.argv[2]) if len(sys.argv) > 2 else 2,
-            sys.argv[3] if len(sys.argv) > 3 else "24h",
-            Path(made),
-        )
+    with TemporaryDirectory(prefix="bench-campaign-") as place, chdir(place):
+        main(int(sys.argv[1]) if sys.argv[1:] else 100_000)

@@ -9,9 +9,12 @@ have the preset's workload and options, but the dense rounds of a campaign, with
 import sys
 from collections.abc import Iterable
 from contextlib import closing, suppress
+from pathlib import Path
 
-from sunder.harness.campaign.jobs import Job
-from sunder.harness.campaign.pool import run_jobs
+sys.path.insert(0, str(Path(__file__).parents[1]))
+
+from other_process import run_each, run_one
+
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
@@ -38,16 +41,13 @@ def make_settings(preset: str, bug: str | None, seed: int, *, is_dense: bool) ->
 def find(bug: str, seeds: Iterable[int], *, is_dense: bool) -> str:
     """Returns the first failure that clients can see, or "". The same run must pass without the bug."""
     preset = PLANTED_BUGS[bug].preset
-    with closing(
-        run_jobs([Job(make_settings(preset, bug, seed, is_dense=is_dense)) for seed in seeds], 1)
-    ) as jobs:
-        for done in jobs:
-            seen = [each for each in done.result.fingerprints if not each.startswith("invariants/")]
-            if done.verdict == "invalid" and seen:
+    settings = [make_settings(preset, bug, seed, is_dense=is_dense) for seed in seeds]
+    with closing(run_each(settings)) as results:
+        for asked, result in zip(settings, results, strict=True):
+            seen = [each for each in result.fingerprints if not each.startswith("invariants/")]
+            if result.verdict == "invalid" and seen:
                 if is_dense:
-                    [clean] = run_jobs(
-                        [Job(make_settings(preset, None, done.job.settings.seed, is_dense=True))], 1
-                    )
+                    clean = run_one(make_settings(preset, None, asked.seed or 0, is_dense=True))
                     assert clean.verdict != "invalid", clean
                 return seen[0]
     return ""

@@ -15,12 +15,12 @@ import sys
 import time
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "go-store"
 
 CAMPAIGN = """
 budget: 40m
-shrink: false
 workers: 4
 defaults: {world: docker, nodes: 1, time: 7s, rate: 15, concurrency: 2, keys: 5}
 seeds: 3 new
@@ -39,7 +39,7 @@ seeds: 1 new
 settings:
   - faults: [{at: 2s, fault: skew, offsets: {kv1: -60s}, for: 4s}]
 """
-"""The nodes come from the compose file, and the search starts from the shrunk run."""
+"""The nodes come from the compose file."""
 
 COMPOSE_FILES = {
     "sunder.yaml": "{name: kv, build: make, client: bin/client, port: 8000, compose: compose.yaml}",
@@ -97,7 +97,8 @@ class Project:
         command = [sys.executable, "-m", "sunder", "campaign", *self.words, *words]
         code = subprocess.run(command, cwd=self.folder, check=False).returncode
         summary = self.results / "summary.json"
-        bugs = json.loads(summary.read_text())["bugs"] if summary.is_file() else []
+        bugs: list[Any] = json.loads(summary.read_text())["bugs"] if summary.is_file() else []
+        bugs = [b for b in bugs if b["seen"] and b["kind"] != "unknown"]
         if any(b["commit"] for b in bugs):  # only some of its runs are traced
             bugs = [b for b in bugs if b["accepted"] or not b["symptom"]]
         return code, [b["commit"]["id"] if b["commit"] else "main" if b["accepted"] else "?" for b in bugs]

@@ -14,14 +14,17 @@ import argparse
 import os
 import re
 import shutil
-import sqlite3
 import subprocess
 import sys
 from collections import Counter
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from sunder.harness.campaign.coverage import FAULT
+from sunder.harness.campaign.entries import list_jobs
+from sunder.harness.campaign.log import FILE, NotWritten, open_log
+from sunder.harness.campaign.records import Outcome
 from sunder.harness.worlds.containers.image import fetch_jars
 
 RAFT = Path(__file__).absolute().parent / "raft"
@@ -97,17 +100,17 @@ def read_cpu_seconds() -> float:
     return (user + nice + system + sum(interrupts)) / os.sysconf("SC_CLK_TCK")
 
 
-def query(folder: Path, question: str) -> list[Any]:
-    """Asks the database of a campaign, which may not exist yet."""
-    for file in folder.glob("runs/*/*.sqlite"):
-        with suppress(sqlite3.OperationalError), closing(sqlite3.connect(file)) as connection:
-            return connection.execute(question).fetchall()
+def read_jobs(folder: Path) -> list[tuple[Outcome, Path]]:
+    """Returns the judged jobs of a campaign, which may not have begun yet, each with its run folder."""
+    for file in folder.glob(f"runs/*/{FILE}"):
+        with suppress(NotWritten), open_log(file.parent) as log:
+            return [(each, file.parent / each.run) for each in list_jobs(log.records) if each.verdict]
     return []
 
 
 def search(subject: Subject, words: list[str], folder: Path) -> str:
     """Runs a campaign until its first red job with the signs of the bug, and describes the result."""
-    began, found, red = read_cpu_seconds(), list[str](), set[tuple[str, str]]()
+    began, found, red = read_cpu_seconds(), list[str](), set[tuple[str, Path]]()
     command = [sys.executable, "-m", "sunder", "campaign", *words, "--workers", "1", "--no-shrink"]
     with (
         (folder / "log").open("w") as log,
@@ -116,18 +119,16 @@ def search(subject: Subject, words: list[str], folder: Path) -> str:
         while not found and run.returncode is None:
             with suppress(subprocess.TimeoutExpired):
                 run.wait(timeout=1)
-            new = {*query(folder, "SELECT message, folder FROM result WHERE verdict = 'invalid'")} - red
-            found = [message for message, place in new if subject.shows_in(folder / place)]
+            new = {(job.message, place) for job, place in read_jobs(folder) if job.verdict == "invalid"} - red
+            found = [message for message, place in new if subject.shows_in(place)]
             red |= new
         seconds = read_cpu_seconds() - began
         run.terminate()
-    ended = query(folder, "SELECT verdict FROM result WHERE cause IS NOT 'unfinished'")
-    if not (jobs := Counter(verdict for [verdict] in ended)):
+    ended = [job for job, _ in read_jobs(folder)]
+    if not (jobs := Counter(str(job.verdict) for job in ended)):
         return f"no job has ended: see {folder / 'log'}"
-    [[faults]] = query(folder, "SELECT total(reached) FROM coverage WHERE name LIKE 'fault: %'")
-    work = (
-        f"{faults:.0f} faults; jobs: {', '.join(f'{count} {each}' for each, count in sorted(jobs.items()))}"
-    )
+    faults = sum(sum(job.coverage.get(FAULT, {}).values()) for job in ended)
+    work = f"{faults} faults; jobs: {', '.join(f'{count} {each}' for each, count in sorted(jobs.items()))}"
     if others := len(red) - len(found):
         work += f"; {others} red without the bug's signs"
     return (

@@ -21,15 +21,14 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from pathlib import Path
 
 import msgspec
 
 from sunder.checkers.health.maintenance import group_attempts
 from sunder.checkers.verdict import Anomaly
-from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.campaign.outcomes.database import Outcomes, run_name
+from sunder.harness.campaign.entries import list_jobs
+from sunder.harness.campaign.log import open_log
 from sunder.harness.common.processes import count_cores
 from sunder.harness.results.run_folder import read_run
 from sunder.history.history import History
@@ -143,24 +142,23 @@ def read_campaign(folder: Path, release: str, number: int) -> tuple[list[Run], C
     """Returns the runs of a campaign, and its totals: `minutes`, `fault` and `maintenance`."""
     place = folder / release / str(number)
     runs, totals = list[Run](), Counter(minutes=float((place / COST).read_text()) / 60)
-    with closing(Outcomes(place / "etcd" / DATABASE)) as outcomes:
-        campaign = outcomes.last()
-        assert campaign is not None, place
-        for name, times in outcomes.get_coverage(campaign).items():
-            totals[name.partition(":")[0]] += times
-        for row in outcomes.rows(campaign):
-            run = place / "etcd" / run_name(row.folder or "")
-            signs = frozenset(list_signs(run) if row.verdict == "invalid" else ())
-            runs.append(
-                Run(
-                    release=release,
-                    campaign=number,
-                    verdict=row.verdict,
-                    signs=signs,
-                    message=row.message,
-                    folder=str(run),
-                )
+    with open_log(place / "etcd") as log:
+        jobs = list_jobs(log.records)
+    for job in (each for each in jobs if each.verdict is not None):
+        totals.update({kind: sum(counts.values()) for kind, counts in job.coverage.items()})
+        # A campaign keeps only some folders of the runs that look alike.
+        run = place / "etcd" / job.run
+        signs = frozenset(list_signs(run) if job.verdict == "invalid" and job.run else ())
+        runs.append(
+            Run(
+                release=release,
+                campaign=number,
+                verdict=str(job.verdict),
+                signs=signs,
+                message=job.message,
+                folder=str(run),
             )
+        )
     return runs, totals
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from sunder.checkers.running import run_checker
 from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.judging import failure_names
+from sunder.harness.judging.failure import list_failures
 from sunder.harness.judging.result import build_result
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.results.report.page import render
@@ -251,7 +251,8 @@ def test_a_malformed_observation_proves_nothing() -> None:
 def test_one_panic_has_one_fingerprint_on_every_node_and_for_every_checker() -> None:
     def fingerprints(history: History) -> tuple[str, ...]:
         unavailable = Verdict(checker="availability", valid=Valid.INVALID)
-        return failure_names.fingerprints(history.header, [*verdicts(history), unavailable])
+        failures = list_failures(history.header.system, [*verdicts(history), unavailable])
+        return tuple(each.fingerprint for each in failures)
 
     first = run([ended(3)], [logged(3, "panic: no member 8e9e", origin="ring.Own")])
     other_node = run([ended(7, node="n2")], [logged(7, "panic: no member 51c3", origin="ring.Own")])

@@ -6,7 +6,6 @@ import os
 import shutil
 import sys
 from collections.abc import Iterator
-from contextlib import nullcontext
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -14,7 +13,6 @@ from typing import Any
 import fake_runner
 import pytest
 
-from sunder.harness.campaign import scheduler, tracing
 from sunder.harness.cli.main import call
 from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_settings
@@ -46,17 +44,6 @@ def fake(alone: Path, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
     monkeypatch.setattr(determinism, "confirm_failure", lambda _test, result: result)  # it would run for real
     monkeypatch.setattr(verdicts, "judge", fake_runner.judge)
     return fake_runner
-
-
-@pytest.fixture
-def fake_workers(alone: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Lets the workers of campaigns use the fake runner. It writes the file `notes`."""
-    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent), prepend=os.pathsep)
-    monkeypatch.setenv("FAKE_NOTES", str(alone / "notes"))
-    monkeypatch.setattr(scheduler, "EXECUTE", "fake_runner:run")
-    monkeypatch.setattr(
-        tracing, "_copy_repositories", lambda _: nullcontext([])
-    )  # no commit has these failures
 
 
 @pytest.fixture(scope="session")

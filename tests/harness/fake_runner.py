@@ -23,17 +23,7 @@ from sunder.history.op import Header, Op
 from sunder.nemeses.schedule import Schedule
 from sunder.workloads import WORKLOADS
 
-INVALID, UNKNOWN, BROKEN, CRASHES, CRASHES_ONCE, INTERRUPTED, HANGS, HANGS_ONCE, NOT_READY = (
-    7,
-    8,
-    9,
-    13,
-    14,
-    15,
-    16,
-    17,
-    18,
-)
+INVALID, UNKNOWN, BROKEN, INTERRUPTED = 7, 8, 9, 15
 
 ADDRESSES = {"n1": "http://172.30.0.2:8000"}
 """The addresses of the nodes that `--leave-running` keeps."""
@@ -50,16 +40,8 @@ def run(
         settings = msgspec.structs.replace(settings, seed=schedule.seed)
     assert settings.seed is not None
     kind = settings.seed % 100
-    if note := os.environ.get("FAKE_NOTES"):
-        with open(note, "a") as file:
-            file.write(f"{os.getpid()} {settings.seed} {settings.planted_bug}\n")
-    if kind == CRASHES or (kind == CRASHES_ONCE and _first_time(settings.seed)):
-        os.write(2, b"last words\n")
-        os._exit(3)
     if kind == BROKEN:
         raise RuntimeError("the harness tripped")
-    if kind == HANGS or (kind == HANGS_ONCE and _first_time(settings.seed)):
-        time.sleep(600)
     content = journal(settings)
     if folder is not None:
         (folder / "history.jsonl.gz").write_bytes(compress(content))
@@ -67,32 +49,13 @@ def run(
         os.kill(os.getpid(), signal.SIGINT)
         time.sleep(10)
     history = read_journal(content)
-    decision = judge(history)
-    verdict, message, verdicts = decision.verdict, decision.message, list(decision.checks)
-    if kind == NOT_READY:  # the sentence contains a long answer of the database
-        answer = f"LOADING at port {settings.seed} {'and ' * 60}"
-        problem = Verdict(
-            checker="harness",
-            valid=Valid.HARNESS_ERROR,
-            reason=f"Not every node was ready after {settings.seed} s (n1: {answer})",
-        )
-        verdict, message = Valid.HARNESS_ERROR, f"harness-error: harness: {problem.reason}"
-        verdicts = [*verdicts, problem]
     environment = {"mechanisms": {}, **({"addresses": ADDRESSES} if settings.leave_running else {})}
     return build_result(
-        Decision(verdict=verdict, message=message, checks=tuple(verdicts)),
+        judge(history),
         history,
         recorded=Recorded(journal=content, logs={"n1": "started\n"}, environment=environment),
         seconds=0.25,
     )
-
-
-def _first_time(seed: int) -> bool:
-    mark = Path(os.environ["FAKE_NOTES"] + f".{seed}")
-    if mark.exists():
-        return False
-    mark.touch()
-    return True
 
 
 def journal(settings: Settings) -> bytes:

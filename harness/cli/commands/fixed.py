@@ -3,34 +3,30 @@
 import re
 import time
 from collections.abc import Generator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import click
-from msgspec.structs import replace
 
-from sunder.harness.campaign import projects
+from sunder.harness.campaign import old_runs, projects
+from sunder.harness.campaign.budget import Deadline
+from sunder.harness.campaign.commits import on_commit
 from sunder.harness.campaign.config import budget_of
-from sunder.harness.campaign.repository import Repository, copy_repository, git, own_repositories
-from sunder.harness.campaign.versions import Search, on_commit
+from sunder.harness.campaign.repository import Repository, copy_repository, find_own_repository, git
 from sunder.harness.cli.options import FILE, count_option, option, plugin_option, with_json, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
 from sunder.harness.common.building import BuildFailed, run_build
 from sunder.harness.common.errors import UsageError
-from sunder.harness.common.processes import count_cores
 from sunder.harness.config import loading, plugins
-from sunder.harness.config.registry import find_world
 from sunder.harness.judging import sources
-from sunder.harness.judging.failure_names import find_worst
-from sunder.harness.planted_bugs import apply
-from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
-from sunder.harness.reproduce import attempts, inputs, series, variations
-from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Build
+from sunder.harness.reproduce import inputs, series, variations
+from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Repeater
 from sunder.harness.reproduce.comparison import Answer, Comparison
 from sunder.harness.reproduce.confidence import CHECKPOINTS
+from sunder.harness.reproduce.executor import Build, Executor
 from sunder.harness.reproduce.series import Series
 from sunder.harness.results import run_folder
 from sunder.history.limits import printable
@@ -97,37 +93,40 @@ def fixed(
     """
     if before and before == after:
         raise UsageError(f"--before and --after are both {before}: name two different builds")
-    end = time.monotonic() + budget_of(budget)
+    end = Deadline(time.monotonic() + budget_of(budget))
     own = {key: value for key, value in own.items() if value is not None}
-    search = Search(go_on=lambda: time.monotonic() < end)
     system = run_folder.read_run(path := sources.open_source(path)).settings.system
     project = loading.find_project(system, has_input=True, named=plugin_names)
     if building := command or (project and project.content.build):
         screen.note(f"building: {building}")
-        run_build(building, project.folder if project and not command else Path.cwd(), search.go_on)
+        run_build(
+            building, project.folder if project and not command else Path.cwd(), lambda: not end.has_passed()
+        )
     for name in (*plugin_names, *([str(project.path)] if project else [])):
         loading.load(name, builds=False)  # only now, because a client may be a program that the build makes
     source = inputs.read(path)
-    runs_max = find_world(own.get("world", source.settings.world)).runs_max()
-    search = search._replace(processes=workers or min(count_cores(), runs_max))
     repository = _find_repository(command) if command else project and projects.find_repository(project)
-    if source.folder is None or source.result is None or not source.result.fingerprints:
+    if source.folder is None or not (failures := source.list_failures()):
         raise UsageError(
             f"{source.name} is no saved failure: give the folder or the capsule of an invalid run"
         )
     with ExitStack() as stack:
-        builds = Builds(source, source.folder, own, repository, search, stack, resume)
+        executor = stack.enter_context(closing(Executor(workers)))
+        repeater = Repeater(executor, source.folder, failures[0], end.has_passed, lambda _: None)
+        builds = Builds(source, repeater, own, repository, stack, resume)
         new = builds.open(after)
         old = builds.open(before) if before else builds.find_original(is_replaced=after is None)
         # A milder failure may have another cause.
-        old.count_only(find_worst(source.result.fingerprints, source.result.checks))
+        old.count_only(failures[0])
         new.world = old.world = own.get("world", "")
         new.tell = old.tell = lambda each, attempt: screen.note(f"{each.name}, {attempt}")
         new.ignored = ignore
-        screen.note(f"comparing the builds for at most {screen.duration(max(0, end - time.monotonic()))}")
+        screen.note(f"comparing the builds for at most {screen.duration(max(0, end.seconds_left))}")
         comparison = Comparison(old, new, count)
-        answer = comparison.decide(times, search.go_on)
+        answer = comparison.decide(times, lambda: not end.has_passed())
     _report(answer, comparison, as_json=as_json)
+    if answer.word == "fixed" and (entry := old_runs.close_entry(source.folder, failures[0])):
+        screen.note(f"{entry} is closed, so campaigns no longer list it")
     return ANSWERS[answer.word][1]
 
 
@@ -177,30 +176,26 @@ class Builds:
     """Turns the user's names of builds into series of attempts."""
 
     source: inputs.Input
-    run: Path
+    repeater: Repeater
     own: dict[str, str]
     repository: Repository | None
-    search: Search
     stack: ExitStack
     resumes: bool
 
     def open(self, name: str | None) -> Series:
         """Returns the series of a BUILD, or of the files as they are now. Raises UsageError if there is no such build."""
-        build = Build(own=self.own)
         if name is None:
-            return self._open_here("the current build", build)
+            return self._open_here("the current build", Build(), self.own)
         if variable := re.fullmatch(r"([A-Z_][A-Z0-9_]*)=(.*)", name):
-            return self._open_here(name, replace(build, variables={variable[1]: variable[2]}))
+            return self._open_here(name, Build(variables={variable[1]: variable[2]}), self.own)
         if "=" in name:
             options = ",".join(filter(None, (self.own.get("options"), name)))
-            return self._open_here(name, replace(build, own=self.own | {"options": options}))
+            return self._open_here(name, Build(), self.own | {"options": options})
         if self.repository is not None:
             repository = self.repository.with_checks(
                 [*plugins.list_test_files(), *map(Path, self.own.values())]
             )
-        elif not (
-            repository := next((r for r in own_repositories() if r.covers(self.source.settings.system)), None)
-        ):
+        elif not ((repository := find_own_repository()) and repository.covers(self.source.settings.system)):
             raise UsageError(
                 f"the commit {name} must be built: add --build COMMAND, or name a build as NAME=VALUE"
             )
@@ -209,36 +204,35 @@ class Builds:
                 f"{repository.root} has no commit {name}: fetch it, or name a build as NAME=VALUE"
             )
         return on_commit(
-            self.run, build, self.stack.enter_context(copy_repository(repository)), commit, (), self.search
+            self.repeater, self.own, self.stack.enter_context(copy_repository(repository)), commit
         )
 
     def find_original(self, *, is_replaced: bool) -> Series:
         """Returns the series of the build that had the failure. `is_replaced` says that the current files have the fix."""
         if planted_bug := self.source.settings.planted_bug:
-            planted = self.stack.enter_context(apply.copy_with_bug(PLANTED_BUGS[planted_bug]))
-            return self._open_here(
-                f"with {planted_bug}", Build(own=self.own, variables=planted.environment({}))
-            )
+            return self._open_here(f"with {planted_bug}", Build(planted_bug=planted_bug), self.own)
         if not is_replaced:
             return self.open(None)
-        if saved := series.find_baseline(self.run, self.own.get("world", "")):
+        if saved := series.find_baseline(self.repeater.run, self.own.get("world", "")):
             saved.name = f"saved earlier as {saved.name}"
         return saved or Series("no build")
 
-    def _open_here(self, name: str, build: Build) -> Series:
+    def _open_here(self, name: str, build: Build, own: dict[str, str]) -> Series:
+        repeater = self.repeater
+
         def make(numbers: Sequence[int]) -> Generator[Attempt]:
             try:
                 if self.repository is not None:  # a commit may have replaced an image of the same name
-                    self.repository.run_build(go_on=self.search.go_on)
+                    self.repository.run_build(is_late=repeater.is_late)
             except BuildFailed:
-                if self.search.go_on():
+                if not repeater.is_late():
                     raise
-            if self.search.go_on():
-                yield from attempts.repeat(self.run, build, numbers, self.search.go_on, self.search.processes)
+            yield from repeater.repeat(build, own, numbers)
 
         if not build.variables:  # a compose file may need them
-            inputs.settings_in(self.source, build.own.get("world", self.source.settings.world), build.own)
+            inputs.settings_in(self.source, own.get("world", self.source.settings.world), own)
         # Files and images can change and keep their names. So only the user knows that old attempts still count.
-        key = series.make_key(name, sorted(build.own.items()), plugins.hash_plugins())
-        earlier = [each for each in series.read_series(self.run) if self.resumes and each.startswith(key)]
-        return Series(name, make, self.run, earlier[-1] if earlier else f"{key}-{time.time_ns()}")
+        key = series.make_key(name, sorted(own.items()), plugins.hash_plugins(), repeater.failure)
+        saved = series.read_series(repeater.run, series.make_stamp(repeater.run, own.get("world", "")))
+        earlier = [each for each in saved if self.resumes and each.startswith(key)]
+        return Series(name, make, repeater.run, earlier[-1] if earlier else f"{key}-{time.time_ns()}")

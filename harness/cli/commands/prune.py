@@ -22,10 +22,10 @@ from sunder.harness.worlds import leftovers
 )
 @option("--yes removes", "delete the listed folders; without this option, nothing is deleted")
 def prune(runs: Path, keep: int, removes: bool) -> int:
-    """Delete old runs that passed, and failures that are fixed.
+    """Delete old runs that passed, and failures that are closed.
 
-    Without --yes, it only lists them with their sizes. It keeps the databases of campaigns. It also keeps failures that
-    are not fixed, except those of planted bugs. Does not follow symbolic links.
+    Without --yes, it only lists them with their sizes. It keeps the logs of campaigns. It also keeps failures that
+    are not closed, except those of planted bugs. Does not follow symbolic links.
 
     \b
         sunder prune

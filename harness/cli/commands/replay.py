@@ -130,6 +130,8 @@ def print_comparison(original: Result, result: Result) -> None:
         screen.prose(f"{screen.paint('NOT REPRODUCED', 'red')}{rates}")
         screen.prose(f"    then  {original.message}")
         screen.prose(f"    now   {result.message}")
+        if result.verdict is Valid.INVALID and attempts.missing:
+            screen.prose(f"    no longer shown: {', '.join(attempts.missing)}")
         if original.verdict is Valid.INVALID:
             screen.note("a replay may pass by chance: `sunder fixed` says whether the bug is gone")
         return
@@ -141,20 +143,20 @@ def print_comparison(original: Result, result: Result) -> None:
 
 def run_branches(branches: Mapping[int, Settings], runs: str) -> int:
     """Runs the branch of each seed. Prints the verdicts, and returns the worst exit code."""
-    from sunder.harness.campaign import begun_jobs
-    from sunder.harness.campaign.jobs import Job
-    from sunder.harness.campaign.pool import run_jobs
+    from sunder.harness.campaign.job import Job
+    from sunder.harness.reproduce.executor import Build, Executor
 
-    seeds = {Job(settings): seed for seed, settings in branches.items()}
     codes: list[int] = []
-    with closing(run_jobs(seeds, runs=runs)) as finished:
-        for done in finished:
-            begun_jobs.forget(Path(runs), done.job.key)
-            result = done.result
-            codes.append(exits.OF[result.verdict])
-            screen.prose(f"seed {seeds[done.job]}: {screen.headline(result.verdict, result.message)}")
-            if result.verdict is not Valid.VALID and result.folder:
-                screen.note(dict(next_commands(result.folder, done.job.settings))["replay"])
+    jobs = (
+        Job(settings=s, configuration=f"seed {seed}").with_folder(Path(runs)) for seed, s in branches.items()
+    )
+    with closing(Executor()) as executor, closing(executor.run_all(jobs, Build())) as answers:
+        for job, answer in answers:
+            outcome = job.judge(answer)
+            codes.append(exits.OF[verdict := outcome.verdict or Valid.UNKNOWN])
+            screen.prose(f"{job.configuration}: {screen.headline(verdict, outcome.message)}")
+            if verdict is not Valid.VALID and outcome.run:
+                screen.note(dict(next_commands(job.folder, job.settings))["replay"])
     screen.prose(f"{codes.count(exits.INVALID)} of {len(codes)} branches are invalid")
     return exits.worst(codes)
 

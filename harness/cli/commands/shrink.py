@@ -130,7 +130,7 @@ def conclude(
         screen.prose(f"    on {count(settings.nodes, 'node')} instead of {source.settings.nodes}")
     if shrunk.copies > 1:
         screen.prose(f"    repeated {shrunk.copies} times on new keys, because some seeds miss the failure")
-    saved = shrinking.save(source, settings, last)
+    saved = shrinking.save(source, settings, shrunk)
     saved.note_problems()
     step = saved.command
     if source.settings.world != settings.world:

@@ -16,7 +16,6 @@ from sunder.harness.common.decoding import convert
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.yaml_text import document, read_text
 from sunder.harness.core.spec.parts import Deployment, Diagnostics, Replication, Timing, Tolerance
-from sunder.history.old_words import translate_project
 
 Value = bool | int | float | str
 Command = str | list[Value]
@@ -143,7 +142,7 @@ def _parse(path: Path, text: str) -> ProjectFile:
         if not isinstance(root, yaml.MappingNode):
             raise UsageError(f"{os.path.relpath(path)} has no keys: remove it, and run `sunder init`")
         project = ProjectFile(path, tuple(_list_words(root, (), os.path.relpath(path))))
-        written = translate_project(cast("dict[str, Any]", loader.construct_document(root)))
+        written = cast("dict[str, Any]", loader.construct_document(root))
     for word in (each for each in project.words if re.search(rf"\b{TODO}\b", each.text)):
         raise project.refuse(f"`{word.keys[-1]}` still has a {TODO}: replace it", *word.keys)
     kinds = {each.name: each.type for each in msgspec.structs.fields(Content)}

@@ -35,11 +35,6 @@ def is_judged_live(test: Test) -> bool:
     return is_long(test) and test.schedule is None and not explain_obstacle(test)
 
 
-def wants_windows(test: Test) -> bool:
-    """Whether a job of a campaign must not fail fast: it needs windows, or would leave its containers behind."""
-    return is_long(test) or not test.world.deterministic
-
-
 def has_judge(test: Test) -> bool:
     """Whether the run has a `LiveJudge`, with windows or without."""
     return is_judged_live(test) or (test.fail_fast and test.schedule is None and not is_long(test))

@@ -7,6 +7,7 @@ oracle runs them (oracle.py). The world only says how to repeat a schedule, how 
 import time
 from collections.abc import Mapping, Sequence
 from copy import copy
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -17,11 +18,13 @@ from sunder.harness.config import configuration
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import DATABASES, find_world, fitting
 from sunder.harness.config.settings import Settings
-from sunder.harness.judging.result import Failure, Result
+from sunder.harness.judging.failure import Failure
+from sunder.harness.judging.result import AnomalyKey, Result
 from sunder.harness.reproduce import inputs
 from sunder.harness.reproduce.repetition import repeat_in_rounds
 from sunder.harness.reproduce.shrinking.oracle import Failing, Oracle
 from sunder.harness.reproduce.shrinking.search import Search
+from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
 from sunder.nemeses.schedule import Schedule
@@ -41,7 +44,9 @@ class Shrunk(msgspec.Struct, frozen=True, kw_only=True):
     """How many runs the search took."""
     result: Result | None = None
     """The result of a run in which the schedule failed. None if there was no such run."""
-    failure: Failure = ("", "", None)
+    failure: AnomalyKey = ("", "", None)
+    wanted: Failure | None = None
+    """The failure that this anomaly shows."""
     minimal: bool = False
     """Whether every event is known to be needed."""
     knows_needs: bool = False
@@ -67,8 +72,6 @@ def shrink(
     budget_seconds: float,
     world: str | None = None,
     operations_seconds: float | None = None,
-    *,
-    is_hurried: bool = False,
 ) -> tuple[Settings, Shrunk]:
     """Shrinks a run in `world`. By default, that is the simulator or, if the run does not fail there, its own world.
 
@@ -78,29 +81,29 @@ def shrink(
     `budget_seconds`, the search ends. After an interrupt, returns the smallest schedule so far.
 
     A campaign must above all know what a failure needs. It gives `operations_seconds`, the time for all that follows.
-    If it `is_hurried`, the first part that fails when it is repeated is enough.
     """
     end = time.monotonic() + budget_seconds
     can_simulate = not needs_real_nodes(DATABASES[source.settings.system])
     first = world or (Simulator.name if can_simulate else source.settings.world)
     if first == Simulator.name != source.settings.world:
-        settings, moved = _move_to_simulator(source, own, wanted)
+        settings, moved = _move_to_simulator(
+            source, own, [key for each in wanted for key in source.list_anomalies(each)]
+        )
         if isinstance(moved, Failing):
             screen.note(
                 f"the simulator shows {'/'.join(moved.failure[:2])} too, so sunder shrinks the run there"
             )
-            return _search(moved.as_input(), settings, moved.failure, end, operations_seconds)
+            there = moved.as_input()
+            return _search(there, settings, there.identify(moved.failure), end, operations_seconds)
         if world:
             return settings, Shrunk(schedule=source.schedule, attempts=SIMULATOR_SEEDS, why=moved)
         screen.note(f"the simulator does not show the failure: {moved}")
     settings = inputs.settings_in(source, world or source.settings.world, own)
-    return _search(
-        inputs.retune(source, own), settings, wanted[0], end, operations_seconds, is_hurried=is_hurried
-    )
+    return _search(inputs.retune(source, own), settings, wanted[0], end, operations_seconds)
 
 
 def _move_to_simulator(
-    source: inputs.Input, own: Mapping[str, Any], wanted: Sequence[Failure]
+    source: inputs.Input, own: Mapping[str, Any], wanted: Sequence[AnomalyKey]
 ) -> tuple[Settings, Failing | str]:
     """Returns the simulator's settings, and a run there that fails in one of the `wanted` ways, or what happens instead."""
     # Leave out options that the simulator does not have, such as `upgrade_to`.
@@ -126,26 +129,27 @@ def _search(
     wanted: Failure,
     end: float,
     operations_seconds: float | None,
-    *,
-    is_hurried: bool = False,
 ) -> tuple[Settings, Shrunk]:
     """Shrinks a run in the world of these settings, until the time `end` on the monotonic clock."""
     began, world = time.monotonic(), find_world(settings.world)
     screen.note(f"shrinking {world.where} for at most {max(1.0, end - began):.0f} s")
     with screen.line() as show:
-        oracle = Oracle(world, wanted[0], source.find_signature(wanted), show, end)
-        search = Search(oracle, source, wanted, settings, source.pace(settings.world))
-        if not (is_hurried and world.repeats_rounds and search.find_frequent_part()):
-            reserve_seconds = FREQUENCY_SHARE * (end - began) if world.repeats_rounds else 0
-            oracle.until = end - reserve_seconds
-            search = _minimise(search, operations_seconds)
-            if world.repeats_rounds:
-                search.make_frequent(min(end, time.monotonic() + reserve_seconds))
+        anomalies = source.list_anomalies(wanted)
+        key = min(anomalies, key=lambda each: source.identify(each).fingerprint != wanted.fingerprint)
+        oracle = Oracle(world, key[0], replace(source.identify(key), marks=wanted.marks), show, end)
+        reserve_seconds = FREQUENCY_SHARE * (end - began) if world.repeats_rounds else 0
+        oracle.until = end - reserve_seconds
+        search = _minimise(
+            Search(oracle, source, key, settings, source.pace(settings.world)), operations_seconds
+        )
+        if world.repeats_rounds:
+            search.make_frequent(min(end, time.monotonic() + reserve_seconds))
     return search.settings, Shrunk(
         schedule=search.best,
         attempts=oracle.count,
         result=search.found and search.found.result,
         failure=search.failure,
+        wanted=oracle.wanted,
         minimal=search.minimal,
         copies=search.copies,
         knows_needs=search.knows_needs or search.minimal,
@@ -166,9 +170,13 @@ def _minimise(search: Search, operations_seconds: float | None) -> Search:
     return search
 
 
-def save(source: inputs.Input, settings: Settings, result: Result) -> Recording:
-    """Writes the run folder of a shrunk run. `source` is the original run."""
-    recording = Recording.begin(replace(settings, seed=result.seed), repeats="small")
-    recording.environment["shrunk_from"] = source.name
-    recording.save_all(result)
+def save(source: inputs.Input, settings: Settings, shrunk: Shrunk, folder: Path | None = None) -> Recording:
+    """Writes the run folder of a shrunk run, by default a new one. `source` is the original run."""
+    assert shrunk.result is not None, shrunk
+    recording = Recording.begin(replace(settings, seed=shrunk.result.seed), repeats="small", folder=folder)
+    recording.environment |= {
+        "shrunk_from": source.name,
+        run_folder.FAILURE: msgspec.to_builtins(shrunk.wanted),
+    }
+    recording.save_all(shrunk.result)
     return recording

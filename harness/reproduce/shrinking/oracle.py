@@ -7,16 +7,17 @@ from dataclasses import dataclass
 import msgspec
 from msgspec.structs import replace
 
-from sunder.checkers.verdict import LOST, Valid
+from sunder.checkers.verdict import Valid
 from sunder.harness.config.build import build_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
 from sunder.harness.core.spec.world import World
-from sunder.harness.judging.failure_names import signature
-from sunder.harness.judging.result import Failure, Result
+from sunder.harness.judging.failure import Failure
+from sunder.harness.judging.result import AnomalyKey, Result
 from sunder.harness.reproduce import races
 from sunder.harness.reproduce.confidence import Rate, attempts_needed
 from sunder.harness.reproduce.inputs import Input
+from sunder.harness.results import unusual
 from sunder.nemeses import pacing
 from sunder.nemeses.schedule import Schedule
 
@@ -36,7 +37,7 @@ class Failing(msgspec.Struct, frozen=True):
     settings: Settings
     schedule: Schedule
     result: Result
-    failure: Failure
+    failure: AnomalyKey
     is_abridged: bool = False
     """Whether the run has left something out (`World.abridge`)."""
     has_witness: bool = True
@@ -80,8 +81,7 @@ class Oracle:
 
     world: type[World]
     checker: str
-    wanted: tuple[str, str]
-    """The signature of the failure."""
+    wanted: Failure
     show: Callable[[Callable[[], str]], None]
     until: float
     """The end of the current step on the monotonic clock."""
@@ -136,12 +136,15 @@ class Oracle:
         seeded = replace(schedule, seed=played.seed)
         return Failing(settings, seeded, result, failure, test is not complete, test.observes)
 
-    def _find_failure(self, result: Result) -> Failure | None:
+    def _find_failure(self, result: Result) -> AnomalyKey | None:
+        wanted = self.wanted
         shown = [(v.checker, a) for v in result.checks if v.fails for a in v.anomalies]
-        same = [(name, a) for name, a in shown if signature(name, a) == self.wanted]
-        if self.is_thorough and self.wanted[1] in LOST:
-            same += [(name, a) for name, a in shown if name == self.checker and a.kind in LOST]
-        return next(((name, a.kind, a.key) for name, a in same), None)
+        found = [((name, a.kind, a.key), Failure.of(wanted.system, name, a)) for name, a in shown]
+        same = [key for key, each in found if each.fingerprint == wanted.fingerprint]
+        if self.is_thorough:
+            same += [key for key, each in found if key[0] == self.checker and each.symptom == wanted.symptom]
+        has_marks = same and wanted.is_among(unusual.add_marks([wanted], result.recorded.logs, wanted.marks))
+        return same[0] if has_marks else None
 
 
 def _describe(result: Result) -> str:

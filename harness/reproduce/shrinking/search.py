@@ -22,7 +22,7 @@ from sunder.harness.config.variation import list_choices
 from sunder.harness.core.spec.declaration import list_refused_faults
 from sunder.harness.core.spec.parts import Replication
 from sunder.harness.core.spec.planning import families_in
-from sunder.harness.judging.result import Failure
+from sunder.harness.judging.result import AnomalyKey
 from sunder.harness.reproduce.conditions import MILDER, list_faults, risks_first_files
 from sunder.harness.reproduce.confidence import Rate, attempts_needed
 from sunder.harness.reproduce.inputs import Input, with_families_of
@@ -56,7 +56,7 @@ class Search:
     oracle: Oracle
     source: Input | None
     """A run of `best` with a witness, if there is one."""
-    failure: Failure
+    failure: AnomalyKey
     settings: Settings
     best: Schedule
     found: Failing | None = None
@@ -85,7 +85,7 @@ class Search:
                 self._remove_nodes()
         self.oracle.is_thorough = False
         if self.source is not None:  # it may have lost its data in another way
-            self.oracle.wanted = self.source.find_signature(self.failure)
+            self.oracle.wanted = replace(self.source.identify(self.failure), marks=self.oracle.wanted.marks)
         if self.knows_needs:
             self.oracle.until = min(self.oracle.until, time.monotonic() + rest_seconds)
 
@@ -133,19 +133,6 @@ class Search:
         with self._interruptible(), suppress(BudgetSpent):
             if not self._is_frequent():
                 any(self._repeat(self.best, number) for number in self._count_turns())
-
-    def find_frequent_part(self) -> bool:
-        """Keeps the first likely part that fails with many copies. Returns whether the search is over."""
-        if not (self.source and (anomaly := self._read_anomaly())):
-            return False
-        test, history = make_test(self.settings, self.best), self.source.read_history()
-        moved = excerpts.list_excerpts(test, self.best, history, anomaly) if history else []
-        # Of the two with the most faults, try the shorter one first, because each attempt pays for its pauses.
-        likeliest = sorted(moved, key=lambda each: -len(each.faults))[:2]
-        likeliest.sort(key=lambda each: max(event.time for event in each.events))
-        with self._interruptible(), suppress(BudgetSpent):
-            return any(self._repeat(each) for each in chain(likeliest, select_rounds(self.best, anomaly)))
-        return True
 
     def _is_frequent(self) -> bool:
         for number in range(1, 1 + STREAK):

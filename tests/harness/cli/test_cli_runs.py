@@ -217,9 +217,7 @@ def test_dry_run_prints_the_faults_that_the_run_injects(place: Path) -> None:
 
 @pytest.mark.nightly
 def test_a_campaign_in_the_simulator_finds_the_planted_bug_and_passes_the_clean_store(place: Path) -> None:
-    (place / "campaign.yaml").write_text(
-        "presets: quiet\nplanted_bugs: [none, no-dots]\nseeds: 3\ndefaults: {time: 2s}\nworkers: 2\n"
-    )
-    done = sunder(place, "campaign", "campaign.yaml")
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "1 of 1 planted bug found" in done.stdout
+    (place / "campaign.yaml").write_text("{presets: quiet, seeds: 3, shrink: false, defaults: {time: 2s}}")
+    for words, code in (([], 0), (["--plant", "no-dots"], 1)):
+        done = sunder(place, "campaign", "campaign.yaml", *words)
+        assert done.returncode == code, done.stdout + done.stderr

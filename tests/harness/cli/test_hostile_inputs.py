@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
-import sqlite3
 import time
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-import many_campaigns
 import msgspec
 import pytest
 from commands import command, refused
@@ -144,8 +140,7 @@ def test_a_crafted_schedule_cannot_use_up_the_machine(
         f"seeds: '{'9' * 5_000} new'",
         f"name: {'x' * 100_000}",
         f"workloads: ['{'x' * 100_000}']",
-        "parts:\n"
-        + "- {presets: standard, planted_bugs: all, workloads: [cart, set, register, sessions]}\n" * 50,
+        "parts:\n" + "- {presets: standard, workloads: [cart, set, register, sessions]}\n" * 500,
         "until: ['\x1b[2J']",
     ],
 )
@@ -171,36 +166,6 @@ def test_a_pipe_in_a_folder_of_runs_blocks_nothing(tmp_path: Path, monkeypatch: 
     with at_most(20):
         assert call(["check", "runs"]) == 254
         assert call(["prune", "runs"]) == 0
-
-
-STRANGE = ("'\x1b[2J<script>'", "x'd9ff'", "NULL", "1e300", "-9223372036854775808", "'{}'")
-
-
-@pytest.mark.parametrize("value", STRANGE)
-def test_a_database_with_values_of_other_types_can_be_pruned_or_is_refused(
-    value: str, tmp_path: Path
-) -> None:
-    many_campaigns.add_campaign(tmp_path / "campaign", seeds=1)
-    columns = [("result", "verdict"), ("result", "seconds"), ("result", "message"), ("campaign", "started")]
-    columns += [("configuration", "settings"), ("configuration", "label"), ("finding", "fingerprint")]
-    original = (tmp_path / "campaign" / "campaign.sqlite").read_bytes()
-    for table, column in columns:
-        (tmp_path / "campaign" / "campaign.sqlite").write_bytes(original)
-        with closing(sqlite3.connect(tmp_path / "campaign" / "campaign.sqlite")) as connection:
-            with contextlib.suppress(sqlite3.IntegrityError):
-                connection.execute(f"UPDATE {table} SET {column} = {value}")
-            connection.commit()
-        assert call(["prune", str(tmp_path)]) in (0, 255)
-
-
-def test_a_database_behind_a_link_is_ignored(tmp_path: Path) -> None:
-    with closing(sqlite3.connect(tmp_path / "private.sqlite")) as connection:
-        connection.execute("CREATE TABLE secret (a)")
-    before = (tmp_path / "private.sqlite").read_bytes()
-    (tmp_path / "runs" / "campaign").mkdir(parents=True)
-    (tmp_path / "runs" / "campaign" / "campaign.sqlite").symlink_to(tmp_path / "private.sqlite")
-    assert call(["prune", "--yes", str(tmp_path / "runs")]) == 0
-    assert (tmp_path / "private.sqlite").read_bytes() == before
 
 
 @pytest.mark.parametrize(

@@ -5,19 +5,14 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 from commands import python
 from containers import needs_compose
+from many_runs import add_campaign
 
-from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.campaign.jobs import FinishedJob, Job
-from sunder.harness.campaign.outcomes.database import Bug, Outcomes
-from sunder.harness.judging.result import Result
-from sunder.harness.results import run_folder
+from sunder.harness.judging.failure import Failure
 
 CLIENT = """
 import sunder
@@ -109,12 +104,7 @@ def test_the_replays_that_capsules_and_bugs_print_load_the_plugin(tmp_path: Path
     sunder("run", *own, "--nemesis", "none", "--time", "1s", "--seed", "1")
     (tmp_path / "campaign.yaml").write_text("seeds: 1")
     run = (tmp_path / "runs/campaign/latest").resolve()
-    with closing(Outcomes(tmp_path / "runs/campaign" / DATABASE)) as outcomes:
-        campaign = outcomes.begin("2026-01-01T00:00:00Z", None, 1)
-        answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=("a/lost",), path=str(run))
-        outcomes.record(campaign, FinishedJob(Job(run_folder.read_run(run).settings), answer))
-        bug = Bug(id="a/lost", message="lost", run=f"{run.parent.name}/{run.name}")
-        outcomes.assign(campaign, bug, outcomes.findings(campaign))
+    add_campaign(tmp_path / "runs/campaign", {run: [Failure("dynamo", "lost_writes", "lost")]})
     for said in (sunder("capsule", str(run)), sunder("bugs", "campaign.yaml")):
         [replay] = re.findall("sunder (replay .*)", said)
         assert "REPRODUCED" in sunder(*shlex.split(replay))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from pathlib import Path
 
 import many_runs
@@ -10,14 +9,10 @@ import pytest
 from commands import printed, refused
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import grouping
-from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.campaign.jobs import FinishedJob, Job
-from sunder.harness.campaign.outcomes.database import Outcomes
+from sunder.harness.campaign.old_runs import close_entry
 from sunder.harness.cli.main import call
-from sunder.harness.config.configuration import resolve
 from sunder.harness.judging import run_files
-from sunder.harness.judging.result import Result
+from sunder.harness.judging.failure import Failure
 
 
 @pytest.fixture(autouse=True)
@@ -68,20 +63,14 @@ def test_invalid_runs_are_deleted_only_if_they_had_a_planted_bug(runs: Path) -> 
     assert real.is_dir()
 
 
-def test_failures_of_a_campaign_are_deleted_only_if_all_their_bugs_are_gone(runs: Path) -> None:
+def test_failures_of_a_campaign_are_deleted_only_if_all_their_bugs_are_closed(runs: Path) -> None:
     folder = runs / "nightly"
     lost, both, unknown = (many_runs.one(folder, number, verdict=Valid.INVALID) for number in range(3))
-    with closing(Outcomes(folder / DATABASE)) as outcomes:
-        campaign = outcomes.begin("2026-01-01T00:00:00Z", "aaa", 2)
-        alone = (None, ("diverged",))
-        jobs = [(str(lost), ("lost",)), (str(both), ("lost", "diverged")), alone, alone]
-        for seed, (run, fingerprints) in enumerate(jobs):
-            answer = Result(verdict=Valid.INVALID, message="", fingerprints=fingerprints, path=run)
-            outcomes.record(campaign, FinishedJob(Job(resolve({"seed": seed})), answer))
-        grouping.group_alike(outcomes, campaign)
-        assert call(["prune", "--keep", "0", "--yes"]) == 0
-        assert [run.is_dir() for run in (lost, both, unknown)] == [True, True, True]
-        outcomes.mark_fixed(outcomes.bugs(campaign)["lost"], campaign)
+    loss, panic = Failure("dynamo", "lost_writes", "lost"), Failure("dynamo", "logs", "crash", "ring.Add")
+    many_runs.add_campaign(folder, {lost: [loss], both: [loss, panic]})
+    assert call(["prune", "--keep", "0", "--yes"]) == 0
+    assert [run.is_dir() for run in (lost, both, unknown)] == [True, True, True]
+    assert close_entry(lost, loss) == "lost"
     assert call(["prune", "--keep", "0", "--yes"]) == 0
     assert [run.is_dir() for run in (lost, both, unknown)] == [False, True, True]
 

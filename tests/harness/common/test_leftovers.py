@@ -98,11 +98,9 @@ def test_a_run_of_a_planted_bug_ends_when_its_command_is_killed(room: Path) -> N
 
 @pytest.mark.slow
 def test_workers_end_when_their_campaign_is_killed(room: Path) -> None:
-    (room / "campaign.yaml").write_text(
-        "{planted_bugs: [no-dots], defaults: {time: 10m}, seeds: 4, workers: 2}"
-    )
+    (room / "campaign.yaml").write_text("{defaults: {time: 10m}, seeds: 4, workers: 2}")
     with subprocess.Popen(
-        [*HARNESS, "campaign", "campaign.yaml"],
+        [*HARNESS, "campaign", "campaign.yaml", "--plant", "no-dots"],
         cwd=room,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,

@@ -156,7 +156,7 @@ def test_each_commit_is_built_as_its_own_file_says(file: Path) -> None:
     file.write_text(PROJECT.replace("echo built", "echo faster"))
     repository = find_repository(read_project(file))
     assert repository is not None
-    with copy_repository(repository) as checkout, checkout.at("HEAD"):
+    with copy_repository(repository) as checkout, checkout.at("HEAD", (), lambda: False):
         assert (checkout.copy / "builds").read_text() == "built\n"
 
 
@@ -200,7 +200,10 @@ def test_an_old_commit_borrows_the_source_of_the_client_if_it_has_none(file: Pat
     printed(["run", "--dry-run"])
     repository = find_repository(read_project(file))
     assert repository is not None
-    with copy_repository(repository.with_checks(plugins.list_test_files())) as checkout, checkout.at("HEAD"):
+    with (
+        copy_repository(repository.with_checks(plugins.list_test_files())) as checkout,
+        checkout.at("HEAD", (), lambda: False),
+    ):
         assert os.access(checkout.copy / "sunder-client/wire/build", os.X_OK) is not has_client
         assert not (checkout.copy / "sunder-client/wire/client.d").exists()
 
@@ -366,7 +369,7 @@ def test_a_nightly_campaign_that_lists_its_faults_has_new_seeds_each_night(
     plans = list[Plan]()
     monkeypatch.setattr("sunder.harness.cli.commands.campaign.list_jobs", plans.append)
     printed(["campaign", "--dry-run"])
-    assert plans[0].jobs(1_000).keys().isdisjoint(plans[0].jobs(2_000))
+    assert {*plans[0].list_jobs(1_000)}.isdisjoint(plans[0].list_jobs(2_000))
 
 
 @pytest.mark.nightly

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from other_process import run_one
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import run_settings
@@ -293,13 +294,8 @@ def test_the_history_ends_with_the_errors_of_the_logs() -> None:
 
 @pytest.mark.slow
 def test_a_bug_that_only_the_log_shows_is_found() -> None:
-    # The store with the bug runs in another process.
-    from sunder.harness.campaign.jobs import Job
-    from sunder.harness.campaign.pool import run_jobs
-
-    job = Job(resolve({"planted_bug": "count-what-is-gone", "preset": "handoff-only", "seed": 1}))
-    [result] = list(run_jobs([job], 1))
-    assert [f.split("/")[:2] for f in result.result.fingerprints] == [["logs", "traceback"]]
+    result = run_one(resolve({"planted_bug": "count-what-is-gone", "preset": "handoff-only", "seed": 1}))
+    assert [f.split("/")[:2] for f in result.fingerprints] == [["logs", "traceback"]]
 
 
 ERLANG = Path(__file__).parents[2] / "cases" / "inputs" / "erlang-process-dies"

@@ -1,21 +1,19 @@
 """A search with `--fail-fast` ends at its first proof, and needs no windows for that."""
 
-from collections.abc import Sequence
-from concurrent.futures import Future
+from collections import Counter
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from log_store import LogStore
+from msgspec.structs import replace
 
 import sunder
 from sunder.checkers.registry import CHECKERS
-from sunder.harness.campaign.jobs import Job
-from sunder.harness.campaign.queue import Queue
-from sunder.harness.campaign.scheduler import Scheduler, Slot
-from sunder.harness.campaign.worker import Request, Shrinking, work
-from sunder.harness.config.configuration import resolve
-from sunder.harness.judging.failure_names import name_symptom
+from sunder.harness.campaign import config
+from sunder.harness.campaign.notes import Note
+from sunder.harness.campaign.planner import Planner
+from sunder.harness.campaign.records import Outcome
+from sunder.harness.judging.failure import Failure
 from sunder.harness.results.tally import read_agreement
 from sunder.history.generator import SECOND
 from sunder.history.op import ENDED_EARLY
@@ -77,27 +75,16 @@ def test_a_run_goes_on_if_the_final_reads_may_refute_its_anomaly(monkeypatch: py
 
 
 @pytest.mark.parametrize(("world", "fails_fast"), [("lockstep", True), ("docker", None), ("sim", None)])
-def test_only_a_job_in_lockstep_fails_fast_and_not_at_a_muted_bug(
+def test_only_a_job_in_lockstep_fails_fast_and_not_at_a_muted_or_proved_bug(
     world: str, fails_fast: bool | None
 ) -> None:
-    execute, settings = Mock(side_effect=RuntimeError), resolve({"world": world, "dense": True, "seed": 1})
-    work(Request(settings=settings, shrinking=Shrinking(muted=frozenset({"lost/"}))), execute)
-    [used] = execute.call_args.args
-    assert (used.fail_fast, used.go_on_after) == (fails_fast, fails_fast and ("lost/",))
-
-
-def test_later_jobs_go_on_after_a_symptom_that_an_earlier_one_has_proved() -> None:
-    execute = Mock(side_effect=RuntimeError)
-
-    class Failing(Scheduler):
-        def submit(self, slot: Slot, requests: Sequence[Request]) -> Future[Any]:
-            done, future = work(requests[0], execute), Future[Any]()
-            future.set_result([done.change_result(verdict=sunder.Valid.INVALID, fingerprints=("cart/lost",))])
-            return future
-
-    jobs = [Job(resolve({"world": "lockstep", "dense": True, "seed": seed})) for seed in (1, 2)]
-    assert len([*Failing(queue=Queue(jobs), free=[Slot("")]).results()]) == 2
-    assert [call.args[0].go_on_after for call in execute.call_args_list] == [
-        None,
-        (name_symptom("cart/lost"),),
-    ]
+    plan = config.plan({"worlds": world, "seeds": 1, "defaults": {"dense": True}}, name="a", source="a.yaml")
+    plan = replace(plan, notes={"lost": Note(muted=True, symptoms=("lost",))})
+    [(label, settings)], failure = plan.labelled.items(), Failure("dynamo", "cart", "stale")
+    earlier = Outcome(
+        configuration=label, settings=settings, verdict=sunder.Valid.INVALID, failures=((failure, ""),)
+    )
+    job = Planner(plan, 1, [earlier], Counter()).choose(())
+    assert job is not None
+    assert job.settings.fail_fast is fails_fast
+    assert job.settings.go_on_after == (fails_fast and ("cart/stale", "lost"))

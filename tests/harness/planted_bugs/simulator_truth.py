@@ -11,6 +11,7 @@ from typing import Any
 from unittest import mock
 
 import msgspec
+from other_process import Run, summarise
 
 from sunder.checkers import verdict
 from sunder.harness.config.build import run_settings
@@ -38,10 +39,13 @@ class Truth(msgspec.Struct, frozen=True, kw_only=True):
         assert sorted(self.told) == sorted(set(self.lost) - set(self.undecided)), self
 
 
-def execute(settings: Settings, folder: None) -> Result:
-    """Runs a job for a campaign. The outcome's field `message` contains a `Truth` as JSON."""
-    outcome, truth = compared(settings)
-    return msgspec.structs.replace(outcome, message=msgspec.json.encode(truth).decode())
+class ComparedRun(Run, frozen=True, kw_only=True):
+    """Makes one run, and checks the losses that it reports."""
+
+    def run(self) -> Result:
+        result, truth = compared(self.settings)
+        truth.check()
+        return summarise(result)
 
 
 def compared(settings: Settings) -> tuple[Result, Truth]:

@@ -8,11 +8,10 @@ from typing import Any
 
 import pytest
 from containers import node_image
+from other_process import run_each
 from ssh_hosts import Hosts
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.jobs import Job
-from sunder.harness.campaign.pool import run_jobs
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
@@ -32,12 +31,12 @@ def check_is_found(name: str, **settings: Any) -> None:
     """Runs the planted bug with several seeds, until a checker that should see it does."""
     settings |= {"planted_bug": name, "preset": PLANTED_BUGS[name].preset}
     told: list[str] = []
-    with closing(run_jobs([Job(resolve({**settings, "seed": seed})) for seed in SEEDS], 1)) as results:
+    with closing(run_each(resolve({**settings, "seed": seed}) for seed in SEEDS)) as results:
         for result in results:
-            told.append(result.result.message)
-            assert result.verdict is not Valid.HARNESS_ERROR, result.result.error
+            told.append(result.message)
+            assert result.verdict is not Valid.HARNESS_ERROR, result.error
             if result.verdict is Valid.INVALID:
-                seen = {fingerprint.split("/")[0] for fingerprint in result.result.fingerprints}
+                seen = {fingerprint.split("/")[0] for fingerprint in result.fingerprints}
                 assert seen & set(PLANTED_BUGS[name].seen_by), told
                 return
     pytest.fail(f"{name} was not found: {told}")
@@ -65,8 +64,8 @@ def test_a_planted_bug_is_found_in_containers(name: str, nemesis: str) -> None:
     ids=["partition-kill-pause", "wipe-rot-power", "rollback-fsync-full"],
 )
 def test_the_store_without_bugs_is_valid_in_containers(settings: dict[str, Any]) -> None:
-    (result,) = run_jobs([Job(resolve({"world": "docker", "seed": 1, **settings}))], 1)
-    assert result.verdict is Valid.VALID, f"{result.result.message}\n{result.result.error}"
+    result = run_settings(resolve({"world": "docker", "seed": 1, **settings}))
+    assert result.verdict is Valid.VALID, f"{result.message}\n{result.error}"
 
 
 @pytest.mark.ssh

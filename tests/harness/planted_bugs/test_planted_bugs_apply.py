@@ -5,22 +5,21 @@ the patched code.
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-from commands import TESTS, python
+from commands import python
+from other_process import run_each
 
-from sunder.harness.campaign.jobs import Job
-from sunder.harness.campaign.pool import run_jobs
 from sunder.harness.config.configuration import REGISTRIES, resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.apply import DoesNotApply, Patch, PlantedBug
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
+from sunder.harness.reproduce.executor import Task
 
 
 def make_bug(*patches: Patch) -> PlantedBug:
@@ -130,21 +129,18 @@ def test_a_process_that_imports_another_store_than_its_copy_fails(source: Path, 
         apply.current({apply.VARIABLE: variant.directory})
 
 
+class NamePlantedBug(Task, frozen=True, kw_only=True):
+    answer = str | None
+
+    def run(self) -> str | None:
+        variant = apply.current()
+        return variant and variant.planted_bug
+
+
 @pytest.mark.slow
-def test_a_process_imports_only_one_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    notes = tmp_path / "notes"
-    monkeypatch.setenv("FAKE_NOTES", str(notes))
-    monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(TESTS / "harness"), str(apply.top())]))
-    names = [None, *list(PLANTED_BUGS)[:2]]
-    jobs = [Job(resolve({"planted_bug": name, "seed": seed})) for seed in (1, 2, 3) for name in names]
-    results = list(run_jobs(jobs, 2, execute="fake_runner:run"))
-    assert len(results) == len(jobs)
-    hosted: dict[str, set[str]] = {}
-    for line in notes.read_text().splitlines():
-        process, _, name = line.split()
-        hosted.setdefault(process, set()).add(name)
-    assert all(len(stores) == 1 for stores in hosted.values())
-    assert set().union(*hosted.values()) == {str(name) for name in names}
+def test_a_worker_imports_the_store_of_each_build() -> None:
+    names = [None, *list(PLANTED_BUGS)[:2], None]
+    assert [*run_each([resolve({"planted_bug": name}) for name in names], NamePlantedBug)] == names
 
 
 @pytest.mark.slow

@@ -5,18 +5,13 @@ The simulator knows which writes were really lost. Every run that may lose write
 
 from __future__ import annotations
 
-import os
 from contextlib import closing
-from pathlib import Path
 
-import msgspec
 import pytest
-from simulator_truth import Truth, compared
+from other_process import Run, run_each
+from simulator_truth import ComparedRun, compared
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.jobs import Job
-from sunder.harness.campaign.pool import run_jobs
-from sunder.harness.campaign.scheduler import EXECUTE
 from sunder.harness.common.options import struct_of
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.presets import PRESETS
@@ -40,19 +35,16 @@ ONE_FOR_EACH_CHECKER = {checker: name for name, checker in reversed(FINDABLE.ite
         for name in FINDABLE
     ],
 )
-def test_a_planted_bug_is_found_within_fifty_seeds(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent), prepend=os.pathsep)
+def test_a_planted_bug_is_found_within_fifty_seeds(name: str) -> None:
     bug = PLANTED_BUGS[name]
     loses = "lost_writes" in bug.seen_by
     seeds = [bug.seed, *(seed for seed in SEEDS if seed != bug.seed)]
-    jobs = [Job(resolve({"planted_bug": name, "preset": bug.preset, "seed": seed})) for seed in seeds]
+    settings = [resolve({"planted_bug": name, "preset": bug.preset, "seed": seed}) for seed in seeds]
     found = False
-    with closing(run_jobs(jobs, 1, execute="simulator_truth:execute" if loses else EXECUTE)) as results:
+    with closing(run_each(settings, ComparedRun if loses else Run)) as results:
         for runs, result in enumerate(results, 1):
-            assert result.verdict is not Valid.HARNESS_ERROR, result.result.error
-            if loses:
-                msgspec.json.decode(result.result.message, type=Truth).check()
-            seen = {fingerprint.split("/")[0] for fingerprint in result.result.fingerprints}
+            assert result.verdict is not Valid.HARNESS_ERROR, result.error
+            seen = {fingerprint.split("/")[0] for fingerprint in result.fingerprints}
             found |= result.verdict is Valid.INVALID and bool(seen & set(bug.seen_by))
             if found and (runs >= COMPARED_RUNS or not loses):
                 return

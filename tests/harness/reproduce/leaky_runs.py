@@ -7,7 +7,6 @@ import os
 import time
 import uuid
 from collections.abc import Callable
-from pathlib import Path
 
 from sim_toy import SECOND, Toy, ask, play, world
 
@@ -54,11 +53,9 @@ LOUD = "a checker says it in another order"
 NOTED = "the history holds the time"
 
 
-def execute(settings: Settings, folder: Path | None = None) -> Result:
-    """Simulates a run whose result depends on more than its seed. The setting `workload` or the environment variable
-    LEAK names the cause."""
-    chosen = settings.workload != Settings().workload
-    leak = settings.workload if chosen else os.environ.get("LEAK", "nothing")
+def execute(settings: Settings) -> Result:
+    """Simulates a run whose result depends on more than its seed. The setting `workload` names the cause."""
+    leak = settings.workload
     seed = settings.seed or 0
 
     class Leaky(Toy):

@@ -17,10 +17,9 @@ from commands import TESTS, python
 from leaky_runs import CANCELLED, LOUD, NOTED, execute
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import config, grouping, scheduler
-from sunder.harness.campaign.campaign import RunningCampaign
-from sunder.harness.campaign.outcomes import summary
-from sunder.harness.campaign.worker import Request, work
+from sunder.harness.campaign import config
+from sunder.harness.campaign.log import open_log
+from sunder.harness.campaign.records import Outcome
 from sunder.harness.common import exits
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.settings import Settings
@@ -100,14 +99,12 @@ def test_scattered_memory_changes_the_order_of_addresses() -> None:
     assert len(seen) > 1
 
 
-def test_a_valid_job_that_does_not_repeat_is_a_harness_error(second: SecondProcess) -> None:
-    request = Request(settings=Settings(workload="uuid4", seed=1), twice=True)
-    answer = work(request, execute, second)
-    assert answer.verdict is Valid.HARNESS_ERROR
-    assert answer.result.again is not None and answer.result.again.startswith("the hash of all messages ")
-    assert answer.result.message.startswith(
-        "harness-error: harness: two runs with the same seed differ: the hash"
-    )
+def test_a_valid_run_that_does_not_repeat_is_a_harness_error(second: SecondProcess) -> None:
+    settings = Settings(workload="uuid4", seed=1)
+    result = second.confirm(execute(settings), settings)
+    assert result.verdict is Valid.HARNESS_ERROR
+    assert result.again is not None and result.again.startswith("the hash of all messages ")
+    assert result.message.startswith("harness-error: harness: two runs with the same seed differ: the hash")
 
 
 def test_an_invalid_run_that_does_not_repeat_stays_invalid(second: SecondProcess) -> None:
@@ -122,40 +119,32 @@ def test_an_invalid_run_that_does_not_repeat_stays_invalid(second: SecondProcess
     )
 
 
-def test_a_valid_job_is_repeated_only_on_request(second: SecondProcess) -> None:
-    settings = Settings(workload="nothing", seed=1)
-    asked = [
-        work(Request(settings=settings, twice=t), execute, second).result.again for t in (None, False, True)
-    ]
-    assert asked == [None, None, "same"]
+LEAKY_PLUGIN = """
+import os
+import sunder
+from sunder.checkers.verdict import conclude
 
+class Leaky(sunder.Checker):
+    name = "leaky"
 
-@pytest.mark.parametrize(("seconds_left", "is_repeated"), [(0.0, False), (1e9, True)])
-def test_real_programs_run_twice_only_if_the_campaign_has_time(
-    second: SecondProcess, seconds_left: float, is_repeated: bool
-) -> None:
-    settings = Settings(workload="nothing", world="lockstep", seed=1)
-    answer = work(Request(settings=settings, twice=True, seconds_left=seconds_left), execute, second)
-    assert (answer.result.again is not None) is is_repeated
+    def check(self, history):
+        return conclude(history, self.name, anomalies=[], scope=sunder.Scope(os.getpid(), "reads"))
+"""
 
 
 @pytest.mark.slow
-def test_a_campaign_repeats_a_share_of_its_jobs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PYTHONPATH", PATH)
-    monkeypatch.setenv("LEAK", "uuid4")
-    monkeypatch.setattr(scheduler, "EXECUTE", "leaky_runs:execute")
-    content = {"seeds": 6, "workers": 1, "again": 0.5, "nemeses": ["none"]}
-    plan = config.plan(content, name="campaign", source="campaign.yaml", runs=str(tmp_path))
-    with closing(RunningCampaign(plan, resume=False)) as running:
-        found = {r.job.settings.seed: r for r in running.results()}
-        grouping.group_alike(running.outcomes, running.campaign)
-        whole = summary.summarise(plan.folder, running.outcomes, running.campaign)
-    sampled = {n for n, r in found.items() if r.job.is_sampled(0.5)}
-    assert 0 < len(sampled) < 6
-    assert {n for n, r in found.items() if r.verdict is Valid.HARNESS_ERROR} == sampled
-    assert all(r.attempts == 1 for r in found.values())
-    assert (whole.repeated, whole.exit_code) == (0, exits.HARNESS_ERROR)
-    assert [entry.jobs for entry in whole.entries] == [len(sampled)]
+def test_a_campaign_repeats_a_share_of_its_jobs(tmp_path: Path) -> None:
+    (tmp_path / "leaky.py").write_text(LEAKY_PLUGIN)
+    (tmp_path / "a.yaml").write_text(
+        "{seeds: 4, again: 0.5, defaults: {nemesis: none, time: 1s, checkers: leaky}}"
+    )
+    done = python("-m", "sunder", "campaign", "a.yaml", "--plugin=leaky.py", "--workers=1", at=tmp_path)
+    assert done.returncode == exits.HARNESS_ERROR, done.stderr
+    with open_log(tmp_path / "runs/a") as log:
+        jobs = log.select(Outcome)
+    assert len(jobs) == 4  # no error was tried again
+    assert {each.verdict for each in jobs} == {Valid.VALID, Valid.HARNESS_ERROR}
+    assert {failure.kind for each in jobs for failure, _ in each.failures} == {"runs-differ"}
 
 
 def test_a_share_is_a_number_from_0_to_1() -> None:

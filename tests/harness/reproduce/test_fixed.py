@@ -15,13 +15,13 @@ from msgspec.structs import replace
 
 import sunder
 from sunder.checkers.obligations import Status
-from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.common import exits
 from sunder.harness.config.configuration import resolve, screen_settings
-from sunder.harness.judging.failure_names import find_worst
-from sunder.harness.reproduce import attempts, inputs, series
-from sunder.harness.reproduce.attempts import Attempt, Build, Original, Outcome
+from sunder.harness.judging.failure import Failure
+from sunder.harness.reproduce import inputs, series
+from sunder.harness.reproduce.attempts import Attempt, Original, Outcome, Repeater
 from sunder.harness.reproduce.confidence import CERTAINTY_MIN, CHECKPOINTS, Rate
+from sunder.harness.reproduce.executor import Build
 from sunder.nemeses.schedule import Schedule
 
 LETTERS: dict[str, Outcome] = {
@@ -32,6 +32,7 @@ LETTERS: dict[str, Outcome] = {
     "?": "unknown",
     "E": "error",
 }
+DIVERGED = Failure("dynamo", "convergence", "diverged")
 BUILDS = ("--before", "V=old", "--after", "V=new")
 
 Script = Callable[..., list[int]]
@@ -56,7 +57,7 @@ def play(letters: str, numbers: Sequence[int]) -> Generator[Attempt]:
     for n in numbers:
         turns = (varied or ".") if n < 0 else repeats[1:] if n else repeats[0]
         letter = turns[(abs(n) - 1) % len(turns)]
-        yield Attempt(n, LETTERS[letter], f"reason {n}", ("convergence/diverged",) if letter in "MD" else ())
+        yield Attempt(n, LETTERS[letter], f"reason {n}", (DIVERGED,) if letter in "MD" else ())
 
 
 @pytest.fixture
@@ -64,11 +65,11 @@ def script(monkeypatch: pytest.MonkeyPatch) -> Script:
     def set_outcomes(**builds: str) -> list[int]:
         made: list[int] = []
 
-        def repeat(run: Path, build: Build, numbers: Sequence[int], *_: object) -> Generator[Attempt]:
+        def repeat(_: Repeater, build: Build, _own: object, numbers: Sequence[int]) -> Generator[Attempt]:
             made.extend(numbers)
             return play(builds[build.variables.get("V", "new")], numbers)
 
-        monkeypatch.setattr(attempts, "repeat", repeat)
+        monkeypatch.setattr(Repeater, "repeat", repeat)
         return made
 
     return set_outcomes
@@ -140,19 +141,20 @@ def test_the_budget_ends_the_build_of_a_project(run: str, tmp_path: Path) -> Non
 
 
 @pytest.mark.nightly
-def test_the_files_for_ci_are_red_before_the_search_begins(
+def test_the_files_for_ci_are_red_before_shrinking_begins(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seen: list[str] = []
 
-    def trace_bugs(*_: object) -> None:
+    def interrupt(*_: object) -> None:
         seen.extend(
             file.read_text() for name in ("junit.xml", "summary.md") for file in tmp_path.glob(f"*/{name}")
         )
+        raise KeyboardInterrupt
 
-    monkeypatch.setattr("sunder.harness.campaign.conclusion.trace_bugs", trace_bugs)
+    monkeypatch.setattr("sunder.harness.campaign.small_runs.plan_turn", interrupt)
     (file := tmp_path / "campaign.yaml").write_text(
-        "seeds: 1\nshrink: false\ndefaults: {workload: cart, nemesis: none, time: 1s, keys: 1, nodes: 3}"
+        "seeds: 1\ndefaults: {workload: cart, nemesis: none, time: 1s, keys: 1, nodes: 3}"
     )
     printed(["campaign", str(file), "--plant", "lww-wall-clock", "--runs", str(tmp_path)], 1)
     assert "<failure" in seen[0] and "has not ended" in seen[1]
@@ -189,9 +191,7 @@ def test_attempts_of_another_folder_or_world_are_made_again(run: str) -> None:
 
     assert count("..", run) == count("FF", run) == Rate(0, 5)
     assert count("FF", shutil.copytree(run, f"{run}-copy")) == count("FF", run, "docker") == Rate(5, 5)
-    assert series.find_baseline(Path(run), "docker") and not series.find_baseline(
-        Path(run), trusts_copies=True
-    )
+    assert series.find_baseline(Path(run), "docker") and not series.find_baseline(Path(run))
 
 
 @pytest.mark.parametrize(
@@ -238,17 +238,20 @@ def test_a_regression_test_needs_the_same_proof(letters: str, passes: bool | Non
 def test_an_attempt_must_prove_what_the_failing_run_has_proved(failure: Path) -> None:
     full = sunder.run(workload="cart", nemesis="kill", time="2s", nodes=3, seed=1)
     empty = sunder.replay(replace(full.schedule, faults=()))
-    original = Original.of(full, is_shrunk=True)
+    original = Original.of(full, (), is_shrunk=True)
     assert [original.judge(1, each).outcome for each in (full, empty)] == ["passed", "unknown"]
-    assert Original(["other/kind"], (), ()).judge(1, sunder.check(failure)).outcome == "failed differently"
+    assert (
+        Original([Failure("dynamo", "other", "kind")], (), ()).judge(1, sunder.check(failure)).outcome
+        == "failed differently"
+    )
 
     def change(name: str, status: Status) -> sunder.Result:
         changed = (replace(o, status=status) if o.name == name else o for o in full.obligations)
         return replace(full, obligations=tuple(changed))
 
     for stuck in (change("node:n1", Status.OPEN), change("errors", Status.OPEN)):
-        assert Original.of(stuck, is_shrunk=True).judge(1, stuck).outcome == "unknown"
-    lost = Original.of(sunder.check(failure), is_shrunk=False)
+        assert Original.of(stuck, (), is_shrunk=True).judge(1, stuck).outcome == "unknown"
+    lost = Original.of(sunder.check(failure), (), is_shrunk=False)
     assert lost.judge(1, change("cart", Status.WAIVED)).message == "cart was not judged"
     assert original.judge(1, replace(full, obligations=())).outcome == "unknown"
 
@@ -288,8 +291,5 @@ def test_an_option_replaces_the_drawn_one_but_not_the_release(tmp_path: Path) ->
 
 @pytest.mark.parametrize(("kind", "worst"), [("lost", 1), ("stale-read", 0)])
 def test_a_lost_write_is_worse_than_a_panic_but_a_stale_read_is_not(kind: str, worst: int) -> None:
-    names = ("logs/main.f/etcd", "linearizability/stale-read/etcd")
-    found = Verdict(
-        checker="linearizability", valid=Valid.INVALID, anomalies=(Anomaly(kind=kind, message=""),)
-    )
-    assert find_worst(names, [found]) == names[worst]
+    failures = (Failure("etcd", "logs", "crash", "main.f"), Failure("etcd", "linearizability", kind))
+    assert min(failures, key=lambda each: each.severity) == failures[worst]

@@ -91,7 +91,7 @@ def _invalid(*kinds: str) -> dict[str, Any]:
 def test_a_replay_quotes_what_it_found_and_names_what_is_gone(
     calm: Path, now: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The saved run has two anomalies. In the replay, one of them is gone, as after an incomplete fix."""
+    """The saved run has two anomalies. In the replay, one of them is gone, as after an incomplete fix. The worse one decides."""
     saved = json.loads((calm / "results.json").read_text())
     both = _invalid("lost", "diverged")
     saved |= {
@@ -104,9 +104,9 @@ def test_a_replay_quotes_what_it_found_and_names_what_is_gone(
     monkeypatch.setattr(
         execution, "run", lambda *a, **k: msgspec.structs.replace(run(*a, **k), **_invalid(now))
     )
-    told = printed(["replay", str(calm)]).out
+    told = printed(["replay", str(calm)], 0 if now == "lost" else 1).out
     gone = {"lost": "diverged", "diverged": "lost"}[now]
-    assert told.startswith("REPRODUCED")
+    assert told.startswith("REPRODUCED" if now == "lost" else "NOT REPRODUCED")
     assert f"{now} of k1" in told
-    assert f"no longer shown: {gone} ({gone})" in told
-    assert f"{gone} of k1" not in told
+    assert f"no longer shown: {gone}/{gone}" in told
+    assert "diverged of k1" not in told or now == "diverged"

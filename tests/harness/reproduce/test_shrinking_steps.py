@@ -28,7 +28,8 @@ from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
 from sunder.harness.core.spec.test import Test
-from sunder.harness.judging.result import Failure, Result
+from sunder.harness.judging.failure import Failure
+from sunder.harness.judging.result import AnomalyKey, Result
 from sunder.harness.reproduce import emitting, inputs, races, shrinking
 from sunder.harness.reproduce.conditions import find_conditions, list_faults
 from sunder.harness.reproduce.confidence import Rate
@@ -47,6 +48,7 @@ from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 
 SECOND = 1_000_000_000
 WANTED = ("durability", "too-few-copies", "k4")
+FAILURE = Failure("dynamo", *WANTED[:2])
 KILL = Kill(("n1",))
 RESTART = Restart(("n1",))
 
@@ -100,7 +102,7 @@ def nodes_that_fail(
     return tried
 
 
-def outcome(candidate: Schedule, shows: Failure | None) -> Result:
+def outcome(candidate: Schedule, shows: AnomalyKey | None) -> Result:
     bad: list[Verdict] = []
     if shows is not None:
         anomaly = Anomaly(kind=shows[1], key=shows[2], message="lost")
@@ -119,7 +121,7 @@ def four_and_a_kill(candidate: Schedule) -> bool:
 
 
 def minimised(budget_s: float = 1e6, world: str = "docker", whole: Schedule | None = None) -> Shrunk:
-    return shrinking.shrink(saved(world, whole), {}, [WANTED], budget_s, world)[1]
+    return shrinking.shrink(saved(world, whole), {}, [FAILURE], budget_s, world)[1]
 
 
 def shrink_while(
@@ -204,7 +206,7 @@ def test_a_campaign_tries_the_round_of_a_lost_write_alone_and_then_with_the_earl
     source = saved("sim", msgspec.structs.replace(schedule(), ops=ops, faults=ends, end=6))
     nodes_that_fail(monkeypatch, cycle([True]), has_puts(*needed))
     monkeypatch.setattr(Input, "anomaly", lambda *_: Anomaly(kind="lost", message="", witness=(3, 99)))
-    _, found = shrinking.shrink(source, {}, [WANTED], 1e6, operations_seconds=0)
+    _, found = shrinking.shrink(source, {}, [FAILURE], 1e6, operations_seconds=0)
     assert [o.value for o in found.schedule.ops] == kept
 
 
@@ -347,7 +349,7 @@ def test_lockstep_finds_the_round_the_fault_and_the_settings_with_several_seeds(
         faults=tuple(TimedFault(2 * i * SECOND, step, 2 * i) for i, step in enumerate(steps * 3, 1)),
     )
     source = msgspec.structs.replace(saved(), settings=settings, schedule=whole)
-    small, found = shrinking.shrink(source, {}, [WANTED], 1e6, operations_seconds=0)
+    small, found = shrinking.shrink(source, {}, source.list_failures(), 1e6, operations_seconds=0)
     assert found.knows_needs and find_conditions(small, found.schedule).words == needs
     assert [(o.value, o.time / SECOND) for o in found.schedule.ops] == [(9, 1), (11, 3), (13, 5), (15, 7)]
     assert small.nodes < 5
@@ -365,7 +367,7 @@ def test_a_campaign_separates_a_failure_from_a_frequent_bug_without_time_for_sin
     replace_runs(monkeypatch, run)
     ops = tuple(msgspec.structs.replace(o, f="get") if o.order % 2 else o for o in schedule().ops)
     source = saved("lockstep", msgspec.structs.replace(schedule(), ops=ops))
-    _, found = shrinking.shrink(source, {}, [WANTED], 1e6, "lockstep", operations_seconds=0)
+    _, found = shrinking.shrink(source, {}, [FAILURE], 1e6, "lockstep", operations_seconds=0)
     assert found.result and found.result.failures == {WANTED}
 
 
@@ -394,15 +396,6 @@ def test_lockstep_repeats_the_smallest_schedule_until_most_seeds_fail(
     assert (
         len({op["key"] for op in runpy.run_path(str(tmp_path / "test_it.py"))["SCHEDULE"]["ops"]}) == copies
     )
-
-
-def test_a_hurried_campaign_takes_the_first_part_that_fails_often(monkeypatch: pytest.MonkeyPatch) -> None:
-    lose_by_chance(monkeypatch, 2)
-    monkeypatch.setattr(Input, "anomaly", lambda *_: Anomaly(kind="lost", message="", witness=(4,)))
-    faults = (TimedFault(30_000_000, KILL, 200), TimedFault(95_000_000, Settle(), 201))
-    source = saved("lockstep", msgspec.structs.replace(schedule(), faults=faults))
-    _, found = shrinking.shrink(source, {}, [WANTED], 1e6, "lockstep", is_hurried=True)
-    assert (len(found.schedule.ops), found.copies, found.attempts) == (10, 5, 2)
 
 
 def test_faults_that_may_leave_damage_are_not_repeated_in_rounds() -> None:
@@ -490,7 +483,7 @@ def test_operations_that_prove_the_failure_are_not_tried_again(monkeypatch: pyte
     replace_runs(monkeypatch, run)
     monkeypatch.setattr(races, "OPERATIONS_MAX", 0)
     source = msgspec.structs.replace(saved(), schedule=stale(0))
-    _, found = shrinking.shrink(source, {}, [WANTED], 1e6, "docker")
+    _, found = shrinking.shrink(source, {}, [FAILURE], 1e6, "docker")
     assert found.result is not None and found.minimal
     assert found.instead == [GONE, "all is well"]
     assert set(tried) == {2}
@@ -509,10 +502,10 @@ def test_the_simulator_may_show_a_less_serious_failure(monkeypatch: pytest.Monke
         return outcome(candidate, elsewhere)
 
     replace_runs(monkeypatch, run)
-    settings, found = shrinking.shrink(source, {}, source.failures(), 1e6)
+    settings, found = shrinking.shrink(source, {}, source.list_failures(), 1e6)
     assert settings.world == "sim"
     assert found.result is not None and found.failure == elsewhere
-    assert shrinking.shrink(source, {}, [WANTED], 1e6, "sim")[1].result is None
+    assert shrinking.shrink(source, {}, [FAILURE], 1e6, "sim")[1].result is None
 
 
 @pytest.mark.parametrize(("rate", "times"), [(Rate(5, 5), 5), (Rate(1, 5), 20)])
@@ -537,7 +530,7 @@ def test_a_test_for_real_nodes_states_its_failure_rate(tmp_path: Path, rate: Rat
     ("shown", "counts"), [((*WANTED[:2], "k9"), True), ((WANTED[0], "phantom", "k4"), False)]
 )
 def test_another_key_is_the_same_failure_but_another_kind_is_not(
-    monkeypatch: pytest.MonkeyPatch, shown: Failure, counts: bool
+    monkeypatch: pytest.MonkeyPatch, shown: AnomalyKey, counts: bool
 ) -> None:
     replace_runs(monkeypatch, lambda _, candidate, **__: outcome(candidate, shown))
     assert (minimised(world="sim").result is not None) == counts

@@ -1,6 +1,6 @@
 """Run folders that earlier versions wrote can still be judged, shown and replayed.
 
-Each archive in `frozen_runs/` is named after the version or commit that wrote it, and its verdict. Never rewrite one:
+Each archive in `frozen_runs/` is named after the version or commit that wrote it, and its verdict. Never rewrite one of a release:
 if a test fails, make the code read the old format. Add a valid and an invalid run for each release:
 
     sunder run --time 3s --rate 30 --nodes 3 --seed 1 --plant lww-wall-clock    # valid: --workload register, no --plant

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import errno
+import json
 import resource
 import sqlite3
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 from commands import printed
-from small_campaigns import campaign
 
-from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.cli.main import call
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
@@ -136,18 +136,29 @@ def test_a_history_that_outgrows_the_disk_is_judged_completely(tmp_path: Path) -
     assert output.project(saved, output.SAVED) == output.project(whole, output.SAVED)
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("fake_workers")
-@pytest.mark.parametrize(("seed", "code"), [(7, 1), (8, 255), (1, 255)])
-def test_a_campaign_on_a_full_disk_still_reports_the_last_job(
-    seed: int, code: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def full(*_: Any) -> None:
-        problem = sqlite3.OperationalError("database or disk is full")
-        problem.sqlite_errorcode = sqlite3.SQLITE_FULL
-        raise problem
+class FillingConnection(sqlite3.Connection):
+    """Its disk is full as soon as a job has begun."""
 
-    monkeypatch.setattr(Outcomes, "record", full)
-    err = campaign(f"{{workloads: [cart], seeds: [{seed}]}}", code=code).err
-    assert "free some disk space, then continue with `sunder campaign campaign.yaml --resume`" in err
-    assert "Traceback" not in err
+    is_full = False
+
+    def execute(self, sql: str, *values: Any) -> sqlite3.Cursor:
+        if self.is_full and sql.startswith("INSERT"):
+            problem = sqlite3.OperationalError("database or disk is full")
+            problem.sqlite_errorcode = sqlite3.SQLITE_FULL
+            raise problem
+        self.is_full |= "INTO begun" in sql
+        return super().execute(sql, *values)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("alone")
+@pytest.mark.parametrize(("words", "code"), [(["--plant", "lww-wall-clock"], 1), ([], 255)])
+def test_a_campaign_on_a_full_disk_still_reports_the_last_job(
+    words: list[str], code: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sqlite3, "connect", partial(sqlite3.connect, factory=FillingConnection))
+    Path("campaign.yaml").write_text("{seeds: [1], defaults: {nemesis: none, time: 1s, keys: 1, nodes: 3}}")
+    err = printed(["campaign", "campaign.yaml", *words], code).err
+    assert "free some disk space" in err and "--resume" in err and "Traceback" not in err
+    [summary] = Path("runs").glob("*/summary.json")
+    assert json.loads(summary.read_text())["jobs"] == {"invalid" if words else "valid": 1}

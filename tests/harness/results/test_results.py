@@ -14,17 +14,16 @@ import pytest
 from commands import printed
 
 from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.campaign.outcomes import junit
+from sunder.harness.campaign.render import junit
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
-from sunder.harness.judging import failure_names
+from sunder.harness.judging.failure import list_failures
 from sunder.harness.judging.result import Result
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording, create_folder, discard_folder
 from sunder.harness.results.run_folder import SavedRun
-from sunder.history.op import Header
 
 NOON = datetime(2024, 5, 6, 12, 0, 0, tzinfo=UTC)
 
@@ -146,12 +145,10 @@ def test_an_unwritable_runs_directory_is_reported_in_one_sentence(tmp_path: Path
 
 
 def test_a_fingerprint_is_checker_anomaly_and_system() -> None:
-    header = Header(families=("pause", "kill"))
     bad = Verdict(checker="siblings", valid=Valid.INVALID)
     measured = Verdict(checker="cart", valid=Valid.INVALID, judged=False)
-    assert failure_names.fingerprints(header, [bad, measured]) == ("siblings/invalid",)
-    other = msgspec.structs.replace(header, system="redis")
-    assert failure_names.fingerprints(other, [bad]) == ("siblings/invalid/redis",)
+    for system, name in (("dynamo", "siblings/invalid"), ("redis", "siblings/invalid/redis")):
+        assert [each.fingerprint for each in list_failures(system, [bad, measured])] == [name]
 
 
 def test_junit_distinguishes_failures_errors_and_skipped_tests() -> None:

@@ -10,6 +10,7 @@ concurrency:
 jobs:
   sunder:
     runs-on: ubuntu-24.04
+    timeout-minutes: 360   # the most that GitHub allows: keep the budget in sunder.yaml at 5h or less
     steps:
       - uses: actions/checkout@v4
         with: {fetch-depth: 0, persist-credentials: false}   # sunder builds earlier commits, to find the guilty one
@@ -28,6 +29,7 @@ jobs:
         uses: actions/cache/restore@v4   # without the earlier campaigns, every bug looks new
         with: {path: runs, key: "sunder-${{ github.run_id }}-${{ github.run_attempt }}", restore-keys: sunder-}
       - if: github.event_name != 'pull_request'
+        timeout-minutes: 340   # leaves time to keep the results
         run: sunder campaign --world lockstep   # change it together with `world` in sunder.yaml
       - if: always() && github.event_name != 'pull_request'
         run: sunder prune --yes

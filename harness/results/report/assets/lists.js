@@ -1,7 +1,7 @@
 // Lists that readers can search, sort and compare. The address contains what they chose, so that it can be shared.
 
 const SHOWN = matchMedia("(max-width: 720px)").matches ? 15 : 50;
-const MARKS = { invalid: "✕", "harness-error": "!", broken: "!", unknown: "?", unfinished: "…", valid: "✓", found: "✓", "not-found": "–" };
+const MARKS = { invalid: "✕", "harness-error": "!", unknown: "?", unfinished: "…", valid: "✓" };
 
 const present = (value) => [value].flat().filter((one) => one !== null && one !== undefined && one !== "").map(String);
 

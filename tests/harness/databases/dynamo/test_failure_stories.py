@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from typing import Any
 
 import pytest
 import yaml
 from commands import ROOT
+from other_process import run_one
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.jobs import Job
-from sunder.harness.campaign.pool import run_jobs
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 
@@ -42,8 +40,6 @@ def test_every_story_is_valid(name: str) -> None:
     ],
 )
 def test_a_planted_bug_fails_its_story(name: str, planted_bug: str, checker: str) -> None:
-    jobs = [Job(resolve({"seed": 1, "planted_bug": planted_bug}, file=story(name)))]
-    with closing(run_jobs(jobs, 1)) as results:
-        (result,) = results
-    assert result.verdict is Valid.INVALID, result.result.error
-    assert any(f.startswith(f"{checker}/") for f in result.result.fingerprints), result.result.fingerprints
+    result = run_one(resolve({"seed": 1, "planted_bug": planted_bug}, file=story(name)))
+    assert result.verdict is Valid.INVALID, result.error
+    assert any(f.startswith(f"{checker}/") for f in result.fingerprints), result.fingerprints

@@ -4,7 +4,6 @@ import gzip
 import html
 import re
 from collections.abc import Sequence
-from contextlib import nullcontext
 from pathlib import Path
 
 import dpkt
@@ -16,7 +15,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sunder.checkers.verdict import Anomaly
-from sunder.harness.campaign import tracing
 from sunder.harness.config.configuration import screen_settings
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
@@ -191,7 +189,8 @@ def test_without_a_capture_new_lines_are_counted_and_ordered_with_the_operations
 
 
 def test_lines_that_a_green_run_has_with_other_numbers_are_usual() -> None:
-    usual = unusual.list_templates(HISTORY, {"n1": '{"ts": 1, "msg": "3ebc01 leads", "peer": "a"}'})
+    usual = unusual.list_errors(HISTORY)
+    usual.update(unusual.list_templates({"n1": '{"ts": 1, "msg": "3ebc01 leads", "peer": "a"}'}))
     red = {"n2": '{"ts": 2, "msg": "ee274c leads", "peer": "b"}\nskipped 4\nskipped 5\nWARN gap'}
     found = unusual.compare_with_green(HISTORY, red, usual, 1)
     assert [(each.template, each.count) for each in found.kinds] == [("WARN gap", 1), ("skipped #", 2)]
@@ -233,7 +232,6 @@ def test_a_full_capture_loses_its_oldest_events() -> None:
 @pytest.mark.nightly
 def test_a_campaign_shows_why_without_further_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(tracing, "_copy_repositories", lambda _: nullcontext([]))  # no commit is guilty
     (tmp_path / "campaign.yaml").write_text(
         """
         name: campaign
@@ -252,8 +250,7 @@ def test_a_campaign_shows_why_without_further_steps(tmp_path: Path, monkeypatch:
     printed(["campaign", "campaign.yaml"], 1)
     index = (tmp_path / "runs/campaign/index.html").read_text()
     file = tmp_path / "runs/campaign" / re.findall(r'href="([^"]*report.html)"', index)[0]
-    for page in (index, file.read_text()):
-        assert re.search(r"compared with 1 green run.*?<code>connection refused</code>", page)
+    assert re.search(r"compared with 1 green run.*?<code>connection refused</code>", file.read_text())
     assert any(re.match(r"n\d → n\d \[", row) for row in list_open_rows(file.read_text()))
 
     replay = re.findall(r'"command"><code>(.*?)<', index)[0]

@@ -1,0 +1,77 @@
+"""Owns the time of a campaign. Each phase gets a share of what is left, so unused time passes on."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+from math import inf
+
+from sunder.harness.common import screen
+
+PREPARE, RECHECK = 0.15, 0.5
+"""The largest shares for a smoke test or the build of a clean clone, and for repeating the small runs of open bugs."""
+
+SHRINK, TRACE, TRACE_SECONDS_MAX = 0.2, 0.4, 3600.0
+"""The shares that the search leaves to shrinking and to other commits, if these have work."""
+
+CLOSE, CLOSE_SECONDS_MAX = 0.04, 60.0
+"""The share for judging the last jobs, and for writing the results."""
+
+
+@dataclass(frozen=True)
+class Deadline:
+    """A time on the monotonic clock."""
+
+    at: float
+
+    @property
+    def seconds_left(self) -> float:
+        return self.at - time.monotonic()
+
+    def has_passed(self) -> bool:
+        return self.seconds_left <= 0
+
+
+@dataclass(frozen=True)
+class Turn:
+    """One turn of searching, shrinking and tracing. The first two deadlines hold only if a later phase has work."""
+
+    last_job: Deadline
+    """No job begins after it."""
+    search: Deadline
+    """Running jobs are stopped."""
+    shrink_share: float
+    """The part of the remaining time that shrinking gets."""
+
+
+@dataclass
+class Budget:
+    """The time from the start of the command to its summary, and what it is spent on."""
+
+    began: float
+    seconds: float = inf
+    doing: str = "preparing"
+    """Empty when the campaign has ended."""
+
+    @property
+    def end(self) -> Deadline:
+        """The time at which all phases end."""
+        return Deadline(self.began + self.seconds - min(CLOSE * self.seconds, CLOSE_SECONDS_MAX))
+
+    def take(self, share: float) -> Deadline:
+        """Returns the time at which this share of the rest is spent."""
+        return Deadline(time.monotonic() + share * self.end.seconds_left) if share else Deadline(0)
+
+    def plan_turn(self, *, shrinks: bool, traces: bool) -> Turn:
+        """Divides the rest among the phases that this campaign has."""
+        trace = min(TRACE, TRACE_SECONDS_MAX / max(1, self.end.seconds_left)) if traces else 0
+        reserve = (shrink := SHRINK if shrinks else 0) + trace
+        return Turn(self.take(1 - reserve), self.take(1 - reserve / 2), shrink and shrink / reserve)
+
+    def tell(self, doing: str) -> None:
+        self.doing = doing
+
+    def describe(self) -> str:
+        """Returns the progress line."""
+        total = f" of {screen.duration(self.seconds)}" if self.seconds < inf else ""
+        return self.doing and f"[{screen.duration(time.monotonic() - self.began)}{total}] {self.doing}"

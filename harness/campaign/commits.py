@@ -1,0 +1,199 @@
+"""Repeats a failure on other commits: to compare a pull request with its base, and to find the commit that caused it.
+
+A commit can change the timing of a run, and so hide a failure or bring it to light without causing it. So each commit
+repeats the run with many seeds, and is guilty only if the latest code fails clearly less often without it. The search
+itself takes a commit for good after a few passes. That is sometimes wrong, but the proof does not rely on it.
+"""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from itertools import count, islice
+
+from msgspec.structs import replace
+
+from sunder.harness.campaign.entries import Entry
+from sunder.harness.campaign.job import Job
+from sunder.harness.campaign.records import Commit, OnBase, Trace
+from sunder.harness.campaign.repository import UNUSABLE, Checkout, explain
+from sunder.harness.common import scratch, screen
+from sunder.harness.common.building import BuildFailed
+from sunder.harness.config.plugins import hash_plugins
+from sunder.harness.reproduce.attempts import ORIGINAL, RED, Attempt, Repeater
+from sunder.harness.reproduce.confidence import CHECKPOINTS, attempts_needed
+from sunder.harness.reproduce.executor import Executor
+from sunder.harness.reproduce.series import Series, is_rarer, make_key
+from sunder.harness.results import wording
+
+PASSES_MIN = 2
+"""The smallest number of attempts after which the search takes a commit for good."""
+
+BASE_JOBS_MAX = 100
+"""The base of a pull request gets at most this many jobs to show why one of the branch was unknown."""
+
+
+def on_commit(
+    repeater: Repeater, own: Mapping[str, str], checkout: Checkout, commit: str, without: Sequence[str] = ()
+) -> Series:
+    """Returns the series on a commit, without the commits in `without`. It continues saved attempts on the same code.
+
+    `own` has the settings that only the user may choose.
+    """
+    name = " without ".join((f"commit {commit[:8]}", *(each[:8] for each in without)))
+    there = {key: checkout.locate(text) for key, text in own.items()}
+
+    def make(numbers: Sequence[int]) -> Generator[Attempt]:
+        if repeater.is_late():
+            return
+        repeater.tell(f"building {name}")
+        try:
+            with checkout.at(commit, without, repeater.is_late) as build:
+                repeater.tell(f"repeating the failure on {name}")
+                yield from repeater.repeat(build, there, numbers)
+        except UNUSABLE as problem:
+            if not repeater.is_late():
+                if isinstance(problem, BuildFailed):
+                    screen.note(f"{name}: {explain(problem)}")
+                yield from [Attempt(number, "error", explain(problem)) for number in numbers]
+
+    code = checkout.hash_code(commit, without) or name
+    key = make_key(code, checkout.repository.build, sorted(own.items()), hash_plugins(), repeater.failure)
+    return Series(name, make, repeater.run, key, tell=lambda _, attempt: repeater.tell(f"{name}, {attempt}"))
+
+
+@dataclass(eq=False)
+class Tracer:
+    """Searches the commits up to `latest` for the cause of one failure."""
+
+    repeater: Repeater
+    own: Mapping[str, str]
+    checkout: Checkout
+    latest: str
+    base: str = ""
+    """The base of a pull request."""
+    _series: dict[tuple[str, ...], Series] = field(default_factory=dict[tuple[str, ...], Series])
+    _uses_new_runs: bool = False
+
+    def trace(self, job: str, suspects: Iterable[Commit]) -> Trace:
+        """`job` names the run for the log. `suspects` have caused other failures, and one bug often causes several."""
+        self._uses_new_runs = self._open(self.latest).prefers_new_runs()
+        on_base = self._compare_with_base() if self.base else None
+        commit, between = None, ""
+        if on_base in (None, "lacks it"):
+            commit = next((each for each in suspects if self._is_guilty(each.id)), None)
+            if commit is None:
+                commit, between = self._search()
+        return Trace(
+            job=job,
+            failure=self.repeater.failure,
+            on_base=on_base,
+            commit=commit,
+            between=between,
+            builds=tuple(str(self._on(*key)) for key, each in self._series.items() if each.attempts),
+            is_complete=commit is not None or on_base == "has it" or not self.repeater.is_late(),
+        )
+
+    def _open(self, commit: str, *without: str) -> Series:
+        if (key := (commit, *without)) not in self._series:
+            self._series[key] = on_commit(self.repeater, self.own, self.checkout, commit, without)
+            self._series[key].count_only(self.repeater.failure)
+        return self._series[key]
+
+    def _on(self, commit: str, *without: str) -> Series:
+        """Returns the attempts that measure a commit, after taking out the commits in `without`."""
+        series = self._open(commit, *without)
+        return series.select_new_runs() if self._uses_new_runs else series
+
+    def _compare_with_base(self) -> OnBase:
+        """Only a failure on the base excuses one of the branch. It does not if the branch fails clearly more often."""
+        if (is_new := is_rarer(self._on(self.base), self._on(self.latest))) is not None:
+            return "lacks it" if is_new else "has it"
+        (before := self._open(self.base)).extend([ORIGINAL])  # the failure may be too rare for new seeds
+        if before.find("failed") and not self._on(self.latest).measure() and not self.repeater.is_late():
+            return "has it"
+        symptom = replace(self.repeater.failure, marks=())
+        red = (each for each in before.attempts.values() if each.outcome in RED)
+        return "may have it" if any(symptom.is_among(each.failures) for each in red) else "lacks it"
+
+    def _is_guilty(self, commit: str) -> bool:
+        """If later changes keep a commit from being taken out, compares it with its parent."""
+        if self.checkout.hash_code(self.latest, [commit]):
+            return bool(is_rarer(self._on(self.latest, commit), self._on(self.latest)))
+        parent, whole = self.checkout.git("rev-parse", f"{commit}~1", commit).split()
+        return bool(is_rarer(self._on(parent), self._on(whole)))
+
+    def _search(self) -> tuple[Commit | None, str]:
+        """Returns the guilty commit, or else the range in which the failure began, if that is known."""
+        if (now := self._on(self.latest).measure()) is None:
+            return None, ""  # an uncommitted change has caused the failure, or it is too rare
+        between, git = "", self.checkout.git
+        # A few attempts can mislead a search. So one that proves nothing is followed by a more careful one.
+        for times in (max(PASSES_MIN, attempts_needed(now.likely)), min(2 * now.times, CHECKPOINTS[-1])):
+            if (good := self.base or self._find_good_commit(times)) is None:
+                break
+            bad = self._bisect(good, times)
+            between = "..".join(git("rev-parse", "--short", each) for each in (good, bad or self.latest))
+            if bad is not None and self._is_guilty(bad):
+                is_of_test = self.checkout.changes_only_checks(bad)  # it may only have revealed an old bug
+                return (None, between) if is_of_test else (self.checkout.describe(bad), "")
+        return None, "" if self.repeater.is_late() else between
+
+    def _find_good_commit(self, times: int) -> str | None:
+        """Goes 1, 2, 4 and more commits back, until the failure is gone."""
+        history = self.checkout.git("rev-list", self.latest, "--first-parent", "--", *self.checkout.paths)
+        older = history.split()[1:]
+        tried = [*(older[(1 << n) - 1] for n in range(len(older).bit_length())), *older[-1:]]
+        return next((each for each in tried if self._on(each).shows(times) is False), None)
+
+    def _bisect(self, good: str, times: int) -> str | None:
+        """Returns the first commit after `good` that fails, or None if several remain possible."""
+        git, skipped = self.checkout.git, set[str]()
+        bad, goods = self.latest, [good]
+        with suppress(subprocess.CalledProcessError):
+            while not self.repeater.is_late():
+                # Git lists the commits between both, and the one that divides them best comes first.
+                listed = git("rev-list", "--bisect-all", bad, "--not", *goods, "--", *self.checkout.paths)
+                left = [line.split()[0] for line in listed.splitlines()]
+                if (
+                    len(left) == 1
+                ):  # in a shallow clone, it may have no parent, and then the failure may be older
+                    return left[0] if git("rev-parse", "--verify", f"{left[0]}~1") else None
+                newest = git("rev-list", "-1", bad, "--", *self.checkout.paths)
+                if (commit := next((each for each in left if each not in {newest, *skipped}), None)) is None:
+                    break
+                match self._on(commit).shows(times):
+                    case True:
+                        bad = commit
+                    case False:
+                        goods.append(commit)
+                    case None:
+                        skipped.add(commit)
+        return None
+
+
+def look_for_reasons(
+    reasons: Sequence[Entry], executor: Executor, checkout: Checkout, base: str, is_late: Callable[[], bool]
+) -> Iterator[Trace]:
+    """Runs jobs on the base of a pull request, until they have shown the reasons why jobs of the branch are unknown.
+
+    These jobs have the settings of the unknown ones: first with their seeds, and then with the following seeds.
+    """
+    missing, ended = {each.failure for each in reasons}, 0
+    unknown = [run.job.settings for each in reasons for run in each.runs]
+    later = (replace(each, seed=(each.seed or 0) + turn) for turn in count() for each in unknown)
+    with suppress(*UNUSABLE), scratch.folder("jobs") as runs, checkout.at(base, (), is_late) as build:
+        jobs = (Job(settings=checkout.adapt_settings(each)).with_folder(runs) for each in later)
+        with closing(executor.run_all(islice(jobs, BASE_JOBS_MAX), build, is_late)) as answers:
+            for job, answer in answers:
+                outcome = job.judge(answer)
+                ended += outcome.verdict is not None
+                if not (missing := missing.difference(dict(outcome.failures))):
+                    break
+    for each in reasons:
+        on_base = "lacks it" if each.failure in missing else "has it"
+        said = f"commit {base[:8]} {on_base}, after {wording.count(ended, 'job')}"
+        trace = Trace(job=each.example.job.run, failure=each.failure, on_base=on_base, builds=(said,))
+        yield replace(trace, is_complete=on_base == "has it" or not is_late())

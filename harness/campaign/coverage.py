@@ -1,0 +1,135 @@
+"""Says what a job could have reached, and how often it did. A campaign adds these counts up."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from typing import Any
+
+from msgspec.structs import replace
+
+from sunder.checkers.health.expected import disruptions
+from sunder.checkers.health.faults import CANDIDATES, description, family_of, seen_after
+from sunder.checkers.health.maintenance import group_attempts
+from sunder.checkers.obligations import Status, decide
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign.records import Coverage
+from sunder.harness.config.objects import make_test
+from sunder.harness.config.registry import options_of_system
+from sunder.harness.config.settings import ALL, SIZES, Settings
+from sunder.harness.config.variation import list_choices, list_families
+from sunder.harness.core.spec.planning import list_targets
+from sunder.harness.judging.result import Result
+from sunder.history.op import BACKUP, MAINTENANCE
+from sunder.nemeses.target import LEADER
+
+FAULT, FAILPOINT, SETTING, AVOIDED, GOAL = "fault", "failpoint", "setting", "avoided", "goal"
+
+KINDS = {
+    FAULT: "Faults",
+    MAINTENANCE: "Maintenance",
+    FAILPOINT: "Failpoints",
+    LEADER: "Leaders that were hit",
+    SETTING: "Settings",
+    AVOIDED: "Avoided to get past a failure",
+    GOAL: "Coverage goals",
+}
+"""The kinds of goals, with their titles. GOAL has the rare states of the simulator, and every `sometimes`."""
+
+REQUIRED = (FAULT, MAINTENANCE)
+"""A single run leaves most of these out, so the campaign as a whole must prove each of them."""
+
+
+def measure(asked: Settings, drawn: Settings, result: Result) -> Coverage:
+    """Returns the goals of a job with the settings `asked`, and how often its run with the settings `drawn` reached each."""
+    evidence = [verdict.evidence for verdict in result.checks if verdict.checker in ("properties", "logs")]
+    faults = (each.evidence.get("families", {}) for each in result.checks if each.checker == "faults")
+    families: dict[str, Any] = next(faults, dict[str, Any]())
+    steps = result.history.nemesis
+    aimed = (description(op).get("nodes", ()) for op in steps if op.invoke.meta.get("aim") == LEADER)
+    found: Coverage = {
+        FAULT: _count_faults(asked, result, families),
+        FAILPOINT: {name: 0 for op in steps for name in seen_after(op).get(CANDIDATES, ())}
+        | Counter(iter(families.get(FAILPOINT, {}).get("failpoints", ()))),
+        LEADER: Counter(nodes[0] for nodes in aimed if len(nodes) == 1),
+        SETTING: {
+            name_choice(name, each): int(each == get_value(drawn, name) and result.history.answered)
+            for name, values in list_choices(asked).items()
+            for each in values
+        },
+        GOAL: {name: int(has_happened) for name, has_happened in result.recorded.coverage.items()}
+        | {name: 0 for each in evidence for name in each.get("never", ())}
+        | {name: 1 for each in evidence for name in each.get("happened", ())},
+    }
+    if MAINTENANCE in (list_families(asked) if ALL in asked.nemesis else drawn.nemesis):
+        attempts, targets = group_attempts(result.history), list_targets(make_test(drawn))
+        found[MAINTENANCE] = {
+            name: sum(each.has_worked for each in attempts.get(name, ())) for name in targets
+        }
+    if result.verdict is Valid.UNKNOWN:  # it proves nothing
+        found |= {kind: dict.fromkeys(found.get(kind, ()), 0) for kind in REQUIRED}
+    return {kind: dict(counts) for kind, counts in found.items() if counts}
+
+
+def _count_faults(asked: Settings, result: Result, families: dict[str, Any]) -> dict[str, int]:
+    statuses = {each.name: each.status for each in result.obligations}
+    # The checker `faults` does not run if backups are the only family.
+    backups = sum(family_of(op) == BACKUP and op.type == "ok" for op in disruptions(result.history))
+    counts: dict[str, int] = {}
+    for name in list_families(asked) if ALL in asked.nemesis else result.history.header.families:
+        status = statuses.get(_name_obligation(name))
+        if name != MAINTENANCE and status is not Status.WAIVED and (status or ALL in asked.nemesis):
+            counts[name] = families.get(name, {}).get("verified", backups) if status is Status.MET else 0
+    return counts
+
+
+def _name_obligation(family: str) -> str:
+    return "restore" if family == BACKUP else f"fault:{family}"
+
+
+def add_up(parts: Iterable[Coverage]) -> dict[str, Counter[str]]:
+    """Returns the sums. They include the goals that were never reached."""
+    sums = defaultdict[str, dict[str, int]](dict)
+    for part in parts:
+        for kind, counts in part.items():
+            own = sums[kind]
+            for name, count in counts.items():
+                own[name] = own.get(name, 0) + count
+    return {kind: Counter(sums[kind]) for kind in KINDS}
+
+
+def get_value(settings: Settings, name: str) -> object:
+    """Returns the value of a setting that the seed may choose."""
+    if name in SIZES:
+        return getattr(settings, name)
+    return dict(settings.options).get(name, (options_of_system(settings.system) or {})[name].default)
+
+
+def name_choice(name: str, value: object) -> str:
+    return f"{name}={value:g}" if isinstance(value, float) else f"{name}={value}"
+
+
+def list_gaps(result: Result) -> tuple[str, ...]:
+    """Returns the open obligations of an invalid job, or of an unknown one whose seed has merely not tested them."""
+    proofs = [proof for verdict in result.checks for proof in verdict.proofs]
+    untested = {(each.obligation, each.text) for each in proofs if each.is_untested}
+    left = {each.name: each.text for each in result.obligations if each.status is Status.OPEN}
+    is_by_chance = result.verdict is Valid.UNKNOWN and left.items() <= untested
+    return tuple(left) if is_by_chance or result.verdict is Valid.INVALID else ()
+
+
+def excuse_idle_families(asked: Settings, result: Result) -> Result:
+    """Returns the result of a run as that of a job. Its seed may choose a family in vain, if another one has an effect.
+
+    The family stays among the job's gaps, so another job must prove it.
+    """
+    if result.verdict is not Valid.UNKNOWN:
+        return result
+    families = {_name_obligation(each): each for each in result.history.header.families}
+    drawn = {name for name, each in families.items() if ALL in asked.nemesis and each not in asked.nemesis}
+    met, gaps = [each.name for each in result.obligations if each.status is Status.MET], list_gaps(result)
+    if not (gaps and drawn.issuperset(gaps)) or families.keys().isdisjoint(met):
+        return result
+    excused = {**result.history.header.waived, **dict.fromkeys(gaps, "other jobs must prove it")}
+    verdict = decide(met, result.checks, excused).verdict
+    idle = " and ".join(families[each] for each in gaps)
+    message = f"{verdict}: all checks passed, but {idle} had no effect. This run alone is unknown, so other jobs must make up for that"
+    return replace(result, verdict=verdict, message=message)

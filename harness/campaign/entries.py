@@ -1,0 +1,368 @@
+"""Sorts the jobs that did not pass into entries: bugs, symptoms, their variants, errors, and reasons for being unknown.
+
+All of this is pure. It looks at the jobs of all campaigns in the log, so that an entry keeps its id and its age.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import reduce
+from hashlib import sha256
+from typing import NamedTuple, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from sunder.checkers.verdict import PRECEDENCE, Valid
+from sunder.harness.campaign.notes import Note
+from sunder.harness.campaign.records import AnyRecord, Closed, Outcome, Recheck, SmallRun, Started, Trace
+from sunder.harness.judging.failure import Failure
+from sunder.harness.reproduce.conditions import OUTAGE, Conditions
+
+CALM_JOBS, WEAK_CLUES_MAX = 5, 50
+"""Functions and harmless log lines are weak clues. They count only if the last CALM_JOBS green jobs had no new ones, and if
+a run has at most WEAK_CLUES_MAX."""
+
+R = TypeVar("R")
+
+
+class Run(NamedTuple):
+    """One failure of one job."""
+
+    job: Outcome
+    failure: Failure
+    message: str
+    clues: dict[str, str]
+    """The log lines and functions that no green job has, each with an example."""
+    small: SmallRun | None = None
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """The log's records about it have this `job`, and a failure with this symptom."""
+        return self.job.run, self.failure.symptom
+
+    @property
+    def folder(self) -> str:
+        """Its small run if it has one, relative to the campaign's folder."""
+        return (self.small and self.small.run) or self.job.run
+
+
+class Entry(msgspec.Struct, frozen=True, kw_only=True):
+    """The runs with one failure."""
+
+    id: str
+    failure: Failure
+    runs: Sequence[Run]
+    """Those of the last campaign."""
+    all_runs: Sequence[Run]
+    """Those of all campaigns since it was last closed."""
+    example: Run
+    needs: Conditions | None = None
+    """What shrinking has found, if that makes it a bug."""
+    clue: str = ""
+    """What sets a variant apart."""
+    since: Started
+    last_seen: Started
+    is_seen: bool
+    """Whether the last campaign has shown it, in a job or by repeating its small run."""
+    is_closed: bool = False
+    trace: Trace | None = None
+    recheck: Recheck | None = None
+    """The last one since it was seen in a job."""
+    note: Note = Note()
+    is_excused: bool = False
+    """Whether the note applies to all its runs."""
+
+    @property
+    def verdict(self) -> Valid:
+        """That of its jobs. It is unknown if the base of a pull request may have the failure too."""
+        assert self.example.job.verdict is not None, self.example
+        return (
+            Valid.UNKNOWN if self.trace and self.trace.on_base == "may have it" else self.example.job.verdict
+        )
+
+    @property
+    def is_inherited(self) -> bool:
+        return self.trace is not None and self.trace.on_base == "has it"
+
+    @property
+    def is_accepted(self) -> bool:
+        return self.is_excused or self.is_inherited
+
+    @property
+    def is_failure(self) -> bool:
+        """Whether its jobs are invalid."""
+        return self.example.job.verdict is Valid.INVALID
+
+    @property
+    def is_reason(self) -> bool:
+        """Whether its jobs are unknown."""
+        return self.example.job.verdict is Valid.UNKNOWN
+
+    @property
+    def is_bug(self) -> bool:
+        return self.needs is not None or bool(self.trace and self.trace.commit)
+
+    @property
+    def is_new(self) -> bool:
+        return self.is_seen and self.since == self.last_seen
+
+    @property
+    def awaits_recheck(self) -> bool:
+        """Whether only its small run can say if it is still there."""
+        has_passed = self.recheck is not None and self.recheck.passes
+        return self.example.small is not None and not (self.is_seen or self.is_accepted or has_passed)
+
+    @property
+    def also(self) -> list[Failure]:
+        """The other failures of its runs."""
+        others = {each.symptom: each for run in self.runs for each, _ in run.job.failures}
+        return [each for symptom, each in others.items() if symptom != self.failure.symptom]
+
+    def make_note(self) -> Note:
+        """Returns its note, with what a reader of this entry sees."""
+        had = [run.job.conditions for run in self.all_runs]
+        options = tuple({repr(each.options): each.options for each in had}.values())
+        return replace(
+            self.note,
+            symptoms=tuple(sorted({each.symptom for run in self.all_runs for each, _ in run.job.failures})),
+            clues=tuple(sorted({*self.note.clues, *(clue for run in self.all_runs for clue in run.clues)})),
+            options=options if self.is_failure else None,
+            conditions=self.needs or reduce(Conditions.intersect, had),
+        )
+
+
+@dataclass
+class Green:
+    """What the valid jobs of a system have shown."""
+
+    jobs: int = 0
+    calm_jobs: int = 0
+    """How many of the last ones have shown nothing new."""
+    seen: set[str] = field(default_factory=set[str])
+    """Their log lines and functions."""
+
+
+def find_green(jobs: Iterable[Outcome]) -> defaultdict[str, Green]:
+    """Returns what the valid jobs have shown, by their system."""
+    found = defaultdict[str, Green](Green)
+    for job in (each for each in jobs if each.verdict is Valid.VALID):
+        green, shown = found[job.settings.system], {*job.lines, *_list_functions(job)}
+        green.jobs += 1
+        green.calm_jobs = green.calm_jobs + 1 if shown <= green.seen else 0
+        green.seen |= shown
+    return found
+
+
+def _list_functions(job: Outcome) -> dict[str, str]:
+    return {f"{name}()": f"a call of {name}" for name, has_run in (job.functions or {}).items() if has_run}
+
+
+def _list_clues(job: Outcome, green: Green) -> dict[str, str]:
+    """Returns what only this job has, the warnings first."""
+    shown = job.lines | _list_functions(job) if job.verdict is Valid.INVALID else {}
+    clues = {clue: example for clue, example in shown.items() if clue not in green.seen}
+    warnings = {clue: line for clue, line in clues.items() if job.has_warning(clue)}
+    return warnings | (clues if len(clues) - len(warnings) <= WEAK_CLUES_MAX else {})
+
+
+def select(records: Iterable[AnyRecord], kind: type[R]) -> list[R]:
+    return [each for each in records if type(each) is kind]
+
+
+def list_jobs(records: Iterable[AnyRecord]) -> list[Outcome]:
+    """Returns the last outcome of each job."""
+    return [*{each.key: each for each in select(records, Outcome)}.values()]
+
+
+def list_entries(records: Sequence[AnyRecord], notes: Mapping[str, Note]) -> list[Entry]:
+    """Returns all entries. What fails the last campaign comes first, and bugs come before symptoms."""
+    return sorted(_Sorter(records, notes).list_entries(), key=_rank)
+
+
+def _rank(e: Entry) -> tuple[object, ...]:
+    state = not e.is_seen, e.is_accepted, PRECEDENCE.index(e.verdict), not e.is_bug, not e.is_new
+    return *state, e.failure.severity, e.failure.symptom, bool(e.clue), -len(e.runs)
+
+
+class _Sorter:
+    def __init__(self, records: Sequence[AnyRecord], notes: Mapping[str, Note]) -> None:
+        self.notes, self.started = notes, {each.campaign: each for each in select(records, Started)}
+        self.decided = {name: note for name, note in notes.items() if note.is_decision}
+        self.last = self.started[max(self.started)]
+        self.green = find_green(jobs := list_jobs(records))
+        # Earlier checks of pull requests have tested other branches.
+        first = self.last.campaign if self.last.base else 0
+        others = [each for each in records if type(each) is not Outcome and each.campaign >= first]
+        self.failed = [each for each in jobs if each.failures and each.campaign >= first]
+        self.small = {(each.job, each.failure.symptom): each for each in select(others, SmallRun) if each.run}
+        self.traces = {(each.job, each.failure.symptom): each for each in select(others, Trace)}
+        self.rechecks = select(others, Recheck)
+        self.closed = {each.entry: each.at for each in select(others, Closed)}
+        self.bugs, self.bug_of = _identify_bugs(self.small.values())
+        self.clues = {each.key: _list_clues(each, self.green[each.settings.system]) for each in self.failed}
+        clues_of_run = {each.run: self.clues[each.key] for each in self.failed}
+        self.clues_of_bug = {name: {*clues_of_run.get(bug.job, ())} for name, bug in self.bugs.items()}
+
+    def list_entries(self) -> list[Entry]:
+        kinds, entries = defaultdict[str, list[Run]](list), defaultdict[tuple[str, str], list[Run]](list)
+        for job in self.failed:
+            for name, run in self._file(job):
+                kinds[name].append(run)
+        for name, runs in kinds.items():
+            for run, clue in zip(runs, self._choose_clues(name, runs), strict=True):
+                entries[_name_variant(run, clue) if clue else name, clue].append(run)
+        return [self._make_entry(name, clue, runs) for (name, clue), runs in entries.items()]
+
+    def _file(self, job: Outcome) -> Iterator[tuple[str, Run]]:
+        """Yields the worst failure of a job, and each that names its own cause. Looks behind one that is muted."""
+        seen, is_filed = set[str](), False
+        for failure, message in job.failures:
+            if failure.origin or not (is_filed or failure.symptom in seen):
+                small = self.small.get((job.run, failure.symptom))
+                run = Run(job, failure, message, self.clues[job.key], small)
+                yield (name := self._find_bug(run) or failure.symptom), run
+                names = {name, *(_name_variant(run, clue) for clue in run.clues)} & self.decided.keys()
+                seen.update((failure.symptom,), *(self.decided[each].symptoms for each in names))
+                is_filed |= not names
+
+    def _find_bug(self, run: Run) -> str | None:
+        """Returns the bug that shrinking has found in a run, or else the likeliest one that the run may show."""
+        if run.small is not None and run.small.needs is not None:
+            return self.bug_of.get(run.small.run)
+        green = self.green[run.failure.system]
+
+        def may_show(bug: SmallRun) -> bool:
+            has_needs = bug.failure.is_alarm or run.job.conditions.allow(bug.needs or Conditions())
+            has_marks = all(each in run.clues or each in green.seen for each in bug.failure.marks)
+            return bug.failure.symptom == run.failure.symptom and has_needs and has_marks
+
+        def weigh(name: str) -> tuple[int, bool]:
+            return len(self.clues_of_bug[name] & run.clues.keys()), name in self.decided
+
+        return max((name for name, bug in self.bugs.items() if may_show(bug)), key=weigh, default=None)
+
+    def _choose_clues(self, name: str, runs: Sequence[Run]) -> Iterator[str]:
+        """Yields the rarest clue that sets each run of a bug or a symptom apart, or "". An alarm names its bug itself."""
+        counts = Counter(clue for run in runs for clue in run.clues if not run.failure.origin)
+        weak = counts.keys() - {clue for run in runs for clue in run.clues if run.job.has_warning(clue)}
+        usual = {clue for clue, count in counts.items() if 2 * count > len(runs)}
+        if name in self.decided:
+            usual = {*self.decided[name].clues, *(usual & weak)}
+        if self.green[runs[0].failure.system].calm_jobs < CALM_JOBS:
+            usual |= weak
+        variants = {clue: self.decided.get(_name_variant(runs[0], clue)) for clue in counts}
+        for run in runs:
+            decided = {clue: note for clue in run.clues if (note := variants.get(clue))}
+            seen = usual.union(*(note.clues for note in decided.values()))
+            new = [clue for clue in run.clues if clue in counts and clue not in seen]
+            yield min(new or decided, key=lambda clue: (clue in weak, counts[clue]), default="")
+
+    def _make_entry(self, name: str, clue: str, runs: Sequence[Run]) -> Entry:
+        note, bug, last = self.notes.get(name, Note()), self.bugs.get(name), self.last.campaign
+        closings = [each.astimezone() for each in (self.closed.get(name), note.closed) if each]
+        still_open = [r for r in runs if all(self.started[r.job.campaign].at > each for each in closings)]
+        current = [run for run in runs if run.job.campaign == last]
+        runs = sorted(still_open or current or runs, key=lambda run: run.job.campaign)
+        example, small = min(runs, key=_rank_example), {run.small.run for run in runs if run.small}
+        rechecks = [each for each in self.rechecks if each.run in small]
+        seen_in = max([runs[-1].job.campaign, *(each.campaign for each in rechecks if each.passes is False)])
+        # If it has come back after its small run had passed, the commit that caused it earlier may be innocent now.
+        gone_in = max([0, *(each.campaign for each in rechecks if each.passes and each.campaign <= seen_in)])
+        traces = [each for run in runs if (each := self.traces.get(run.key)) and each.campaign >= gone_in]
+        marks = (clue,) if clue in example.job.lines else bug.failure.marks if bug else ()
+        is_covered = all(note.covers(run.job.conditions) for run in current)
+        return Entry(
+            id=name,
+            failure=replace(example.failure, marks=marks),
+            runs=current,
+            all_runs=runs,
+            example=example,
+            needs=bug and bug.needs,
+            clue=clue,
+            since=self.started[runs[0].job.campaign],
+            last_seen=self.started[seen_in],
+            is_seen=seen_in == last,
+            is_closed=not still_open,
+            trace=max(traces, key=lambda each: (each.commit is not None, each.campaign), default=None),
+            recheck=next((each for each in reversed(rechecks) if each.campaign >= seen_in), None),
+            note=note,
+            is_excused=note.holds_on(self.last.at.date()) and is_covered,
+        )
+
+
+def _rank_example(run: Run) -> tuple[object, ...]:
+    """The best example is small and recent, and shows nothing else. A seed belongs to one build."""
+    small, job = run.small, run.job
+    return (
+        not job.run,
+        not (small and small.needs),
+        not small,
+        -job.campaign,
+        small.size if small else 0,
+        len(job.failures),
+    )
+
+
+def _name_variant(run: Run, clue: str) -> str:
+    return f"{run.failure.symptom}@{sha256(clue.encode(errors='replace')).hexdigest()[:6]}"
+
+
+# Bugs
+
+
+def _identify_bugs(small_runs: Iterable[SmallRun]) -> tuple[dict[str, SmallRun], dict[str, str]]:
+    """Returns the first small run of each bug by the bug's id, and the id for each small run that shows one of them.
+
+    In each campaign, the simplest explanation comes first.
+    """
+
+    def rank(run: SmallRun) -> tuple[object, ...]:
+        needs = run.needs or Conditions()
+        simplicity = len(needs.harms), len(needs.faults), bool(run.failure.marks), run.failure.severity
+        return run.campaign, *simplicity, bool(needs.tuning), run.size
+
+    bugs, names = dict[str, SmallRun](), dict[str, str]()
+    for run in sorted((each for each in small_runs if each.needs is not None), key=rank):
+        alike = [name for name, bug in bugs.items() if not _is_told_apart(run, bug)]
+        if not alike:
+            alike = [_name_bug(run)]
+            bugs.setdefault(alike[0], run)
+        if same := [name for name in alike if bugs[name].failure.symptom == run.failure.symptom]:
+            names[run.run] = same[0]
+    return bugs, names
+
+
+def _name_bug(run: SmallRun) -> str:
+    """An alarm keeps its fingerprint, because its stack trace or log line names the bug."""
+    assert run.needs is not None, run
+    if run.failure.is_alarm:
+        return run.failure.symptom
+    return "+".join((run.failure.symptom, *(() if run.needs.faults else ("no-fault",)), *run.needs.words))
+
+
+def _is_told_apart(one: SmallRun, other: SmallRun) -> bool:
+    """Whether two small runs show different bugs.
+
+    They do if each fails without a fault that the other needs, or if they differ both in their needs and in their checker.
+    They never do if one of them also fails the checker of the other.
+    """
+    ours, theirs, a, b = one.needs or Conditions(), other.needs or Conditions(), one.failure, other.failure
+    if ours.options != theirs.options or ours.protect_from(theirs) or a.system != b.system:
+        return True
+    is_alike = a.symptom == b.symptom
+    if is_alike and ours.harms < theirs.harms:
+        return True  # an earlier campaign's bug needed more, so this one is worse
+    # Whether each passes the other's checker. A checker of another workload has not judged it, and so says nothing.
+    passes = {one.passes.get(b.checker), other.passes.get(a.checker)}
+    if a.checker == b.checker or is_alike:
+        passes.clear()
+    if False in passes:
+        return False
+    if ours.harms - theirs.harms and theirs.harms - ours.harms:
+        return True
+    # Most other faults cause an outage too.
+    more = (ours.harms ^ theirs.harms) - ({OUTAGE} if ours.faults and theirs.faults else set[str]())
+    return passes == {True} and (bool(more) or bool(ours.settings) != bool(theirs.settings))

@@ -1,0 +1,216 @@
+"""A job is one run of a campaign. A worker makes the run, and describes it as an `Outcome`."""
+
+from __future__ import annotations
+
+import re
+import time
+import traceback
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from sunder.checkers.health import errors
+from sunder.checkers.obligations import HARNESS, Status, sort_open
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign import coverage
+from sunder.harness.campaign.records import Outcome
+from sunder.harness.common.errors import UsageError, describe_error
+from sunder.harness.config.build import run_settings
+from sunder.harness.config.registry import find_world
+from sunder.harness.config.settings import Settings
+from sunder.harness.core.execution import LateMistake
+from sunder.harness.judging import run_files
+from sunder.harness.judging.failure import Failure, list_failures
+from sunder.harness.judging.result import Recorded, Result
+from sunder.harness.reproduce.conditions import Conditions, find_conditions
+from sunder.harness.reproduce.determinism import SAME, SecondProcess
+from sunder.harness.reproduce.executor import NoAnswer, Task
+from sunder.harness.results import run_folder, unusual
+from sunder.harness.results.recording import Recording, create_folder, discard_folder
+from sunder.harness.results.report import costs
+from sunder.harness.results.running import save_interrupted
+from sunder.harness.results.tally import make_tally, read_measured_agreement
+from sunder.history.history import Malformed
+from sunder.history.journal import read_journal
+from sunder.history.stream import find_windowed_header
+from sunder.nemeses.schedule import Schedule
+
+UNKNOWN = "unknown"
+"""Takes the place of the checker in the reason why a job is unknown."""
+
+_start_second_process = cache(SecondProcess)
+
+
+class Job(Task, frozen=True, kw_only=True):
+    """Runs its `settings`, in which the seed has made all choices, in an empty `folder`."""
+
+    answer = Outcome
+
+    configuration: str = ""
+    asked: Settings | None = None
+    """The settings before these choices, if there were any."""
+    traits: tuple[str, ...] = ()
+    avoided: tuple[str, ...] = ()
+    """The traits that it lacks on purpose."""
+    runs_twice_if: tuple[Valid, ...] = ()
+    """With these verdicts, a second run checks that the seed gives the same history."""
+    reached: frozenset[str] | None = None
+    """As in `Test`."""
+
+    def __str__(self) -> str:
+        return f"{self.settings.title} seed {self.settings.seed}"
+
+    def with_folder(self, runs: Path) -> Job:
+        """Creates a run folder below `runs`, and returns the job that uses it. Raises UsageError if the disk is full."""
+        s, now = self.settings, datetime.now(UTC)
+        return replace(self, folder=str(create_folder(runs, s.title, s.seed or 0, now, latest=False)))
+
+    def run(self) -> Outcome:
+        began = time.monotonic()
+        outcome = self._run(Recording.begin(self.settings, folder=Path(self.folder)))
+        return replace(outcome, seconds=time.monotonic() - began)
+
+    def _run(self, recording: Recording) -> Outcome:
+        try:
+            result = run_settings(self.settings, folder=recording.folder, reached=self.reached)
+        except KeyboardInterrupt as stop:
+            save_interrupted(recording, stop)
+            raise
+        except LateMistake as mistake:
+            result = mistake.result
+        except Exception as problem:
+            said = describe_error(problem).strip().rpartition("\n")[2].removeprefix("UsageError: ")
+            cause = "lost" if isinstance(problem, OSError) else "crashed"
+            return self.judge(NoAnswer(cause, said, traceback.format_exc()))
+        if result.recorded.trace and result.verdict in self.runs_twice_if:
+            result = _start_second_process().confirm(result, self.settings)
+        if find_world(self.settings.world).simulated and result.verdict is Valid.VALID:
+            discard_folder(recording.folder)  # the seed repeats it in a moment
+        else:
+            recording.save_all(result)
+        error = "\n".join(filter(None, (result.error, *recording.problems)))
+        return replace(self._describe(result), error=error)
+
+    def judge(self, answer: Outcome | NoAnswer) -> Outcome:
+        """Returns the outcome. A job without an answer is invalid if the history in its folder has a proof."""
+        if isinstance(answer, Outcome):
+            return answer
+        if (result := _complete(Path(self.folder))) and result.verdict is Valid.INVALID:
+            return replace(self._describe(result), error=answer.error)
+        match answer.cause:
+            case "stopped":
+                return self._make_outcome(None, answer.message)
+            case "hung":
+                hang = Failure(self.settings.system, UNKNOWN, "hang")
+                return self._make_outcome(Valid.UNKNOWN, answer.message, failures=((hang, answer.message),))
+            case "crashed" | "lost":
+                return self._make_error(answer.message, answer.error, is_lost=answer.cause == "lost")
+
+    def _describe(self, result: Result) -> Outcome:
+        s, asked, gaps = self.settings, self.asked or self.settings, coverage.list_gaps(result)
+        result = coverage.excuse_idle_families(asked, result)
+        verdict, lines = result.verdict, unusual.list_templates(result.recorded.logs)
+        failures = sorted(list_failures(s.system, result.checks).items(), key=lambda each: each[0].severity)
+        proved = [each.name for each in result.obligations if each.status is Status.MET]
+        match verdict:
+            case Valid.HARNESS_ERROR:  # its measurements may not be the database's fault
+                said = next((each.reason for each in result.checks if each.valid is verdict), result.message)
+                return self._make_error(said, result.error, differs=result.again not in (None, SAME))
+            case Valid.UNKNOWN:
+                failures, lines, proved = [] if gaps else [*_list_reasons(s.system, result).items()], {}, []
+            case Valid.VALID:
+                lines = dict.fromkeys((*lines, *unusual.list_errors(result.history)), "")
+            case Valid.INVALID:
+                pass
+        cost, agreed = costs.read_costs(result.checks), read_measured_agreement(result.checks)
+        seconds = agreed and (agreed.watched_seconds if agreed.seconds is None else agreed.seconds)
+        return self._make_outcome(
+            verdict,
+            result.message.removeprefix(f"{verdict}: "),
+            failures=tuple(failures),
+            again=result.again,
+            conditions=_find_conditions(s, result) if verdict is Valid.INVALID else Conditions(),
+            coverage=coverage.measure(asked, s, result) | {coverage.AVOIDED: dict.fromkeys(self.avoided, 1)},
+            proved=tuple(proved),
+            gaps=gaps,
+            lines=lines,
+            functions=result.recorded.functions,
+            inputs=tuple(result.recorded.environment.get("inputs", ())),
+            outages=cost.down_seconds if cost else {},
+            convergence=agreed and (agreed.seconds is not None, seconds),
+            tally=make_tally(result.checks),
+        )
+
+    def _make_error(
+        self, message: str, error: str, *, is_lost: bool = False, differs: bool = False
+    ) -> Outcome:
+        """A retry could hide that a second run `differs`. In simulated time, only a lost worker is a matter of chance."""
+        system = self.settings.system
+        failure = Failure(system, HARNESS, "runs-differ") if differs else _name_error(system, error)
+        is_transient = is_lost or not (differs or find_world(self.settings.world).deterministic)
+        outcome = self._make_outcome(Valid.HARNESS_ERROR, message, failures=((failure, message),))
+        return replace(outcome, error=error, is_transient=is_transient)
+
+    def _make_outcome(self, verdict: Valid | None, message: str, **fields: Any) -> Outcome:
+        run = name_run(self.folder) if Path(self.folder, run_files.SETTINGS).is_file() else ""
+        fields |= {"configuration": self.configuration, "settings": self.settings, "traits": self.traits}
+        return Outcome(verdict=verdict, message=message, run=run, **fields)
+
+
+def name_run(folder: str) -> str:
+    """Returns the folder of a job relative to that of its campaign, wherever that is now."""
+    return "/".join(Path(folder).parts[-2:])
+
+
+def _complete(folder: Path) -> Result | None:
+    """Returns the result of a stopped run, with its history and logs. Writes its verdict and report if they are missing."""
+    try:
+        saved = run_folder.read_run(folder)
+    except UsageError:  # it had not begun
+        return None
+    recording, file = Recording(folder, saved.settings, saved.environment), folder / run_files.HISTORY
+    if (result := saved.result) is None:
+        return save_interrupted(recording)
+    with suppress(OSError, Malformed):
+        if not find_windowed_header(file):
+            recorded = Recorded(logs=run_folder.read_logs(folder))
+            result = replace(result, history=read_journal(file), recorded=recorded)
+            recording.report(result)
+    return result
+
+
+def _find_conditions(settings: Settings, result: Result) -> Conditions:
+    try:
+        return find_conditions(settings, result.schedule)
+    except (UsageError, Malformed):  # a long run has no schedule in memory
+        return find_conditions(settings, Schedule())
+
+
+def _list_reasons(system: str, result: Result) -> dict[Failure, str]:
+    """Returns the kinds of the open obligations, that of the headline first. Each class of unexplained errors is one."""
+    if result.never_formed:  # all else follows from that
+        return {Failure(system, UNKNOWN, "never-formed"): sort_open(result.obligations)[0].text}
+    booked = (
+        each for v in result.checks if v.checker == "availability" for each in v.evidence.get("errors", ())
+    )
+    classes = [each["error_class"] for each in booked if each["account"] == errors.OPEN]
+    found: dict[Failure, str] = {}
+    for each in sort_open(result.obligations):
+        for origin in classes if each.name == errors.OBLIGATION and classes else [""]:
+            found.setdefault(Failure(system, UNKNOWN, each.name.partition(":")[0], origin), each.text)
+    return found or {Failure(system, UNKNOWN, "nothing-judged"): result.message}
+
+
+def _name_error(system: str, error: str) -> Failure:
+    """Names an error by the class of its exception and by the function that has raised it, as far as they are known.
+
+    >>> _name_error("etcd", 'Traceback:\\n  File "/x/runner.py", line 7, in recover\\nKeyError: 4').fingerprint
+    'harness/KeyError/runner.py, recover/etcd'
+    """
+    frames = re.findall(r'(?m)^\s+File "(?:[^"]*/)?([^"/]*)", line \d+, in (\S+)', error)
+    classes = re.findall(r"(?m)^(?:\w+\.)*([A-Z]\w+): ", error.rpartition('  File "')[2])
+    return Failure(system, HARNESS, next(iter(classes), "error"), ", ".join(frames[-1]) if frames else "")

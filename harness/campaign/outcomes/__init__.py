@@ -1,1 +1,0 @@
-"""Stores the outcomes of a campaign and reports them: database, summaries, notifications."""

@@ -1,0 +1,220 @@
+"""Decides which job runs next, and with which settings. It learns from the outcomes of the jobs so far."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from itertools import count, islice
+
+from msgspec.structs import replace
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign import remedies
+from sunder.harness.campaign.config import Plan
+from sunder.harness.campaign.coverage import FAILPOINT, FAULT
+from sunder.harness.campaign.job import Job
+from sunder.harness.campaign.records import Outcome
+from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.common.options import Phrase
+from sunder.harness.config.objects import make_test
+from sunder.harness.config.registry import find_world
+from sunder.harness.config.settings import ALL, Settings
+from sunder.harness.config.variation import draw_settings, list_families
+from sunder.harness.core.spec.live_judging import is_long
+from sunder.harness.reproduce.determinism import SAME
+from sunder.models.draws import Draws
+
+SEEDS_APART = 1_000_000
+"""The distance between the first seeds of two configurations, if only the budget ends their jobs."""
+
+SEEDS_MAX, RECENT_JOBS = 20, 200
+"""A job takes the best of this many seeds to avoid known failures. The suspects come from this many jobs."""
+
+ERRORS_MAX = 3
+"""After the same error so many times in a row, a configuration ends. So do all that differ from it only in their workloads and faults."""
+
+FILLING_JOBS, FAMILIES_ADDED = range(4, 48), 2
+"""These jobs add so many families that have had no effect. Later ones do not, so that a useless fault cannot spoil them all."""
+
+FAILPOINTS_MAX = 12
+"""A job prefers this many of the failpoints that all campaigns have hit least."""
+
+
+class Planner:
+    """The jobs of a plan that have not run yet. They get their folders from the campaign."""
+
+    def __init__(
+        self, plan: Plan, first_seed: int, outcomes: Iterable[Outcome], failpoints: Counter[str]
+    ) -> None:
+        """`outcomes` are those of earlier commands. Their errors and unfinished jobs run again.
+
+        `failpoints` says how often earlier campaigns have hit each.
+        """
+        self.plan, self.configurations = plan, plan.labelled
+        self._hits = {FAULT: Counter[str](), FAILPOINT: failpoints}
+        self._recent = defaultdict[str, deque[Outcome]](lambda: deque(maxlen=RECENT_JOBS))
+        self._symptoms = defaultdict[str, set[str]](set)
+        self._reached = defaultdict[str, set[str]](set)
+        self._repeating = set[tuple[str, str]]()
+        """The systems and worlds with real programs that have repeated a run. A second run of each failure costs too much."""
+        self._begun, self._ended = Counter[str](), Counter[str]()
+        self._errors = defaultdict[object, deque[object]](lambda: deque(maxlen=ERRORS_MAX))
+        self._seconds = defaultdict[str, float](float)
+        self._attempts = Counter[object]()
+        self._again = deque[Job]()
+        done = set[tuple[str, int | None]]()
+        for each in {
+            each.key: each for each in outcomes if each.configuration in self.configurations
+        }.values():
+            done.add(each.key[1:])
+            if each.verdict in (None, Valid.HARNESS_ERROR):
+                self._again.append(self._make_job(each.configuration, each.settings))
+            else:
+                self._begun[each.configuration] += 1
+                self.add(each)
+        self._listed = defaultdict[str, deque[tuple[int, str, int]]](deque)
+        """The place, the configuration and the seed of each waiting job that the user has listed, by its world."""
+        for place, (label, seed) in enumerate(() if plan.shares else plan.list_jobs(first_seed)):
+            if (label, seed) not in done:
+                self._listed[self.configurations[label].world].append((place, label, seed))
+        self._seeds = {
+            label: _count_seeds(label, first_seed + place * SEEDS_APART, done)
+            for place, label in enumerate(self.configurations if plan.shares else ())
+        }
+
+    @property
+    def left(self) -> int:
+        """The number of waiting jobs, apart from those that only the budget limits."""
+        return len(self._again) + sum(map(len, self._listed.values()))
+
+    def choose(self, full: Collection[str]) -> Job | None:
+        """Takes the next job whose world is not `full`."""
+        if job := next((each for each in self._again if each.settings.world not in full), None):
+            self._again.remove(job)
+            return job
+        if waiting := [jobs for world, jobs in self._listed.items() if jobs and world not in full]:
+            _, label, seed = min(waiting, key=lambda jobs: jobs[0]).popleft()
+            return self._draw(label, [seed], set())
+        if label := self._choose_configuration(full):
+            self._begun[label] += 1
+            suspects = remedies.find_suspects(self._recent[self.configurations[label].system])
+            return self._draw(label, islice(self._seeds[label], SEEDS_MAX), suspects)
+        return None
+
+    def retry(self, job: Job, outcome: Outcome) -> bool:
+        """Puts a job back if it was stopped, or if chance may have caused its error. Returns whether it has done so."""
+        if outcome.is_transient:
+            self._attempts[outcome.key] += 1
+        may_retry = outcome.is_transient and self._attempts[outcome.key] <= self.plan.file.retries
+        if may_retry := may_retry or outcome.verdict is None:
+            self._again.append(job)
+        return may_retry
+
+    def add(self, outcome: Outcome) -> None:
+        """Learns from a job that has ended."""
+        label, s = outcome.configuration, outcome.settings
+        self._ended[label] += 1
+        self._seconds[label] += outcome.seconds
+        self._recent[s.system].append(outcome)
+        for kind, hits in self._hits.items():
+            hits.update(outcome.coverage.get(kind, {}))
+        if outcome.verdict is Valid.INVALID:
+            self._symptoms[s.system].update(failure.symptom for failure, _ in outcome.failures)
+        if outcome.verdict is Valid.VALID and outcome.functions:
+            self._reached[s.system].update(name for name, has_run in outcome.functions.items() if has_run)
+        if outcome.again == SAME and not find_world(s.world).simulated:
+            self._repeating.add((s.system, s.world))
+        error = outcome.failures[0][0] if outcome.verdict is Valid.HARNESS_ERROR else None
+        for group in self._list_groups(label):
+            self._errors[group].append(error)
+            if error and self._errors[group].count(error) == ERRORS_MAX:
+                self._drop({each for each in self.configurations if group in self._list_groups(each)})
+
+    def _list_groups(self, label: str) -> tuple[object, ...]:
+        s = self.configurations[label]
+        return label, (s.system, s.world, s.options)
+
+    def _drop(self, labels: set[str]) -> None:
+        self._seeds = {label: seeds for label, seeds in self._seeds.items() if label not in labels}
+        for world, jobs in self._listed.items():
+            self._listed[world] = deque(each for each in jobs if each[1] not in labels)
+
+    def _choose_configuration(self, full: Collection[str]) -> str | None:
+        """Returns the configuration that is furthest behind its share of the time."""
+        usual = (1 + sum(self._seconds.values())) / (1 + self._ended.total())
+
+        def weigh(label: str) -> float:
+            s, ended = self.configurations[label], self._ended[label]
+            mean = self._seconds[label] / ended if ended else usual
+            return self._begun[label] * mean / self.plan.shares[s.world, s.workload]
+
+        worlds = {
+            each: find_world(self.configurations[each].world) for each in sorted(self._seeds, key=weigh)
+        }
+        # If the first one waits for memory, a slower world must not take its share.
+        limit = next((each.attempt_seconds for each in worlds.values()), 0)
+        return next(
+            (each for each, w in worlds.items() if w.name not in full and w.attempt_seconds <= limit), None
+        )
+
+    def _draw(self, label: str, seeds: Iterable[int], suspects: set[str]) -> Job:
+        """Returns the job of the first seed that avoids the suspects, or else of the seed that avoids most."""
+        asked, jobs = self.configurations[label], list[Job]()
+        milder = remedies.drop_families(asked, suspects)
+        for seed in seeds:
+            drawn = replace(milder, seed=seed)
+            with suppress(UsageError, MachineProblem):  # the job reports it
+                drawn = self._prefer_new_failpoints(draw_settings(self._add_missing_families(drawn)))
+                drawn = self._end_at_first_proof(remedies.apply_mild_remedies(asked, drawn, suspects))
+            jobs.append(self._make_job(label, drawn))
+            if suspects.isdisjoint(jobs[-1].traits):
+                break
+        best = min(jobs, key=lambda job: len(suspects.intersection(job.traits)))
+        return replace(best, avoided=tuple(sorted(suspects.difference(best.traits))))
+
+    def _make_job(self, label: str, drawn: Settings) -> Job:
+        asked, world = self.configurations[label], find_world(drawn.world)
+        twice = () if (drawn.system, drawn.world) in self._repeating else (Valid.INVALID,)
+        if Draws(drawn.seed or 0).below(10_000, "again") < 10_000 * self.plan.file.again:
+            twice = (Valid.VALID, Valid.INVALID)
+        return Job(
+            configuration=label,
+            asked=asked,
+            settings=drawn,
+            traits=remedies.list_traits(asked, drawn) if self.plan.shares or asked.vary else (),
+            runs_twice_if=twice,
+            reached=frozenset(self._reached[drawn.system]) if world.records_functions else None,
+        )
+
+    def _add_missing_families(self, s: Settings) -> Settings:
+        """Chance alone often leaves a family out of a short campaign, which is then unknown. The simulator has enough jobs."""
+        is_free = s.vary and ALL in s.nemesis and not find_world(s.world).simulated
+        for _ in range(FAMILIES_ADDED if is_free and self._ended.total() in FILLING_JOBS else 0):
+            missing = [each for each in list_families(s) if self._hits[FAULT].get(each) == 0]
+            chosen = sorted({*missing} - {*s.nemesis}, key=Draws(s.seed or 0, "missing"))[:1]
+            s = replace(s, nemesis=(*chosen, *s.nemesis))
+        return s
+
+    def _prefer_new_failpoints(self, s: Settings) -> Settings:
+        if FAILPOINT not in s.nemesis or s.failpoints or not self.plan.shares:
+            return s
+        hits, draw = self._hits[FAILPOINT], Draws(s.seed or 0, "points")
+        order = sorted(hits, key=lambda name: draw(name) * (1 + hits[name]) ** 2)
+        return replace(s, failpoints=tuple(map(Phrase, order[:FAILPOINTS_MAX])) or None)
+
+    def _end_at_first_proof(self, s: Settings) -> Settings:
+        """Known symptoms end no job, because they could hide other bugs.
+
+        In the simulator, the rest of a job costs little. Containers would stay behind, and a long run needs windows.
+        """
+        world = find_world(s.world)
+        if not s.dense or world.simulated or not world.deterministic or is_long(make_test(s)):
+            return s
+        decided = (name for note in self.plan.notes.values() if note.is_decision for name in note.symptoms)
+        known = sorted({*self._symptoms[s.system], *decided})
+        return replace(s, fail_fast=True, go_on_after=tuple(map(Phrase, known)) or None)
+
+
+def _count_seeds(label: str, first: int, done: set[tuple[str, int | None]]) -> Iterator[int]:
+    return (seed for seed in count(first) if (label, seed) not in done)

@@ -1,0 +1,182 @@
+"""What a campaign appends to its log. All else is computed from these records, and from the user's notes."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Literal
+
+import msgspec
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.config.settings import Settings
+from sunder.harness.judging.failure import Failure
+from sunder.harness.reproduce.conditions import Conditions
+from sunder.harness.results.unusual import is_warning
+
+Coverage = dict[str, dict[str, int]]
+"""How often each goal was reached, by its kind and its name (coverage.py)."""
+
+
+class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=True):
+    """A line of the log. A `run` names a run folder, relative to the folder of the campaign."""
+
+    campaign: int = 0
+    """The number of its campaign, from 1. The log sets it."""
+
+
+class Started(Record, frozen=True, kw_only=True):
+    """Says what a campaign must test. Each `--resume` appends it again, with the same time and seed."""
+
+    name: str
+    at: datetime
+    first_seed: int
+    revision: str | None = None
+    configurations: dict[str, Settings] = {}
+    """By their labels."""
+    untested: dict[str, str] = {}
+    """The systems that cannot run here, each with the reason."""
+    omitted: tuple[str, ...] = ()
+    """The workloads that it leaves out on purpose."""
+    waived: tuple[str, ...] = ()
+    base: str = ""
+    """The commit with which a pull request is compared."""
+    fails_on_unknown: bool = False
+    notes_file: str = ""
+    """Relative to the campaign's folder."""
+
+
+class Hashes(Record, frozen=True, kw_only=True):
+    """Identifies the build that a campaign tests (hashes.py)."""
+
+    hashes: dict[str, str]
+
+
+class Outcome(Record, frozen=True, kw_only=True):
+    """How a job has ended. The log leaves out what it knows already, such as the usual log lines."""
+
+    configuration: str
+    settings: Settings
+    verdict: Valid | None
+    """None if the job was stopped before it had shown a failure. It then counts for nothing."""
+    message: str = ""
+    failures: tuple[tuple[Failure, str], ...] = ()
+    """Why it is invalid, unknown or an error, each with its message. The worst comes first."""
+    run: str = ""
+    seconds: float = 0.0
+    error: str = ""
+    is_transient: bool = False
+    """Whether chance may have caused its error."""
+    again: str | None = None
+    """As in `Result`."""
+    conditions: Conditions = Conditions()
+    """The faults and settings that an invalid job had."""
+    traits: tuple[str, ...] = ()
+    """What a later job could do without (remedies.py)."""
+    coverage: Coverage = {}
+    proved: tuple[str, ...] = ()
+    """The obligations that it has met."""
+    gaps: tuple[str, ...] = ()
+    """The obligations that it has left to other jobs."""
+    lines: dict[str, str] = {}
+    """An example for each template of its log lines. A valid job also lists the errors of its clients."""
+    functions: dict[str, bool] | None = None
+    """Whether it has called each function of the database that no valid job had called. None if that is unknown."""
+    inputs: tuple[str, ...] = ()
+    """The files that it has read, if its world knows them."""
+    outages: dict[str, float] = {}
+    """The longest time without service in seconds, for each type of fault."""
+    convergence: tuple[bool, float] | None = None
+    """Whether the replicas agreed after the last heal, and after how many seconds, or for how long they were watched."""
+    tally: dict[str, int] = {}
+    """Acknowledged and lost writes, siblings, and convergence times (harness/results/tally.py)."""
+
+    def has_warning(self, template: str) -> bool:
+        return is_warning(self.lines.get(template, ""))
+
+    @property
+    def key(self) -> tuple[int, str, int | None]:
+        """A later outcome with the same key replaces this one."""
+        return self.campaign, self.configuration, self.settings.seed
+
+
+class SmallRun(Record, frozen=True, kw_only=True):
+    """What shrinking has made of one failure of a job."""
+
+    job: str
+    """The run of the job."""
+    failure: Failure
+    run: str = ""
+    """Empty if the failure has not appeared again."""
+    message: str = ""
+    size: int = 0
+    events: str = ""
+    """Its operations and faults in words, such as `3 puts, 1 partition`."""
+    needs: Conditions | None = None
+    """None if the time was too short to find out."""
+    passes: dict[str, bool] = {}
+    """Whether it passes each checker that has judged it."""
+    is_cut: bool = False
+    """Whether more time could have found more."""
+
+
+class Commit(msgspec.Struct, frozen=True, kw_only=True):
+    id: str
+    author: str
+    date: str
+    subject: str
+    url: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.id} by {self.author} ({self.date}): {self.subject}"
+
+
+OnBase = Literal["lacks it", "has it", "may have it"]
+
+
+class Trace(Record, frozen=True, kw_only=True):
+    """What other commits say about one failure of a job."""
+
+    job: str
+    failure: Failure
+    on_base: OnBase | None = None
+    """The answer for the base of a pull request."""
+    commit: Commit | None = None
+    between: str = ""
+    """The range in which the failure began, such as `1a2b3c4d..5e6f7a8b`, if no single commit is proved to cause it."""
+    builds: tuple[str, ...] = ()
+    """A line for each build that was tried, with its rate."""
+    is_complete: bool = True
+    """False if the time ran out."""
+
+
+class Recheck(Record, frozen=True, kw_only=True):
+    """How a later campaign has repeated a small run."""
+
+    run: str
+    passes: bool | None
+    """None if too many attempts had no verdict."""
+    message: str = ""
+
+
+class Closed(Record, frozen=True, kw_only=True):
+    """`sunder fixed` has confirmed the fix of an entry."""
+
+    entry: str
+    at: datetime
+
+
+class Reported(Record, frozen=True, kw_only=True):
+    """What a command has reported at its end. Later campaigns read this, and not all jobs."""
+
+    at: datetime
+    verdict: Valid
+    text: str
+    entries: tuple[str, ...] = ()
+    """The ids of those that it has shown."""
+    jobs: dict[Valid, int] = {}
+    failpoints: dict[str, int] = {}
+    outage_seconds: float = 0.0
+    convergence_seconds: dict[str, float] = {}
+
+
+AnyRecord = Started | Hashes | Outcome | SmallRun | Trace | Recheck | Closed | Reported

@@ -1,0 +1,134 @@
+"""Gets a campaign past the failures that it knows, because a shallow bug ends most jobs and so hides all deeper ones.
+
+A *trait* is something that a job has, and that another job could do without: a family of faults, the value of a setting,
+or the lack of a mild remedy. A failure's suspects are the traits that best explain it. Further jobs avoid them. If the
+failure comes all the same, that job clears the suspect, and the next one takes its place.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Sequence
+from itertools import islice
+
+from msgspec.structs import replace
+
+from sunder.checkers.registry import find_checker
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign.coverage import get_value, name_choice
+from sunder.harness.campaign.records import Outcome
+from sunder.harness.config import configuration
+from sunder.harness.config.settings import Settings
+from sunder.harness.config.variation import can_replace_nodes
+from sunder.harness.judging.failure import Failure
+from sunder.harness.reproduce.confidence import Rate
+from sunder.nemeses.dense import SEPARATIONS
+
+MILD = UNSYNCED_START, HARSH_FILE_SYSTEM, BROKEN_NODES = (
+    "an unsynced start",
+    "file systems harsher than ext4",
+    "broken nodes",
+)
+"""The traits that a job can lose without losing a fault, the mildest first."""
+
+SEPARATION = " or ".join(SEPARATIONS)
+"""Most jobs have one of these families, and either often does the same harm."""
+
+KNOWN_SHARE_MAX = 0.1
+"""Below this share of the time, known failures are not avoided. So each family keeps some jobs, and a wrong suspicion ends."""
+
+SUSPECTS_MAX = 3
+
+
+def list_traits(asked: Settings, drawn: Settings) -> tuple[str, ...]:
+    """Returns the traits of a job whose seed has made these choices."""
+    loses_power = configuration.uses_file_system(drawn)
+    others = {
+        SEPARATION: any(each in SEPARATIONS for each in drawn.nemesis),
+        "weather": bool(drawn.weather) and not asked.weather,
+        UNSYNCED_START: loses_power and drawn.synced_start is False and asked.synced_start is None,
+        HARSH_FILE_SYSTEM: loses_power and drawn.file_system == Settings().file_system,
+        BROKEN_NODES: drawn.replace_broken_nodes is None and can_replace_nodes(drawn),
+    }
+    varied = configuration.list_variables(asked.system) if asked.vary else ()
+    choices = (name_choice(name, get_value(drawn, name)) for name in varied)
+    return (*drawn.nemesis, *choices, *(name for name, has in others.items() if has))
+
+
+def apply_mild_remedies(asked: Settings, drawn: Settings, suspects: Collection[str]) -> Settings:
+    """Returns the settings without those of the mild traits that are suspects."""
+    remedies = {
+        UNSYNCED_START: {"synced_start": None},
+        HARSH_FILE_SYSTEM: {"file_system": "ext4"},
+        BROKEN_NODES: {"replace_broken_nodes": True},
+    }
+    for trait in remedies.keys() & {*suspects} & {*list_traits(asked, drawn)}:
+        drawn = replace(drawn, **remedies[trait])
+    return drawn
+
+
+def drop_families(asked: Settings, suspects: Collection[str]) -> Settings:
+    """Returns the settings without the suspects among the families that the user has named, unless none would be left."""
+    avoided = {*suspects, *(SEPARATIONS if SEPARATION in suspects else ())}
+    return replace(
+        asked, nemesis=tuple(each for each in asked.nemesis if each not in avoided) or asked.nemesis
+    )
+
+
+def find_suspects(jobs: Sequence[Outcome]) -> set[str]:
+    """Returns the traits that the next job of a system should avoid. `jobs` are its recent ones, the oldest first."""
+    failed, known_seconds = defaultdict[str, list[Outcome]](list), 0.0
+    failures: dict[str, Failure] = {}
+    for job in (each for each in jobs if each.verdict in (Valid.INVALID, Valid.HARNESS_ERROR)):
+        own = {failure.symptom: failure for failure, _ in job.failures}
+        known_seconds += job.seconds if own.keys() <= failures.keys() else 0
+        failures |= own
+        for symptom in own:
+            failed[symptom].append(job)
+    is_costly = known_seconds > KNOWN_SHARE_MAX * sum(each.seconds for each in jobs)
+    suspects = set[str]()
+    for symptom, own in failed.items():
+        if own[0].verdict is Valid.HARNESS_ERROR:
+            suspects.update(find_settings_behind(own, jobs))
+        elif len(own) > 1:
+            suspects.update(_choose_remedy(failures[symptom], own, jobs, is_costly=is_costly))
+    return suspects
+
+
+def find_settings_behind(errors: Sequence[Outcome], jobs: Sequence[Outcome]) -> list[str]:
+    """Returns the traits that all jobs with an error had, and no job that ran to its end. Chance causes some errors."""
+    harmless = {trait for job in jobs if job.verdict in (Valid.VALID, Valid.INVALID) for trait in job.traits}
+    shared = set(errors[0].traits).intersection(*(each.traits for each in errors))
+    return [] if errors[0].is_transient else sorted(shared - harmless - {*MILD})
+
+
+def _choose_remedy(
+    failure: Failure, failed: Sequence[Outcome], jobs: Sequence[Outcome], *, is_costly: bool
+) -> Iterator[str]:
+    breaks_nodes = failure.is_alarm or find_checker(failure.checker).finds == "crash"
+    if breaks_nodes:
+        yield BROKEN_NODES  # it costs nothing, so the jobs that avoid nothing else get it too
+    if not is_costly:
+        return
+    possible = (each for each in MILD if each != BROKEN_NODES or breaks_nodes)
+    if mild := next((each for each in possible if all(each in job.traits for job in failed)), None):
+        yield mild
+    else:
+        yield from islice(_explain({*map(id, failed)}, jobs), SUSPECTS_MAX)
+
+
+def _explain(failed: set[int], jobs: Sequence[Outcome]) -> Iterator[str]:
+    """Yields the trait that best explains a failure, and then those for the jobs that did without it."""
+    own = [each for each in jobs if id(each) in failed]
+    had = Counter(trait for each in jobs for trait in each.traits)
+    together = Counter(trait for each in own for trait in each.traits if trait not in MILD)
+    families = {SEPARATION, *(name for each in own for name in each.settings.nemesis)}
+
+    def weigh(trait: str) -> tuple[bool, float]:
+        """Most failures need a fault. So a family that all had comes before a setting that a few share by chance."""
+        without = Rate(len(own) - together[trait], len(jobs) - had[trait])
+        is_needed = trait in families and not without.matched
+        return is_needed, Rate(together[trait], had[trait]).likely - without.likely
+
+    suspect = max((each for each in together if together[each] > 1), key=weigh, default=None)
+    if suspect is not None and weigh(suspect) > (False, 0):
+        yield suspect
+        yield from _explain(failed, [each for each in jobs if suspect not in each.traits])

@@ -1,0 +1,68 @@
+"""Posts the summary of a campaign to a URL. A failure of the webhook never changes the campaign's result."""
+
+from __future__ import annotations
+
+import urllib.parse
+from typing import Any
+
+import msgspec
+
+from sunder.harness.common.errors import UsageError
+
+VARIABLE = "SUNDER_WEBHOOK"
+
+RETRIES = 2
+TIMEOUT_SECONDS = 4.0
+PAUSE_SECONDS = 1.0
+
+
+def address(text: object) -> str:
+    """Checks a webhook's URL. Raises UsageError if it is not valid.
+
+    The error message leaves out the URL, because it may contain a secret.
+    """
+    try:
+        parts = urllib.parse.urlsplit(str(text))
+        good = parts.scheme in ("http", "https") and parts.hostname is not None and parts.port != 0
+    except ValueError:
+        good = False
+    if not good or any(c.isspace() for c in str(text)):
+        raise UsageError("the webhook is not a URL: write one such as https://chat.example.org/hooks/1234")
+    return str(text)
+
+
+def host(url: str) -> str:
+    """Returns the host of the URL. Messages show only this part, because the path may contain a secret."""
+    return urllib.parse.urlsplit(url).hostname or "the webhook"
+
+
+def post(url: str, body: dict[str, Any]) -> str | None:
+    """Posts JSON, and tries again after temporary errors. Returns None on success, else the reason for the failure."""
+    import requests
+    from requests.adapters import HTTPAdapter
+    from urllib3.util import Retry
+
+    retry = Retry(
+        RETRIES,
+        read=False,  # do not retry, because the server may have accepted the message without answering
+        status_forcelist=(408, 425, 429, 500, 502, 503, 504),
+        allowed_methods=None,
+        backoff_factor=PAUSE_SECONDS,
+        raise_on_status=False,
+        respect_retry_after_header=False,
+    )
+    content = msgspec.json.encode(body)
+    with requests.Session() as session:
+        session.headers.update({"Content-Type": "application/json", "User-Agent": "sunder"})
+        session.mount(url, HTTPAdapter(max_retries=retry))
+        try:
+            # Do not follow redirects, because they would drop the body.
+            answer = session.post(url, content, timeout=TIMEOUT_SECONDS, allow_redirects=False)
+        except requests.RequestException as problem:
+            # The message of this exception contains the URL, which may be secret. Return the message of its innermost
+            # cause instead.
+            reason: BaseException = problem
+            while deeper := reason.__cause__ or reason.__context__:
+                reason = deeper
+            return str(reason) or type(reason).__name__
+    return None if answer.status_code < 300 else f"it answered {answer.status_code}"

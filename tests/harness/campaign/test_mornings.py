@@ -1,0 +1,186 @@
+"""What a user finds in the morning can be trusted: no bug hides behind another, and no stray timeout fails a check."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from collections import Counter
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+import yaml
+from tiny_projects import CALM, POWER_LOSSES, Ended, Project, finish
+from waiting import wait_for
+
+pytestmark = pytest.mark.slow
+
+WARNING = "WARN catchup failed, too many retries"
+
+SEARCH = {"defaults": {"nemesis": ["kill", "power", "pause"], "time": "2s"}, "shrink": False}
+"""A campaign that only its budget ends."""
+
+
+def search(project: Project, is_enough: Callable[[], object], *words: str) -> Ended:
+    """Runs a campaign that only its budget would end, until the test has seen enough."""
+    running = project.start("campaign", "--workers", "1", *words)
+    wait_for(lambda: running.poll() is not None or is_enough())
+    running.terminate()
+    return finish(running)
+
+
+def count_jobs(project: Project) -> int:
+    """Returns about how many jobs have begun. The store notes the seed of each run."""
+    return len(project.list_seeds())
+
+
+def test_lost_data_is_not_listed_under_a_stale_read_and_replays_as_itself(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "stale-cache no-sync", {"parts": [CALM | {"seeds": 4}, POWER_LOSSES]})
+    project.campaign("--no-shrink", code=1)
+    assert [each["title"] for each in project.entries] == ["Lost write", "Stale read"]
+
+    project.commit("Sync, but keep the cache", "stale-cache")
+    replays = [project.sunder("replay", str(each)) for each in project.results.glob("*/*Z-[123]")]
+    assert any("NOT REPRODUCED" in each.said and "now invalid" in each.said for each in replays)
+
+
+def test_a_rare_warning_makes_a_variant_that_no_mute_covers_and_no_other_bug_reproduces(
+    tmp_path: Path,
+) -> None:
+    project = Project(tmp_path, "tiny", "stale-cache", CALM | {"shrink": False})
+    project.campaign(code=1)
+    project.sunder("bugs", project.entries[0]["id"], "--mute", code=0)
+    project.commit("Catch up", "stale-cache stale-catchup")
+    assert f"No green run has: {WARNING}" in project.campaign(code=1).said
+    variant, plain = project.entries
+    assert (variant["lines"], variant["accepted"], plain["lines"], plain["accepted"]) == (
+        [WARNING],
+        False,
+        [],
+        True,
+    )
+    assert WARNING in (project.results / "index.html").read_text()
+
+    replay = shlex.split(variant["command"])[1:]
+    project.sunder(*replay, code=0)
+    project.commit("Mend the catchup, but read from the cache more often", "stale-always")
+    assert (
+        f"no longer shown: linearizability/stale-read/tiny with the log line `{WARNING}`"
+        in project.sunder(*replay, code=1).said
+    )
+
+
+def test_most_jobs_avoid_the_fault_that_a_known_failure_needs(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "no-sync", SEARCH)
+    search(project, lambda: count_jobs(project) > 40, "--world", "sim")
+    jobs, counts = project.summary["jobs"], project.summary["counts"]
+    assert counts["avoided: power"] > 0
+    assert 2 <= jobs["invalid"] < jobs["valid"] / 2
+    assert all(counts[f"fault: {each}"] for each in ("kill", "power", "pause"))
+
+
+def test_a_known_failure_first_gets_a_kinder_file_system_and_keeps_its_fault(tmp_path: Path) -> None:
+    defaults = {"nemesis": ["power"], "time": "2s", "synced_start": True}
+    project = Project(tmp_path, "tiny_c", "-DRENAMES=1", {"defaults": defaults, "shrink": False})
+
+    def has_enough() -> bool:
+        """A job has passed, and the next one has begun."""
+        runs = sorted(project.results.glob("*/*Z-*"), key=lambda each: each.name)
+        results = [each / "results.json" for each in runs[:-1]]
+        return len(runs) > 10 or any(json.loads(each.read_text())["verdict"] == "valid" for each in results)
+
+    search(project, has_enough, "--world", "lockstep")
+    counts = project.summary["counts"]
+    assert project.summary["jobs"]["valid"] > 0
+    assert (counts["avoided: file systems harsher than ext4"] > 0, "avoided: power" in counts) == (
+        True,
+        False,
+    )
+
+
+def test_an_error_is_not_repeated_and_names_its_setting(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "spins", SEARCH)
+    said = search(project, lambda: count_jobs(project) > 12, "--world", "sim").said
+    assert Counter(project.list_seeds(threads=4)).most_common(1)[0][1] == 1
+    assert said.count("harness-error: ") == 1
+    assert "threads=4" in project.entries[0]["about"]
+    assert project.summary["jobs"]["harness-error"] < 3
+
+
+def test_a_configuration_ends_after_three_errors(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "spins", CALM | {"defaults": {"options": {"threads": 4}}})
+    project.campaign(code=255)
+    assert project.list_seeds() == [1, 2, 3]
+
+
+def test_a_few_unknown_jobs_are_counted_and_fail_only_on_request(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "rare-timeout", CALM)
+    assert "stayed unknown" in project.campaign(code=0).said
+    [reason] = project.entries
+    assert 0 < reason["jobs"] <= 4
+    said = project.campaign("--resume", "--fail-on-unknown", code=2).said
+    project.sunder(*shlex.split(said.partition("accept sunder ")[2]), code=0)
+    project.campaign("--resume", "--fail-on-unknown", code=0)
+
+
+def test_many_unknown_jobs_fail_and_so_does_a_workload_without_a_valid_one(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "timeout", CALM | {"seeds": 3})
+    assert (
+        "tiny proves too little: 3 of 3 jobs stayed unknown: no fault explains"
+        in project.campaign(code=2).said
+    )
+    project.sunder("bugs", project.entries[0]["id"], "--mute", code=0)
+    assert "no job has passed with the workload register" in project.campaign("--resume", code=2).said
+
+
+def test_a_pull_request_fails_for_a_reason_that_its_base_lacks(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "", CALM)
+    project.git("switch", "--quiet", "--create", "change")
+    project.commit("Wait for the lock", "rare-timeout")
+    assert "for a reason that the base has not shown" in project.campaign("--since", "main", code=2).said
+    project.commit("Tidy up")
+    project.campaign("--since", "HEAD~1", code=0)
+
+
+def test_no_shrink_builds_no_other_commit(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "", POWER_LOSSES)
+    project.commit("Write faster", "no-sync")
+    project.campaign("--no-shrink", code=1)
+    assert (project.list_seeds(), project.entries[0]["commit"]) == ([1, 1, 2, 2, 3, 3], None)
+
+
+def test_a_wrong_fix_leaves_one_entry(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "no-sync", POWER_LOSSES)
+    project.campaign(code=1)
+    [before] = project.entries
+    project.commit("Sync once a second", "lazy-sync")
+    assert "ot seen" not in project.campaign("--no-shrink", code=1).said
+    assert [each["id"] for each in project.entries] == [before["id"]]
+
+
+def test_campaigns_that_start_together_have_different_seeds(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "", CALM | {"seeds": "10 new"})
+    project.configure(build=None)
+    (project.folder / "built.py").write_text("DEFECTS = []")
+    for each in [project.start("campaign", "--workers", "1", "--runs", name) for name in ("one", "other")]:
+        finish(each, code=0)
+    assert len({*project.list_seeds()}) == 20
+
+
+def test_a_cluster_that_never_formed_is_the_headline(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "", CALM | {"seeds": 2})
+    project.configure(nodes=3)  # each keeps its own data
+    assert project.campaign("--no-shrink").code in (2, 255)
+    assert "the cluster never formed" in (project.results / "summary.md").read_text().splitlines()[0]
+
+
+def test_the_workflow_and_the_guide_end_before_github_kills_the_job(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "", {})
+    (project.folder / "sunder.yaml").unlink()
+    project.sunder("init", code=0)
+    steps = yaml.safe_load((project.folder / ".github/workflows/sunder.yml").read_text())["jobs"]["sunder"][
+        "steps"
+    ]
+    hours = re.findall(r"budget: (\d+)h", project.sunder("docs", "nightly").said)
+    assert 60 * int(max(hours)) < max(each.get("timeout-minutes", 0) for each in steps) < 360

@@ -1,0 +1,85 @@
+"""A campaign is red after a proof, however it was stopped. It resumes only on the same build."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+from tiny_projects import CALM, KILLS, Project, finish
+from waiting import wait_for
+
+pytestmark = pytest.mark.slow
+
+ENDLESS = {"workloads": "register", "nemeses": "none", "seeds": 1, "defaults": {"time": "20m"}}
+"""One job in lockstep that takes much longer than any test."""
+
+EVENTS_BYTES = 5_000
+"""A compressed history of this size has hundreds of operations."""
+
+
+def start_job(project: Project) -> subprocess.Popen[str]:
+    running = project.start("campaign", "--workers", "1", "--no-shrink")
+    histories = "*/*/history.jsonl.gz"
+    wait_for(lambda: any(each.stat().st_size > EVENTS_BYTES for each in project.results.glob(histories)))
+    return running
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_a_signal_ends_a_campaign_with_the_proof_of_its_running_job(tmp_path: Path, number: int) -> None:
+    running = start_job(project := Project(tmp_path, "tiny_c", "-DFORGETS=10", ENDLESS))
+    os.killpg(running.pid, number)
+    assert "interrupted: continue with `sunder campaign" in finish(running, code=1).said
+    assert project.junit_failures == 1
+    assert (project.results / project.entries[0]["report"]).is_file()
+
+
+def test_the_next_command_judges_the_job_of_a_killed_campaign(tmp_path: Path) -> None:
+    running = start_job(project := Project(tmp_path, "tiny_c", "-DFORGETS=10", ENDLESS))
+    assert "another campaign is running" in project.campaign("--resume", code=254).said
+    os.killpg(running.pid, signal.SIGKILL)
+    finish(running)
+    assert "0 jobs to run" in project.campaign("--resume", "--no-shrink", code=1).said
+
+
+def test_a_job_without_a_proof_counts_for_nothing_when_it_is_stopped(tmp_path: Path) -> None:
+    running = start_job(project := Project(tmp_path, "tiny_c", "", ENDLESS))
+    running.terminate()
+    assert "tested nothing: no job ran to its end" in finish(running, code=130).said
+    said = project.campaign("--resume", "--budget", "3s", code=2).said
+    assert "1 job to run" in said
+    assert "the budget was too short for one job" in said
+
+
+def test_a_resumed_campaign_runs_each_job_once(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "stale-cache", CALM | {"seeds": "40 new", "shrink": False})
+    running = project.start("campaign", "--workers", "1")
+    wait_for(
+        lambda: (project.results / "junit.xml").is_file() or running.poll() is not None
+    )  # it is written at the first failure
+    os.killpg(running.pid, signal.SIGKILL)
+    finish(running)
+    assert project.junit_failures == 1
+    project.campaign("--resume", code=1)
+    assert (sum(project.summary["jobs"].values()), project.summary["unfinished"]) == (40, [])
+
+
+def test_a_campaign_resumes_after_a_change_of_the_docs_but_not_of_a_binary(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny_c", "", KILLS | {"seeds": 1})
+    project.configure(build=None)  # an earlier step of CI builds it
+    project.commit("Build elsewhere")
+    subprocess.run(["cc", "-O1", "-o", "server", "server.c"], cwd=project.folder, check=True)
+    project.campaign(code=0)
+    project.commit("Write docs")
+    project.campaign("--resume", code=0)
+    subprocess.run(["cc", "-O1", "-DFORGETS=10", "-o", "server", "server.c"], cwd=project.folder, check=True)
+    assert "server changed after campaign 1 began" in project.campaign("--resume", code=254).said
+
+
+def test_a_damaged_log_is_refused_in_one_sentence(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "", KILLS)
+    project.results.mkdir(parents=True)
+    (project.results / "log.sqlite").write_text("not a database" * 100)
+    assert "log.sqlite is damaged" in project.campaign(code=254).said
