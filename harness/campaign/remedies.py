@@ -32,8 +32,11 @@ MILD = UNSYNCED_START, HARSH_FILE_SYSTEM, BROKEN_NODES = (
 SEPARATION = " or ".join(SEPARATIONS)
 """Most jobs have one of these families, and either often does the same harm."""
 
-KNOWN_SHARE_MAX = 0.1
-"""Below this share of the time, known failures are not avoided. So each family keeps some jobs, and a wrong suspicion ends."""
+KNOWN_SHARE_MAX, KNOWN_SHARE_HIGH = 0.1, 0.15
+"""Below the first share of the time, known failures are not avoided. So each family keeps some jobs, and a wrong suspicion ends.
+
+Above the second, no time is left to try one suspect after the other.
+"""
 
 SUSPECTS_MAX = 3
 
@@ -83,13 +86,13 @@ def find_suspects(jobs: Sequence[Outcome]) -> set[str]:
         failures |= own
         for symptom in own:
             failed[symptom].append(job)
-    is_costly = known_seconds > KNOWN_SHARE_MAX * sum(each.seconds for each in jobs)
+    share = known_seconds and known_seconds / sum(each.seconds for each in jobs)
     suspects = set[str]()
     for symptom, own in failed.items():
         if own[0].verdict is Valid.HARNESS_ERROR:
             suspects.update(find_settings_behind(own, jobs))
         elif len(own) > 1:
-            suspects.update(_choose_remedy(failures[symptom], own, jobs, is_costly=is_costly))
+            suspects.update(_choose_remedy(failures[symptom], own, jobs, share))
     return suspects
 
 
@@ -101,18 +104,22 @@ def find_settings_behind(errors: Sequence[Outcome], jobs: Sequence[Outcome]) -> 
 
 
 def _choose_remedy(
-    failure: Failure, failed: Sequence[Outcome], jobs: Sequence[Outcome], *, is_costly: bool
+    failure: Failure, failed: Sequence[Outcome], jobs: Sequence[Outcome], share: float
 ) -> Iterator[str]:
     breaks_nodes = failure.is_alarm or find_checker(failure.checker).finds == "crash"
     if breaks_nodes:
         yield BROKEN_NODES  # it costs nothing, so the jobs that avoid nothing else get it too
-    if not is_costly:
+    if share <= KNOWN_SHARE_MAX:
         return
     possible = (each for each in MILD if each != BROKEN_NODES or breaks_nodes)
     if mild := next((each for each in possible if all(each in job.traits for job in failed)), None):
         yield mild
-    else:
+    if not mild or share > KNOWN_SHARE_HIGH:
         yield from islice(_explain({*map(id, failed)}, jobs), SUSPECTS_MAX)
+    if share > KNOWN_SHARE_HIGH:
+        had = Counter(family for each in jobs for family in each.settings.nemesis)
+        together = Counter(family for each in failed for family in each.settings.nemesis)
+        yield from (family for family in together if together[family] > had[family] / 2)
 
 
 def _explain(failed: set[int], jobs: Sequence[Outcome]) -> Iterator[str]:
