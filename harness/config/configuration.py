@@ -166,6 +166,11 @@ def merge_settings(below: Mapping[str, Any], above: Mapping[str, Any]) -> dict[s
     return {**below, **above, "options": tuple(own.items())}
 
 
+def override(s: Settings, changed: Mapping[str, Any]) -> Settings:
+    """Returns the settings with these values. Options that `changed` does not name stay."""
+    return settings_of(merge_settings(values(s), changed))
+
+
 def resolve(
     flags: Mapping[str, Any] | None = None,
     environment: Mapping[str, str] | None = None,

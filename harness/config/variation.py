@@ -202,8 +202,7 @@ def _draw_families(settings: Settings, draw: Draws) -> Settings:
 def _change(settings: Settings, name: str, value: Any) -> Settings:
     if name in SIZES:
         return replace(settings, **{name: value})
-    values = configuration.merge_settings(configuration.values(settings), {"options": ((name, value),)})
-    return configuration.settings_of(values)
+    return configuration.override(settings, {"options": ((name, value),)})
 
 
 def _suits(changed: Settings, usual: Test) -> bool:

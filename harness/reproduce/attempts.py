@@ -22,13 +22,13 @@ from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import resource_limits
-from sunder.harness.judging.failure import Failure, list_failures
+from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import inputs, refusals, replaying, variations
 from sunder.harness.reproduce.executor import Build, Executor, NoAnswer, Task
 from sunder.harness.reproduce.ineffective import find_ineffective_faults, had_nothing_to_lose
-from sunder.harness.results import run_folder, unusual
+from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording, create_folder
 from sunder.history.limits import short
 from sunder.nemeses.failpoint import SEND_UNSYNCED
@@ -70,6 +70,10 @@ class Attempt(msgspec.Struct, frozen=True):
         return ": ".join(filter(None, (self.name, self.outcome, short(" ".join(self.message.split())))))
 
 
+Maker = Callable[[int], tuple[Attempt, Result]]
+"""Makes the attempt with a number, and judges it."""
+
+
 class Original(msgspec.Struct, frozen=True):
     """What the failing run has shown. An attempt passes only if it tests at least as much."""
 
@@ -86,16 +90,10 @@ class Original(msgspec.Struct, frozen=True):
     def of(cls, result: Result, failures: Collection[Failure], *, is_shrunk: bool) -> Original:
         unproved = tuple(each.name for each in result.obligations if each.status is Status.OPEN)
         declared = result.history.header.guarantees
-        return cls(
-            failures,
-            unproved,
-            tuple(find_ineffective_faults(result)) if is_shrunk else None,
-            tuple(each.checker for each in result.checks if each.fails and declared.get(each.checker)),
-        )
+        broken = tuple(each.checker for each in result.checks if each.fails and declared.get(each.checker))
+        return cls(failures, unproved, tuple(find_ineffective_faults(result)) if is_shrunk else None, broken)
 
-    def prepare(
-        self, source: inputs.Input, settings: Settings, seconds_max: float | None = None
-    ) -> Callable[[int], tuple[Attempt, Result]]:
+    def prepare(self, source: inputs.Input, settings: Settings, seconds_max: float | None = None) -> Maker:
         """Returns a function that makes the attempt with a number, and judges it. See `replaying.replay` for the errors."""
         run = replaying.prepare(source, settings, seconds_max=seconds_max)
         whole = source.pace(settings.world)
@@ -140,9 +138,7 @@ class Original(msgspec.Struct, frozen=True):
         judged = {each.checker for each in result.obligations if each.status in (Status.MET, Status.BROKEN)}
         tested = tuple(sorted({*_list_targets(result), *judged.intersection(self.broken)}))
         if result.verdict is Valid.INVALID:
-            marks = [mark for each in self.failures for mark in each.marks]
-            found = list_failures(result.history.header.system, result.checks)
-            shown = unusual.add_marks(found, result.recorded.logs, marks)
+            shown = replaying.list_shown(result, result.history.header.system, self.failures)
             is_same = not self.failures or any(each.is_among(shown) for each in self.failures)
             return Attempt(number, "failed" if is_same else "failed differently", message, shown, tested)
         gap = next(self._list_gaps(result, judged), "" if judged else message)
@@ -154,12 +150,11 @@ class Original(msgspec.Struct, frozen=True):
             if self.ineffective is not None and fault not in self.ineffective:
                 yield f"fault {fault}, a {name}, had no effect"
         for each in result.obligations:
-            if each.name.startswith("fault:") and had_nothing_to_lose(
-                result, each.name.removeprefix("fault:")
-            ):
+            kind, _, family = each.name.partition(":")
+            if kind == "fault" and had_nothing_to_lose(result, family):
                 continue
             was_open = self.unproved is None or each.name in self.unproved
-            if each.status is Status.OPEN and (not was_open or each.name.partition(":")[0] in HEALTH):
+            if each.status is Status.OPEN and (not was_open or kind in HEALTH):
                 yield f"{each.name}: {each.text}"
         if read := errors.find_read_broken_by_maintenance(result.history):
             yield f"a {read.f} failed after maintenance, which may hide a wrong answer: {read.error}"
@@ -208,9 +203,7 @@ class Repeat(Task, frozen=True, kw_only=True):
 
 
 @lru_cache(maxsize=1)
-def _prepare(
-    run: str, failure: Failure, chosen: tuple[tuple[str, str], ...]
-) -> Callable[[int], tuple[Attempt, Result]]:
+def _prepare(run: str, failure: Failure, chosen: tuple[tuple[str, str], ...]) -> Maker:
     source, own, planted = inputs.read(Path(run)), dict(chosen), apply.current()
     settings = inputs.settings_in(source, own.get("world", source.settings.world), own)
     settings = replace(settings, planted_bug=planted and planted.planted_bug)

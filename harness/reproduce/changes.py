@@ -14,16 +14,14 @@ CHANGES_MAX = 5
 
 def note_changes(environment: Mapping[str, Any]) -> None:
     """Prints a note if the code or the planted bug changed since the run."""
-    planted = apply.current()
+    planted, changed = apply.current(), list[str]()
     then: Any = environment.get("planted_bug")
     if planted is not None and then and then.get("digest") != planted.digest:
-        screen.note(
-            f"the planted bug {planted.planted_bug} was changed since this run, so results may differ"
-        )
+        changed.append(f"the planted bug {planted.planted_bug}")
     recorded: dict[str, str] = environment.get("plugins", {})
-    for name, digest in plugins.hash_plugins().items():
-        if recorded.get(name, digest) != digest:
-            screen.note(f"{name} was changed since this run, so results may differ")
+    changed += [name for name, now in plugins.hash_plugins().items() if recorded.get(name, now) != now]
+    for name in changed:
+        screen.note(f"{name} was changed since this run, so results may differ")
     if (revision := environment.get("revision")) is not None and revision != (now := surroundings.revision()):
         screen.note(
             f"sunder was at revision {revision} for this run, and is at {now or 'an unknown one'} now: results may differ"

@@ -48,17 +48,13 @@ class Comparison:
         if not has_time():
             return Answer("undecided", "the budget is spent", "repeat this command with --resume")
         is_provable = Rate(0, before.rate().times).is_lower_than(before.rate())
-        if (
-            void := old.find("error")
-            or new.find("error")
-            or (is_provable and (after.find_void() or new.find_void()))
-        ):
+        error = old.find("error") or new.find("error")
+        if void := error or (is_provable and (after.find_void() or new.find_void())):
             return Answer("undecided", f"too many runs gave no verdict, such as {void}", "remove this cause")
         if not old.make:
             return Answer("undecided", "the passes may be chance", "name a build with the bug in --before")
-        return Answer(
-            "undecided", "the failure is too rare even before the fix", "check --before, or raise --times"
-        )
+        step = "check --before, or raise --times"
+        return Answer("undecided", "the failure is too rare even before the fix", step)
 
     def find_failure(self) -> Attempt | None:
         return self.new.find("failed") or self.new.find("failed differently")

@@ -13,27 +13,16 @@ from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.fault import Action, Custom, Disruption, tag_of
 from sunder.nemeses.schedule import Schedule
 
+_KILLS = ("kill-at-failpoint", "power-loss", "wipe", "rollback", "new-address", "stop")
+
 MILDER = {
     "power-loss-at-failpoint": ("kill", "power-loss", "kill-at-failpoint"),
-    **dict.fromkeys(
-        ("kill-at-failpoint", "power-loss", "wipe", "rollback", "new-address", "stop"), ("kill",)
-    ),
+    **dict.fromkeys(_KILLS, ("kill",)),
 }
 """The faults that include others. For example, a bug that needs a kill also shows after a power loss."""
 
-OUTAGES = frozenset(
-    {
-        "client",
-        "hold-at-failpoint",
-        "kill",
-        "kill-at-failpoint",
-        "network",
-        "partition",
-        "pause",
-        "slow-disk",
-        "throttle",
-    }
-)
+_ABSENCES = {"kill", "kill-at-failpoint", "pause", "hold-at-failpoint", "partition"}
+OUTAGES = frozenset({*_ABSENCES, "client", "network", "slow-disk", "throttle"})
 """The faults that make a process slow or absent for a while. One bug often shows with any of them."""
 
 OUTAGE = "outage"
@@ -125,9 +114,8 @@ def find_conditions(settings: Settings, schedule: Schedule) -> Conditions:
 
 def risks_first_files(settings: Settings, schedule: Schedule) -> bool:
     """Whether a power loss may destroy what the nodes wrote before the cluster had formed."""
-    return settings.synced_start is False and any(
-        name.startswith("power-loss") for name in list_faults(schedule)
-    )
+    loses_power = any(name.startswith("power-loss") for name in list_faults(schedule))
+    return loses_power and settings.synced_start is False
 
 
 def list_faults(schedule: Schedule) -> list[str]:

@@ -24,9 +24,6 @@ class Rate(msgspec.Struct, frozen=True):
     void: int = 0
     """How many of the attempts had no verdict."""
 
-    def after(self, matched: bool) -> Rate:
-        return Rate(self.matched + matched, self.times + 1, self.void)
-
     @property
     def interval(self) -> tuple[float, float]:
         """Wilson's 95 % confidence interval (1927) for the failure rate of attempts with a verdict.
@@ -92,9 +89,8 @@ class Rate(msgspec.Struct, frozen=True):
 def _chance_of_so_few(hits: int, times: int, other_hits: int, other_times: int) -> float:
     """Fisher's exact test, one-sided: the chance that so few of all hits fall on the first side, if both are alike."""
     total = hits + other_hits
-    return sum(comb(times, n) * comb(other_times, total - n) for n in range(hits + 1)) / comb(
-        times + other_times, total
-    )
+    ways = sum(comb(times, n) * comb(other_times, total - n) for n in range(hits + 1))
+    return ways / comb(times + other_times, total)
 
 
 def attempts_needed(rate: float) -> int:

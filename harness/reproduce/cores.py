@@ -10,7 +10,6 @@ from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.reproduce import replaying
 from sunder.harness.reproduce.inputs import Input
-from sunder.history.journal import read_journal
 
 
 def dump(source: Input, settings: Settings, moment: str) -> list[str]:
@@ -22,14 +21,12 @@ def dump(source: Input, settings: Settings, moment: str) -> list[str]:
         raise UsageError(
             "--core needs real processes that repeat exactly: give the folder of a run in lockstep"
         )
-    test = build_test(
-        settings, None if replaying.repeats_from_seed(source, settings) else source.pace(settings.world)
-    )
+    is_from_seed = replaying.repeats_from_seed(source, settings)
+    test = build_test(settings, None if is_from_seed else source.pace(settings.world))
     if node not in (nodes := (*test.nodes, *test.supporting_nodes)):
         raise UsageError(f"--core {moment} names none of {', '.join(nodes)}: write it like {nodes[0]}@2.5s")
     seconds = positive_seconds("--core", time)
-    if source.journal and seconds > (end := read_journal(source.journal).last_ns / 1e9):
-        raise UsageError(f"--core {moment} is outside the run: choose a time between 0 and {end:.1f} s")
+    source.check_moment(f"--core {moment}", seconds)
     try:
         (folder := Path(f"core-{node}-{time}")).mkdir()
     except OSError as problem:

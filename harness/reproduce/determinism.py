@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from contextlib import closing
 
 import msgspec
+from msgspec.structs import replace
 
 from sunder.checkers.obligations import HARNESS, decide
 from sunder.checkers.verdict import Valid, Verdict
@@ -56,7 +57,6 @@ def _difference(mine: Mapping[str, str], other: Mapping[str, str]) -> str:
 
 def confirm_failure(test: Test, result: Result) -> Result:
     """Repeats a failed run in a second process, if its world has seen all its events. Returns the result with `again` set."""
-    world = test.world
     is_long = result.history.is_excerpt
     if is_long or not result.recorded.trace or result.verdict not in (Valid.INVALID, Valid.HARNESS_ERROR):
         return result
@@ -64,7 +64,7 @@ def confirm_failure(test: Test, result: Result) -> Result:
         show(lambda: "running the same seed again, to check that it gives the same history")
         result = second.confirm(result, make_settings(test))
     if result.folder is not None and result.again == SAME:
-        world.discard_evidence(result.folder)
+        test.world.discard_evidence(result.folder)
     return result
 
 
@@ -72,18 +72,14 @@ def add_verdict(result: Result, difference: str) -> Result:
     """Adds a harness error to a run's result, because a second run with the same seed differed. An invalid run stays
     invalid.
     """
-    broken = Verdict(
-        checker=HARNESS,
-        valid=Valid.HARNESS_ERROR,
-        reason=f"two runs with the same seed differ: {difference}",
-        evidence={"remedy": REMEDY},
-    )
+    reason = f"two runs with the same seed differ: {difference}"
+    broken = Verdict(checker=HARNESS, valid=Valid.HARNESS_ERROR, reason=reason, evidence={"remedy": REMEDY})
     verdicts = (*result.checks, broken)
     if result.verdict in (Valid.INVALID, Valid.HARNESS_ERROR):
         also = "; also, a second run with the same seed differed, which is an error of the harness"
-        return msgspec.structs.replace(result, message=result.message + also, checks=verdicts)
+        return replace(result, message=result.message + also, checks=verdicts)
     error = decide((), [broken])
-    return msgspec.structs.replace(result, verdict=error.verdict, message=error.message, checks=verdicts)
+    return replace(result, verdict=error.verdict, message=error.message, checks=verdicts)
 
 
 # The second process
@@ -137,7 +133,7 @@ class SecondProcess:
     def confirm(self, result: Result, settings: Settings) -> Result:
         """Repeats a finished run. Returns its result with `again` set, and with a harness error if the runs differ."""
         again = self.compare(result, settings)
-        return msgspec.structs.replace(result if again == SAME else add_verdict(result, again), again=again)
+        return replace(result if again == SAME else add_verdict(result, again), again=again)
 
     def compare(self, result: Result, settings: Settings) -> str:
         """Repeats a finished run. Returns SAME, or a sentence about the first difference."""
@@ -159,11 +155,8 @@ def scattered_memory(draw: random.Random) -> list[bytes]:
 
     The gaps remain as long as the caller keeps the returned blocks.
     """
-    sizes = [
-        size
-        for size in range(1, _POOLED_BYTES_MAX - sys.getsizeof(b"") + 1, 16)
-        for _ in range(draw.randrange(40, 80))
-    ]
+    pooled = range(1, _POOLED_BYTES_MAX - sys.getsizeof(b"") + 1, 16)
+    sizes = [size for size in pooled for _ in range(draw.randrange(40, 80))]
     draw.shuffle(sizes)
     blocks = [bytes(size) for size in sizes]
     draw.shuffle(blocks)

@@ -1,13 +1,14 @@
 """Writes a pytest file that reproduces a minimised failure."""
 
 import time
+from collections.abc import Generator, Sequence
 from contextlib import suppress
-from itertools import takewhile
 from pathlib import Path
 from pprint import pformat
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
@@ -16,7 +17,7 @@ from sunder.harness.config.project.place import FILE, find_file
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.reproduce import races, series, variations
-from sunder.harness.reproduce.attempts import Original
+from sunder.harness.reproduce.attempts import Attempt, Original
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.shrinking import Shrunk
@@ -55,21 +56,15 @@ Keep the bug next to this test, so that CI can show that the test fails with it.
 def measure(settings: Settings, shrunk: Shrunk, folder: Path, seconds: float) -> Rate:
     """Returns how often a shrunk run fails with new seeds. Saves the attempts in its folder, for `sunder fixed`."""
     assert shrunk.result is not None, shrunk
-    original, end = (
-        Original.of(shrunk.result, [*filter(None, [shrunk.wanted])], is_shrunk=True),
-        time.monotonic() + seconds,
-    )
+    original = Original.of(shrunk.result, [shrunk.wanted] if shrunk.wanted else [], is_shrunk=True)
+    end = time.monotonic() + seconds
     schedule = races.multiply(shrunk.played, find_world(settings.world))
     make = original.prepare(Input(name=str(folder), settings=settings, schedule=schedule), settings)
 
-    def go_on(_: int) -> bool:
-        return time.monotonic() < end
+    def make_in_time(numbers: Sequence[int]) -> Generator[Attempt]:
+        return (make(number)[0] for number in numbers if time.monotonic() < end)
 
-    attempts = series.Series(
-        "the build that was shrunk",
-        lambda numbers: (make(n)[0] for n in takewhile(go_on, numbers)),
-        folder,
-    )
+    attempts = series.Series("the build that was shrunk", make_in_time, folder)
     with suppress(KeyboardInterrupt):  # the test is still worth writing
         attempts.measure(series.TEST_ATTEMPTS_MAX)
     return attempts.rate()
@@ -93,17 +88,10 @@ def write_test(
     message = alike[0].message if alike else result.message
     planted = f", with the planted bug {source.settings.planted_bug}" if source.settings.planted_bug else ""
     original = Original.of(result, (), is_shrunk=True)
-    facts = {
-        "failed": rate.matched,
-        "times": rate.times,
-        "void": rate.void,
-        "ineffective": original.ineffective,
-        "broken": original.broken,
-    }
-    arguments: dict[str, Any] = {name: each for name, each in facts.items() if each} | {
-        "unproved": original.unproved,
-        "variations": variations.COUNT,
-    }
+    counts = {"failed": rate.matched, "times": rate.times, "void": rate.void}
+    facts = counts | {"ineffective": original.ineffective, "broken": original.broken}
+    arguments: dict[str, Any] = {name: each for name, each in facts.items() if each}
+    arguments |= {"unproved": original.unproved, "variations": variations.COUNT}
     reliability = ""
     if settings.world != Settings().world:
         arguments["world"] = settings.world
@@ -113,6 +101,7 @@ def write_test(
         reliability = RATE.format(rate=rate, times=times, overlooked=(1 - rate.likely) ** times)
     if used := plugins.list_names():
         arguments["plugins"] = tuple(FILE if Path(each).resolve() == find_file() else each for each in used)
+    patch = f"{next_steps.REGRESSIONS}/{file.stem}.patch"
     text = TEST.format(
         message=in_docstring(message),
         world=in_docstring(find_world(source.settings.world).where),
@@ -126,9 +115,7 @@ def write_test(
         slug=next_steps.test_name(source.settings),
         arguments="".join(f", {name}={value!r}" for name, value in arguments.items()),
         rate=reliability,
-        patch=PATCH.format(file=in_docstring(f"{next_steps.REGRESSIONS}/{file.stem}.patch"))
-        if settings.system == BUILT_IN
-        else "",
+        patch=PATCH.format(file=in_docstring(patch)) if settings.system == BUILT_IN else "",
     )
     try:
         run_folder.write_file(file, text)
@@ -157,11 +144,6 @@ def in_docstring(text: str) -> str:
 def _bare(schedule: Schedule) -> Schedule:
     """Removes what a replay does not need, such as settings that equal the defaults."""
     usual = configuration.encode_settings(Settings())
-    return msgspec.structs.replace(
-        schedule,
-        config={k: v for k, v in schedule.config.items() if k not in usual or v != usual[k]},
-        ops=tuple(
-            msgspec.structs.replace(o, meta={k: v for k, v in o.meta.items() if k != "context"})
-            for o in schedule.ops
-        ),
-    )
+    config = {k: v for k, v in schedule.config.items() if k not in usual or v != usual[k]}
+    ops = (replace(o, meta={k: v for k, v in o.meta.items() if k != "context"}) for o in schedule.ops)
+    return replace(schedule, config=config, ops=tuple(ops))

@@ -78,9 +78,8 @@ class Task(msgspec.Struct, frozen=True, kw_only=True):
         """The time after which it counts as hung. In simulated time, this is CPU time."""
         s = self.settings
         rounds = s.rounds or s.time_seconds // s.nemesis_interval_seconds
-        return (
-            SLOWDOWN_MAX * s.time_seconds + rounds * ROUND_SECONDS + s.recovery_time_seconds + GRACE_SECONDS
-        )
+        run_seconds = SLOWDOWN_MAX * s.time_seconds + s.recovery_time_seconds
+        return run_seconds + rounds * ROUND_SECONDS + GRACE_SECONDS
 
     def run(self) -> Any:
         raise NotImplementedError

@@ -46,15 +46,11 @@ def _found_all_synced(fault: Operation, history: History) -> bool:
     That is what a mended fsync looks like.
     """
     if fault.f == "power-loss-at-failpoint" and description(fault).get("failpoint") == SEND_UNSYNCED:
-        has_written = any(
-            o.type == "ok" and is_write(o) and fault.index < o.end < fault.end for o in history.client
-        )
+        during = (o for o in history.client if fault.index < o.end < fault.end)
+        has_written = any(o.type == "ok" and is_write(o) for o in during)
         return has_written and NOT_REACHED in str(seen_after(fault).get("problem"))
     if fault.f != "power-loss" or fault.type != "ok":
         return False
     states = {"before": "running", "after": "dead"}
-    return all(
-        each == {"process": state, "unsynced": 0}
-        for when, state in states.items()
-        for each in fault.value[when].values()
-    )
+    found = ((each, state) for when, state in states.items() for each in fault.value[when].values())
+    return all(each == {"process": state, "unsynced": 0} for each, state in found)

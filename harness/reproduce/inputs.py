@@ -7,18 +7,17 @@ except `pace`, which lets a world adapt the schedule.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import chain
 from pathlib import Path
 from typing import Any, cast
 
 import msgspec
+from msgspec.structs import replace
 
-from sunder.checkers.verdict import Anomaly, Verdict
+from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.config import configuration, plugins
-from sunder.harness.config.configuration import read as read_settings
-from sunder.harness.config.configuration import settings_of as settings_from
 from sunder.harness.config.loading import choose_system
 from sunder.harness.config.objects import make_test, world_settings
 from sunder.harness.config.registry import WORLDS, find_world, fitting, options_of_system
@@ -83,12 +82,11 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
 
     def list_anomalies(self, failure: Failure) -> list[AnomalyKey]:
         """Returns the anomalies that show a failure."""
-        return [key for key in self._list_keys() if self.identify(key).symptom == failure.symptom]
+        return [key for key in self._find_anomalies() if self.identify(key).symptom == failure.symptom]
 
     def identify(self, key: AnomalyKey) -> Failure:
         """Returns the failure that an anomaly of the original run shows, without marks."""
-        found = next(a for v, a in self._anomalies() if (v.checker, a.kind, a.key) == key)
-        return Failure.of(self.settings.system, key[0], found)
+        return Failure.of(self.settings.system, key[0], self._find_anomalies()[key])
 
     def choose_failures(self, name: str | None) -> list[Failure]:
         """Returns the failures to look for: the first with this name (checker or checker/kind), or by default all of them.
@@ -105,9 +103,9 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
             )
         if name is None:
             return known
-        if named := [key for key in self._list_keys() if name in (key[0], "/".join(key[:2]))]:
+        if named := [key for key in self._find_anomalies() if name in (key[0], "/".join(key[:2]))]:
             return [self.identify(named[0])]
-        names = dict.fromkeys("/".join(key[:2]) for key in self._list_keys())
+        names = dict.fromkeys("/".join(key[:2]) for key in self._find_anomalies())
         raise UsageError(f"{self.name} shows no {name!r}: choose one of {', '.join(names)}")
 
     def anomaly(self, failure: AnomalyKey) -> Anomaly | None:
@@ -116,7 +114,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         If an operation of its witness is part of a larger operation, names the larger one instead. The witness names
         events by their `order` in the schedule.
         """
-        found = next((a for v, a in self._anomalies() if (v.checker, a.kind, a.key) == failure), None)
+        found = self._find_anomalies().get(failure)
         if found is None or (history := self.read_history()) is None:
             return None
         whole = {o.index: o.parent for o in history.at(found.witness) if o.parent is not None}
@@ -126,11 +124,11 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
             played = pacing.match_schedule(self.schedule, history) or {}
             orders = {o.index: event.order for queue in played.values() for event, o in queue}
             beyond = max(orders.values(), default=-1) + 1
-        witness, context = (
-            tuple(orders.get(index, beyond + index) for index in (whole.get(each, each) for each in part))
-            for part in (found.witness, found.context)
-        )
-        return msgspec.structs.replace(found, witness=witness, context=context)
+
+        def renumber(indices: Iterable[int]) -> tuple[int, ...]:
+            return tuple(orders.get(index, beyond + index) for index in (whole.get(i, i) for i in indices))
+
+        return replace(found, witness=renumber(found.witness), context=renumber(found.context))
 
     def pace(self, world: str) -> Schedule:
         """Returns the schedule for a run in this world. It stays as it is if the original run has played it there."""
@@ -141,12 +139,18 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
     def read_history(self) -> History | None:
         return journals.read_journal(self.journal) if self.journal else self.stretch
 
-    def _list_keys(self) -> list[AnomalyKey]:
-        return [(verdict.checker, anomaly.kind, anomaly.key) for verdict, anomaly in self._anomalies()]
+    def check_moment(self, flag: str, seconds: float) -> None:
+        """Raises UsageError if the original run has ended by the time that this flag names."""
+        if self.journal and seconds >= (end := journals.read_journal(self.journal).last_ns / 1e9):
+            raise UsageError(f"{flag} is outside the run: choose a time between 0 and {end:.1f} s")
 
-    def _anomalies(self) -> list[tuple[Verdict, Anomaly]]:
-        verdicts = self.result.checks if self.result is not None else ()
-        return [(v, a) for v in verdicts if v.fails for a in v.anomalies]
+    def _find_anomalies(self) -> dict[AnomalyKey, Anomaly]:
+        """Returns the first anomaly with each checker, kind and key."""
+        found: dict[AnomalyKey, Anomaly] = {}
+        for verdict in self.result.checks if self.result else ():
+            for each in verdict.anomalies if verdict.fails else ():
+                found.setdefault((verdict.checker, each.kind, each.key), each)
+        return found
 
 
 def read(path: Path, allowed: ResourceLimits | None = None) -> Input:
@@ -160,18 +164,14 @@ def read(path: Path, allowed: ResourceLimits | None = None) -> Input:
 
 def _read(path: Path) -> Input:
     try:
-        if not path.is_file() or (
-            path.name in capsule.PARTS and (path.parent / run_files.SETTINGS).is_file()
-        ):
+        is_part_of_run = path.name in capsule.PARTS and (path.parent / run_files.SETTINGS).is_file()
+        if is_part_of_run or not path.is_file():
             return _read_run_folder(run_folder.read_run(path))
         with limits.regular(path) as file:
             begin = file.read(4096)
         if schedules.FORMAT.encode() in begin:
-            return Input(
-                name=str(path),
-                schedule=(schedule := schedules.load_schedule(path)),
-                settings=settings_of(schedule),
-            )
+            schedule = schedules.load_schedule(path)
+            return Input(name=str(path), settings=settings_of(schedule), schedule=schedule)
         return _history(path)
     except Malformed as problem:
         raise UsageError(str(problem)) from None
@@ -197,9 +197,7 @@ def _read_run_folder(run: run_folder.SavedRun) -> Input:
     if file.is_file():  # only a run that has followed a schedule saves one
         schedule = schedules.load_schedule(file)
     else:
-        schedule = (
-            Schedule() if run.result is None else _schedule_in(stretch or journals.read_journal(history))
-        )
+        schedule = _schedule_in(stretch or journals.read_journal(history)) if run.result else Schedule()
     return Input(
         name=str(run.folder),
         settings=with_families_of(run.settings, schedule),
@@ -214,9 +212,9 @@ def _read_run_folder(run: run_folder.SavedRun) -> Input:
 
 def _read_original(path: Path, result: Result) -> tuple[bytes | None, History | None]:
     """Returns the `journal` and the `stretch` of an `Input`."""
-    return (
-        (None, read_stretch(path, result)) if find_windowed_header(path) else (journals.read_text(path), None)
-    )
+    if find_windowed_header(path):
+        return None, read_stretch(path, result)
+    return journals.read_text(path), None
 
 
 def _schedule_in(history: History) -> Schedule:
@@ -224,7 +222,7 @@ def _schedule_in(history: History) -> Schedule:
     schedule = schedules.load_schedule(msgspec.json.encode(Schedule.from_history(history)))
     # The keys of windows are not those that the workload names.
     keys = [op.key for op in schedule.ops if isinstance(op.key, str)] if history.header.windows else []
-    return msgspec.structs.replace(schedule, keys=tuple(dict.fromkeys(keys)))
+    return replace(schedule, keys=tuple(dict.fromkeys(keys)))
 
 
 def _history(path: Path) -> Input:
@@ -237,14 +235,8 @@ def _history(path: Path) -> Input:
     result = build_result(decision, history)
     journal, stretch = _read_original(path, result)
     schedule = _schedule_in(stretch or history)
-    return Input(
-        name=str(path),
-        settings=settings_of(schedule),
-        schedule=schedule,
-        result=result,
-        journal=journal,
-        stretch=stretch,
-    )
+    source = Input(name=str(path), settings=settings_of(schedule), schedule=schedule, result=result)
+    return replace(source, journal=journal, stretch=stretch)
 
 
 def of_schedule(content: Schedule | Mapping[str, Any], world: str | None = None) -> Input:
@@ -254,7 +246,7 @@ def of_schedule(content: Schedule | Mapping[str, Any], world: str | None = None)
     """
     try:
         schedule = schedules.load_schedule(msgspec.json.encode(content))
-        here = msgspec.structs.replace(settings_of(schedule), world=world or schedule.world, planted_bug=None)
+        here = replace(settings_of(schedule), world=world or schedule.world, planted_bug=None)
         return Input(name="the schedule", schedule=schedule, settings=here)
     except Malformed as problem:
         raise UsageError(str(problem)) from None
@@ -262,15 +254,15 @@ def of_schedule(content: Schedule | Mapping[str, Any], world: str | None = None)
 
 def retune(source: Input, own: Mapping[str, Any]) -> Input:
     """Writes the user's tuning options into the schedule, whose recorded ones would replace them otherwise."""
-    overrides = {"options": read_settings(own).get("options", ())}
-    settings = settings_from(configuration.merge_settings(configuration.values(source.settings), overrides))
+    overrides = {"options": configuration.read(own).get("options", ())}
+    settings = configuration.override(source.settings, overrides)
     known, names = options_of_system(settings.system) or {}, dict(overrides["options"])
     written = configuration.written_options(settings, names)
     if not (tuning := {name: written[name] for name in names if name in known and known[name].is_tuning}):
         return source
     config = source.schedule.config
     config = {**config, "options": {**config.get("options", {}), **tuning}}
-    return msgspec.structs.replace(source, schedule=msgspec.structs.replace(source.schedule, config=config))
+    return replace(source, schedule=replace(source.schedule, config=config))
 
 
 def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
@@ -280,7 +272,7 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
     if the schedule cannot be run, for example because it names an unknown node.
     """
     configuration.must_exist("world", world)
-    overrides = read_settings(own)
+    overrides = configuration.read(own)
     held = dict(source.settings.withheld)
     of_worlds = {setting for each in WORLDS.values() for setting in world_settings(each)}
     unused = of_worlds - world_settings(WORLDS[world]).keys()
@@ -299,13 +291,10 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
     if system not in OWN_SYSTEMS:
         # Only now are all options known. One that the file has may need one that the user has added, such as a release.
         added = {"options": fitting(overrides.get("options", ()), system, source.settings.world)}
-        original = configuration.merge_settings(configuration.values(source.settings), added)
-        configuration.validate(settings_from(original), elsewhere=True)
-    settings = settings_from(
-        configuration.merge_settings(configuration.values(source.settings), {**overrides, "world": world})
-    )
+        configuration.validate(configuration.override(source.settings, added), elsewhere=True)
+    settings = configuration.override(source.settings, {**overrides, "world": world})
     if settings.dense and world != source.settings.world:  # containers would stay behind after a failure
-        settings = msgspec.structs.replace(settings, fail_fast=None, go_on_after=None)
+        settings = replace(settings, fail_fast=None, go_on_after=None)
     configuration.check_names(settings)
     configuration.check_world_settings(settings)
     test = make_test(settings, source.schedule)
@@ -336,14 +325,9 @@ def _with_code(run: run_folder.SavedRun, problem: UsageError) -> UsageError:
     """
     for name in plugins.missing(run.plugins):
         if (copy := run.folder / run_files.CLIENT / f"{name}.txt").is_file():
-            others = [
-                str(f.relative_to(copy.parent)) for f in sorted(copy.parent.rglob("*.txt")) if f != copy
-            ]
-            more = (
-                f". Also read {', '.join(others)} in that folder, and save them next to it without .txt"
-                if others
-                else ""
-            )
+            files = sorted(copy.parent.rglob("*.txt"))
+            others = ", ".join(str(each.relative_to(copy.parent)) for each in files if each != copy)
+            more = others and f". Also read {others} in that folder, and save them next to it without .txt"
             lacking = f". Ask the sender for {', '.join(run.not_copied)}" if run.not_copied else ""
             return UsageError(
                 f"{run.folder} needs the code in {copy}: read it, save it as {shlex.quote(name)}, and add --plugin {shlex.quote(name)}"
@@ -357,7 +341,7 @@ def of_result(result: Result) -> Input:
     if result.folder is not None:
         return read(result.folder)
     source = of_schedule(result.schedule)
-    return msgspec.structs.replace(source, name="the run", result=result, journal=result.recorded.journal)
+    return replace(source, name="the run", result=result, journal=result.recorded.journal)
 
 
 def settings_of(schedule: Schedule) -> Settings:
@@ -389,7 +373,7 @@ def with_families_of(settings: Settings, schedule: Schedule) -> Settings:
     The settings lack some of these families if users have added faults to the schedule by hand.
     """
     more = sorted(families_in(schedule.faults) - set(settings.nemesis))
-    return msgspec.structs.replace(settings, nemesis=(*settings.nemesis, *more)) if more else settings
+    return replace(settings, nemesis=(*settings.nemesis, *more)) if more else settings
 
 
 # Checking schedules, which users may have written by hand
@@ -408,9 +392,8 @@ class _CartMeta(_Meta, kw_only=True):
 
 def check_schedule(name: str, schedule: Schedule, test: Test) -> None:
     """Raises UsageError for the first operation or fault that cannot be run. `name` is the schedule's name in the message."""
-    workload = test.workload
     for i, op in enumerate(schedule.ops):
-        if wrong := _wrong_operation(op, workload):
+        if wrong := _wrong_operation(op, test.workload):
             raise UsageError(f"{name}: operation {i}: {wrong}")
     for i, fault in enumerate(schedule.faults):
         only_serving = isinstance(fault.fault, Disruption) and fault.fault.family not in SUPPORT_FAMILIES

@@ -2,7 +2,7 @@
 
 from itertools import pairwise
 
-import msgspec
+from msgspec.structs import replace
 
 from sunder.harness.core.cluster.connection import with_suffix
 from sunder.harness.core.spec.world import World
@@ -44,7 +44,7 @@ def multiply(schedule: Schedule, world: type[World]) -> Schedule:
     length_ns, step = times[-1] + GAP_NS, ops_step(schedule)
 
     def move_operation(op: TimedOp, time: int, turn: int) -> TimedOp:
-        return msgspec.structs.replace(
+        return replace(
             change_keys(op, turn),
             time=time + turn * length_ns,
             thread=(op.thread + turn) % schedule.concurrency,
@@ -52,16 +52,10 @@ def multiply(schedule: Schedule, world: type[World]) -> Schedule:
             after=tuple(order + turn * step for order in op.after),
         )
 
-    return msgspec.structs.replace(
-        schedule,
-        ops=tuple(
-            move_operation(op, time, turn)
-            for turn in range(copies)
-            for op, time in zip(ops, times, strict=True)
-        ),
-        keys=tuple(f"{key}-{turn}" for turn in range(copies) for key in schedule.keys),
-        end=0,
-    )
+    timed = [*zip(ops, times, strict=True)]
+    moved = tuple(move_operation(op, time, turn) for turn in range(copies) for op, time in timed)
+    keys = tuple(f"{key}-{turn}" for turn in range(copies) for key in schedule.keys)
+    return replace(schedule, ops=moved, keys=keys, end=0)
 
 
 def can_change_keys(schedule: Schedule) -> bool:
@@ -73,8 +67,8 @@ def can_change_keys(schedule: Schedule) -> bool:
 def change_keys(op: TimedOp, turn: int) -> TimedOp:
     """Moves an operation to the keys of the copy with this number."""
     if op.key is None:
-        return msgspec.structs.replace(op, value=with_suffix("txn", (op.value,), f"-{turn}")[0])
-    return msgspec.structs.replace(op, key=f"{op.key}-{turn}")
+        return replace(op, value=with_suffix("txn", (op.value,), f"-{turn}")[0])
+    return replace(op, key=f"{op.key}-{turn}")
 
 
 def ops_step(schedule: Schedule) -> int:

@@ -39,41 +39,27 @@ def explain_failed_control(result: Result, control: Result) -> str:
     if len(with_faults) != len(without):
         return "the run and its control without faults have sent different operations"
     refused, refused_again = _find_refused(result.history), _find_refused(control.history)
-    never = (
-        op
-        for op, again in zip(with_faults, without, strict=True)
-        if op.index in refused and again.index in refused_again
-    )
-    return next((f"{_describe(op)} fails even without the faults" for op in never), "")
+    for op, again in zip(with_faults, without, strict=True):
+        if op.index in refused and again.index in refused_again:
+            return f"the {op.f}{f' via {op.node}' if op.node else ''} fails even without the faults"
+    return ""
 
 
 def borrow_proofs(result: Result, control: Result) -> Result:
     """Returns the result with the control's proofs for the obligations that only lack successful operations."""
     starved = _find_starved(result)
-    met = {
-        each.name: each for each in control.obligations if each.name in starved and each.status is Status.MET
-    }
+    met = {o.name: o for o in control.obligations if o.name in starved and o.status is Status.MET}
     return replace(result, obligations=tuple(met.get(each.name, each) for each in result.obligations))
-
-
-def _describe(op: Operation) -> str:
-    return f"the {op.f} via {op.node}" if op.node else f"the {op.f}"
 
 
 def _find_starved(result: Result) -> set[str]:
     """Returns the open obligations that only lack successful operations."""
-    unproved = {
-        each.name: find_checker(each.checker) for each in result.obligations if each.status is Status.OPEN
-    }
+    unproved = {o.name: find_checker(o.checker) for o in result.obligations if o.status is Status.OPEN}
     if _has_written(result.history):  # a checker may lack a verdict because it cannot rule out a loss
         return unproved.keys() & {"load"}
-    return {
-        name
-        for name, checker in unproved.items()
-        if name == "load"
-        or checker.subject == "answers"
-        or (checker.subject, checker.finds) == ("replicas", "loss")
-    }
+    of_answers = {name for name, each in unproved.items() if each.subject == "answers"}
+    of_loss = {name for name, each in unproved.items() if (each.subject, each.finds) == ("replicas", "loss")}
+    return unproved.keys() & {"load", *of_answers, *of_loss}
 
 
 def _list_scheduled(history: History) -> list[Operation]:

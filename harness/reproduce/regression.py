@@ -62,9 +62,8 @@ def replay_in_test(
         load(str(find_file() or name) if name == FILE else name, is_default=False)
     source = of_schedule(schedule, world)
     settings, source = settings_in(source, world, own), retune(source, own)
-    run = Original((), unproved, ineffective, broken).prepare(
-        replace(source, schedule=races.multiply(source.schedule, kind)), settings
-    )
+    source = replace(source, schedule=races.multiply(source.schedule, kind))
+    run = Original((), unproved, ineffective, broken).prepare(source, settings)
     results: dict[int, Result] = {}
 
     def make(numbers: Sequence[int]) -> Generator[Attempt]:

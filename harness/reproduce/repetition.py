@@ -56,11 +56,8 @@ def count_failed_copies(result: Result, checker: str) -> int:
 
 
 def _delay(schedule: Schedule, by_ns: int, orders: int) -> Schedule:
-    return pacing.change_events(
-        schedule,
-        lambda event: {
-            "time": event.time + by_ns,
-            "order": event.order + orders,
-            "after": tuple(each + orders for each in event.after),
-        },
-    )
+    def delay(event: pacing.Event) -> dict[str, object]:
+        after = tuple(each + orders for each in event.after)
+        return {"time": event.time + by_ns, "order": event.order + orders, "after": after}
+
+    return pacing.change_events(schedule, delay)

@@ -5,9 +5,8 @@ turns with the nodes, and following a schedule is other work than choosing the e
 exactly, and the first attempt runs from the seed. The simulator repeats exactly from the schedule too.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from contextlib import nullcontext
-from math import inf
 
 from msgspec.structs import replace
 
@@ -19,8 +18,8 @@ from sunder.harness.config.build import build_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
-from sunder.harness.judging import resource_limits
 from sunder.harness.judging.failure import Failure, list_failures
+from sunder.harness.judging.resource_limits import ResourceLimits, TimeIsUp, at_most
 from sunder.harness.judging.result import Attempts, Result
 from sunder.harness.reproduce.changes import note_changed_inputs, note_changes
 from sunder.harness.reproduce.ineffective import find_ineffective_faults
@@ -28,7 +27,6 @@ from sunder.harness.reproduce.inputs import Input
 from sunder.harness.results import run_folder, unusual
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import Watch, run_in_folder
-from sunder.history.journal import read_journal
 from sunder.nemeses.schedule import Schedule
 
 
@@ -39,7 +37,7 @@ def replay(
     times: int = 1,
     saves: bool = False,
     seconds_max: float | None = None,
-    allowed: resource_limits.ResourceLimits | None = None,
+    allowed: ResourceLimits | None = None,
     watch: Watch = nullcontext,
 ) -> Result:
     """Runs a schedule `times` times with the settings from `inputs.settings_in`. `Result.attempts` sums them up.
@@ -55,7 +53,7 @@ def replay(
     check_finished(source)
     note_changes(source.environment)
     attempt = prepare(source, settings, saves=saves, seconds_max=seconds_max, allowed=allowed, watch=watch)
-    return _compare(source, settings, _make_attempts(source, settings, attempt, times))
+    return _compare(source, settings, map(attempt, range(times)))
 
 
 def prepare(
@@ -64,11 +62,11 @@ def prepare(
     *,
     saves: bool = False,
     seconds_max: float | None = None,
-    allowed: resource_limits.ResourceLimits | None = None,
+    allowed: ResourceLimits | None = None,
     watch: Watch = nullcontext,
 ) -> Callable[[int], Result]:
     """Returns a function that makes the attempt with a number. Attempt 0 has the original seed. See `replay` for the rest."""
-    limit_memory = (allowed or resource_limits.ResourceLimits()).memory
+    limit_memory = (allowed or ResourceLimits()).memory
     world = find_world(settings.world)
     with limit_memory():
         paced = source.pace(settings.world)  # where events may take longer, each waits for those before it
@@ -80,9 +78,9 @@ def prepare(
             return _run(settings, None if is_from_seed else schedule, saves=saves, watch=watch)
         # The simulator runs in this process, so a stranger's schedule must not take all its memory or time.
         try:
-            with limit_memory(), resource_limits.at_most(seconds_max, counts_cpu=True):
+            with limit_memory(), at_most(seconds_max, counts_cpu=True):
                 result = _run(settings, schedule, saves=False, watch=watch)
-        except resource_limits.TimeIsUp:
+        except TimeIsUp:
             raise UsageError(
                 f"{source.name} was stopped after {seconds_max:g} s, so it has no verdict: raise --time"
             ) from None
@@ -117,11 +115,8 @@ def _run(settings: Settings, schedule: Schedule | None, *, saves: bool, watch: W
     return result
 
 
-def _make_attempts(
-    source: Input, settings: Settings, attempt: Callable[[int], Result], times: int
-) -> Iterator[Result]:
-    """Yields the result of each attempt. Tells the user if the first one is not the exact copy that it should be."""
-    first = attempt(0)
+def _note_differences(first: Result, source: Input, settings: Settings) -> None:
+    """Tells the user if the first attempt is not the exact copy that it should be."""
     has_other_inputs = note_changed_inputs(source.environment, first)
     must_be_equal = _is_exact(source, settings) and source.journal is not None and not has_other_inputs
     if settings.fail_fast and find_world(settings.world).simulated:
@@ -132,8 +127,6 @@ def _make_attempts(
         screen.note(
             "the verdict is the same, but the history differs: the code has changed since the run, or is not deterministic"
         )
-    yield first
-    yield from map(attempt, range(1, times))
 
 
 def _is_identical(result: Result, source: Input) -> bool:
@@ -150,16 +143,16 @@ def _reproduces(result: Result, source: Input, settings: Settings) -> bool:
     """
     if source.result is None or result.verdict is not source.result.verdict:
         return False
-    wanted, shown = source.list_failures(), _list_shown(result, source)
+    wanted = source.list_failures()
+    shown = list_shown(result, source.settings.system, wanted)
     wanted = wanted[:1] if settings.world == source.settings.world else wanted
     return not wanted or any(each.is_among(shown) for each in wanted)
 
 
-def _list_shown(result: Result, source: Input) -> tuple[Failure, ...]:
-    marks = [mark for each in source.list_failures() for mark in each.marks]
-    return unusual.add_marks(
-        list_failures(source.settings.system, result.checks), result.recorded.logs, marks
-    )
+def list_shown(result: Result, system: str, wanted: Iterable[Failure]) -> tuple[Failure, ...]:
+    """Returns the failures of an attempt, with those marks of the wanted failures that its logs have."""
+    marks = [mark for each in wanted for mark in each.marks]
+    return unusual.add_marks(list_failures(system, result.checks), result.recorded.logs, marks)
 
 
 def _compare(source: Input, settings: Settings, attempts: Iterable[Result]) -> Result:
@@ -169,13 +162,15 @@ def _compare(source: Input, settings: Settings, attempts: Iterable[Result]) -> R
     seen, ineffective = set[Failure](), dict[int, str]()
     for result in attempts:
         times += 1
+        if times == 1:
+            _note_differences(result, source, settings)
         ineffective |= find_ineffective_faults(result)
         if original is None:  # a schedule file has no result, so the worst attempt counts
             chosen = min(result, chosen or result, key=lambda each: PRECEDENCE.index(each.verdict))
             if result.verdict is Valid.INVALID:
                 break
             continue
-        seen.update(_list_shown(result, source))
+        seen.update(list_shown(result, source.settings.system, source.list_failures()))
         is_identical |= times == 1 and _is_identical(result, source)
         same = _reproduces(result, source, settings)
         if same or not matched:  # keep the last attempt that reproduces, or else the last one
@@ -210,7 +205,8 @@ def prepare_branches(
     source: Input, settings: Settings, seconds: float, seeds: Iterable[int]
 ) -> dict[int, Settings]:
     """Returns the settings for each seed that repeat a run up to this time, and then continue with this seed."""
-    _check_moment(source, seconds)
+    note_changes(source.environment)
+    source.check_moment(f"--until {seconds:g}s", seconds)
     if not repeats_from_seed(source, settings):
         raise UsageError(
             f"{source.name} cannot continue with other seeds: give the folder of a run in a world that repeats exactly, "
@@ -225,11 +221,3 @@ def branch(settings: Settings, seconds: float, seed: int) -> Settings:
     """Returns the settings of a run that is the same up to this time, and then continues with another seed."""
     earlier = [part for part in settings.reseed or () if part[0] < seconds]
     return replace(settings, reseed=(*earlier, (seconds, seed)))
-
-
-def _check_moment(source: Input, seconds: float) -> None:
-    """Raises UsageError if the run has no such moment."""
-    note_changes(source.environment)
-    end = read_journal(source.journal).last_ns / 1e9 if source.journal else inf
-    if seconds >= end:
-        raise UsageError(f"--until {seconds:g}s is outside the run: choose a time between 0 and {end:.1f} s")

@@ -88,7 +88,7 @@ class Series:
 
     def extend(self, numbers: Sequence[int], *until: Outcome) -> None:
         """Makes those of the attempts that are missing. Stops if one has an outcome in `until`."""
-        saved = read_series(self.run, make_stamp(self.run, self.world)).get(self.key) if self.run else None
+        saved = read_series(self.run, self.world).get(self.key) if self.run else None
         for attempt in saved.attempts.values() if saved else ():
             if attempt.outcome != "error" and (attempt.number >= ORIGINAL or attempt.number in numbers):
                 self._add(attempt)
@@ -135,11 +135,9 @@ class Series:
 
         `before` is the rate on a build with the bug, which decides how many attempts are needed.
         """
-        self.extend(range(count_test_attempts(before) + 1), *RED)
-        shows = None
-        for times in (
-            each for each in CHECKPOINTS if count_test_attempts(before) <= each <= TEST_ATTEMPTS_MAX
-        ):
+        times_min, shows = count_test_attempts(before), None
+        self.extend(range(times_min + 1), *RED)
+        for times in (each for each in CHECKPOINTS if times_min <= each <= TEST_ATTEMPTS_MAX):
             if shows := self.shows(times, "failed differently"):
                 return False
             if (rate := self.rate(times)) == Rate(0, times) or rate.is_lower_than(before):
@@ -179,15 +177,11 @@ class Series:
 
     def find_void(self) -> Attempt | None:
         """Returns the first attempt without a verdict. Other gaps often leave a fault without effect, so they do not count."""
-        void = (each for each in self._apply_needs() if each.outcome in ("error", "unknown"))
-        return next(
-            (
-                a
-                for a in void
-                if a.outcome == "error" or a.number >= ORIGINAL or get_kind(a.number) != OTHER_GAPS
-            ),
-            None,
-        )
+        for each in self._apply_needs():
+            has_other_gaps = each.number < ORIGINAL and get_kind(each.number) == OTHER_GAPS
+            if each.outcome == "error" or (each.outcome == "unknown" and not has_other_gaps):
+                return each
+        return None
 
     def __str__(self) -> str:
         rate, problem = self.rate(), self.find_void()
@@ -223,7 +217,7 @@ class Series:
     def _save(self, attempt: Attempt) -> None:
         if self.run is None:
             return
-        line = _Line(self.name, self.key, attempt, make_stamp(self.run, self.world))
+        line = _Line(self.name, self.key, attempt, _make_stamp(self.run, self.world))
         # In a folder from a stranger, the file may be a link or a pipe.
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
         try:
@@ -275,7 +269,7 @@ def make_key(*build: object) -> str:
     return sha256(repr((environment.build().source, build)).encode()).hexdigest()[:16]
 
 
-def make_stamp(run: Path, world: str) -> str:
+def _make_stamp(run: Path, world: str) -> str:
     """Returns what marks the attempts that were made in this very folder, and in this world.
 
     No copy or archive can choose the inode of a file, or the time of its last change. So a stranger cannot forge a stamp.
@@ -286,20 +280,18 @@ def make_stamp(run: Path, world: str) -> str:
     return ""
 
 
-def read_series(run: Path, stamp: str) -> dict[str, Series]:
-    """Returns the saved series of a run with this stamp by their keys, the oldest first. Skips damaged lines."""
-    found: dict[str, Series] = {}
+def read_series(run: Path, world: str) -> dict[str, Series]:
+    """Returns the saved series of a run in a world by their keys, the oldest first. Skips damaged lines."""
+    found, stamp = dict[str, Series](), _make_stamp(run, world)
     with suppress(OSError):
         for text in limits.read_stored_file(run / FILE).splitlines():
             with suppress(ValueError, msgspec.MsgspecError, RecursionError):
                 if (line := msgspec.json.decode(text, type=_Line)).stamp == stamp:
-                    found.setdefault(line.key, Series(line.build)).attempts[line.attempt.number] = (
-                        line.attempt
-                    )
+                    series = found.setdefault(line.key, Series(line.build))
+                    series.attempts[line.attempt.number] = line.attempt
     return found
 
 
 def find_baseline(run: Path, world: str = "") -> Series | None:
     """Returns the oldest saved series that shows the failure in a world. The best one would exaggerate its rate."""
-    saved = read_series(run, make_stamp(run, world))
-    return next((each for each in saved.values() if each.rate().matched), None)
+    return next((each for each in read_series(run, world).values() if each.rate().matched), None)

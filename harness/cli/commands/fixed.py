@@ -233,6 +233,6 @@ class Builds:
             inputs.settings_in(self.source, own.get("world", self.source.settings.world), own)
         # Files and images can change and keep their names. So only the user knows that old attempts still count.
         key = series.make_key(name, sorted(own.items()), plugins.hash_plugins(), repeater.failure)
-        saved = series.read_series(repeater.run, series.make_stamp(repeater.run, own.get("world", "")))
+        saved = series.read_series(repeater.run, own.get("world", ""))
         earlier = [each for each in saved if self.resumes and each.startswith(key)]
         return Series(name, make, repeater.run, earlier[-1] if earlier else f"{key}-{time.time_ns()}")

@@ -86,9 +86,8 @@ def shrink(
     can_simulate = not needs_real_nodes(DATABASES[source.settings.system])
     first = world or (Simulator.name if can_simulate else source.settings.world)
     if first == Simulator.name != source.settings.world:
-        settings, moved = _move_to_simulator(
-            source, own, [key for each in wanted for key in source.list_anomalies(each)]
-        )
+        anomalies = [key for each in wanted for key in source.list_anomalies(each)]
+        settings, moved = _move_to_simulator(source, own, anomalies)
         if isinstance(moved, Failing):
             screen.note(
                 f"the simulator shows {'/'.join(moved.failure[:2])} too, so sunder shrinks the run there"
@@ -107,11 +106,8 @@ def _move_to_simulator(
 ) -> tuple[Settings, Failing | str]:
     """Returns the simulator's settings, and a run there that fails in one of the `wanted` ways, or what happens instead."""
     # Leave out options that the simulator does not have, such as `upgrade_to`.
-    options = configuration.read(own).get("options", ())
-    here = {
-        "runs": own.get("runs"),
-        "options": dict(fitting(options, source.settings.system, Simulator.name)),
-    }
+    options = fitting(configuration.read(own).get("options", ()), source.settings.system, Simulator.name)
+    here = {"runs": own.get("runs"), "options": dict(options)}
     settings, whole = inputs.settings_in(source, Simulator.name, here), inputs.retune(source, here).schedule
     kinds, message = [failure[:2] for failure in wanted], ""
     for number in range(SIMULATOR_SEEDS):
@@ -124,11 +120,7 @@ def _move_to_simulator(
 
 
 def _search(
-    source: inputs.Input,
-    settings: Settings,
-    wanted: Failure,
-    end: float,
-    operations_seconds: float | None,
+    source: inputs.Input, settings: Settings, wanted: Failure, end: float, operations_seconds: float | None
 ) -> tuple[Settings, Shrunk]:
     """Shrinks a run in the world of these settings, until the time `end` on the monotonic clock."""
     began, world = time.monotonic(), find_world(settings.world)
@@ -139,9 +131,8 @@ def _search(
         oracle = Oracle(world, key[0], replace(source.identify(key), marks=wanted.marks), show, end)
         reserve_seconds = FREQUENCY_SHARE * (end - began) if world.repeats_rounds else 0
         oracle.until = end - reserve_seconds
-        search = _minimise(
-            Search(oracle, source, key, settings, source.pace(settings.world)), operations_seconds
-        )
+        search = Search(oracle, source, key, settings, source.pace(settings.world))
+        search = _minimise(search, operations_seconds)
         if world.repeats_rounds:
             search.make_frequent(min(end, time.monotonic() + reserve_seconds))
     return search.settings, Shrunk(
@@ -174,9 +165,7 @@ def save(source: inputs.Input, settings: Settings, shrunk: Shrunk, folder: Path 
     """Writes the run folder of a shrunk run, by default a new one. `source` is the original run."""
     assert shrunk.result is not None, shrunk
     recording = Recording.begin(replace(settings, seed=shrunk.result.seed), repeats="small", folder=folder)
-    recording.environment |= {
-        "shrunk_from": source.name,
-        run_folder.FAILURE: msgspec.to_builtins(shrunk.wanted),
-    }
+    failure = msgspec.to_builtins(shrunk.wanted)
+    recording.environment |= {"shrunk_from": source.name, run_folder.FAILURE: failure}
     recording.save_all(shrunk.result)
     return recording
