@@ -35,10 +35,6 @@ STOP_SECONDS = 90.0
 LOST = NoAnswer("lost", "its Dask worker was lost")
 
 
-class ClusterLost(MachineProblem):
-    """No worker is left to run tasks. The message says what to do."""
-
-
 @contextmanager
 def connect(address: str) -> Generator[Cluster]:
     """Connects to a Dask scheduler. Raises UsageError if that is impossible."""
@@ -74,15 +70,14 @@ class Cluster:
     _seen: float = field(default_factory=time.monotonic)
 
     def list_workers(self) -> list[RemoteWorker]:
-        """Returns a worker for each usable thread. Raises ClusterLost if there has been none for too long."""
+        """Returns a worker for each usable thread. Raises MachineProblem if there has been none for too long."""
         if time.monotonic() - self._listed >= LIST_SECONDS:
             self._update()
         if found := [worker for workers in self.threads.values() for worker in workers]:
             self._seen = time.monotonic()
         elif time.monotonic() - self._seen > NO_WORKER_SECONDS:
-            raise ClusterLost(
-                f"{self.address} has had no usable worker for {NO_WORKER_SECONDS:.0f} s: {self._remedy}"
-            )
+            problem = f"{self.address} has had no usable worker for {NO_WORKER_SECONDS:.0f} s"
+            raise MachineProblem(f"{problem}: {self._remedy}")
         else:
             time.sleep(POLL_SECONDS)
         return found
@@ -102,7 +97,7 @@ class Cluster:
             )
         except (OSError, CancelledError):
             self.threads = {}
-            raise ClusterLost(
+            raise MachineProblem(
                 f"the Dask scheduler {self.address} does not answer: restart it and its workers"
             ) from None
         if not (there or self._listed):
@@ -131,9 +126,8 @@ class RemoteWorker:
     def run(self, task: Task, build: Build, is_late: Callable[[], bool]) -> Any:
         client, name, folder, end = self.cluster.client, uuid4().hex, Path(task.folder), None
         try:
-            future = client.submit(
-                _run, name, task, build, _pack(folder, {}), workers=[self.machine], pure=False
-            )
+            files = _pack(folder, {})
+            future = client.submit(_run, name, task, build, files, workers=[self.machine], pure=False)
             while self.machine in self.cluster.threads and (end is None or time.monotonic() < end):
                 if end is None and is_late():
                     end = time.monotonic() + STOP_SECONDS
@@ -144,10 +138,7 @@ class RemoteWorker:
                     correct_reports(folder, there)
                     return answer
             future.cancel()
-        except (
-            Exception,
-            CancelledError,
-        ) as problem:  # Dask raises whatever has happened on the other machine
+        except (Exception, CancelledError) as problem:  # Dask raises any error of the other machine
             self.cluster.refuse(self.machine, f"fails ({_describe(problem)})")
         return STOPPED if is_late() else LOST
 

@@ -86,15 +86,12 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     def plant(self, bug: str) -> Plan:
         """Returns the same campaign with a planted bug, in a folder of its own. Raises UsageError if the bug does not fit."""
-        parts = [
-            replace(
-                part, configurations=tuple(replace(each, planted_bug=bug) for each in part.configurations)
-            )
-            for part in self.parts
-        ]
-        planted = replace(
-            self, name=f"{self.name}-with-{bug}", parts=tuple(parts), planted=bug, repository=None
-        )
+        parts: list[Part] = []
+        for part in self.parts:
+            with_bug = tuple(replace(each, planted_bug=bug) for each in part.configurations)
+            parts.append(replace(part, configurations=with_bug))
+        name = f"{self.name}-with-{bug}"
+        planted = replace(self, name=name, parts=tuple(parts), planted=bug, repository=None)
         for each in planted.configurations:
             configuration.validate(each)
         return planted
@@ -173,15 +170,14 @@ def label(settings: Settings) -> str:
     """Returns a configuration in words. It stays the same when a release adds settings.
 
     >>> label(Settings(nodes=3, faults="[{at: 1s, fault: kill}]", seed=7))
-    'workload=cart nodes=3 faults=#84c0ea'
+    'workload=cart nodes=3 faults=#b82b28'
     """
     s = replace(settings, seed=None, runs="runs", leave_running=False)
     s = replace(s, faults=s.faults and f"#{hashlib.sha256(s.faults.encode()).hexdigest()[:6]}")
     # The default workload depends on the system, so the label always names the workload.
     words = configuration.flags(s, also=() if s.preset else ("workload",))
-    return "".join(
-        f" {word[2:]}" if word.startswith("--") else f"={' '.join(word.split())}" for word in words
-    ).strip()
+    parts = (f" {word[2:]}" if word.startswith("--") else f"={' '.join(word.split())}" for word in words)
+    return "".join(parts).strip()
 
 
 _Names = str | Annotated[list[str], Meta(min_length=1)] | None
@@ -200,6 +196,8 @@ class _Part(msgspec.Struct, kw_only=True):
     seeds: Any = None
     optional: bool = False
 
+
+ALL_PRESETS = "standard"
 
 AXES = ("presets", "systems", "workloads", "nemeses", "worlds", "settings")
 
@@ -238,8 +236,23 @@ def read_header(path: Path) -> File:
 
     The result always has a name. Raises UsageError if the file is not valid.
     """
-    file = decode(read_yaml(path), File, str(path))
-    return replace(file, name=checked_name(file.name or path.stem, str(path)))
+    return decode_header(read_yaml(path), path.stem, str(path))
+
+
+def decode_header(content: Mapping[str, Any], name: str, source: str) -> File:
+    """Like `read_header`, for the content of a file. `name` is the default, and `source` names the file in error messages."""
+    file = decode(content, File, source)
+    if file.notify not in NOTIFY:
+        raise refuse_unknown(f"notify in {source}", file.notify, NOTIFY)
+    if file.budget is not None:
+        budget_of(file.budget)
+    if file.shrink:
+        positive_seconds("shrink", str(file.shrink))
+    if file.pages is not None and not re.fullmatch(r"https?://\S+", file.pages):
+        raise UsageError(
+            f"{source}: pages cannot be {file.pages!r}: write the address of the campaign's folder, such as https://ci.example.org/nightly"
+        )
+    return replace(file, name=checked_name(file.name or name, source))
 
 
 def checked_name(name: object, source: str) -> str:
@@ -259,51 +272,29 @@ def plan(content: Mapping[str, Any], *, name: str, source: str, **own: Any) -> P
     own = {field: value for field, value in own.items() if value is not None}
     if "options" in own:
         own["options"] = dict(configuration.read({"options": own["options"]})["options"])
-    file = decode(content, File, source)
-    name = checked_name(file.name or name, source)
-    if file.notify not in NOTIFY:
-        raise refuse_unknown(f"notify in {source}", file.notify, NOTIFY)
-    if file.budget is not None:
-        budget_of(file.budget)
-    if file.shrink:
-        positive_seconds("shrink", str(file.shrink))
-    if file.pages is not None and not re.fullmatch(r"https?://\S+", file.pages):
-        raise UsageError(
-            f"{source}: pages cannot be {file.pages!r}: write the address of the campaign's folder, such as https://ci.example.org/nightly"
-        )
-    for_jobs = {field: value for field, value in own.items() if field != "runs"}
-    parts = tuple(_parts(file, content, source, for_jobs))
+    file, runs = decode_header(content, name, source), own.pop("runs", Settings().runs)
+    parts = tuple(_parts(file, content, source, own))
     if not any(part.configurations for part in parts):
         raise UsageError(next(reason for part in parts for reason in part.missing.values()))
-    tested = {(c.system, c.world) for part in parts for c in part.configurations}
-    known = {name for each in tested for name in _known_options(*each)} if "options" in own else set[str]()
-    strange = next((name for name in own.get("options", ()) if name not in known), None)
-    if strange is not None and not any(part.missing for part in parts):
-        raise refuse_unknown(f"option for the jobs of {source}", strange, known)
-    return Plan(
-        name=name,
-        parts=parts,
-        file=file,
-        workers=file.workers,
-        runs=own.get("runs", Settings().runs),
-    )
+    if "options" in own and not any(part.missing for part in parts):
+        tested = {(c.system, c.world) for part in parts for c in part.configurations}
+        known = {option for each in tested for option in _known_options(*each)}
+        if strange := [option for option in own["options"] if option not in known]:
+            raise refuse_unknown(f"option for the jobs of {source}", strange[0], known)
+    return Plan(name=str(file.name), parts=parts, file=file, workers=file.workers, runs=runs)
 
 
 def _parts(file: File, content: Mapping[str, Any], source: str, own: Mapping[str, Any]) -> Iterator[Part]:
     """Yields the parts of the campaign. If the file lists no parts, its whole content is one part."""
     if not content or ("parts" in content and file.parts is None):
         raise UsageError(f"{source} has nothing to run: list parts, such as `- presets: standard`")
-    if file.parts and (misplaced := [axis for axis in AXES if axis in content]):
-        raise UsageError(
-            f"{source} lists `parts`, so {misplaced[0]} must be inside one of them: move it there"
-        )
+    if file.parts and (inner := [axis for axis in AXES if axis in content]):
+        raise UsageError(f"{source} lists `parts`, so {inner[0]} must be inside one of them: move it there")
     parts = [decode(part, _Part, f"a part of {source}") for part in file.parts or ()] or [file]
     axes = [_axes(part, source) for part in parts]
     counts = [math.prod(len(values) for values in axis) for axis in axes]
-    if sum(counts) > CONFIGURATIONS_MAX:
-        raise UsageError(
-            f"{source} has {sum(counts)} configurations: at most {CONFIGURATIONS_MAX} can be run"
-        )
+    if (total := sum(counts)) > CONFIGURATIONS_MAX:
+        raise UsageError(f"{source} has {total} configurations: at most {CONFIGURATIONS_MAX} can be run")
 
     jobs = 0
     for part, axis, count in zip(parts, axes, counts, strict=True):
@@ -325,15 +316,20 @@ def _parts(file: File, content: Mapping[str, Any], source: str, own: Mapping[str
 
 def _axes(part: _Part, source: str) -> list[list[dict[str, Any]]]:
     """Returns the settings that a part combines: a list with its workloads, a list with its systems, and so on."""
-    written = part.settings or {}
-    return [
-        _expand_names("preset", part.presets, "standard", source),
-        _expand_names("system", part.systems, "", source),
-        _expand_names("workload", part.workloads, "", source),
-        _expand_names("nemesis", part.nemeses, "", source),
-        _expand_names("world", part.worlds, "", source),
-        written if isinstance(written, list) else [written],
-    ]
+    known = configuration.REGISTRIES["preset"]
+    presets = [*known] if _as_list(part.presets) == [ALL_PRESETS] else _as_list(part.presets)
+    if strange := [name for name in presets if name not in known]:
+        raise refuse_unknown(f"preset in {source}", strange[0], (*known, ALL_PRESETS))
+    keys = ("preset", "system", "workload", "nemesis", "world")
+    names = (presets, part.systems, part.workloads, part.nemeses, part.worlds)
+    axes = [[{key: name} for name in _as_list(each)] for key, each in zip(keys, names, strict=True)]
+    return [axis or [{}] for axis in (*axes, _as_list(part.settings))]
+
+
+def _as_list(value: object) -> list[Any]:
+    if isinstance(value, list):
+        return cast("list[Any]", value)
+    return [] if value is None else [value]
 
 
 def _configurations(
@@ -389,25 +385,6 @@ def _known_options(system: str, world: str) -> set[str]:
     return {name for name, _ in fitting(options.items(), system, world)}
 
 
-def _expand_names(kind: str, value: object, all_of_them: str, source: str) -> list[dict[str, Any]]:
-    """Returns one setting for each name in `value`, such as [{'workload': 'cart'}, {'workload': 'set'}].
-
-    `all_of_them` is a word that users can write instead of all known names, such as `standard` for all presets. It
-    is empty if this kind of setting has no such word.
-    """
-    if value is None:
-        return [{}]
-    names: list[Any] = list(cast("list[Any]", value)) if isinstance(value, list) else [value]
-    if all_of_them:
-        known = configuration.REGISTRIES[kind]
-        if names == [all_of_them]:
-            names = list(known)
-        for name in names:
-            if name not in known:
-                raise refuse_unknown(f"{kind} in {source}", name, (*known, all_of_them))
-    return [{kind: name} for name in names]
-
-
 def seeds_of(value: object, source: str) -> list[int]:
     """Reads the seeds in a campaign file.
 
@@ -417,12 +394,9 @@ def seeds_of(value: object, source: str) -> list[int]:
     >>> seeds_of(3, ""), seeds_of("5..7", ""), seeds_of([9, "1..2"], ""), seeds_of("2 new", "")
     ([1, 2, 3], [5, 6, 7], [9, 1, 2], [-1, -2])
     """
-    if isinstance(value, list) and value:
-        return [
-            seed
-            for one in cast("list[object]", value)
-            for seed in ([one] if type(one) is int and one >= 0 else seeds_of(one, source))
-        ]
+    if isinstance(value, list) and (items := cast("list[object]", value)):
+        listed = ([one] if type(one) is int and one >= 0 else seeds_of(one, source) for one in items)
+        return [*itertools.chain.from_iterable(listed)]
     seeds = range(0)
     if isinstance(value, int) and not isinstance(value, bool):
         seeds = range(1, value + 1)
@@ -442,7 +416,6 @@ def seeds_of(value: object, source: str) -> list[int]:
 
 def budget_of(text: str | float) -> float:
     """Reads a duration such as `6h`, and returns it in seconds. Raises UsageError if it is not valid or has no unit."""
-    if re.fullmatch(r"\s*\d+(\.\d*)?\s*", str(text)):
-        number = str(text).strip()
+    if re.fullmatch(r"\d+(\.\d*)?", number := str(text).strip()):
         raise UsageError(f"budget {number} has no unit: write {number}s, {number}m or {number}h")
     return positive_seconds("budget", text)

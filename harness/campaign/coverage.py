@@ -61,9 +61,7 @@ def measure(asked: Settings, drawn: Settings, result: Result) -> Coverage:
     }
     if MAINTENANCE in (list_families(asked) if ALL in asked.nemesis else drawn.nemesis):
         attempts, targets = group_attempts(result.history), list_targets(make_test(drawn))
-        found[MAINTENANCE] = {
-            name: sum(each.has_worked for each in attempts.get(name, ())) for name in targets
-        }
+        found[MAINTENANCE] = {name: sum(a.has_worked for a in attempts.get(name, ())) for name in targets}
     if result.verdict is Valid.UNKNOWN:  # it proves nothing
         found |= {kind: dict.fromkeys(found.get(kind, ()), 0) for kind in REQUIRED}
     return {kind: dict(counts) for kind, counts in found.items() if counts}
@@ -87,13 +85,11 @@ def _name_obligation(family: str) -> str:
 
 def add_up(parts: Iterable[Coverage]) -> dict[str, Counter[str]]:
     """Returns the sums. They include the goals that were never reached."""
-    sums = defaultdict[str, dict[str, int]](dict)
+    sums = defaultdict[str, Counter[str]](Counter)
     for part in parts:
         for kind, counts in part.items():
-            own = sums[kind]
-            for name, count in counts.items():
-                own[name] = own.get(name, 0) + count
-    return {kind: Counter(sums[kind]) for kind in KINDS}
+            sums[kind].update(counts)  # unlike `+`, this keeps zeros
+    return {kind: sums[kind] for kind in KINDS}
 
 
 def get_value(settings: Settings, name: str) -> object:

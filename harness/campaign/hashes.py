@@ -28,9 +28,8 @@ CHUNK_BYTES = 1 << 20
 
 def hash_build(configurations: Iterable[Settings]) -> dict[str, str]:
     """Returns a hash for each part of the build, by its name. Leaves out what cannot be found now: the jobs report that."""
-    found = plugins.hash_plugins() | {
-        os.path.relpath(each): _hash_path(each) for each in plugins.list_test_files()
-    }
+    test_files = {os.path.relpath(each): _hash_path(each) for each in plugins.list_test_files()}
+    found = plugins.hash_plugins() | test_files
     for each in {(s.system, s.world, s.options, s.compose): s for s in configurations}.values():
         if each.system in OWN_SYSTEMS:
             found["sunder"] = environment.build().source
@@ -44,9 +43,8 @@ def hash_build(configurations: Iterable[Settings]) -> dict[str, str]:
 def hash_inputs(names: Iterable[str]) -> dict[str, str]:
     """Returns the hashes of the files among the inputs of a run. Lockstep names them, also if no setting does."""
     own = os.path.join(gettempdir(), "sunder-")
-    return {
-        name: _hash_path(Path(name)) for name in names if os.path.isfile(name) and not name.startswith(own)
-    }
+    files = (name for name in names if os.path.isfile(name) and not name.startswith(own))
+    return {name: _hash_path(Path(name)) for name in files}
 
 
 def list_changes(then: Mapping[str, str], now: Mapping[str, str]) -> list[str]:
@@ -62,9 +60,8 @@ def _hash_nodes(settings: Settings) -> Iterator[tuple[str, str]]:
     if isinstance(world, RealWorld):
         addresses = dict.fromkeys(test.nodes, "127.0.0.1")
         program = Programs(RunningCluster(test), world, test.database).build(test.nodes[0], addresses)
-        yield from (
-            (f"{path} on the nodes", xxh3_64_hexdigest(content)) for path, content in program.files.items()
-        )
+        for path, content in program.files.items():
+            yield f"{path} on the nodes", xxh3_64_hexdigest(content)
         yield from ((f"{path} on the nodes", _hash_path(tree)) for path, tree in program.trees.items())
 
 
@@ -82,11 +79,8 @@ def _hash_images(world: ContainerWorld, database: Database) -> Iterator[tuple[st
                 yield from [(f"the image of {name}", str(client.images.get(image).id))] if image else ()
     for name, service in services.items():
         for volume in service.get("volumes", ()):
-            if (
-                volume.get("read_only")
-                and (source := compose.find_source(volume))
-                and not compose.is_interface(source)
-            ):
+            source = compose.find_source(volume) if volume.get("read_only") else None
+            if source and not compose.is_interface(source):
                 yield f"{volume['target']} of {name}", _hash_path(source)
 
 

@@ -28,9 +28,8 @@ def close_entry(run: Path, failure: Failure) -> str | None:
         job = "/".join(run.relative_to(folder).parts[:2])
         with log.open_log(folder) as opened:
             for entry in _list_entries(opened):
-                if entry.failure.symptom == failure.symptom and any(
-                    each.job.run == job for each in entry.all_runs
-                ):
+                has_job = any(each.job.run == job for each in entry.all_runs)
+                if has_job and entry.failure.symptom == failure.symptom:
                     opened.append(Closed(entry=entry.id, at=datetime.now(UTC)))
                     return entry.id
     return None
@@ -56,11 +55,11 @@ def find_deletable(root: Path, keep: int) -> Iterator[Path]:
             was_stopped = run.environment.get("interrupted") and folder.parent.parent in campaigns
             is_expected = run.settings.planted_bug is not None or folder in closed
             has_passed = {Valid.VALID: True, Valid.UNKNOWN: was_stopped, Valid.INVALID: is_expected}
-            if (
-                verdict and has_passed.get(verdict) and (folder / run_files.REPORT).is_file()
-            ):  # else it is being written
+            is_written = (folder / run_files.REPORT).is_file()
+            if verdict and has_passed.get(verdict) and is_written:
                 seen[kind := f"{label(run.settings)} {run.settings.withheld}"] += 1
-                yield from [folder] if seen[kind] > keep else []
+                if seen[kind] > keep:
+                    yield folder
 
 
 def _walk(root: Path) -> tuple[list[Path], list[Path]]:
@@ -79,20 +78,13 @@ def _list_closed_runs(campaign: Path) -> set[Path]:
         with log.open_log(campaign) as opened:
             entries = _list_entries(opened)
     except (UsageError, log.NotWritten):
-        return (
-            set()
-        )  # keep everything, because the log is damaged or from another release, or the disk is full
-    closed, still_open = (
-        {run.job.run for e in entries if e.is_closed is is_closed for run in e.all_runs}
-        for is_closed in (True, False)
-    )
+        return set()  # keep everything: the log is damaged or from another release, or the disk is full
+    closed = {run.job.run for each in entries if each.is_closed for run in each.all_runs}
+    still_open = {run.job.run for each in entries if not each.is_closed for run in each.all_runs}
     return {campaign / each for each in closed - still_open}
 
 
 def disk_space(folder: Path) -> int:
     """Returns the disk space of a folder in bytes. Does not follow links."""
-    return sum(
-        path.lstat().st_blocks * BLOCK_BYTES
-        for directory, folders, files in os.walk(folder)
-        for path in (Path(directory, name) for name in (*folders, *files))
-    )
+    paths = (Path(parent, name) for parent, folders, files in os.walk(folder) for name in (*folders, *files))
+    return BLOCK_BYTES * sum(path.lstat().st_blocks for path in paths)

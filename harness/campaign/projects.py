@@ -7,7 +7,6 @@ from typing import Any
 
 from sunder.harness.campaign import config, notes, unaimed
 from sunder.harness.campaign.repository import Repository, git
-from sunder.harness.common.decoding import decode
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.project.file import ProjectFile
@@ -36,12 +35,9 @@ def find_notes(project: ProjectFile) -> Path:
 def read_header(project: ProjectFile, section: str) -> config.File:
     """Like `config.read_header`."""
     with project.locating(section):
-        header = decode(_read_content(project, section), config.File, section)
+        header = config.decode_header(_read_content(project, section), project.name, section)
         if header.build:
             raise UsageError("build cannot be here: move it to the top level of the file")
-        if header.budget is not None:
-            config.budget_of(header.budget)
-        config.checked_name(header.name, section)
         return header
 
 
@@ -63,12 +59,8 @@ def make_plan(
     content = _read_content(project, section)
     if _is_unaimed(content):
         if "workload" in content.get("defaults", {}):
-            raise project.refuse(
-                "this campaign chooses its workloads: list yours in `workloads`",
-                section,
-                "defaults",
-                "workload",
-            )
+            problem = "this campaign chooses its workloads: list yours in `workloads`"
+            raise project.refuse(problem, section, "defaults", "workload")
         budget = budget or content.get("budget")
         world = world or content.get("defaults", {}).get("world")
         if section == PULL_REQUEST:
@@ -85,10 +77,8 @@ def make_plan(
             if world and any(each.world != world for each in plan.configurations):
                 raise UsageError(f"`{section}` chooses its own worlds: leave out --world")
     for other in {each.system for each in plan.configurations} - {project.name}:
-        raise project.refuse(
-            f"`{section}` would test {other}, and not {project.name}: remove its `presets` and `systems`",
-            section,
-        )
+        problem = f"`{section}` would test {other}, and not {project.name}"
+        raise project.refuse(f"{problem}: remove its `presets` and `systems`", section)
     return plan.with_notes(find_notes(project))
 
 
@@ -106,11 +96,8 @@ def _read_content(project: ProjectFile, section: str) -> dict[str, Any]:
         if not _is_unaimed(nightly):
             return {"seeds": NIGHTLY_SEEDS, **nightly}
         return nightly | {"budget": unaimed.BUDGET} if nightly.get("budget") is None else nightly
-    content: dict[str, Any] = {
-        "name": f"{project.name}-pull-request",
-        "budget": PULL_REQUEST_BUDGET,
-        **project.content.pull_request,
-    }
+    usual = {"name": f"{project.name}-pull-request", "budget": PULL_REQUEST_BUDGET}
+    content: dict[str, Any] = usual | project.content.pull_request
     defaults = content.get("defaults")
     is_aimed = isinstance(defaults, dict) and any(key in defaults for key in ("faults", "rounds", "workload"))
     searches = _is_unaimed(content) and not is_aimed

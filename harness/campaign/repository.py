@@ -15,6 +15,7 @@ from pathlib import Path
 from uuid import uuid4
 
 import msgspec
+from msgspec.structs import replace
 
 from sunder.harness.campaign.records import Commit
 from sunder.harness.common import scratch, screen
@@ -65,39 +66,25 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
         Ignores files elsewhere, and what git ignores in the client's folder, such as the output of its build.
         Raises UsageError if one of them would lead from a copy of the repository back to the checkout.
         """
-        sources = git(
-            self.root, "ls-files", "-zco", "--exclude-standard", "--", self.client_folder, check=False
-        )
-        files = [*files, *(self.root / name for name in sources.split("\0"))]
-        inside = [
-            path for path in map(Path.resolve, files) if path.is_relative_to(self.root) and path.is_file()
-        ]
-        for name, text in {
-            "the build command": self.build.encode(),
-            **{str(path.relative_to(self.root)): path.read_bytes() for path in inside},
-        }.items():
+        client = self.client_folder
+        listed = git(self.root, "ls-files", "-zco", "--exclude-standard", "--", client, check=False)
+        paths = map(Path.resolve, [*files, *(self.root / name for name in listed.split("\0"))])
+        inside = [path for path in paths if path.is_relative_to(self.root) and path.is_file()]
+        texts = {str(path.relative_to(self.root)): path.read_bytes() for path in inside}
+        for name, text in {"the build command": self.build.encode(), **texts}.items():
             if f"{self.root}/".encode() in text:
                 raise UsageError(
                     f"{name} contains the path {self.root}, so every commit would be tested with the same files: use a relative path"
                 )
-        return msgspec.structs.replace(
-            self, checks=tuple(str(path.relative_to(self.root)) for path in inside)
-        )
+        return replace(self, checks=tuple(texts))
 
     def revision(self) -> str:
         return find_revision(self.root) or ""
 
     def find_commit(self, revision: str) -> str:
         """Returns the hash of a branch, tag or commit, or "" if there is none."""
-        return git(
-            self.root,
-            "rev-parse",
-            "--quiet",
-            "--verify",
-            "--end-of-options",
-            f"{revision}^{{commit}}",
-            check=False,
-        )
+        commit = f"{revision}^{{commit}}"
+        return git(self.root, "rev-parse", "--quiet", "--verify", "--end-of-options", commit, check=False)
 
     def find_branch_point(self, revision: str) -> str:
         """Returns the last common commit of the checkout and another branch or commit.
@@ -112,13 +99,6 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
                 f"--since {revision}: {self.root} has {missing}: fetch it first, for example with `git fetch --unshallow`"
             )
         return found
-
-    def forge(self) -> str:
-        """Returns the address of the repository's web page, or "" if it has none."""
-        try:
-            return forge_of(git(self.root, "remote", "get-url", "origin", check=False))
-        except OSError:  # git is not installed
-            return ""
 
     def run_build(self, root: Path | None = None, is_late: Callable[[], bool] = lambda: False) -> None:
         """Builds the database in the checkout, or in its copy at `root`.
@@ -182,9 +162,7 @@ class Checkout:
     def adapt_settings(self, settings: Settings) -> Settings:
         """Returns the settings for a job in the copy."""
         own = {key: self.locate(text) for key, text in configuration.own_settings(settings).items()}
-        return configuration.settings_of(
-            configuration.merge_settings(configuration.values(settings), configuration.read(own))
-        )
+        return configuration.override(settings, configuration.read(own))
 
     def locate(self, word: str) -> str:
         """Returns a word of a command line for use in the copy. A path into the user's repository then leads into the copy."""
@@ -209,9 +187,8 @@ class Checkout:
                 (self.copy / name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(self.repository.root / name, self.copy / name)
                 lent.append(self.copy / name)
-            Path(self.locate(".")).mkdir(
-                parents=True, exist_ok=True
-            )  # the commit may lack the working directory
+            # The commit may lack the working directory.
+            Path(self.locate(".")).mkdir(parents=True, exist_ok=True)
             self.has_built = True
             self.repository.run_build(self.copy, is_late)
             yield Build(
@@ -227,15 +204,10 @@ class Checkout:
 
     def _list_missing_checks(self) -> list[str]:
         """A commit with its own client program needs no file of today's. The mix might not compile."""
-        client = self.repository.client_folder
+        root, checks, client = self.repository.root, self.repository.checks, self.repository.client_folder
         has_client = self.git("ls-files", "--", client, ":!*.md")
-        return [
-            name
-            for name in self.repository.checks
-            if (self.repository.root / name).is_file()
-            and not (self.copy / name).exists()
-            and not (has_client and Path(name).is_relative_to(client))
-        ]
+        needed = (name for name in checks if not (has_client and Path(name).is_relative_to(client)))
+        return [name for name in needed if (root / name).is_file() and not (self.copy / name).exists()]
 
     def hash_code(self, commit: str, without: Sequence[str]) -> str:
         """Returns a hash of the files that `at` would check out, or "" if it cannot do that."""
@@ -258,22 +230,20 @@ class Checkout:
         if self.git("merge-base", "HEAD", commit) != commit:
             return  # this version does not contain the change
         # Unlike `diff`, `diff-tree` ignores the user's settings, such as colours and external tools.
-        change = self.git(
-            "diff-tree", "-p", "--binary", "--full-index", commit, f"{commit}~1", "--", *self.paths
-        )
+        parent = f"{commit}~1"
+        change = self.git("diff-tree", "-p", "--binary", "--full-index", commit, parent, "--", *self.paths)
         # Git expects an empty line after the change of a binary file.
         self.git("apply", "--3way", "--allow-empty", "--whitespace=nowarn", "-", text=f"{change}\n\n")
 
     def changes_only_checks(self, commit: str) -> bool:
         """Whether the commit changes how the database is tested, but neither its code nor how its nodes start."""
-        checks = (f":!{path}" for path in (*self.repository.checks, ".github", "*.gitignore"))
-        if self.git("diff", "--name-only", f"{commit}~1", commit, "--", *self.paths, *checks):
+        parent, checks = f"{commit}~1", self.repository.checks
+        excluded = (f":!{path}" for path in (*checks, ".github", "*.gitignore"))
+        if self.git("diff", "--name-only", parent, commit, "--", *self.paths, *excluded):
             return False
-        if not self.git(
-            "diff", "--name-only", "--diff-filter=a", f"{commit}~1", commit, "--", *self.repository.checks
-        ):
+        if not self.git("diff", "--name-only", "--diff-filter=a", parent, commit, "--", *checks):
             return True  # it only adds the test
-        return self._describe_nodes(f"{commit}~1") == self._describe_nodes(commit)
+        return self._describe_nodes(parent) == self._describe_nodes(commit)
 
     def _describe_nodes(self, commit: str) -> object:
         """Returns what the commit's `sunder.yaml` and its compose file say about the nodes."""
@@ -285,17 +255,15 @@ class Checkout:
             compose = read.content.compose and read_text(read.folder / read.content.compose)
         except UsageError:
             return None
-        return [
-            compose,
-            *(getattr(read.content, key) for key in ("build", "options", "set_up", *OF_ONE_NODE)),
-        ]
+        return compose, [getattr(read.content, key) for key in ("build", "options", "set_up", *OF_ONE_NODE)]
 
     def describe(self, commit: str) -> Commit:
         """Returns the author, date and subject of a commit."""
         # Put the date last. If a commit has no subject, an empty last line would be lost.
         about = self.git("log", "-1", "--no-show-signature", "--format=%h%n%an%n%s%n%as", commit)
         number, author, subject, date = about.encode(errors="replace").decode().split("\n")
-        url = (forge := self.repository.forge()) and f"{forge}/commit/{number}"
+        forge = forge_of(git(self.repository.root, "remote", "get-url", "origin", check=False))
+        url = forge and f"{forge}/commit/{number}"
         return Commit(id=number, author=author, date=date, subject=subject, url=url)
 
 

@@ -5,7 +5,7 @@ Most jobs run dense rounds in simulated time. A share runs in containers, for th
 
 import math
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -68,7 +68,7 @@ def make_plan(
     shares = _divide(chosen, 1)
     if faster:
         main, real = find_world(faster[0].world), find_world(usual[0].world)
-        jobs = int(REAL_SHARE * core_seconds / (REAL_SLOWDOWN * _size_jobs(usual[0]).job_seconds))
+        jobs = int(REAL_SHARE * core_seconds / (REAL_SLOWDOWN * _plan_seconds(usual[0])))
         if reason := real.why_unavailable() or ("the budget is too short" if jobs < REAL_SEEDS_MIN else ""):
             tell(f"all jobs run {main.where}, and none {real.where}: {reason}")
         else:
@@ -82,9 +82,8 @@ def make_plan(
     content = {**header, "defaults": defaults, "budget": budget, "parts": parts}
     plan = config.plan(content, name=system, source=system, **own)
     omitted = tuple(sorted({each.workload for each in usual} - {each.workload for each, _ in shares}))
-    return replace(
-        plan, omitted=omitted, shares={(each.world, each.workload): share for each, share in shares}
-    )
+    by_name = {(each.world, each.workload): share for each, share in shares}
+    return replace(plan, omitted=omitted, shares=by_name)
 
 
 def _list_configurations(system: str, world: str | None, own: Mapping[str, Any]) -> list[Settings]:
@@ -138,9 +137,9 @@ def _leave_out_heavy(
 ) -> Sequence[Settings]:
     """Leaves out the workloads of which a single job would take much of a short campaign, unless there are no others."""
     heavy = {
-        each.workload: seconds / share / count_cores()
+        each.workload: HEAVY_SECONDS_MIN / share / count_cores()
         for each, share in _divide(configurations, 1)
-        if share * core_seconds < (seconds := _size_jobs(each).total_seconds_min)
+        if share * core_seconds < HEAVY_SECONDS_MIN and _is_heavy(each)
     }
     if len(heavy) == len(configurations):
         return configurations
@@ -160,30 +159,23 @@ def _divide(configurations: Sequence[Settings], share: float) -> list[tuple[Sett
 def _write_part(settings: Settings, chosen: Mapping[str, Any], budget: str) -> dict[str, Any]:
     """Returns a part of a campaign file. The user's `chosen` settings stay."""
     measures_outages = settings.outage_max_seconds or "outage_max" in chosen  # dense rounds cannot do that
-    own = {
-        "time": f"{_size_jobs(settings, config.budget_of(budget)).job_seconds:g}s",
-        "dense": None if measures_outages else True,
-    }
-    return {
-        "workloads": settings.workload,
-        "worlds": settings.world,
-        "defaults": {key: value for key, value in own.items() if key not in chosen},
-    }
+    seconds = _plan_seconds(settings, config.budget_of(budget))
+    own = {"time": f"{seconds:g}s", "dense": None if measures_outages else True}
+    defaults = {key: value for key, value in own.items() if key not in chosen}
+    return {"workloads": settings.workload, "worlds": settings.world, "defaults": defaults}
 
 
-class _Size(NamedTuple):
-    job_seconds: float
-    total_seconds_min: float = 0
-    """How much of one core's time the workload needs."""
-
-
-def _size_jobs(settings: Settings, budget_seconds: float = math.inf) -> _Size:
-    """In real time, a job mostly waits. In simulated time, it pays for each call."""
+def _plan_seconds(settings: Settings, budget_seconds: float = math.inf) -> float:
+    """Returns the length of a job. In real time, a job mostly waits. In simulated time, it pays for each call."""
     test = make_test(settings)
-    world, calls, election_seconds = test.world, test.workload.calls_per_operation, test.election_ns / 1e9
-    if not world.deterministic:
-        return _Size(REAL_ELECTIONS * election_seconds)
-    seconds = DENSE_ELECTIONS / min(3, calls) * election_seconds
-    if budget_seconds < SHORT_BUDGET_ATTEMPTS * world.attempt_seconds:
-        seconds /= 2
-    return _Size(seconds, HEAVY_SECONDS_MIN if calls * world.attempt_seconds >= HEAVY_COST else 0)
+    election_seconds = test.election_ns / 1e9
+    if not test.world.deterministic:
+        return REAL_ELECTIONS * election_seconds
+    seconds = DENSE_ELECTIONS / min(3, test.workload.calls_per_operation) * election_seconds
+    return seconds / 2 if budget_seconds < SHORT_BUDGET_ATTEMPTS * test.world.attempt_seconds else seconds
+
+
+def _is_heavy(settings: Settings) -> bool:
+    test = make_test(settings)
+    cost = test.workload.calls_per_operation * test.world.attempt_seconds
+    return test.world.deterministic and cost >= HEAVY_COST
