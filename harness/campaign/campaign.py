@@ -110,12 +110,15 @@ class Campaign:
             if self.budget.end.has_passed() or is_refuted or len(self.log.records) == before:
                 return
 
-    def conclude(self) -> Summary:
+    def conclude(self, ended_early: str = "") -> Summary:
         """Judges the jobs that were stopped. Then writes, posts and returns the summary, also if the disk is full."""
         self.budget.tell("writing the results")
         self.executor.close()
         with suppress(NotWritten):
             self._judge_begun_jobs()
+        if ended_early:
+            with suppress(NotWritten):
+                self.log.append(replace(self.summary.started, ended_early=ended_early))
         summary = self.summary = triage(self.plan.folder, self.log.records, self.plan.notes)
         with suppress(NotWritten):
             self.log.append(render.make_report(summary, _now()))
@@ -212,7 +215,7 @@ class Campaign:
         own, latest = configuration.own_settings(job.settings), checkout.git("rev-parse", f"{latest}^0")
         tracer = commits.Tracer(self._make_repeater(entry, end), own, checkout, latest, base)
         suspects = {each.trace.commit for each in self.summary.entries if each.trace and each.trace.commit}
-        self.log.append(tracer.trace(job.run, suspects))
+        self.log.append(tracer.trace(job.run, suspects, searches=self.plan.shrinks))
 
     def _make_repeater(self, entry: Entry, end: Deadline) -> Repeater:
         self.budget.tell(f"repeating {entry.id}")

@@ -77,12 +77,15 @@ class Tracer:
     _series: dict[tuple[str, ...], Series] = field(default_factory=dict[tuple[str, ...], Series])
     _uses_new_runs: bool = False
 
-    def trace(self, job: str, suspects: Iterable[Commit]) -> Trace:
-        """`job` names the run for the log. `suspects` have caused other failures, and one bug often causes several."""
+    def trace(self, job: str, suspects: Iterable[Commit], *, searches: bool) -> Trace:
+        """Compares with the base, and then `searches` for the commit.
+
+        `job` names the run for the log. `suspects` have caused other failures, and one bug often causes several.
+        """
         self._uses_new_runs = self._open(self.latest).prefers_new_runs()
         on_base = self._compare_with_base() if self.base else None
         commit, between = None, ""
-        if on_base in (None, "lacks it"):
+        if searches and on_base in (None, "lacks it"):
             commit = next((each for each in suspects if self._is_guilty(each.id)), None)
             if commit is None:
                 commit, between = self._search()
@@ -107,7 +110,7 @@ class Tracer:
         series = self._open(commit, *without)
         return series.select_new_runs() if self._uses_new_runs else series
 
-    def _compare_with_base(self) -> OnBase:
+    def _compare_with_base(self) -> OnBase | None:
         """Only a failure on the base excuses one of the branch. It does not if the branch fails clearly more often."""
         if (is_new := is_rarer(self._on(self.base), self._on(self.latest))) is not None:
             return "lacks it" if is_new else "has it"
@@ -116,7 +119,9 @@ class Tracer:
             return "has it"
         symptom = replace(self.repeater.failure, marks=())
         red = (each for each in before.attempts.values() if each.outcome in RED)
-        return "may have it" if any(symptom.is_among(each.failures) for each in red) else "lacks it"
+        if any(symptom.is_among(each.failures) for each in red):
+            return "may have it"
+        return "lacks it" if before.find("passed") else None
 
     def _is_guilty(self, commit: str) -> bool:
         """If later changes keep a commit from being taken out, compares it with its parent."""
@@ -157,9 +162,8 @@ class Tracer:
                 # Git lists the commits between both, and the one that divides them best comes first.
                 listed = git("rev-list", "--bisect-all", bad, "--not", *goods, "--", *self.checkout.paths)
                 left = [line.split()[0] for line in listed.splitlines()]
-                if (
-                    len(left) == 1
-                ):  # in a shallow clone, it may have no parent, and then the failure may be older
+                if len(left) == 1:
+                    # In a shallow clone, it may have no parent, and then the failure may be older.
                     return left[0] if git("rev-parse", "--verify", f"{left[0]}~1") else None
                 newest = git("rev-list", "-1", bad, "--", *self.checkout.paths)
                 if (commit := next((each for each in left if each not in {newest, *skipped}), None)) is None:
@@ -195,5 +199,7 @@ def look_for_reasons(
     for each in reasons:
         on_base = "lacks it" if each.failure in missing else "has it"
         said = f"commit {base[:8]} {on_base}, after {wording.count(ended, 'job')}"
-        trace = Trace(job=each.example.job.run, failure=each.failure, on_base=on_base, builds=(said,))
+        trace = Trace(
+            job=each.example.job.run, failure=each.failure, on_base=on_base if ended else None, builds=(said,)
+        )
         yield replace(trace, is_complete=on_base == "has it" or not is_late())

@@ -105,10 +105,12 @@ def name_choice(name: str, value: object) -> str:
 
 def list_gaps(result: Result) -> tuple[str, ...]:
     """Returns the open obligations of an invalid job, or of an unknown one whose seed has merely not tested them."""
-    proofs = [proof for verdict in result.checks for proof in verdict.proofs]
-    untested = {(each.obligation, each.text) for each in proofs if each.is_untested}
-    left = {each.name: each.text for each in result.obligations if each.status is Status.OPEN}
-    is_by_chance = result.verdict is Valid.UNKNOWN and left.items() <= untested
+    unmet = [each for v in result.checks if not v.anomalies for each in v.proofs if not each.is_met]
+    untested = {each.obligation for each in unmet} - {
+        each.obligation for each in unmet if not each.is_untested
+    }
+    left = [each.name for each in result.obligations if each.status is Status.OPEN]
+    is_by_chance = result.verdict is Valid.UNKNOWN and untested.issuperset(left)
     return tuple(left) if is_by_chance or result.verdict is Valid.INVALID else ()
 
 

@@ -173,8 +173,12 @@ def select(records: Iterable[AnyRecord], kind: type[R]) -> list[R]:
 
 
 def list_jobs(records: Iterable[AnyRecord]) -> list[Outcome]:
-    """Returns the last outcome of each job."""
-    return [*{each.key: each for each in select(records, Outcome)}.values()]
+    """Returns the last outcome of each job. One without a verdict replaces no verdict."""
+    found: dict[object, Outcome] = {}
+    for each in select(records, Outcome):
+        if (key := each.key) not in found or each.verdict:
+            found[key] = each
+    return [*found.values()]
 
 
 def list_entries(records: Sequence[AnyRecord], notes: Mapping[str, Note]) -> list[Entry]:
@@ -249,7 +253,9 @@ class _Sorter:
         counts = Counter(clue for run in runs for clue in run.clues if not run.failure.origin)
         weak = counts.keys() - {clue for run in runs for clue in run.clues if run.job.has_warning(clue)}
         usual = {clue for clue, count in counts.items() if 2 * count > len(runs)}
-        if name in self.decided:
+        if (
+            name in self.decided and self.decided[name].symptoms
+        ):  # a note that was made without the log has none
             usual = {*self.decided[name].clues, *(usual & weak)}
         if self.green[runs[0].failure.system].calm_jobs < CALM_JOBS:
             usual |= weak
@@ -286,7 +292,9 @@ class _Sorter:
             last_seen=self.started[seen_in],
             is_seen=seen_in == last,
             is_closed=not still_open,
-            trace=max(traces, key=lambda each: (each.commit is not None, each.campaign), default=None),
+            trace=max(
+                traces, key=lambda each: (bool(each.commit), each.campaign, each.is_complete), default=None
+            ),
             recheck=next((each for each in reversed(rechecks) if each.campaign >= seen_in), None),
             note=note,
             is_excused=note.holds_on(self.last.at.date()) and is_covered,

@@ -99,6 +99,9 @@ class Job(Task, frozen=True, kw_only=True):
         """Returns the outcome. A job without an answer is invalid if the history in its folder has a proof."""
         if isinstance(answer, Outcome):
             return answer
+        return replace(self._judge_folder(answer), seconds=self.seconds_max if answer.cause == "hung" else 0)
+
+    def _judge_folder(self, answer: NoAnswer) -> Outcome:
         if (result := _complete(Path(self.folder))) and result.verdict is Valid.INVALID:
             return replace(self._describe(result), error=answer.error)
         match answer.cause:
@@ -118,8 +121,9 @@ class Job(Task, frozen=True, kw_only=True):
         proved = [each.name for each in result.obligations if each.status is Status.MET]
         match verdict:
             case Valid.HARNESS_ERROR:  # its measurements may not be the database's fault
-                said = next((each.reason for each in result.checks if each.valid is verdict), result.message)
-                return self._make_error(said, result.error, differs=result.again not in (None, SAME))
+                failed = [(each.reason, each.checker) for each in result.checks if each.valid is verdict]
+                said, checker = failed[0] if failed else (result.message, "")
+                return self._make_error(said, result.error, checker, differs=result.again not in (None, SAME))
             case Valid.UNKNOWN:
                 failures, lines, proved = [] if gaps else [*_list_reasons(s.system, result).items()], {}, []
             case Valid.VALID:
@@ -146,11 +150,11 @@ class Job(Task, frozen=True, kw_only=True):
         )
 
     def _make_error(
-        self, message: str, error: str, *, is_lost: bool = False, differs: bool = False
+        self, message: str, error: str, checker: str = "", *, is_lost: bool = False, differs: bool = False
     ) -> Outcome:
         """A retry could hide that a second run `differs`. In simulated time, only a lost worker is a matter of chance."""
         system = self.settings.system
-        failure = Failure(system, HARNESS, "runs-differ") if differs else _name_error(system, error)
+        failure = Failure(system, HARNESS, "runs-differ") if differs else _name_error(system, error, checker)
         is_transient = is_lost or not (differs or find_world(self.settings.world).deterministic)
         outcome = self._make_outcome(Valid.HARNESS_ERROR, message, failures=((failure, message),))
         return replace(outcome, error=error, is_transient=is_transient)
@@ -205,12 +209,14 @@ def _list_reasons(system: str, result: Result) -> dict[Failure, str]:
     return found or {Failure(system, UNKNOWN, "nothing-judged"): result.message}
 
 
-def _name_error(system: str, error: str) -> Failure:
-    """Names an error by the class of its exception and by the function that has raised it, as far as they are known.
+def _name_error(system: str, error: str, checker: str = "") -> Failure:
+    """Names an error by the class of its exception and by the function that has raised it, or else by its checker.
 
     >>> _name_error("etcd", 'Traceback:\\n  File "/x/runner.py", line 7, in recover\\nKeyError: 4').fingerprint
     'harness/KeyError/runner.py, recover/etcd'
     """
     frames = re.findall(r'(?m)^\s+File "(?:[^"]*/)?([^"/]*)", line \d+, in (\S+)', error)
     classes = re.findall(r"(?m)^(?:\w+\.)*([A-Z]\w+): ", error.rpartition('  File "')[2])
-    return Failure(system, HARNESS, next(iter(classes), "error"), ", ".join(frames[-1]) if frames else "")
+    return Failure(
+        system, HARNESS, next(iter(classes), "error"), ", ".join(frames[-1]) if frames else checker
+    )

@@ -13,6 +13,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import remedies
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.coverage import FAILPOINT, FAULT
+from sunder.harness.campaign.entries import list_jobs
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.records import Outcome
 from sunder.harness.common.errors import MachineProblem, UsageError
@@ -32,7 +33,10 @@ SEEDS_MAX, RECENT_JOBS = 20, 200
 """A job takes the best of this many seeds to avoid known failures. The suspects come from this many jobs."""
 
 ERRORS_MAX = 3
-"""After the same error so many times in a row, a configuration ends. So do all that differ from it only in their workloads and faults."""
+"""After the same error so many times in a row, a configuration ends.
+
+If they come from several that differ only in their workloads and faults, all of that kind end.
+"""
 
 FILLING_JOBS, FAMILIES_ADDED = range(4, 48), 2
 """These jobs add so many families that have had no effect. Later ones do not, so that a useless fault cannot spoil them all."""
@@ -42,7 +46,7 @@ FAILPOINTS_MAX = 12
 
 
 class Planner:
-    """The jobs of a plan that have not run yet. They get their folders from the campaign."""
+    """The jobs of a plan that have not run yet: those that the user has listed, or else endless ones by `plan.shares`."""
 
     def __init__(
         self, plan: Plan, first_seed: int, outcomes: Iterable[Outcome], failpoints: Counter[str]
@@ -59,14 +63,12 @@ class Planner:
         self._repeating = set[tuple[str, str]]()
         """The systems and worlds with real programs that have repeated a run. A second run of each failure costs too much."""
         self._begun, self._ended = Counter[str](), Counter[str]()
-        self._errors = defaultdict[object, deque[object]](lambda: deque(maxlen=ERRORS_MAX))
+        self._errors = defaultdict[object, deque[tuple[object, str]]](lambda: deque(maxlen=ERRORS_MAX))
         self._seconds = defaultdict[str, float](float)
         self._attempts = Counter[object]()
         self._again = deque[Job]()
         done = set[tuple[str, int | None]]()
-        for each in {
-            each.key: each for each in outcomes if each.configuration in self.configurations
-        }.values():
+        for each in list_jobs(each for each in outcomes if each.configuration in self.configurations):
             done.add(each.key[1:])
             if each.verdict in (None, Valid.HARNESS_ERROR):
                 self._again.append(self._make_job(each.configuration, each.settings))
@@ -127,8 +129,9 @@ class Planner:
             self._repeating.add((s.system, s.world))
         error = outcome.failures[0][0] if outcome.verdict is Valid.HARNESS_ERROR else None
         for group in self._list_groups(label):
-            self._errors[group].append(error)
-            if error and self._errors[group].count(error) == ERRORS_MAX:
+            (last := self._errors[group]).append((error, label))
+            labels = [where for each, where in last if error and each == error]
+            if len(labels) == ERRORS_MAX and (group == label or len({*labels}) > 1):
                 self._drop({each for each in self.configurations if group in self._list_groups(each)})
 
     def _list_groups(self, label: str) -> tuple[object, ...]:
@@ -152,7 +155,7 @@ class Planner:
         worlds = {
             each: find_world(self.configurations[each].world) for each in sorted(self._seeds, key=weigh)
         }
-        # If the first one waits for memory, a slower world must not take its share.
+        # The first one may have to wait for memory. A slow job that began meanwhile would block its worker for too long.
         limit = next((each.attempt_seconds for each in worlds.values()), 0)
         return next(
             (each for each, w in worlds.items() if w.name not in full and w.attempt_seconds <= limit), None
@@ -161,10 +164,9 @@ class Planner:
     def _draw(self, label: str, seeds: Iterable[int], suspects: set[str]) -> Job:
         """Returns the job of the first seed that avoids the suspects, or else of the seed that avoids most."""
         asked, jobs = self.configurations[label], list[Job]()
-        milder = remedies.drop_families(asked, suspects)
         for seed in seeds:
-            drawn = replace(milder, seed=seed)
-            with suppress(UsageError, MachineProblem):  # the job reports it
+            drawn = remedies.drop_families(replace(asked, seed=seed), suspects)
+            with suppress(UsageError, MachineProblem):  # the job meets it again, and ends with this error
                 drawn = self._prefer_new_failpoints(draw_settings(self._add_missing_families(drawn)))
                 drawn = self._end_at_first_proof(remedies.apply_mild_remedies(asked, drawn, suspects))
             jobs.append(self._make_job(label, drawn))

@@ -41,6 +41,8 @@ class Started(Record, frozen=True, kw_only=True):
     base: str = ""
     """The commit with which a pull request is compared."""
     fails_on_unknown: bool = False
+    ended_early: str = ""
+    """Why its command could not go on. The command then appends it a second time."""
     notes_file: str = ""
     """Relative to the campaign's folder."""
 
@@ -139,7 +141,7 @@ class Trace(Record, frozen=True, kw_only=True):
     job: str
     failure: Failure
     on_base: OnBase | None = None
-    """The answer for the base of a pull request."""
+    """The answer for the base of a pull request, if it has given one."""
     commit: Commit | None = None
     between: str = ""
     """The range in which the failure began, such as `1a2b3c4d..5e6f7a8b`, if no single commit is proved to cause it."""
@@ -170,7 +172,6 @@ class Reported(Record, frozen=True, kw_only=True):
 
     at: datetime
     verdict: Valid
-    text: str
     entries: tuple[str, ...] = ()
     """The ids of those that it has shown."""
     jobs: dict[Valid, int] = {}

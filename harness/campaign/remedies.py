@@ -20,6 +20,7 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import can_replace_nodes
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.confidence import Rate
+from sunder.models.draws import Draws
 from sunder.nemeses.dense import SEPARATIONS
 
 MILD = UNSYNCED_START, HARSH_FILE_SYSTEM, BROKEN_NODES = (
@@ -69,10 +70,11 @@ def apply_mild_remedies(asked: Settings, drawn: Settings, suspects: Collection[s
 
 
 def drop_families(asked: Settings, suspects: Collection[str]) -> Settings:
-    """Returns the settings without the suspects among the families that the user has named, unless none would be left."""
+    """Returns the settings without the suspects among the families that the user has named. If all are, the seed keeps one."""
     avoided = {*suspects, *(SEPARATIONS if SEPARATION in suspects else ())}
+    kept = [each for each in asked.nemesis if each not in avoided]
     return replace(
-        asked, nemesis=tuple(each for each in asked.nemesis if each not in avoided) or asked.nemesis
+        asked, nemesis=tuple(kept or sorted(asked.nemesis, key=Draws(asked.seed or 0, "kept"))[:1])
     )
 
 

@@ -59,9 +59,14 @@ class Summary:
     @cached_property
     def gaps(self) -> list[str]:
         """Why the campaign would be unknown without a failure."""
-        waiting = (each.id for each in self.entries if each.awaits_recheck)
+        systems, why = (
+            {each.system for each in self.started.configurations.values()},
+            self.started.ended_early,
+        )
+        waiting = (each.id for each in self.entries if each.awaits_recheck and each.failure.system in systems)
         rechecks = (f"the small run of {each} has not passed yet; resume, or close it" for each in waiting)
-        return [*_list_unknown(self), *_list_untested(self), *_list_unproved(self), *rechecks]
+        early = [f"it has ended early: {why}"] if why else []
+        return [*early, *_list_unknown(self), *_list_untested(self), *_list_unproved(self), *rechecks]
 
     @property
     def verdict(self) -> Valid:

@@ -9,6 +9,7 @@ from functools import cache
 from pathlib import Path
 
 from msgspec import json, to_builtins
+from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage
@@ -38,7 +39,6 @@ def make_report(s: Summary, at: datetime) -> Reported:
     return Reported(
         at=at,
         verdict=s.verdict,
-        text=text.text(s),
         entries=tuple(each.id for each in s.entries if each.is_seen and each.is_failure),
         jobs=s.counts,
         failpoints=dict(s.coverage[coverage.FAILPOINT]),
@@ -80,7 +80,7 @@ def write_results(plan: Plan, s: Summary, records: Sequence[AnyRecord]) -> None:
         run_folder.write_files(s.folder, dict.fromkeys((name, INDEX), page.render(s, reports)))
     has_changed = before is None or (before.verdict, {*before.entries}) != (now.verdict, {*now.entries})
     wishes = {"always": True, "change": has_changed, "failure": now.verdict is not Valid.VALID}
-    is_wanted = wishes[plan.file.notify] and not (earlier and earlier.text == now.text)
+    is_wanted = wishes[plan.file.notify] and not (earlier and replace(earlier, at=now.at) == now)
     if plan.webhook and is_wanted and (problem := webhook.post(plan.webhook, body)):
         screen.note(f"the webhook at {webhook.host(plan.webhook)} did not accept the summary: {problem}")
 

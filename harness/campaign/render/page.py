@@ -25,6 +25,7 @@ from sunder.harness.campaign.small_runs import TEST
 from sunder.harness.campaign.triage import Longest, Summary, count_verdicts
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
+from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.determinism import SAME
 from sunder.harness.results import run_folder, tally
 from sunder.harness.results.next_steps import next_commands
@@ -108,15 +109,16 @@ def _render_entries(s: Summary) -> Iterator[Markup]:
 
 def read_witness(entry: Entry, s: Summary) -> Sequence[str]:
     """Returns the lines that prove an entry, or nothing if its run is missing, damaged, or too long to load."""
-    return _read_witness(s.folder.absolute() / entry.example.folder, text.message(entry))
+    return _read_witness(s.folder.absolute() / entry.example.folder, entry.failure)
 
 
 @lru_cache(maxsize=64)
-def _read_witness(run: Path, message: str) -> Sequence[str]:
+def _read_witness(run: Path, failure: Failure) -> Sequence[str]:
     with suppress(OSError, UsageError, Malformed, LookupError):
         result, file = run_folder.read_run(run).result, run_files.find_history(run)
-        for anomaly in result.anomalies if result and not find_windowed_header(file) else ():
-            if anomaly.message == message:
+        checks = result.checks if result and not find_windowed_header(file) else ()
+        for checker, anomaly in ((v.checker, each) for v in checks if v.fails for each in v.anomalies):
+            if Failure.of(failure.system, checker, anomaly).symptom == failure.symptom:
                 lines = witness_lines(anomaly, read_journal(file), proof=False)
                 return [*lines[:WITNESS_LINES_SHOWN], *(["..."] if lines[WITNESS_LINES_SHOWN:] else [])]
     return ()

@@ -62,8 +62,8 @@ LISTED_MAX = 10
 @option("--world", "run all jobs in this world, such as lockstep or docker", "NAME")
 @plugin_option()
 @option("--budget limit", "end after this time, such as 5h", "DURATION")
-@option("--no-shrink", "give the jobs the whole budget: shrink no failure, and search for no commit")
-@option("--fail-on-unknown", "let no job be unknown; by default, a fifth of them may be")
+@option("--no-shrink", "shrink no failure, and search for no commit: the time goes to jobs")
+@option("--fail-on-unknown", "let no job be unknown; by default, a few may be")
 @with_workers
 @option(
     "--cluster",
@@ -311,7 +311,7 @@ def run_campaign(plan: config.Plan, budget: Budget, address: str | None, *, resu
             code, why = exits.INTERRUPTED, "interrupted"
         except (MachineProblem, UsageError) as problem:
             code, why = exits.HARNESS_ERROR, str(problem)
-        summary = running.conclude()
+        summary = running.conclude(why)
     budget.tell("")
     print_summary(summary)
     if why := why or explain_rest(running):

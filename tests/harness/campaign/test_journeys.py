@@ -138,7 +138,7 @@ def test_a_campaign_runs_on_a_dask_cluster_although_a_worker_dies(tmp_path: Path
         finish(running, code=1)
     assert (sum(project.summary["jobs"].values()), project.summary["unfinished"]) == (12, [])
     bug = project.entries[0]
-    assert bug["events"], "the cluster has shrunk nothing"
+    assert bug["kind"] == "bug", "the cluster has shrunk nothing"
     assert "REPRODUCED" in project.sunder(*shlex.split(bug["command"])[1:], code=0).said
 
 

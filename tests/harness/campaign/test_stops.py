@@ -53,12 +53,21 @@ def test_a_job_without_a_proof_counts_for_nothing_when_it_is_stopped(tmp_path: P
     assert "the budget was too short for one job" in said
 
 
+def test_an_interrupted_campaign_is_not_green_in_its_summaries(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "", CALM | {"seeds": 60})
+    running = project.start("campaign", "--workers", "1")
+    wait_for(lambda: len(project.list_seeds()) > 3 or running.poll() is not None)
+    running.terminate()
+    assert "it has ended early: interrupted" in finish(running, code=130).said
+    assert project.summary["verdict"] == "unknown"
+    project.campaign("--resume", code=0)
+
+
 def test_a_resumed_campaign_runs_each_job_once(tmp_path: Path) -> None:
     project = Project(tmp_path, "tiny", "stale-cache", CALM | {"seeds": "40 new", "shrink": False})
     running = project.start("campaign", "--workers", "1")
-    wait_for(
-        lambda: (project.results / "junit.xml").is_file() or running.poll() is not None
-    )  # it is written at the first failure
+    # junit.xml is written at the first failure.
+    wait_for(lambda: (project.results / "junit.xml").is_file() or running.poll() is not None)
     os.killpg(running.pid, signal.SIGKILL)
     finish(running)
     assert project.junit_failures == 1
