@@ -11,7 +11,8 @@ Jobs (planner.py, job.py)
 Known failures (remedies.py)
     A failure is known from its second run. While known failures take more than a tenth of the time, further jobs get the
     mildest remedy that no failed job has had: a synced start, a kinder file system, a replaced node, and only then other
-    settings or fewer faults. If they take far more, jobs get all remedies at once. Jobs that the user has listed get none.
+    settings or fewer faults. If they take far more, jobs get all remedies at once, and end at a known failure.
+    Jobs that the user has listed get none.
 
 The log (records.py, log.py)
     All that happens is appended to one log. Resuming reads it again, and is refused if a file that runs has changed

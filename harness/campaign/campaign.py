@@ -215,7 +215,7 @@ class Campaign:
         own, latest = configuration.own_settings(job.settings), checkout.git("rev-parse", f"{latest}^0")
         tracer = commits.Tracer(self._make_repeater(entry, end), own, checkout, latest, base)
         suspects = {each.trace.commit for each in self.summary.entries if each.trace and each.trace.commit}
-        self.log.append(tracer.trace(job.run, suspects, searches=self.plan.shrinks))
+        self.log.append(tracer.trace(job.run, suspects))
 
     def _make_repeater(self, entry: Entry, end: Deadline) -> Repeater:
         self.budget.tell(f"repeating {entry.id}")

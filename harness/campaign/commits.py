@@ -77,15 +77,12 @@ class Tracer:
     _series: dict[tuple[str, ...], Series] = field(default_factory=dict[tuple[str, ...], Series])
     _uses_new_runs: bool = False
 
-    def trace(self, job: str, suspects: Iterable[Commit], *, searches: bool) -> Trace:
-        """Compares with the base, and then `searches` for the commit.
-
-        `job` names the run for the log. `suspects` have caused other failures, and one bug often causes several.
-        """
+    def trace(self, job: str, suspects: Iterable[Commit]) -> Trace:
+        """`job` names the run for the log. `suspects` have caused other failures, and one bug often causes several."""
         self._uses_new_runs = self._open(self.latest).prefers_new_runs()
         on_base = self._compare_with_base() if self.base else None
         commit, between = None, ""
-        if searches and on_base in (None, "lacks it"):
+        if on_base in (None, "lacks it"):
             commit = next((each for each in suspects if self._is_guilty(each.id)), None)
             if commit is None:
                 commit, between = self._search()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import count, islice
 
@@ -97,7 +97,7 @@ class Planner:
             return job
         if waiting := [jobs for world, jobs in self._listed.items() if jobs and world not in full]:
             _, label, seed = min(waiting, key=lambda jobs: jobs[0]).popleft()
-            return self._draw(label, [seed], set())
+            return self._draw(label, [seed], ())
         if label := self._choose_configuration(full):
             self._begun[label] += 1
             suspects = remedies.find_suspects(self._recent[self.configurations[label].system])
@@ -161,19 +161,22 @@ class Planner:
             (each for each, w in worlds.items() if w.name not in full and w.attempt_seconds <= limit), None
         )
 
-    def _draw(self, label: str, seeds: Iterable[int], suspects: set[str]) -> Job:
-        """Returns the job of the first seed that avoids the suspects, or else of the seed that avoids most."""
+    def _draw(self, label: str, seeds: Iterable[int], suspects: Sequence[str]) -> Job:
+        """Returns the job of the first seed that avoids the suspects, or else of the seed that avoids the likeliest."""
         asked, jobs = self.configurations[label], list[Job]()
         for seed in seeds:
-            drawn = remedies.drop_families(replace(asked, seed=seed), suspects)
+            drawn = seeded = replace(asked, seed=seed)
             with suppress(UsageError, MachineProblem):  # the job meets it again, and ends with this error
-                drawn = self._prefer_new_failpoints(draw_settings(self._add_missing_families(drawn)))
-                drawn = self._end_at_first_proof(remedies.apply_mild_remedies(asked, drawn, suspects))
+                drawn = draw_settings(self._add_missing_families(seeded))
+                if (families := remedies.drop_families(drawn, suspects)) != drawn.nemesis:
+                    drawn = draw_settings(replace(seeded, nemesis=families))
+                drawn = remedies.apply_mild_remedies(asked, self._prefer_new_failpoints(drawn), suspects)
+                drawn = self._end_at_first_proof(drawn)
             jobs.append(self._make_job(label, drawn))
-            if suspects.isdisjoint(jobs[-1].traits):
+            if {*suspects}.isdisjoint(jobs[-1].traits):
                 break
-        best = min(jobs, key=lambda job: len(suspects.intersection(job.traits)))
-        return replace(best, avoided=tuple(sorted(suspects.difference(best.traits))))
+        best = min(jobs, key=lambda job: [each in job.traits for each in suspects])
+        return replace(best, avoided=tuple(sorted({*suspects} - {*best.traits})))
 
     def _make_job(self, label: str, drawn: Settings) -> Job:
         asked, world = self.configurations[label], find_world(drawn.world)
@@ -206,13 +209,16 @@ class Planner:
         return replace(s, failpoints=tuple(map(Phrase, order[:FAILPOINTS_MAX])) or None)
 
     def _end_at_first_proof(self, s: Settings) -> Settings:
-        """Known symptoms end no job, because they could hide other bugs.
+        """Known symptoms could hide other bugs. So they end a job only while they take far too much of the time.
 
         In the simulator, the rest of a job costs little. Containers would stay behind, and a long run needs windows.
         """
         world = find_world(s.world)
         if not s.dense or world.simulated or not world.deterministic or is_long(make_test(s)):
             return s
+        share = remedies.measure_known_share(self._recent[s.system])
+        if self.plan.shares and share > remedies.KNOWN_SHARE_HIGH:
+            return replace(s, fail_fast=True)
         decided = (name for note in self.plan.notes.values() if note.is_decision for name in note.symptoms)
         known = sorted({*self._symptoms[s.system], *decided})
         return replace(s, fail_fast=True, go_on_after=tuple(map(Phrase, known)) or None)

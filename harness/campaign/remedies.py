@@ -36,10 +36,12 @@ SEPARATION = " or ".join(SEPARATIONS)
 KNOWN_SHARE_MAX, KNOWN_SHARE_HIGH = 0.1, 0.15
 """Below the first share of the time, known failures are not avoided. So each family keeps some jobs, and a wrong suspicion ends.
 
-Above the second, no time is left to try one suspect after the other.
+Above the second, no time is left to try the mild remedies first, or to look behind a known failure.
 """
 
 SUSPECTS_MAX = 3
+
+FAILED = Valid.INVALID, Valid.HARNESS_ERROR
 
 
 def list_traits(asked: Settings, drawn: Settings) -> tuple[str, ...]:
@@ -69,33 +71,38 @@ def apply_mild_remedies(asked: Settings, drawn: Settings, suspects: Collection[s
     return drawn
 
 
-def drop_families(asked: Settings, suspects: Collection[str]) -> Settings:
-    """Returns the settings without the suspects among the families that the user has named. If all are, the seed keeps one."""
+def drop_families(drawn: Settings, suspects: Collection[str]) -> tuple[str, ...]:
+    """Returns the families of a job that are no suspects. If all are, the seed keeps one."""
     avoided = {*suspects, *(SEPARATIONS if SEPARATION in suspects else ())}
-    kept = [each for each in asked.nemesis if each not in avoided]
-    return replace(
-        asked, nemesis=tuple(kept or sorted(asked.nemesis, key=Draws(asked.seed or 0, "kept"))[:1])
-    )
+    kept = [each for each in drawn.nemesis if each not in avoided]
+    return tuple(kept or sorted(drawn.nemesis, key=Draws(drawn.seed or 0, "kept"))[:1])
 
 
-def find_suspects(jobs: Sequence[Outcome]) -> set[str]:
-    """Returns the traits that the next job of a system should avoid. `jobs` are its recent ones, the oldest first."""
-    failed, known_seconds = defaultdict[str, list[Outcome]](list), 0.0
-    failures: dict[str, Failure] = {}
-    for job in (each for each in jobs if each.verdict in (Valid.INVALID, Valid.HARNESS_ERROR)):
-        own = {failure.symptom: failure for failure, _ in job.failures}
-        known_seconds += job.seconds if own.keys() <= failures.keys() else 0
-        failures |= own
+def measure_known_share(jobs: Sequence[Outcome]) -> float:
+    """Returns the share of the time for the jobs that have shown only failures of earlier ones."""
+    seen, seconds = set[str](), 0.0
+    for job in (each for each in jobs if each.verdict in FAILED):
+        own = {failure.symptom for failure, _ in job.failures}
+        seconds += job.seconds if own <= seen else 0
+        seen |= own
+    return seconds and seconds / sum(each.seconds for each in jobs)
+
+
+def find_suspects(jobs: Sequence[Outcome]) -> list[str]:
+    """Returns the traits that the next job of a system should avoid, the likeliest first. `jobs` are its recent ones, in order."""
+    failed, failures = defaultdict[str, list[Outcome]](list), dict[str, Failure]()
+    for job in (each for each in jobs if each.verdict in FAILED):
+        failures |= (own := {failure.symptom: failure for failure, _ in job.failures})
         for symptom in own:
             failed[symptom].append(job)
-    share = known_seconds and known_seconds / sum(each.seconds for each in jobs)
-    suspects = set[str]()
+    share = measure_known_share(jobs)
+    suspects = list[str]()
     for symptom, own in failed.items():
         if own[0].verdict is Valid.HARNESS_ERROR:
-            suspects.update(find_settings_behind(own, jobs))
+            suspects += find_settings_behind(own, jobs)
         elif len(own) > 1:
-            suspects.update(_choose_remedy(failures[symptom], own, jobs, share))
-    return suspects
+            suspects += _choose_remedy(failures[symptom], own, jobs, share)
+    return [*dict.fromkeys(suspects)]
 
 
 def find_settings_behind(errors: Sequence[Outcome], jobs: Sequence[Outcome]) -> list[str]:
@@ -118,10 +125,6 @@ def _choose_remedy(
         yield mild
     if not mild or share > KNOWN_SHARE_HIGH:
         yield from islice(_explain({*map(id, failed)}, jobs), SUSPECTS_MAX)
-    if share > KNOWN_SHARE_HIGH:
-        had = Counter(family for each in jobs for family in each.settings.nemesis)
-        together = Counter(family for each in failed for family in each.settings.nemesis)
-        yield from (family for family in together if together[family] > had[family] / 2)
 
 
 def _explain(failed: set[int], jobs: Sequence[Outcome]) -> Iterator[str]:

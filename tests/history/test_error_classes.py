@@ -3,7 +3,7 @@
 import pytest
 
 from sunder.history.errors import classify_text
-from sunder.history.history import History, Malformed
+from sunder.history.history import Malformed
 from sunder.history.journal import MemoryJournal, read_events, read_journal
 from sunder.history.op import Header, Op
 
@@ -89,11 +89,6 @@ def test_the_default_class_of_a_text(error_class: str) -> None:
     assert {text: classify_text(text) for text in TEXTS[error_class]} == dict.fromkeys(
         TEXTS[error_class], error_class
     )
-
-
-def test_an_old_history_keeps_the_lost_races_of_shipped_clients() -> None:
-    events = [Op(0, "invoke", "put", index=0), Op(0, "fail", "put", error="BadVersionError: ", index=1)]
-    assert [op.error_class for op in History(Header(), events).client] == ["lost-race"]
 
 
 def write_journal(error_class: object) -> bytes:

@@ -62,7 +62,7 @@ LISTED_MAX = 10
 @option("--world", "run all jobs in this world, such as lockstep or docker", "NAME")
 @plugin_option()
 @option("--budget limit", "end after this time, such as 5h", "DURATION")
-@option("--no-shrink", "shrink no failure, and search for no commit: the time goes to jobs")
+@option("--no-shrink", "give jobs the time: shrink nothing, and without --since test no other commit")
 @option("--fail-on-unknown", "let no job be unknown; by default, a few may be")
 @with_workers
 @option(

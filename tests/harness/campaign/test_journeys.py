@@ -122,9 +122,8 @@ def test_a_pull_request_fails_only_for_its_own_bug(tmp_path: Path) -> None:
     assert f"since commit {guilty} by Bea" in project.campaign("--since", "main", code=1).said
 
 
-@pytest.mark.nightly
+@pytest.mark.slow
 def test_a_campaign_runs_on_a_dask_cluster_although_a_worker_dies(tmp_path: Path) -> None:
-    pytest.importorskip("distributed", reason="Dask is not installed: pip install -e '.[cluster]'")
     project = Project(tmp_path, "tiny", "", {})
     (project.folder / "store.yaml").write_text("presets: set\nseeds: 12\nshrink: 10s\ndefaults: {time: 3s}\n")
     project.name = "store-with-lww-wall-clock"

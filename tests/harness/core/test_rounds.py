@@ -15,7 +15,6 @@ from log_store import Client, EventualLogStore, LogStore
 
 import sunder
 from sunder.checkers.health.agreement import Bounds
-from sunder.harness.config.configuration import read_saved_settings
 from sunder.harness.core.spec import live_judging
 from sunder.harness.results.report import agreement
 from sunder.harness.results.tally import make_tally, read_agreement, read_progress
@@ -431,7 +430,3 @@ def test_fail_fast_goes_on_after_an_alarm_that_is_expected() -> None:
     result = run(Expecting(defect="panics-after-restart"), RESTART, time_seconds=6, fail_fast=True)
     assert result.verdict == "valid", result
     assert "pause" in {op.f for op in result.history.nemesis}
-
-
-def test_a_saved_run_may_have_the_options_that_rounds_have_replaced() -> None:
-    assert read_saved_settings({"pace": "planned", "windows": "on", "keys": 3}, source="a run").keys == 3

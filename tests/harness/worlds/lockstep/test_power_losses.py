@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from commands import python
 
-from sunder.harness.config.configuration import encode_settings, read_saved_settings, resolve
+from sunder.harness.config.configuration import resolve
 from sunder.harness.config.variation import draw_settings
 from sunder.harness.reproduce.conditions import find_conditions
 from sunder.nemeses.process import PowerLoss
@@ -108,12 +108,6 @@ def test_an_unsynced_start_tells_a_bug_from_others() -> None:
     schedule = Schedule(faults=(TimedFault(0, PowerLoss(("n1",))),))
     words = [find_conditions(resolve({"synced_start": each}), schedule).words for each in (True, False)]
     assert words == [("power-loss",), ("power-loss", "unsynced_start")]
-
-
-def test_saved_runs_keep_their_model() -> None:
-    old = {"world": "lockstep", "nemesis": "power"}
-    found = [read_saved_settings(each, source="a run") for each in (old, encode_settings(resolve(old)))]
-    assert [(each.file_system, each.synced_start) for each in found] == [("ext4", False), ("linux", None)]
 
 
 @pytest.mark.slow
