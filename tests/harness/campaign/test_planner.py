@@ -1,0 +1,57 @@
+"""How a search divides its time, in cases that would take a real campaign many minutes."""
+
+from collections import Counter
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign import config
+from sunder.harness.campaign.job import Job
+from sunder.harness.campaign.planner import Planner
+from sunder.harness.campaign.records import Outcome
+from sunder.harness.judging.failure import Failure
+from sunder.harness.reproduce.executor import NoAnswer
+
+WORKLOADS = ["register", "set", "cart"]
+
+
+def search(answer: Callable[[Job], Outcome | NoAnswer], world: str = "sim") -> list[Job]:
+    """Returns the first jobs of a search in which each gets this answer."""
+    content = {"workloads": WORKLOADS, "worlds": world, "defaults": {"dense": True}}
+    plan = config.plan(content, name="a", source="a.yaml")
+    planner = Planner(replace(plan, shares={(world, each): 1 / 3 for each in WORKLOADS}), 1, [], Counter())
+    jobs = list[Job]()
+    while len(jobs) < 12 and (job := planner.choose(())):
+        jobs.append(job := replace(job, folder="nowhere"))
+        planner.add(job.judge(answer(job)))
+    return jobs
+
+
+def passes(job: Job) -> Outcome:
+    return Outcome(configuration=job.configuration, settings=job.settings, verdict=Valid.VALID, seconds=10)
+
+
+def count_workloads(cart: NoAnswer) -> Counter[str]:
+    jobs = search(lambda job: cart if job.settings.workload == "cart" else passes(job))
+    return Counter(each.settings.workload for each in jobs)
+
+
+def test_a_workload_that_hangs_gets_only_its_share_of_the_time() -> None:
+    assert count_workloads(NoAnswer("hung", "it hangs"))["cart"] == 1
+
+
+def test_a_broken_workload_ends_alone() -> None:
+    jobs = count_workloads(NoAnswer("crashed", "it is broken"))
+    assert (jobs["cart"], jobs.total()) == (3, 12)
+
+
+def test_an_error_of_all_workloads_ends_them_all() -> None:
+    assert len(search(lambda job: NoAnswer("crashed", "it is broken"))) < 2 * len(WORKLOADS)
+
+
+def test_jobs_end_at_a_known_failure_once_it_takes_most_of_the_time() -> None:
+    failures = ((Failure("dynamo", "cart", "stale"), ""),)
+    jobs = search(lambda job: replace(passes(job), verdict=Valid.INVALID, failures=failures), "lockstep")
+    assert [each.settings.go_on_after for each in jobs[:3]] == [None, ("cart/stale",), None]
+    assert jobs[2].settings.fail_fast
