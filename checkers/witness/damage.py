@@ -240,35 +240,48 @@ def _first_destroying_fault(history: History, write: Operation, end: int) -> Ope
     return first
 
 
-def _as_loss(history: History, anomaly: Anomaly) -> Anomaly:
-    """Calls a stale read a lost write if the write is gone for good.
+def keep_decided(history: History, verdict: Verdict) -> Verdict | None:
+    """Returns the verdict on a run that has not ended, without the stale reads that may still turn out to be lost writes.
 
-    This is so if a fault hit the node that had acknowledged the write, this node returned the older value afterwards,
-    and no node ever returned the newer value again.
+    Returns None if no anomaly is left.
+    """
+    if verdict.checker != "linearizability" or not (verdict.anomalies and applies(history)):
+        return verdict
+    decided = [_as_loss(history, each) for each in verdict.anomalies if _is_lost(history, each) is not None]
+    return replace(verdict, anomalies=tuple(decided)) if decided else None
+
+
+def _as_loss(history: History, anomaly: Anomaly) -> Anomaly:
+    """Calls a stale read a lost write if the write is gone for good."""
+    if not _is_lost(history, anomaly):
+        return anomaly
+    rest = anomaly.message.removeprefix("Stale read")
+    return replace(
+        anomaly, kind="lost", message=f"Lost write{rest}; no node ever returned the newer value again"
+    )
+
+
+def _is_lost(history: History, anomaly: Anomaly) -> bool | None:
+    """Whether a stale read shows a write that is gone for good.
+
+    This is so if a fault hit the node that had acknowledged the write, no node ever returned the newer value again, and
+    this node returned the older value afterwards. Returns None if only the last of these is missing.
     """
     if anomaly.kind != "stale-read":
-        return anomaly
+        return False
     *earlier, read = history.at(anomaly.proof)
     if not anomaly.message.startswith("Stale read") or read.f not in ("get", "cas"):
-        return anomaly
-    ops = history.once(History.by_key).get(read.key, [])
+        return False
+    ops, older = history.once(History.by_key).get(read.key, []), get_found_value(read)
     reads = [op for op in ops if op.f in ("get", "cas") and op.type == "ok"]
-    missed = {get_found_value(op) if op.f == "get" else get_written_value(op) for op in earlier} - {
-        get_found_value(read)
-    }
+    missed = {get_found_value(op) if op.f == "get" else get_written_value(op) for op in earlier} - {older}
+    answer = False
     for write in (op for op in ops if op.f in WRITES and op.type == "ok" and get_written_value(op) in missed):
-        fault = _first_destroying_fault(history, write, read.end) if write.end < read.index else None
-        later = [op for op in reads if fault is not None and op.index > max(fault.index, write.end)]
-        forgotten = any(
-            op.node == write.node and get_found_value(op) == get_found_value(read) for op in later
-        )
-        if forgotten and not any(
-            get_found_value(op) == get_written_value(write) for op in later if op.index >= read.index
-        ):
-            rest = anomaly.message.removeprefix("Stale read")
-            return replace(
-                anomaly,
-                kind="lost",
-                message=f"Lost write{rest}; no node ever returned the newer value again",
-            )
-    return anomaly
+        if write.end >= read.index or not (fault := _first_destroying_fault(history, write, read.end)):
+            continue
+        later = [op for op in reads if op.index > max(fault.index, write.end)]
+        if not any(get_found_value(op) == get_written_value(write) for op in later if op.index >= read.index):
+            if any(op.node == write.node and get_found_value(op) == older for op in later):
+                return True
+            answer = None
+    return answer

@@ -8,6 +8,7 @@ from sunder.checkers.obligations import checker_of
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Checker, Verdict
+from sunder.checkers.witness import damage
 from sunder.harness.judging import verdicts
 from sunder.harness.judging.failure import list_failures
 from sunder.harness.judging.live import Findings, Question
@@ -43,8 +44,8 @@ class PrefixJudge:
                 *_check(history, (each for each in checkers if each.proves_early())),
                 *_check(observations, (each for each in checkers if each.watches)),
             ]
-        decision = verdicts.conclude(history, found)
-        for each in list_failures(history.header.system, decision.checks):
+        checks = (damage.keep_decided(history, each) for each in verdicts.conclude(history, found).checks)
+        for each in list_failures(history.header.system, [each for each in checks if each is not None]):
             if each.fingerprint not in self._ignored and each.symptom not in self._ignored:
                 return Findings(each.fingerprint)
         return Findings()

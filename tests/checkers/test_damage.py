@@ -10,6 +10,7 @@ import pytest
 import sunder
 from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Verdict
+from sunder.checkers.witness.damage import keep_decided
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal, read_journal
@@ -32,9 +33,26 @@ def kill(node: str) -> str:
     return f'nemesis invoke kill {{"nodes":["{node}"]}} family=kill\nnemesis ok kill {{"verified":true}}\n'
 
 
-def judged(*parts: str) -> Verdict:
+def make_history(*parts: str) -> History:
     header = Header(system="toy", world="docker", guarantees={"linearizability": True})
-    return check_all(parse("".join(["nemesis info phase safety\n", *parts]), header), ["linearizability"])[0]
+    return parse("".join(["nemesis info phase safety\n", *parts]), header)
+
+
+def judged(*parts: str) -> Verdict:
+    return check_all(make_history(*parts), ["linearizability"])[0]
+
+
+@pytest.mark.parametrize(
+    ("later", "kinds"),
+    [("", None), (get("x", 1, "n1"), ["lost"]), (get("x", 2, "n1"), ["stale-read"])],
+    ids=["open", "lost", "stale"],
+)
+def test_a_run_does_not_end_at_a_stale_read_that_may_be_a_lost_write(
+    later: str, kinds: list[str] | None
+) -> None:
+    history = make_history(put("x", 1, "n1"), put("x", 2, "n1"), kill("n1"), get("x", 1, "n2"), later)
+    decided = keep_decided(history, check_all(history, ["linearizability"], witnesses=False)[0])
+    assert (decided and [each.kind for each in decided.anomalies]) == kinds
 
 
 def test_a_write_that_its_node_has_forgotten_after_a_kill_is_a_lost_write() -> None:
