@@ -30,7 +30,7 @@ The verdict (triage.py), a pure function of the log and the notes
     harness-error   A job has ended in an error that is not muted, or a database could not run.
     unknown         A workload has no valid job, or a family of faults has had no effect. More than a fifth of the jobs
                     are unknown, or one is for a reason that the base lacks. More than half have tested too little by
-                    chance. An open bug was not repeated. The command was interrupted, or could not go on.
+                    chance. An open bug was not repeated. The command has ended early, or the build has changed.
     valid           None of these.
 
 render/ turns the result into the page, Markdown, JUnit and JSON.

@@ -37,6 +37,7 @@ from sunder.harness.reproduce.executor import STOPPED, Build, Executor, NoAnswer
 from sunder.harness.results import environment
 from sunder.harness.results.recording import discard_folder, point_latest
 from sunder.harness.results.wording import join_items
+from sunder.history.op import OWN_SYSTEMS
 
 SEEDS = 10**12
 """A campaign draws its first seed below this, so that two that start together do not repeat each other."""
@@ -88,6 +89,9 @@ class Campaign:
     def _check_build(self, last: Started) -> None:
         then = {name: digest for each in self.log.select(Hashes) for name, digest in each.hashes.items()}
         changed = hashes.list_changes(then, self.hashes) if last.base == self.plan.base else ["the base"]
+        options = {(each.system, each.options) for each in self.plan.configurations}
+        if any((each.system, each.options) not in options for each in last.configurations.values()):
+            changed.append("the database or its options")
         if changed:
             raise UsageError(
                 f"{join_items(changed, 3)} changed after campaign {last.campaign} began: "
@@ -116,14 +120,21 @@ class Campaign:
         self.executor.close()
         with suppress(NotWritten):
             self._judge_begun_jobs()
-        if ended_early:
-            with suppress(NotWritten):
-                self.log.append(replace(self.summary.started, ended_early=ended_early))
+        with suppress(NotWritten):
+            if doubt := f"it has ended early: {ended_early}" if ended_early else self._explain_new_build():
+                self.log.append(replace(self.summary.started, doubt=doubt))
         summary = self.summary = triage(self.plan.folder, self.log.records, self.plan.notes)
         with suppress(NotWritten):
             self.log.append(render.make_report(summary, _now()))
         render.write_results(self.plan, summary, self.log.records)
         return summary
+
+    def _explain_new_build(self) -> str:
+        """Says what has changed while the jobs ran, or returns "". Such a campaign cannot be resumed."""
+        now = hashes.hash_build(each for each in self.plan.configurations if each.system not in OWN_SYSTEMS)
+        if changed := [name for name, digest in now.items() if self.hashes.get(name, digest) != digest]:
+            self.log.append(Hashes(hashes=dict.fromkeys(changed, "several")))
+        return f"{join_items(changed, 3)} changed while it ran, so start a new one" if changed else ""
 
     # The phases
 
@@ -229,7 +240,7 @@ class Campaign:
         if not self.plan.shrinks:
             return []
         backlog = small_runs.list_backlog(self.summary.entries, self.log.select(SmallRun))
-        # A pull request needs one small run of each entry, and its time for the comparison.
+        # A pull request gets one small run of each entry, and needs its time for the comparison.
         return [each for each in backlog if not (self.plan.base and each[0].example.small)]
 
     def _list_untraced(self) -> list[Entry]:

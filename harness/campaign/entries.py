@@ -272,14 +272,17 @@ class _Sorter:
         still_open = [r for r in runs if all(self.started[r.job.campaign].at > each for each in closings)]
         current = [run for run in runs if run.job.campaign == last]
         runs = sorted(still_open or current or runs, key=lambda run: run.job.campaign)
-        example, small = min(runs, key=_rank_example), {run.small.run for run in runs if run.small}
+        uncovered = [run for run in current if not note.covers(run.job.conditions)]
+        example, small = (
+            min(uncovered or runs, key=_rank_example),
+            {run.small.run for run in runs if run.small},
+        )
         rechecks = [each for each in self.rechecks if each.run in small]
         seen_in = max([runs[-1].job.campaign, *(each.campaign for each in rechecks if each.passes is False)])
         # If it has come back after its small run had passed, the commit that caused it earlier may be innocent now.
         gone_in = max([0, *(each.campaign for each in rechecks if each.passes and each.campaign <= seen_in)])
         traces = [each for run in runs if (each := self.traces.get(run.key)) and each.campaign >= gone_in]
         marks = (clue,) if clue in example.job.lines else bug.failure.marks if bug else ()
-        is_covered = all(note.covers(run.job.conditions) for run in current)
         return Entry(
             id=name,
             failure=replace(example.failure, marks=marks),
@@ -297,7 +300,7 @@ class _Sorter:
             ),
             recheck=next((each for each in reversed(rechecks) if each.campaign >= seen_in), None),
             note=note,
-            is_excused=note.holds_on(self.last.at.date()) and is_covered,
+            is_excused=note.holds_on(self.last.at.date()) and not uncovered,
         )
 
 

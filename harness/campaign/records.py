@@ -41,8 +41,8 @@ class Started(Record, frozen=True, kw_only=True):
     base: str = ""
     """The commit with which a pull request is compared."""
     fails_on_unknown: bool = False
-    ended_early: str = ""
-    """Why its command could not go on. The command then appends it a second time."""
+    doubt: str = ""
+    """Why the campaign cannot be green, whatever its jobs show. The command then appends this record once more at its end."""
     notes_file: str = ""
     """Relative to the campaign's folder."""
 

@@ -153,7 +153,7 @@ class Checkout:
         self.repository = repository
         self.copy = copy
         self.paths = repository.paths
-        self.has_built = False
+        self.has_built, self._built_tree = False, ""
         self.git("clone", "--quiet", "--shared", "--no-checkout", str(repository.root), ".")
 
     def git(self, *words: str, check: bool = True, text: str = "") -> str:
@@ -190,7 +190,7 @@ class Checkout:
             # The commit may lack the working directory.
             Path(self.locate(".")).mkdir(parents=True, exist_ok=True)
             self.has_built = True
-            self.repository.run_build(self.copy, is_late)
+            self._build(lent, is_late)
             yield Build(
                 variables={} if self.repository.build else {"PYTHONPATH": str(self.copy)},
                 plugins=tuple(map(self.locate, plugins.list_plugins())),
@@ -201,6 +201,29 @@ class Checkout:
             for path in lent:
                 path.unlink(missing_ok=True)
             self.git("reset", "--quiet", "--hard")
+
+    def _build(self, lent: Sequence[Path], is_late: Callable[[], bool]) -> None:
+        """Keeps the files of the last build, which saves time. Builds from scratch if other code has changed none of them.
+
+        Otherwise, a Makefile that forgets a header would let all commits share one program.
+        """
+        tree, before = self.git("write-tree"), self._list_products()
+        self.repository.run_build(self.copy, is_late)
+        if before and self._built_tree not in ("", tree) and before == self._list_products():
+            self.git(
+                "clean", "--quiet", "-xdf", *(f"--exclude=/{each.relative_to(self.copy)}" for each in lent)
+            )
+            self.repository.run_build(self.copy, is_late)
+        self._built_tree = tree
+
+    def _list_products(self) -> dict[str, int]:
+        """Returns the files that git does not track, each with the time of its last change."""
+        names = self.git("ls-files", "--others", "-z").split("\0")
+        return {
+            each: (self.copy / each).lstat().st_mtime_ns
+            for each in names
+            if each and "__pycache__" not in each
+        }
 
     def _list_missing_checks(self) -> list[str]:
         """A commit with its own client program needs no file of today's. The mix might not compile."""

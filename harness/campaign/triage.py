@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -59,14 +60,10 @@ class Summary:
     @cached_property
     def gaps(self) -> list[str]:
         """Why the campaign would be unknown without a failure."""
-        systems, why = (
-            {each.system for each in self.started.configurations.values()},
-            self.started.ended_early,
-        )
-        waiting = (each.id for each in self.entries if each.awaits_recheck and each.failure.system in systems)
-        rechecks = (f"the small run of {each} has not passed yet; resume, or close it" for each in waiting)
-        early = [f"it has ended early: {why}"] if why else []
-        return [*early, *_list_unknown(self), *_list_untested(self), *_list_unproved(self), *rechecks]
+        systems = {each.system for each in self.started.configurations.values()}
+        waiting = (each for each in self.entries if each.awaits_recheck and each.failure.system in systems)
+        found = *_list_unknown(self), *_list_untested(self), *_list_unproved(self)
+        return [*filter(None, (self.started.doubt, *found, *map(_explain_waiting, waiting)))]
 
     @property
     def verdict(self) -> Valid:
@@ -166,3 +163,10 @@ def _list_unproved(s: Summary) -> Iterator[str]:
     proved = {(job.settings.system, name) for job in s.jobs for name in job.proved}
     if left := {name for job in s.jobs for name in job.gaps if (job.settings.system, name) not in proved}:
         yield f"no job proves {join_items(sorted(left), NAMED_MAX)}"
+
+
+def _explain_waiting(entry: Entry) -> str:
+    close = f"`sunder bugs {shlex.quote(entry.id)} --close`"
+    if entry.recheck is not None:
+        return f"the small run of {entry.id} gives no verdict, so end it with {close} if it no longer applies"
+    return f"the small run of {entry.id} was not repeated: resume if its folder still exists, or else use {close}"

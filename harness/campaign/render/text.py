@@ -40,7 +40,8 @@ def state(s: Summary) -> str:
     if s.gaps:
         return f"{name} proves too little: {shorten(s.gaps[0])}."
     accepted = sum(each.is_failure and each.is_seen for each in s.entries)
-    return f"{name} found no bug{f', except {accepted} known or muted' if accepted else ''}."
+    why = "known, muted or in the base" if s.started.base else "known or muted"
+    return f"{name} found no bug{f', except {accepted} {why}' if accepted else ''}."
 
 
 def _count_red(entries: Sequence[Entry]) -> Iterator[str]:

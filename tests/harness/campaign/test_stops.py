@@ -87,6 +87,20 @@ def test_a_campaign_resumes_after_a_change_of_the_docs_but_not_of_a_binary(tmp_p
     assert "server changed after campaign 1 began" in project.campaign("--resume", code=254).said
 
 
+def test_a_build_that_changes_during_a_campaign_is_not_green(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny_c", "", KILLS | {"seeds": 2})
+    running = project.start("campaign", "--workers", "1")
+    wait_for(lambda: any(project.results.glob("*/*/history.jsonl.gz")))
+    subprocess.run("cc -O0 -o new server.c && mv new server", shell=True, cwd=project.folder, check=True)
+    assert "changed while it ran" in finish(running, code=2).said
+
+
+def test_a_campaign_does_not_resume_with_other_options(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "", CALM | {"seeds": 1})
+    project.campaign(code=0)
+    assert "its options changed" in project.campaign("--resume", "--option", "threads=4", code=254).said
+
+
 def test_a_damaged_log_is_refused_in_one_sentence(tmp_path: Path) -> None:
     project = Project(tmp_path, "tiny", "", KILLS)
     project.results.mkdir(parents=True)
