@@ -38,6 +38,7 @@ from sunder.harness.results import environment
 from sunder.harness.results.recording import discard_folder, point_latest
 from sunder.harness.results.wording import join_items
 from sunder.history.op import OWN_SYSTEMS
+from sunder.history.stored import without_gc
 
 SEEDS = 10**12
 """A campaign draws its first seed below this, so that two that start together do not repeat each other."""
@@ -82,8 +83,9 @@ class Campaign:
         failpoints = Counter[str]()
         for each in (each for each in list_reports(self.log.records) if each.campaign < self.log.campaign):
             failpoints.update(each.failpoints)
-        self.planner = Planner(self.plan, started.first_seed, self.log.select(Outcome), failpoints)
-        self._counts.update(self._refresh().counts)
+        with without_gc():
+            self.planner = Planner(self.plan, started.first_seed, self.log.select(Outcome), failpoints)
+            self._counts.update(self._refresh().counts)
         return not last
 
     def _check_build(self, last: Started) -> None:

@@ -19,6 +19,7 @@ from sunder.harness.campaign import notes
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.records import AnyRecord, Outcome, Record, Started
 from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.history.stored import without_gc
 
 FILE = "log.sqlite"
 
@@ -53,7 +54,7 @@ class Log:
 
     def __init__(self, connection: sqlite3.Connection, folder: Path) -> None:
         self._connection, self.folder = connection, folder
-        with _explaining(folder / FILE):
+        with _explaining(folder / FILE), without_gc():
             connection.executescript(SCHEMA)
             self.records: list[AnyRecord] = [
                 _DECODER.decode(zlib.decompress(row)) for (row,) in connection.execute(_READ)
