@@ -22,12 +22,11 @@ def simulate(folder: Path, options: str, faults: str = "", **variables: str) -> 
     return copy_case(folder).judge(f"{RUN} --client simdb.py --nodes 3 {chosen} {options}", **variables)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "length"),
     [
-        ("--time 7s --fail-fast", "short"),
-        ("--time 7s", "long"),
+        pytest.param("--time 7s --fail-fast", "short", marks=pytest.mark.slow),
+        pytest.param("--time 7s", "long", marks=pytest.mark.slow),
         pytest.param("--time 3m", "short", marks=pytest.mark.nightly),
     ],
 )
@@ -40,12 +39,11 @@ def test_later_writes_do_not_hide_a_lost_one(tmp_path: Path, options: str, lengt
     assert result["message"].startswith("invalid: lost_writes: Lost write")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("row", "options", "length"),
     [
-        ("first-number", "--workload counter --fail-fast", "short"),
-        ("first-number", "--workload counter", "long"),
+        pytest.param("first-number", "--workload counter --fail-fast", "short", marks=pytest.mark.slow),
+        pytest.param("first-number", "--workload counter", "long", marks=pytest.mark.slow),
         pytest.param("first-number", "--workload register", "short", marks=pytest.mark.nightly),
         pytest.param("last-number", "--workload counter", "long", marks=pytest.mark.nightly),
         pytest.param("all-digits", "--workload counter --time 9s", "long", marks=pytest.mark.nightly),
@@ -65,11 +63,14 @@ def test_a_client_whose_new_keys_change_old_ones_is_a_mistake(tmp_path: Path) ->
     assert "does not keep new keys apart" in " ".join(ended.stderr.split())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kill", "verdict"),
     [
-        ("at: 4s, for: 1s", "invalid: availability: Never recovered: no add succeeded"),
+        pytest.param(
+            "at: 4s, for: 1s",
+            "invalid: availability: Never recovered: no add succeeded",
+            marks=pytest.mark.slow,
+        ),
         pytest.param("at: 7.9s", "unknown: load: none of", marks=pytest.mark.nightly),
     ],
 )
@@ -93,9 +94,12 @@ def test_a_client_that_gives_up_before_the_limit_for_latency_proves_nothing(tmp_
     assert "let the client wait longer than 2 s" in simulate(tmp_path, options)["message"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("limit", "is_broken"), [("2s", True), pytest.param("3.5s", False, marks=pytest.mark.nightly)]
+    ("limit", "is_broken"),
+    [
+        pytest.param("2s", True, marks=pytest.mark.slow),
+        pytest.param("3.5s", False, marks=pytest.mark.nightly),
+    ],
 )
 def test_the_limit_for_outages_holds_for_a_rare_kind_of_operation(
     tmp_path: Path, limit: str, *, is_broken: bool
@@ -132,11 +136,12 @@ def test_the_split_brain_of_a_cluster_that_never_formed_counts_only_with_a_waive
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [
-        "--client simdb.py --nodes 3 --nemesis kill --option defect=loses-tail",
+        pytest.param(
+            "--client simdb.py --nodes 3 --nemesis kill --option defect=loses-tail", marks=pytest.mark.slow
+        ),
         *(
             pytest.param(options, marks=pytest.mark.nightly)
             for options in (
