@@ -104,7 +104,8 @@ def test_an_error_is_not_repeated_and_names_its_setting(tmp_path: Path) -> None:
     said = search(project, lambda: count_jobs(project) > 12, "--world", "sim").said
     assert Counter(project.list_seeds(threads=4)).most_common(1)[0][1] == 1
     assert said.count("harness-error: ") == 1
-    assert "threads=4" in project.entries[0]["about"]
+    [error] = [each for each in project.entries if each["kind"] == "error"]
+    assert "threads=4" in error["about"]
     assert project.summary["jobs"]["harness-error"] < 3
 
 
