@@ -302,7 +302,8 @@ def stale_read(register: Register, read: Call, *, regular: bool) -> Anomaly | No
     still_there = any(
         c.op.invoke.meta.get("final") and c.what.expects == _get_value_after(other) for c in calls
     )
-    label = "Lost write" if is_final and not still_there else "Stale read"
+    # If only a read shows the other value, that read may be the wrong one.
+    label = "Lost write" if is_final and not (still_there or other.what.reads_only) else "Stale read"
     first = "final " if is_final else ""
     message = (
         f"{label}: {first}{op.f} of {register.key} (event {op.index}) {verb} {what}, "

@@ -68,6 +68,13 @@ def test_a_write_that_comes_back_was_only_read_too_early() -> None:
     assert verdict.reason.startswith("Stale read")
 
 
+def test_a_final_read_is_no_lost_write_if_only_another_read_contradicts_it() -> None:
+    slow_put = "2 invoke put 2 key=x node=n1\n2 info put 2 key=x node=n1\n"
+    final = get("x", 2, "n1").replace("key=x", "key=x final=true")
+    verdict = judged(slow_put, put("x", 1, "n1"), get("x", 2, "n1"), get("x", 1, "n2"), final)
+    assert [each.kind for each in verdict.anomalies] == ["stale-read"]
+
+
 def test_the_headline_has_the_first_damage_and_the_node_that_differs() -> None:
     keys = [f"k{i}" for i in range(30)]
     verdict = judged(
