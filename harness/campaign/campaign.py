@@ -123,20 +123,26 @@ class Campaign:
         with suppress(NotWritten):
             self._judge_begun_jobs()
         with suppress(NotWritten):
-            if doubt := f"it has ended early: {ended_early}" if ended_early else self._explain_new_build():
-                self.log.append(replace(self.summary.started, doubt=doubt))
+            if ended_early:
+                self.log.append(replace(self.summary.started, doubt=f"it has ended early: {ended_early}"))
+            else:
+                self._doubt_new_build()
         summary = self.summary = triage(self.plan.folder, self.log.records, self.plan.notes)
         with suppress(NotWritten):
             self.log.append(render.make_report(summary, _now()))
         render.write_results(self.plan, summary, self.log.records)
         return summary
 
-    def _explain_new_build(self) -> str:
-        """Says what has changed while the jobs ran, or returns "". Such a campaign cannot be resumed."""
-        now = hashes.hash_build(each for each in self.plan.configurations if each.system not in OWN_SYSTEMS)
+    def _doubt_new_build(self) -> None:
+        """Notes what has changed while the jobs ran. Such a campaign cannot be resumed."""
+        now = self._hash_users_build()
         if changed := [name for name, digest in now.items() if self.hashes.get(name, digest) != digest]:
+            doubt = f"{join_items(changed, 3)} changed while it ran, so start a new one"
             self.log.append(Hashes(hashes=dict.fromkeys(changed, "several")))
-        return f"{join_items(changed, 3)} changed while it ran, so start a new one" if changed else ""
+            self.log.append(replace(self.summary.started, doubt=doubt))
+
+    def _hash_users_build(self) -> dict[str, str]:
+        return hashes.hash_build(each for each in self.plan.configurations if each.system not in OWN_SYSTEMS)
 
     # The phases
 
@@ -205,13 +211,16 @@ class Campaign:
 
     def _trace(self, end: Deadline) -> None:
         assert self.plan.repository is not None
+        self._doubt_new_build()
         try:
             with copy_repository(self.plan.repository) as checkout:
                 while not end.has_passed() and (entries := self._list_untraced()):
                     self._trace_first(entries, checkout, end)
                     red = self._refresh().red
                     if self.plan.base and any(each.trace and each.trace.commit for each in red):
-                        return
+                        break
+            if checkout.is_restored:  # the same code may give other bytes
+                self.hashes |= self._hash_users_build()
         except subprocess.CalledProcessError as problem:
             screen.note(f"no earlier commit can be tested: {explain(problem)}")
             self.plan = replace(self.plan, repository=None)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import count, islice
+from itertools import count, filterfalse, islice
 
 from msgspec.structs import replace
 
@@ -68,7 +68,7 @@ class Planner:
         self._attempts = Counter[object]()
         self._again = deque[Job]()
         done = set[tuple[str, int | None]]()
-        for each in list_jobs(each for each in outcomes if each.configuration in self.configurations):
+        for each in list_jobs(self._adopt(outcomes)):
             done.add(each.key[1:])
             if each.verdict in (None, Valid.HARNESS_ERROR):
                 self._again.append(self._make_job(each.configuration, each.settings))
@@ -80,10 +80,20 @@ class Planner:
         for place, (label, seed) in enumerate(() if plan.shares else plan.list_jobs(first_seed)):
             if (label, seed) not in done:
                 self._listed[self.configurations[label].world].append((place, label, seed))
+        used = {seed for _, seed in done}
         self._seeds = {
-            label: _count_seeds(label, first_seed + place * SEEDS_APART, done)
+            label: filterfalse(used.__contains__, count(first_seed + place * SEEDS_APART))
             for place, label in enumerate(self.configurations if plan.shares else ())
         }
+
+    def _adopt(self, outcomes: Iterable[Outcome]) -> Iterator[Outcome]:
+        """Yields the outcomes that belong to this plan. Another budget may give the jobs of a search another length."""
+        labels = {(s.world, s.workload): label for label, s in self.configurations.items()}
+        for each in outcomes:
+            if each.configuration in self.configurations:
+                yield each
+            elif (kind := (each.settings.world, each.settings.workload)) in self.plan.shares:
+                yield replace(each, configuration=labels[kind])
 
     @property
     def left(self) -> int:
@@ -222,7 +232,3 @@ class Planner:
         decided = (name for note in self.plan.notes.values() if note.is_decision for name in note.symptoms)
         known = sorted({*self._symptoms[s.system], *decided})
         return replace(s, fail_fast=True, go_on_after=tuple(map(Phrase, known)) or None)
-
-
-def _count_seeds(label: str, first: int, done: set[tuple[str, int | None]]) -> Iterator[int]:
-    return (seed for seed in count(first) if (label, seed) not in done)

@@ -99,7 +99,9 @@ def find_suspects(jobs: Sequence[Outcome]) -> list[str]:
     suspects = list[str]()
     for symptom, own in failed.items():
         if own[0].verdict is Valid.HARNESS_ERROR:
-            suspects += find_settings_behind(own, jobs)
+            # A family that is avoided cannot clear itself, so one error is too little for that.
+            spared = {SEPARATION, *own[0].settings.nemesis} if len(own) == 1 else set[str]()
+            suspects += (each for each in find_settings_behind(own, jobs) if each not in spared)
         elif len(own) > 1:
             suspects += _choose_remedy(failures[symptom], own, jobs, share)
     return [*dict.fromkeys(suspects)]

@@ -153,7 +153,7 @@ class Checkout:
         self.repository = repository
         self.copy = copy
         self.paths = repository.paths
-        self.has_built, self._built_tree = False, ""
+        self.has_built, self.is_restored, self._built_tree = False, False, ""
         self.git("clone", "--quiet", "--shared", "--no-checkout", str(repository.root), ".")
 
     def git(self, *words: str, check: bool = True, text: str = "") -> str:
@@ -213,6 +213,7 @@ class Checkout:
             self.git(
                 "clean", "--quiet", "-xdf", *(f"--exclude=/{each.relative_to(self.copy)}" for each in lent)
             )
+            Path(self.locate(".")).mkdir(parents=True, exist_ok=True)
             self.repository.run_build(self.copy, is_late)
         self._built_tree = tree
 
@@ -301,6 +302,7 @@ def copy_repository(repository: Repository) -> Generator[Checkout]:
             try:
                 if checkout.has_built:
                     repository.run_build()
+                    checkout.is_restored = True
             except BuildFailed as problem:
                 screen.note(f"after other commits were built, {problem}")
 

@@ -109,11 +109,16 @@ def _render_entries(s: Summary) -> Iterator[Markup]:
 
 def read_witness(entry: Entry, s: Summary) -> Sequence[str]:
     """Returns the lines that prove an entry, or nothing if its run is missing, damaged, or too long to load."""
-    return _read_witness(s.folder.absolute() / entry.example.folder, entry.failure)
+    return _read_witness(
+        s.folder.absolute() / entry.example.folder,
+        entry.failure,
+        entry.example.small and entry.example.small.size,
+    )
 
 
 @lru_cache(maxsize=64)
-def _read_witness(run: Path, failure: Failure) -> Sequence[str]:
+def _read_witness(run: Path, failure: Failure, size: int | None) -> Sequence[str]:
+    """`size` renews the cache when shrinking has replaced the run."""
     with suppress(OSError, UsageError, Malformed, LookupError):
         result, file = run_folder.read_run(run).result, run_files.find_history(run)
         checks = result.checks if result and not find_windowed_header(file) else ()

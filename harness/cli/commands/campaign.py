@@ -6,8 +6,8 @@ import os
 import re
 import shlex
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, closing, nullcontext
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -34,7 +34,6 @@ from sunder.harness.cli.commands.run import arguments
 from sunder.harness.cli.options import FILE, option, plugin_option, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
-from sunder.harness.common.building import BuildFailed
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import loading, plugins
 from sunder.harness.config.configuration import own_settings
@@ -129,16 +128,17 @@ def campaign(
     budget = Budget(context.meta["began"], inf if seconds is None else config.budget_of(seconds))
     context.with_resource(screen.heartbeat(budget.describe))
     repository = subject.find_repository(plugin_names)
-    if header and repository and not dry_run:
-        if cluster:
-            raise UsageError(
-                f"{project or file} has a build command, so it tests the commits of this checkout on this machine: leave out --cluster"
-            )
-        folder = Path(own.get("runs") or Settings().runs) / str(header.name)
-        build(folder, repository, budget, tries_clone=not (since or resume or no_shrink))
-    # Load plugins only now, because a client may be a program that the build makes.
-    for name in (*plugin_names, *([str(project.path)] if project else [])):
-        load(name, budget, builds=dry_run or not (project and repository))
+    if repository and cluster and not dry_run:
+        raise UsageError(
+            f"{project or file} has a build command, so it tests the commits of this checkout on this machine: leave out --cluster"
+        )
+    runs = Path(own.get("runs") or Settings().runs)
+    with preparing(runs / str(header.name)) if header and not dry_run else nullcontext():
+        if repository and not dry_run:
+            build(repository, budget, tries_clone=not (since or resume or no_shrink))
+        # Load plugins only now, because a client may be a program that the build makes.
+        for name in (*plugin_names, *([str(project.path)] if project else [])):
+            load(name, budget, builds=dry_run or not (project and repository))
     budget.tell("preparing: a smoke test, and the list of jobs")
     plan = subject.make_plan(limit, 0 if dry_run else budget.take(PREPARE).seconds_left)
     plan = replace(
@@ -207,32 +207,37 @@ class Subject(NamedTuple):
         )
 
 
-def build(folder: Path, repository: Repository, budget: Budget, *, tries_clone: bool) -> None:
-    """Builds the user's checkout within the budget. Raises UsageError if this fails. `folder` is that of the campaign.
+@contextmanager
+def preparing(folder: Path) -> Generator[None]:
+    """Keeps a build from replacing the programs of a running campaign. After an error, no old verdict stays in `folder`."""
+    with log.lock(folder) if folder.is_dir() else nullcontext():
+        try:
+            yield
+        except Exception:
+            render.delete_summaries(folder)
+            raise
+
+
+def build(repository: Repository, budget: Budget, *, tries_clone: bool) -> None:
+    """Builds the user's checkout within the budget. Raises UsageError if this fails.
 
     With `tries_clone`, also builds a clean clone, because the search for commits will need that hours later.
     """
     screen.note(f"building {repository.revision()}: {repository.build}")
     budget.tell("preparing: building")
-    # Don't replace the programs of a campaign that is still running.
-    with log.lock(folder) if folder.is_dir() else nullcontext():
-        try:
-            repository.run_build(is_late=budget.end.has_passed)
-        except BuildFailed:
-            render.delete_summaries(folder)
-            raise
-        end = budget.take(PREPARE)
-        try:
-            if tries_clone:
-                budget.tell("preparing: building a clean clone")
-                with copy_repository(repository) as copy, copy.at("HEAD", (), end.has_passed):
-                    screen.note("a clean clone builds too")
-        except UNUSABLE as problem:
-            if not end.has_passed():
-                screen.note(f"in a clean clone, {explain(problem)}")
-                screen.note(
-                    "the campaign goes on, but it can name no guilty commit: commit all files that the build needs"
-                )
+    repository.run_build(is_late=budget.end.has_passed)
+    end = budget.take(PREPARE)
+    try:
+        if tries_clone:
+            budget.tell("preparing: building a clean clone")
+            with copy_repository(repository) as copy, copy.at("HEAD", (), end.has_passed):
+                screen.note("a clean clone builds too")
+    except UNUSABLE as problem:
+        if not end.has_passed():
+            screen.note(f"in a clean clone, {explain(problem)}")
+            screen.note(
+                "the campaign goes on, but it can name no guilty commit: commit all files that the build needs"
+            )
 
 
 def load(name: str, budget: Budget, *, builds: bool) -> None:
@@ -323,7 +328,7 @@ def run_campaign(plan: config.Plan, budget: Budget, address: str | None, *, resu
 def explain_rest(running: Campaign) -> str:
     """Says what more time would do, or returns ""."""
     summary, left = running.summary, running.planner.left
-    if not running.budget.end.has_passed():
+    if summary.started.doubt or not running.budget.end.has_passed():
         return ""
     if not summary.jobs:
         return "the budget was too short for one job, so raise --budget"

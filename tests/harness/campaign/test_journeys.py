@@ -112,6 +112,9 @@ def test_a_muted_bug_does_not_hide_one_with_its_symptom_and_other_needs(tmp_path
 @pytest.mark.slow
 def test_a_pull_request_fails_only_for_its_own_bug(tmp_path: Path) -> None:
     project = Project(tmp_path, "tiny", "stale-cache", {"parts": [CALM | {"seeds": 4}, POWER_LOSSES]})
+    stamped = """echo "DEFECTS = '$(cat defects)'.split()  # $(date +%N)" > built.py"""
+    project.configure(build=stamped)
+    project.commit("Stamp each build")
     project.git("switch", "--quiet", "--create", "change")
     project.commit("Tidy up")
     project.campaign("--since", "main", code=0)

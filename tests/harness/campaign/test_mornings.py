@@ -74,9 +74,9 @@ def test_a_rare_warning_makes_a_variant_that_no_mute_covers_and_no_other_bug_rep
 def test_most_jobs_avoid_the_fault_that_a_known_failure_needs(tmp_path: Path) -> None:
     project = Project(tmp_path, "tiny", "no-sync", SEARCH)
     search(project, lambda: count_jobs(project) > 40, "--world", "sim")
-    jobs, counts = project.summary["jobs"], project.summary["counts"]
+    counts, failed = project.summary["counts"], sum(each["jobs"] for each in project.entries)
+    assert 2 <= failed < count_jobs(project) / 3
     assert counts["avoided: power"] > 0
-    assert 2 <= jobs["invalid"] < jobs["valid"] / 2
     assert all(counts[f"fault: {each}"] for each in ("kill", "power", "pause"))
 
 
@@ -92,11 +92,11 @@ def test_a_known_failure_first_gets_a_kinder_file_system_and_keeps_its_fault(tmp
 
     search(project, has_enough, "--world", "lockstep")
     counts = project.summary["counts"]
-    assert project.summary["jobs"]["valid"] > 0
-    assert (counts["avoided: file systems harsher than ext4"] > 0, "avoided: power" in counts) == (
-        True,
-        False,
+    assert any(
+        json.loads(each.read_text())["verdict"] == "valid" for each in project.results.rglob("results.json")
     )
+    assert "avoided: power" not in counts
+    assert counts["avoided: file systems harsher than ext4"] > 0
 
 
 def test_an_error_is_not_repeated_and_names_its_setting(tmp_path: Path) -> None:
@@ -107,6 +107,29 @@ def test_an_error_is_not_repeated_and_names_its_setting(tmp_path: Path) -> None:
     [error] = [each for each in project.entries if each["kind"] == "error"]
     assert "threads=4" in error["about"]
     assert project.summary["jobs"]["harness-error"] < 3
+
+
+def test_an_error_does_not_keep_innocent_families_out_of_later_jobs(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "first-job-spins", SEARCH)
+    search(project, lambda: count_jobs(project) > 4, "--world", "sim")
+    assert project.summary["jobs"]["harness-error"] == 1
+    assert not {"avoided: kill", "avoided: power", "avoided: pause"} & project.summary["counts"].keys()
+
+
+def test_a_search_resumed_with_another_budget_repeats_no_seed(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "", {"defaults": {"nemesis": ["kill"]}, "shrink": False, "again": 0})
+    search(project, lambda: count_jobs(project) > 2, "--world", "sim", "--budget", "59s")
+    first, before = project.list_seeds()[0], count_jobs(project)
+    search(project, lambda: count_jobs(project) > before + 1, "--world", "sim", "--budget", "1h", "--resume")
+    assert project.list_seeds().count(first) == 1
+
+
+def test_a_client_that_does_not_load_leaves_no_green_summary(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "", CALM | {"seeds": 1})
+    project.campaign(code=0)
+    (project.folder / "store.py").write_text("import a_missing_driver")
+    project.campaign(code=254)
+    assert not [*project.results.glob("junit.xml"), *project.results.glob("summary.*")]
 
 
 def test_a_configuration_ends_after_three_errors(tmp_path: Path) -> None:

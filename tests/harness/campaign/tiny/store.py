@@ -3,6 +3,7 @@
 import json
 import os
 import re
+from pathlib import Path
 
 from built import DEFECTS
 
@@ -15,7 +16,7 @@ class Server:
     def __init__(self, runtime):
         self.runtime, self.values, self.older, self.reads = runtime, {}, {}, 0
         self.began = runtime.clock.mono_ns()
-        self.has_hung = False
+        self.has_hung, self.writes, self.places = False, 0, {}
 
     def has(self, defect, one_in=1):
         """Whether the store has a defect, and this run is one that shows it."""
@@ -56,9 +57,11 @@ class Server:
 
     async def write(self, key, value):
         self.runtime.disk.append("log", json.dumps([key, value]).encode() + b"\n")
+        self.writes = place = self.writes + 1
         if not (self.has("no-sync") or self.has("lazy-sync")):
             await self.runtime.disk.fsync("log")
-        self.older[key], self.values[key] = self.values.get(key), value
+        if place > self.places.get(key, 0):  # syncs may end in another order than that of the log
+            self.older[key], self.values[key], self.places[key] = self.values.get(key), value, place
 
     async def http(self, request):
         key, value = json.loads(request.partition(b"\r\n\r\n")[2] or '["", null]')
@@ -101,6 +104,9 @@ class Tiny(sunder.Database, sunder.Simulated):
         if not runtime.disk.names():  # the first start of a run
             with open(os.environ["TINY_SEEDS"], "a") as file:
                 file.write(f"{self.test.seed} {self.threads}\n")
-        if "spins" in DEFECTS and self.threads > 1:
+        is_first = (
+            "first-job-spins" in DEFECTS and len(Path(os.environ["TINY_SEEDS"]).read_text().splitlines()) == 1
+        )
+        if is_first or ("spins" in DEFECTS and self.threads > 1):
             raise RuntimeError("a thread spins")
         return Server(runtime)
