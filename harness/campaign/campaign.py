@@ -116,34 +116,6 @@ class Campaign:
             if self.budget.end.has_passed() or is_refuted or len(self.log.records) == before:
                 return
 
-    def conclude(self, ended_early: str = "") -> Summary:
-        """Judges the jobs that were stopped. Then writes, posts and returns the summary, also if the disk is full."""
-        self.budget.tell("writing the results")
-        self.executor.close()
-        with suppress(NotWritten):
-            self._judge_begun_jobs()
-        with suppress(NotWritten):
-            if ended_early:
-                self.log.append(replace(self.summary.started, doubt=f"it has ended early: {ended_early}"))
-            else:
-                self._doubt_new_build()
-        summary = self.summary = triage(self.plan.folder, self.log.records, self.plan.notes)
-        with suppress(NotWritten):
-            self.log.append(render.make_report(summary, _now()))
-        render.write_results(self.plan, summary, self.log.records)
-        return summary
-
-    def _doubt_new_build(self) -> None:
-        """Notes what has changed while the jobs ran. Such a campaign cannot be resumed."""
-        now = self._hash_users_build()
-        if changed := [name for name, digest in now.items() if self.hashes.get(name, digest) != digest]:
-            doubt = f"{join_items(changed, 3)} changed while it ran, so start a new one"
-            self.log.append(Hashes(hashes=dict.fromkeys(changed, "several")))
-            self.log.append(replace(self.summary.started, doubt=doubt))
-
-    def _hash_users_build(self) -> dict[str, str]:
-        return hashes.hash_build(each for each in self.plan.configurations if each.system not in OWN_SYSTEMS)
-
     # The phases
 
     def _recheck(self, end: Deadline) -> None:
@@ -325,6 +297,36 @@ class Campaign:
         ended = time.monotonic()
         self._refresh_at = ended + max(REFRESH_SECONDS, (ended - began) / REFRESH_SHARE)
         return self.summary
+
+    # The end
+
+    def conclude(self, ended_early: str = "") -> Summary:
+        """Judges the jobs that were stopped. Then writes, posts and returns the summary, also if the disk is full."""
+        self.budget.tell("writing the results")
+        self.executor.close()
+        with suppress(NotWritten):
+            self._judge_begun_jobs()
+        with suppress(NotWritten):
+            if ended_early:
+                self.log.append(replace(self.summary.started, doubt=f"it has ended early: {ended_early}"))
+            else:
+                self._doubt_new_build()
+        summary = self.summary = triage(self.plan.folder, self.log.records, self.plan.notes)
+        with suppress(NotWritten):
+            self.log.append(render.make_report(summary, _now()))
+        render.write_results(self.plan, summary, self.log.records)
+        return summary
+
+    def _doubt_new_build(self) -> None:
+        """Notes what has changed while the jobs ran. Such a campaign cannot be resumed."""
+        now = self._hash_users_build()
+        if changed := [name for name, digest in now.items() if self.hashes.get(name, digest) != digest]:
+            doubt = f"{join_items(changed, 3)} changed while it ran, so start a new one"
+            self.log.append(Hashes(hashes=dict.fromkeys(changed, "several")))
+            self.log.append(replace(self.summary.started, doubt=doubt))
+
+    def _hash_users_build(self) -> dict[str, str]:
+        return hashes.hash_build(each for each in self.plan.configurations if each.system not in OWN_SYSTEMS)
 
 
 def _now() -> datetime:
