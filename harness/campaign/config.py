@@ -246,8 +246,8 @@ def decode_header(content: Mapping[str, Any], name: str, source: str) -> File:
         raise refuse_unknown(f"notify in {source}", file.notify, NOTIFY)
     if file.budget is not None:
         budget_of(file.budget)
-    if file.shrink:
-        positive_seconds("shrink", str(file.shrink))
+    if isinstance(file.shrink, str):
+        positive_seconds("shrink", file.shrink)
     if file.pages is not None and not re.fullmatch(r"https?://\S+", file.pages):
         raise UsageError(
             f"{source}: pages cannot be {file.pages!r}: write the address of the campaign's folder, such as https://ci.example.org/nightly"

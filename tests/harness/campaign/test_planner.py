@@ -55,3 +55,8 @@ def test_jobs_end_at_a_known_failure_once_it_takes_most_of_the_time() -> None:
     jobs = search(lambda job: replace(passes(job), verdict=Valid.INVALID, failures=failures), "lockstep")
     assert [each.settings.go_on_after for each in jobs[:3]] == [None, ("cart/stale",), None]
     assert jobs[2].settings.fail_fast
+
+
+def test_shrink_true_means_the_default() -> None:
+    plan = config.plan({"workloads": "cart", "shrink": True}, name="a", source="a.yaml")
+    assert (plan.shrinks, plan.shrink_seconds) == (True, None)
