@@ -107,7 +107,11 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def labelled(self) -> dict[str, Settings]:
-        return {label(each): each for each in self.configurations}
+        return {self._label(each): each for each in self.configurations}
+
+    def _label(self, s: Settings) -> str:
+        """In a search, it leaves out the length of a job, because `--resume` with another budget may change that."""
+        return f"system={s.system} world={s.world} workload={s.workload}" if self.shares else label(s)
 
     @property
     def shrinks(self) -> bool:
@@ -137,7 +141,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         spread: list[tuple[float, str, int]] = []
         places = {name: place for place, name in enumerate(self.labelled)}
         for part in self.parts:
-            names = [*map(label, part.configurations)]
+            names = [*map(self._label, part.configurations)]
             for (place, number), name in itertools.product(enumerate(part.seeds), names):
                 seed = number if number >= 0 else first_new + (-1 - number) * len(places) + places[name]
                 spread.append((place / len(part.seeds), name, seed))

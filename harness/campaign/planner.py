@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from itertools import count, filterfalse, islice
 
@@ -68,7 +68,7 @@ class Planner:
         self._attempts = Counter[object]()
         self._again = deque[Job]()
         done = set[tuple[str, int | None]]()
-        for each in list_jobs(self._adopt(outcomes)):
+        for each in list_jobs(each for each in outcomes if each.configuration in self.configurations):
             done.add(each.key[1:])
             if each.verdict in (None, Valid.HARNESS_ERROR):
                 self._again.append(self._make_job(each.configuration, each.settings))
@@ -85,15 +85,6 @@ class Planner:
             label: filterfalse(used.__contains__, count(first_seed + place * SEEDS_APART))
             for place, label in enumerate(self.configurations if plan.shares else ())
         }
-
-    def _adopt(self, outcomes: Iterable[Outcome]) -> Iterator[Outcome]:
-        """Yields the outcomes that belong to this plan. Another budget may give the jobs of a search another length."""
-        labels = {(s.world, s.workload): label for label, s in self.configurations.items()}
-        for each in outcomes:
-            if each.configuration in self.configurations:
-                yield each
-            elif (kind := (each.settings.world, each.settings.workload)) in self.plan.shares:
-                yield replace(each, configuration=labels[kind])
 
     @property
     def left(self) -> int:

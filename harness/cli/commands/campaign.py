@@ -285,7 +285,8 @@ def list_jobs(plan: config.Plan) -> int:
     seeds = Counter(label for label, _ in plan.list_jobs())
     for label, each in plan.labelled.items():
         share = plan.shares.get((each.world, each.workload))
-        screen.out(f"{label}  {f'{100 * share:.0f} % of the time' if share else count(seeds[label], 'seed')}")
+        amount = f"{100 * share:.0f} % of the time" if share else count(seeds[label], "seed")
+        screen.out(f"{config.label(each)}  {amount}")
     total = "" if plan.shares else f", {seeds.total()} jobs"
     screen.note(f"{len(plan.configurations)} configurations{total}; nothing was run")
     return exits.VALID

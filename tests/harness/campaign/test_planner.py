@@ -6,7 +6,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import config
+from sunder.harness.campaign import config, unaimed
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.planner import Planner
 from sunder.harness.campaign.records import Outcome
@@ -60,3 +60,14 @@ def test_jobs_end_at_a_known_failure_once_it_takes_most_of_the_time() -> None:
 def test_shrink_true_means_the_default() -> None:
     plan = config.plan({"workloads": "cart", "shrink": True}, name="a", source="a.yaml")
     assert (plan.shrinks, plan.shrink_seconds) == (True, None)
+
+
+def test_a_search_resumed_with_another_budget_replaces_its_errors() -> None:
+    short, long = (unaimed.make_plan("dynamo", each, "sim", lambda _: None) for each in ("1s", "1h"))
+    assert short.configurations != long.configurations
+    job = Planner(short, 1, [], Counter()).choose(())
+    assert job
+    error = replace(job, folder="nowhere").judge(NoAnswer("lost", "it was killed"))
+    again = Planner(long, 1, [error], Counter()).choose(())
+    assert again
+    assert passes(again).key == error.key
