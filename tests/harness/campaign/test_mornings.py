@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import shutil
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
@@ -181,6 +182,18 @@ def test_a_wrong_fix_leaves_one_entry(tmp_path: Path) -> None:
     project.commit("Sync once a second", "lazy-sync")
     assert "ot seen" not in project.campaign("--no-shrink", code=1).said
     assert [each["id"] for each in project.entries] == [before["id"]]
+
+
+def test_the_suggested_command_closes_a_bug_whose_small_run_is_gone(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "stale-cache", CALM | {"seeds": 1})
+    project.campaign(code=1)
+    shutil.rmtree((project.results / project.entries[0]["report"]).parent)
+    project.commit("Drop the cache", "")
+    project.campaign(code=2)
+    (file := project.folder / "sunder.yaml").rename(tmp_path / "away")  # a campaign file needs none
+    project.sunder(*shlex.split(project.summary["gaps"][0].split("`")[1])[1:], code=0)
+    (tmp_path / "away").rename(file)
+    project.campaign("--resume", code=0)
 
 
 def test_campaigns_that_start_together_have_different_seeds(tmp_path: Path) -> None:
