@@ -80,6 +80,8 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True):
     """Rows of text that explain the anomaly better than its operations do. The first row has the titles."""
     origin: str = ""
     """Names the bug behind an alarm of the database: the kind of alarm, and the top frames of the database's code."""
+    newer_value: str = ""
+    """If a register has returned an older value: `missed`, or `gone` if the final reads lack the newer one."""
 
     @property
     def proof(self) -> tuple[int, ...]:

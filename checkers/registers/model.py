@@ -303,7 +303,8 @@ def stale_read(register: Register, read: Call, *, regular: bool) -> Anomaly | No
         c.op.invoke.meta.get("final") and c.what.expects == _get_value_after(other) for c in calls
     )
     # If only a read shows the other value, that read may be the wrong one.
-    label = "Lost write" if is_final and not (still_there or other.what.reads_only) else "Stale read"
+    is_gone = is_final and not (still_there or other.what.reads_only)
+    label = "Lost write" if is_gone else "Stale read"
     first = "final " if is_final else ""
     message = (
         f"{label}: {first}{op.f} of {register.key} (event {op.index}) {verb} {what}, "
@@ -318,7 +319,8 @@ def stale_read(register: Register, read: Call, *, regular: bool) -> Anomaly | No
     if any(c.end > other.start for c in writes):  # only the first read shows that this write came earlier
         steps += [(c.op, _effect(c.op)) for c in calls if c.end == over]
     writers = [(c.op, _effect(c.op)) for c in calls if c.what.writes == _get_value_after(other)]
-    return anomaly("stale-read", register.key, message, steps, context=writers[:1] * other.what.reads_only)
+    stale = anomaly("stale-read", register.key, message, steps, context=writers[:1] * other.what.reads_only)
+    return msgspec.structs.replace(stale, newer_value="gone" if is_gone else "missed")
 
 
 def _get_value_after(call: Call) -> Any:

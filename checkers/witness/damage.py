@@ -117,7 +117,7 @@ def name_losses(verdict: Verdict, examine: Callable[[Anomaly], Anomaly] = lambda
     if verdict.checker != "linearizability" or not verdict.anomalies:
         return verdict
     anomalies = tuple(
-        replace(each, kind="lost") if each.message.startswith("Lost write") else examine(each)
+        replace(each, kind="lost") if each.newer_value == "gone" else examine(each)
         for each in verdict.anomalies
     )
     kinds = Counter[str](verdict.evidence.get("kinds") or {})
@@ -270,7 +270,7 @@ def _is_lost(history: History, anomaly: Anomaly) -> bool | None:
     if anomaly.kind != "stale-read":
         return False
     *earlier, read = history.at(anomaly.proof)
-    if not anomaly.message.startswith("Stale read") or read.f not in ("get", "cas"):
+    if anomaly.newer_value != "missed" or read.f not in ("get", "cas"):
         return False
     ops, older = history.once(History.by_key).get(read.key, []), get_found_value(read)
     reads = [op for op in ops if op.f in ("get", "cas") and op.type == "ok"]
