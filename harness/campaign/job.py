@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 import traceback
 from contextlib import suppress
@@ -18,7 +17,7 @@ from sunder.checkers.obligations import HARNESS, Status, sort_open
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage
 from sunder.harness.campaign.records import Outcome
-from sunder.harness.common.errors import UsageError, describe_error
+from sunder.harness.common.errors import UsageError, identify_error
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
@@ -41,6 +40,11 @@ from sunder.nemeses.schedule import Schedule
 
 UNKNOWN = "unknown"
 """Takes the place of the checker in the reason why a job is unknown."""
+
+ErrorName = tuple[str, str]
+"""The kind and the origin of an error, such as the class of an exception and the function that has raised it."""
+
+RUNS_DIFFER = "runs-differ", ""
 
 _start_second_process = cache(SecondProcess)
 
@@ -83,9 +87,10 @@ class Job(Task, frozen=True, kw_only=True):
         except LateMistake as mistake:
             result = mistake.result
         except Exception as problem:
-            said = describe_error(problem).strip().rpartition("\n")[2].removeprefix("UsageError: ")
+            said = str(problem) if isinstance(problem, UsageError) else f"{type(problem).__name__}: {problem}"
             cause = "lost" if isinstance(problem, OSError) else "crashed"
-            return self.judge(NoAnswer(cause, said, traceback.format_exc()))
+            answer = NoAnswer(cause, " ".join(said.split()), traceback.format_exc())
+            return self._judge_folder(answer, identify_error(problem))
         if result.recorded.trace and result.verdict in self.runs_twice_if:
             result = _start_second_process().confirm(result, self.settings)
         if find_world(self.settings.world).simulated and result.verdict is Valid.VALID:
@@ -99,9 +104,10 @@ class Job(Task, frozen=True, kw_only=True):
         """Returns the outcome. A job without an answer is invalid if the history in its folder has a proof."""
         if isinstance(answer, Outcome):
             return answer
-        return replace(self._judge_folder(answer), seconds=self.seconds_max if answer.cause == "hung" else 0)
+        outcome = self._judge_folder(answer, (f"worker-{answer.cause}", ""))
+        return replace(outcome, seconds=self.seconds_max if answer.cause == "hung" else 0)
 
-    def _judge_folder(self, answer: NoAnswer) -> Outcome:
+    def _judge_folder(self, answer: NoAnswer, name: ErrorName) -> Outcome:
         if (result := _complete(Path(self.folder))) and result.verdict is Valid.INVALID:
             return replace(self._describe(result), error=answer.error)
         match answer.cause:
@@ -111,7 +117,7 @@ class Job(Task, frozen=True, kw_only=True):
                 hang = Failure(self.settings.system, UNKNOWN, "hang")
                 return self._make_outcome(Valid.UNKNOWN, answer.message, failures=((hang, answer.message),))
             case "crashed" | "lost":
-                return self._make_error(answer.message, answer.error, is_lost=answer.cause == "lost")
+                return self._make_error(name, answer.message, answer.error, is_lost=answer.cause == "lost")
 
     def _describe(self, result: Result) -> Outcome:
         s, asked, gaps = self.settings, self.asked or self.settings, coverage.list_gaps(result)
@@ -121,9 +127,8 @@ class Job(Task, frozen=True, kw_only=True):
         proved = [each.name for each in result.obligations if each.status is Status.MET]
         match verdict:
             case Valid.HARNESS_ERROR:  # its measurements may not be the database's fault
-                failed = [(each.reason, each.checker) for each in result.checks if each.valid is verdict]
-                said, checker = failed[0] if failed else (result.message, "")
-                return self._make_error(said, result.error, checker, differs=result.again not in (None, SAME))
+                said = next((each.reason for each in result.checks if each.valid is verdict), result.message)
+                return self._make_error(_name_error(result), said, result.error)
             case Valid.UNKNOWN:
                 failures, lines, proved = [] if gaps else [*_list_reasons(s.system, result).items()], {}, []
             case Valid.VALID:
@@ -149,13 +154,10 @@ class Job(Task, frozen=True, kw_only=True):
             tally=make_tally(result.checks),
         )
 
-    def _make_error(
-        self, message: str, error: str, checker: str = "", *, is_lost: bool = False, differs: bool = False
-    ) -> Outcome:
-        """A retry could hide that a second run `differs`. In simulated time, only a lost worker is a matter of chance."""
-        system = self.settings.system
-        failure = Failure(system, HARNESS, "runs-differ") if differs else _name_error(system, error, checker)
-        is_transient = is_lost or not (differs or find_world(self.settings.world).deterministic)
+    def _make_error(self, name: ErrorName, message: str, error: str, *, is_lost: bool = False) -> Outcome:
+        """A retry could hide that a second run differs. In simulated time, only a lost worker is a matter of chance."""
+        failure = Failure(self.settings.system, HARNESS, *name)
+        is_transient = is_lost or not (name == RUNS_DIFFER or find_world(self.settings.world).deterministic)
         outcome = self._make_outcome(Valid.HARNESS_ERROR, message, failures=((failure, message),))
         return replace(outcome, error=error, is_transient=is_transient)
 
@@ -209,14 +211,13 @@ def _list_reasons(system: str, result: Result) -> dict[Failure, str]:
     return found or {Failure(system, UNKNOWN, "nothing-judged"): result.message}
 
 
-def _name_error(system: str, error: str, checker: str = "") -> Failure:
-    """Names an error by the class of its exception and by the function that has raised it, or else by its checker.
-
-    >>> _name_error("etcd", 'Traceback:\\n  File "/x/runner.py", line 7, in recover\\nKeyError: 4').fingerprint
-    'harness/KeyError/runner.py, recover/etcd'
-    """
-    frames = re.findall(r'(?m)^\s+File "(?:[^"]*/)?([^"/]*)", line \d+, in (\S+)', error)
-    classes = re.findall(r"(?m)^(?:\w+\.)*([A-Z]\w+): ", error.rpartition('  File "')[2])
-    return Failure(
-        system, HARNESS, next(iter(classes), "error"), ", ".join(frames[-1]) if frames else checker
+def _name_error(result: Result) -> ErrorName:
+    """Names an error by the exception that has ended the run or spoiled an operation, or else by its checker."""
+    if result.again not in (None, SAME):
+        return RUNS_DIFFER
+    spoiled = (
+        each.meta["raised"] for each in result.history.events if {"harness_error", "raised"} <= {*each.meta}
     )
+    checker = next((each.checker for each in result.checks if each.valid is result.verdict), "")
+    kind, origin = result.recorded.raised or next(spoiled, ("error", checker))
+    return kind, origin

@@ -36,6 +36,15 @@ def describe_error(problem: Exception) -> str:
     return "".join(traceback.format_exception(problem))
 
 
+def identify_error(problem: BaseException) -> tuple[str, str]:
+    """Returns the class of an exception, and the function that has raised it. Both stay the same from run to run."""
+    import traceback
+
+    codes = [frame.f_code for frame, _ in traceback.walk_tb(problem.__traceback__)]
+    place = f"{codes[-1].co_filename.rpartition('/')[2]}, {codes[-1].co_name}" if codes else ""
+    return type(problem).__name__, place
+
+
 def nearest(word: str, known: Iterable[str]) -> str | None:
     """Returns the known name that is most similar to a misspelt word. Returns None if no name is similar enough.
 

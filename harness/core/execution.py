@@ -14,7 +14,7 @@ from msgspec import structs
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import scratch
-from sunder.harness.common.errors import UsageError, describe_error
+from sunder.harness.common.errors import UsageError, describe_error, identify_error
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
@@ -123,6 +123,7 @@ def _record_in_world(
         return Recorded(
             journal=b"" if live and is_judged_live(test) else read_text(folder / run_files.HISTORY),
             errors=(describe_error(problem),),
+            raised=identify_error(problem),
             is_partial=True,
             mistake=str(problem) if isinstance(problem, UsageError) else "",
         )

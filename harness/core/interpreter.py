@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from sunder.harness.common.errors import NodeProblem, UsageError
+from sunder.harness.common.errors import NodeProblem, UsageError, identify_error
 from sunder.harness.core.spec.client import describe
 from sunder.harness.core.spec.running_world import RunningWorld
 from sunder.history.generator import (
@@ -123,7 +123,8 @@ class Worker:
         """Notes an error of the harness, unless the operation was abandoned. Returns a completion for it."""
         if op is self.op:
             self._note(f"event {op.index}, process {op.process}: {message}", problem)
-        return op.complete_as("info", error=message, harness_error=True)
+        meta: dict[str, Any] = {"raised": [*identify_error(problem)]} if problem else {}
+        return op.complete_as("info", error=message, harness_error=True, **meta)
 
     def close(self) -> None:
         """Closes the client. The next operation gets a new one."""

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.common.errors import NodeProblem, UsageError, describe_error
+from sunder.harness.common.errors import NodeProblem, UsageError, describe_error, identify_error
 from sunder.harness.core import samples
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.interpreter import OwnClient, Worker
@@ -259,6 +259,7 @@ class Session:
             capture=summary.capture,
             coverage=dict(summary.coverage),
             errors=tuple(errors),
+            raised=next(map(identify_error, self.fatal), None),
             is_partial=bool(self.fatal),
             mistake=next((str(each) for each in self.fatal if isinstance(each, UsageError)), ""),
             logs=world.logs(),

@@ -35,6 +35,8 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     is_cut: bool = False
     """Whether the disk was full, so that the file with the history lacks events."""
     errors: tuple[str, ...] = ()
+    raised: tuple[str, str] | None = None
+    """Identifies the exception that ended the run, if one did (`identify_error`)."""
     is_partial: bool = False
     """Whether an error ended the run early. In this case, events that are missing in the history do not prove an error
     of the system.

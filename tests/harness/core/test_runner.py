@@ -222,6 +222,9 @@ def test_an_exception_of_a_client_makes_the_run_a_harness_error(
     result = run()
     assert result.verdict is Valid.HARNESS_ERROR
     assert "a bug of the workload" in result.message
+    assert ["ValueError", "test_runner.py, invoke"] in [
+        each.meta.get("raised") for each in result.history.events
+    ]
     assert at_the_end or {v.checker: v.valid for v in result.checks}["lost_writes"] is Valid.VALID
 
 
