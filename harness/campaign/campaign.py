@@ -130,10 +130,8 @@ class Campaign:
             own = configuration.own_settings(min(alike, key=lambda s: s.world != then.world))
             others = {each.failure.symptom for each in self.summary.entries if each is not entry}
             others.update(*(note.symptoms for note in self.plan.notes.values() if note.is_decision))
-            repeater, key = (
-                self._make_repeater(entry, end),
-                (self.summary.started.at, sorted(self.hashes.items())),
-            )
+            repeater = self._make_repeater(entry, end)
+            key = self.summary.started.at, sorted(self.hashes.items())
             if found := small_runs.recheck(entry, repeater, self.build, own, key, others):
                 self.log.append(found)
                 self._refresh()

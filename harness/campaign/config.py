@@ -256,16 +256,12 @@ def decode_header(content: Mapping[str, Any], name: str, source: str) -> File:
         raise UsageError(
             f"{source}: pages cannot be {file.pages!r}: write the address of the campaign's folder, such as https://ci.example.org/nightly"
         )
-    return replace(file, name=checked_name(file.name or name, source))
-
-
-def checked_name(name: object, source: str) -> str:
-    """Returns the name of a campaign. Raises UsageError if it cannot be the name of its folder."""
-    if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}", str(name)) or name == "latest":
+    name = file.name or name
+    if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}", name) or name == "latest":
         raise UsageError(
             f"{source}: the name {name!r} cannot be used for a folder: use letters, digits, dots and dashes"
         )
-    return str(name)
+    return replace(file, name=name)
 
 
 def plan(content: Mapping[str, Any], *, name: str, source: str, **own: Any) -> Plan:

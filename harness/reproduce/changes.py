@@ -8,6 +8,7 @@ from sunder.harness.config import plugins
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.results import environment as surroundings
+from sunder.harness.results.wording import join_items
 
 CHANGES_MAX = 5
 
@@ -39,8 +40,7 @@ def note_changed_inputs(environment: Mapping[str, Any], result: Result) -> list[
     if then.keys() - now.keys():  # a file may have moved
         changed += [name for name in now if name not in then]
     if changed:
-        more = f" and {len(changed) - CHANGES_MAX} more" if len(changed) > CHANGES_MAX else ""
         is_same = result.recorded.trace == environment.get("trace")
         effect = "but without any effect" if is_same else "so its seed may give another run"
-        screen.note(f"changed since the original run, {effect}: {', '.join(changed[:CHANGES_MAX])}{more}")
+        screen.note(f"changed since the original run, {effect}: {join_items(changed, CHANGES_MAX)}")
     return changed

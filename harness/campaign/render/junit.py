@@ -89,8 +89,6 @@ def render(name: str, cases: Sequence[Case]) -> str:
         if case.verdict in _TAGS:
             tag, _ = _TAGS[case.verdict]
             ElementTree.SubElement(element, tag, message=case.message).text = case.text or None
-        elif case.text:
-            ElementTree.SubElement(element, "system-out").text = case.text
     ElementTree.indent(root)
     text = _ILLEGAL.sub("\N{REPLACEMENT CHARACTER}", ElementTree.tostring(root, encoding="unicode"))
     return f'<?xml version="1.0" encoding="utf-8"?>\n{text}\n'

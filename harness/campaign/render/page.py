@@ -109,11 +109,8 @@ def _render_entries(s: Summary) -> Iterator[Markup]:
 
 def read_witness(entry: Entry, s: Summary) -> Sequence[str]:
     """Returns the lines that prove an entry, or nothing if its run is missing, damaged, or too long to load."""
-    return _read_witness(
-        s.folder.absolute() / entry.example.folder,
-        entry.failure,
-        entry.example.small and entry.example.small.size,
-    )
+    run = entry.example
+    return _read_witness(s.folder.absolute() / run.folder, entry.failure, run.small and run.small.size)
 
 
 @lru_cache(maxsize=64)

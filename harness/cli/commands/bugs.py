@@ -13,7 +13,6 @@ from sunder.harness.campaign.triage import Summary, triage
 from sunder.harness.cli.options import FILE, option, with_plugins
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError, refuse_unknown
-from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config.project import place
 from sunder.harness.config.project.file import read_project
 from sunder.harness.results.next_steps import loading
@@ -127,7 +126,10 @@ def find_campaign(file: Path | None, runs: Path) -> tuple[Path, Path | None]:
     """Returns the folder of a campaign, and the file with its notes, unless only its log knows that."""
     if file and (file / log.FILE).is_file():
         return file, None
-    if path := place.find_file():
+    path = place.find_file()
+    if file and file.name == place.FILE and file.is_file():
+        path, file = file.resolve(), None
+    if path:
         project = read_project(path)
         own = [
             str(projects.read_header(project, each).name)
@@ -140,9 +142,7 @@ def find_campaign(file: Path | None, runs: Path) -> tuple[Path, Path | None]:
         raise UsageError(f"there is no {place.FILE} here: name the campaign file, or the system")
     if not file.is_file() and (runs / file.name / log.FILE).is_file():
         return runs / file.name, None
-    return runs / config.checked_name(read_yaml(file).get("name") or file.stem, str(file)), notes.file_for(
-        file
-    )
+    return runs / str(config.read_header(file).name), notes.file_for(file)
 
 
 def day_of(text: str) -> date:

@@ -138,6 +138,7 @@ def test_a_configuration_ends_after_three_errors(tmp_path: Path) -> None:
     project.campaign(code=255)
     assert project.list_seeds() == [1, 2, 3]
     assert project.entries[0]["id"].startswith("harness/RuntimeError/")
+    assert project.entries[0]["id"] in project.sunder("bugs", "sunder.yaml", code=0).said
 
 
 def test_a_few_unknown_jobs_are_counted_and_fail_only_on_request(tmp_path: Path) -> None:
