@@ -274,7 +274,8 @@ def _is_lost(history: History, anomaly: Anomaly) -> bool | None:
         return False
     ops, older = history.once(History.by_key).get(read.key, []), get_found_value(read)
     reads = [op for op in ops if op.f in ("get", "cas") and op.type == "ok"]
-    missed = {get_found_value(op) if op.f == "get" else get_written_value(op) for op in earlier} - {older}
+    # If only a read shows that the other value is newer, that read may be the wrong one.
+    missed = {get_written_value(op) for op in earlier if op.f in WRITES} - {older}
     answer = False
     for write in (op for op in ops if op.f in WRITES and op.type == "ok" and get_written_value(op) in missed):
         if write.end >= read.index or not (fault := _first_destroying_fault(history, write, read.end)):

@@ -75,6 +75,12 @@ def test_a_final_read_is_no_lost_write_if_only_another_read_contradicts_it() -> 
     assert [each.kind for each in verdict.anomalies] == ["stale-read"]
 
 
+def test_one_of_two_concurrent_writes_is_not_lost_if_only_a_read_says_that_it_came_last() -> None:
+    begin, end = (f"2 {each} put 1 key=x node=n2\n" for each in ("invoke", "ok"))
+    verdict = judged(begin, put("x", 2, "n1"), get("x", 1, "n3"), end, kill("n2"), get("x", 2, "n2"))
+    assert [each.kind for each in verdict.anomalies] == ["stale-read"]
+
+
 def test_the_headline_has_the_first_damage_and_the_node_that_differs() -> None:
     keys = [f"k{i}" for i in range(30)]
     verdict = judged(
