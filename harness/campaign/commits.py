@@ -86,10 +86,12 @@ class Tracer:
             commit = next((each for each in suspects if self._is_guilty(each.id)), None)
             if commit is None:
                 commit, between = self._search()
+        attempts = self._open(self.base).attempts.values() if self.base else ()
         return Trace(
             job=job,
             failure=self.repeater.failure,
             on_base=on_base,
+            base_symptoms=tuple(sorted({each.symptom for attempt in attempts for each in attempt.failures})),
             commit=commit,
             between=between,
             builds=tuple(str(self._on(*key)) for key, each in self._series.items() if each.attempts),

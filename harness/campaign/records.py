@@ -142,6 +142,8 @@ class Trace(Record, frozen=True, kw_only=True):
     failure: Failure
     on_base: OnBase | None = None
     """The answer for the base of a pull request, if it has given one."""
+    base_symptoms: tuple[str, ...] = ()
+    """All that the attempts on the base have shown."""
     commit: Commit | None = None
     between: str = ""
     """The range in which the failure began, such as `1a2b3c4d..5e6f7a8b`, if no single commit is proved to cause it."""

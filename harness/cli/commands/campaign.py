@@ -139,17 +139,17 @@ def campaign(
         # Load plugins only now, because a client may be a program that the build makes.
         for name in (*plugin_names, *([str(project.path)] if project else [])):
             load(name, budget, builds=dry_run or not (project and repository))
-    budget.tell("preparing: a smoke test, and the list of jobs")
-    plan = subject.make_plan(limit, 0 if dry_run else budget.take(PREPARE).seconds_left)
-    plan = replace(
-        plan,
-        workers=workers or plan.workers,
-        webhook=address,
-        repository=choose_repository(plan, repository, builds_here=not cluster),
-        fails_on_unknown=fail_on_unknown,
-        file=replace(plan.file, shrink=False) if no_shrink else plan.file,
-    )
-    plan = compare_with(plan.plant(plant) if plant else plan, since)
+        budget.tell("preparing: a smoke test, and the list of jobs")
+        plan = subject.make_plan(limit, 0 if dry_run else budget.take(PREPARE).seconds_left)
+        plan = replace(
+            plan,
+            workers=workers or plan.workers,
+            webhook=address,
+            repository=choose_repository(plan, repository, builds_here=not cluster),
+            fails_on_unknown=fail_on_unknown,
+            file=replace(plan.file, shrink=False) if no_shrink else plan.file,
+        )
+        plan = compare_with(plan.plant(plant) if plant else plan, since)
     for name, reason in {**plan.missing(optional=True), **plan.missing(optional=False)}.items():
         screen.note(f"skipping {name}: {reason}")
     return list_jobs(plan) if dry_run else run_campaign(plan, budget, cluster, resume=resume)

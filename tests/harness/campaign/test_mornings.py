@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from tiny_projects import CALM, POWER_LOSSES, Ended, Project, finish
+from tiny_projects import CALM, KILLS, POWER_LOSSES, Ended, Project, finish
 from waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -85,17 +85,23 @@ def test_a_known_failure_first_gets_a_kinder_file_system_and_keeps_its_fault(tmp
     defaults = {"nemesis": ["power"], "time": "2s", "synced_start": True}
     project = Project(tmp_path, "tiny_c", "-DRENAMES=1", {"defaults": defaults, "shrink": False})
 
-    def has_enough() -> bool:
-        """A job has passed, and the next one has begun."""
-        runs = sorted(project.results.glob("*/*Z-*"), key=lambda each: each.name)
-        results = [each / "results.json" for each in runs[:-1]]
-        return len(runs) > 10 or any(json.loads(each.read_text())["verdict"] == "valid" for each in results)
+    def list_ended() -> list[tuple[str, str]]:
+        """Returns the file system and the verdict of each job, but not of the last one that has begun."""
+        return [
+            (
+                json.loads((run / "settings.json").read_text())["file_system"],
+                json.loads((run / "results.json").read_text())["verdict"],
+            )
+            for run in sorted(project.results.glob("*/*Z-*"), key=lambda each: each.name)[:-1]
+        ]
 
-    search(project, has_enough, "--world", "lockstep")
-    counts = project.summary["counts"]
-    assert any(
-        json.loads(each.read_text())["verdict"] == "valid" for each in project.results.rglob("results.json")
+    # A job may also pass by chance, so only one with the remedy counts.
+    remedied, blocked = ("ext4", "valid"), ("linux", "invalid")
+    search(
+        project, lambda: remedied in list_ended() or list_ended().count(blocked) > 5, "--world", "lockstep"
     )
+    assert remedied in list_ended()
+    counts = project.summary["counts"]
     assert "avoided: power" not in counts
     assert counts["avoided: file systems harsher than ext4"] > 0
 
@@ -130,6 +136,14 @@ def test_a_client_that_does_not_load_leaves_no_green_summary(tmp_path: Path) -> 
     project.campaign(code=0)
     (project.folder / "store.py").write_text("import a_missing_driver")
     project.campaign(code=254)
+    assert not [*project.results.glob("junit.xml"), *project.results.glob("summary.*")]
+
+
+def test_a_base_that_was_not_fetched_leaves_no_green_summary(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "", CALM | {"seeds": 1})
+    project.commit("Tidy up")
+    project.campaign("--since", "HEAD~1", code=0)
+    project.campaign("--since", "origin/main", code=254)
     assert not [*project.results.glob("junit.xml"), *project.results.glob("summary.*")]
 
 
@@ -168,6 +182,17 @@ def test_a_pull_request_fails_for_a_reason_that_its_base_lacks(tmp_path: Path) -
     assert "for a reason that the base has not shown" in project.campaign("--since", "main", code=2).said
     project.commit("Tidy up")
     project.campaign("--since", "HEAD~1", code=0)
+
+
+def test_a_worse_bug_of_the_base_hides_no_new_one_in_the_same_job(tmp_path: Path) -> None:
+    parts = [CALM | {"seeds": 1}, KILLS | {"seeds": 1}]
+    project = Project(tmp_path, "tiny", "forgets-at-start", {"parts": parts})
+    project.commit("Recover faster", "forgets-at-start garbles-after-restart")
+    project.campaign("--since", "HEAD~1", "--no-shrink", code=1)
+    assert {each["title"]: each["accepted"] for each in project.entries} == {
+        "Phantom value": False,
+        "Lost write": True,
+    }
 
 
 def test_no_shrink_builds_no_other_commit(tmp_path: Path) -> None:

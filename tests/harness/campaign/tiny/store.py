@@ -16,7 +16,7 @@ class Server:
     def __init__(self, runtime):
         self.runtime, self.values, self.older, self.reads = runtime, {}, {}, 0
         self.began = runtime.clock.mono_ns()
-        self.has_hung, self.writes, self.places = False, 0, {}
+        self.has_hung, self.writes, self.places, self.garbles = False, 0, {}, False
 
     def has(self, defect, one_in=1):
         """Whether the store has a defect, and this run is one that shows it."""
@@ -31,6 +31,7 @@ class Server:
         disk.truncate("log", len(whole))
         await disk.fsync("log")
         self.values = dict(map(json.loads, whole.splitlines()))
+        self.garbles = bool(whole) and self.has("garbles-after-restart")
         if self.has("forgets-at-start"):
             self.values.clear()
         self.runtime.log("serving")
@@ -47,6 +48,8 @@ class Server:
 
     def read(self, key, is_early):
         self.reads += 1
+        if self.garbles and self.reads % 5 == 0:
+            return 999_999
         if is_early and self.reads % 5 == 0:
             if self.has("stale-catchup", one_in=5):
                 self.runtime.log("WARN catchup failed, too many retries")
