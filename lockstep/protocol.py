@@ -12,10 +12,6 @@ CONTROLLER, CONTROLLER_ADDRESS = "sunder-controller", "10.0.0.254"
 
 BEGIN_NS = 2_000 * 10**9
 """The monotonic clock after the request `begin`."""
-EPOCH_NS = 1_800_000_000 * 10**9
-"""The wall clock at BEGIN_NS: 15 January 2027."""
-TRUE_OFFSET_NS = EPOCH_NS - BEGIN_NS
-"""How far a true wall clock is ahead of the monotonic one."""
 
 BYTECODE = "/dev/.bytecode"
 """Set PYTHONPYCACHEPREFIX to this folder, so that the `.pyc` files of the host change no run."""
@@ -91,6 +87,8 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
     """Describes a run. With the same files, the same description gives the same run."""
 
     seed: int
+    epoch_ns: int = 1_800_000_000 * 10**9
+    """The wall clock at BEGIN_NS. By default, it is 15 January 2027."""
     stall_share: float = 0
     """In this share of its turns, a thread of a node first stalls for 0.2 to 50 ms, as on a busy machine."""
     preemption_share: float = 0

@@ -62,6 +62,19 @@ def environment(**variables: str) -> dict[str, str]:
     return {**bare, "PYTHONPATH": str(ROOT), **variables}
 
 
+def a_year_later(folder: Path) -> dict[str, str]:
+    """Returns the variables with which sunder takes today for a day of the next year."""
+    (site := folder / "next-year").mkdir()
+    (site / "sitecustomize.py").write_text(
+        "import datetime\n"
+        "from sunder.harness.common import dates\n"
+        "class Later(datetime.datetime):\n"
+        "    now = staticmethod(lambda zone: datetime.datetime.now(zone) + datetime.timedelta(365))\n"
+        "dates.datetime = Later\n"
+    )
+    return {"PYTHONPATH": f"{ROOT}{os.pathsep}{site}"}
+
+
 def python(*arguments: str | Path, at: Path, **variables: str) -> subprocess.CompletedProcess[str]:
     """Runs Python in its own process."""
     ran = [sys.executable, *arguments]

@@ -12,6 +12,7 @@ from typing import Annotated, Any, Literal, NewType, TypeVar, cast, get_args, ge
 
 import msgspec
 
+from sunder.harness.common.dates import Date, read_date
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.history.durations import duration_seconds
 
@@ -377,6 +378,7 @@ FORMS: dict[Any, Form] = {
     float: Form(_number, _shortest, "NUMBER"),
     bool: Form(_switch),
     str: Form(_text, metavar="NAME"),
+    Date: Form(read_date, metavar="DATE"),
     tuple[str, ...]: Form(_names, lambda names: list(names) or "none", "NAMES"),
     tuple[Pattern, ...]: Form(_patterns, list, "REGEX", is_repeated=True),
     tuple[Phrase, ...]: Form(_patterns, list, "TEXT", is_repeated=True),

@@ -398,6 +398,8 @@ def check_world_settings(s: Settings) -> None:
     """Raises UsageError for a setting that only other worlds have, such as `hosts` in containers."""
     for o in list_options().values():
         worlds = [name for name, world in WORLDS.items() if o.key in world_settings(world)]
+        if o.key == "date":
+            worlds = [name for name, world in WORLDS.items() if world.sets_date]
         if worlds and s.world not in worlds and s.get(o) != o.default:
             raise UsageError(
                 f"--{o.name} has no effect in the world {s.world}: add --world {' or '.join(worlds)}, or leave --{o.name} out"

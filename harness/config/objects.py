@@ -9,6 +9,7 @@ import msgspec
 
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.common import options
+from sunder.harness.common.dates import choose_date, read_date
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option, Pattern, Phrase
 from sunder.harness.config.fault_schedule import FaultScript
@@ -101,6 +102,7 @@ def make_test(settings: Settings, schedule: Schedule | None = None, *, lean: boo
         waive=settings.waive or (),
         nemesis_interval_seconds=settings.nemesis_interval_seconds,
         seed=secrets.randbits(31) if settings.seed is None else settings.seed,
+        date=settings.date or choose_date(),
         reseed=settings.reseed or (),
         schedule=schedule,
         lean=lean,
@@ -135,6 +137,7 @@ def make_settings(test: Test) -> Settings:
         nemesis_interval_seconds=test.nemesis_interval_seconds
         or Timing.of(test.database).nemesis_interval_seconds,
         seed=test.seed,
+        date=read_date(test.date) if test.world.sets_date else None,
         reseed=tuple(test.reseed) or None,
         weather=test.weather or None,
         dense=test.dense or None,
@@ -147,6 +150,12 @@ def make_settings(test: Test) -> Settings:
         **general,
         **{name: getattr(test, name) for name in NUMBERS},
     )
+
+
+def with_date(settings: Settings) -> Settings:
+    """Returns the settings with a date if their world needs one, and otherwise without."""
+    date = (settings.date or choose_date()) if WORLDS[settings.world].sets_date else None
+    return msgspec.structs.replace(settings, date=date)
 
 
 def read_tuning(schedule: Schedule) -> dict[str, Any]:

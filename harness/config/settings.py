@@ -4,6 +4,7 @@ from typing import Annotated, Any
 
 import msgspec
 
+from sunder.harness.common.dates import Date
 from sunder.harness.common.options import Help, Option, Pattern, Phrase
 from sunder.history import limits
 from sunder.history.op import BUILT_IN
@@ -81,6 +82,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     keys: Annotated[int, Help("number of keys", low=1, high=10_000_000)] = 10
     seed: Annotated[
         int | None, Help("decides every random choice  [default: random]", "INTEGER", high=SEED_MAX)
+    ] = None
+    date: Annotated[
+        Date | None,
+        Help("lockstep: the clocks begin at this time in UTC  [default: the coming midnight]", by_file=True),
     ] = None
     reseed: Annotated[
         tuple[tuple[float, int], ...] | None,

@@ -19,7 +19,7 @@ from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.loading import choose_system
-from sunder.harness.config.objects import make_test, world_settings
+from sunder.harness.config.objects import make_test, with_date, world_settings
 from sunder.harness.config.registry import WORLDS, find_world, fitting, options_of_system
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.planning import families_in
@@ -292,7 +292,7 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
         # Only now are all options known. One that the file has may need one that the user has added, such as a release.
         added = {"options": fitting(overrides.get("options", ()), system, source.settings.world)}
         configuration.validate(configuration.override(source.settings, added), elsewhere=True)
-    settings = configuration.override(source.settings, {**overrides, "world": world})
+    settings = with_date(configuration.override(source.settings, {**overrides, "world": world}))
     if settings.dense and world != source.settings.world:  # containers would stay behind after a failure
         settings = replace(settings, fail_fast=None, go_on_after=None)
     configuration.check_names(settings)

@@ -7,7 +7,7 @@ Each reading adds 200 ns, so a loop that waits for a time ends. After READINGS_M
 import mmap
 import struct
 
-from sunder.lockstep.protocol import TRUE_OFFSET_NS
+from sunder.lockstep.protocol import BEGIN_NS
 from sunder.models.wallclock import TRUE
 
 US, MS, SECOND = 1_000, 1_000_000, 1_000_000_000
@@ -57,7 +57,8 @@ _CODE = bytes.fromhex(
 class Clock:
     """The clocks of one node. `path` is the file that the node sees as FILE."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, epoch_ns: int) -> None:
+        self.epoch_ns = epoch_ns
         with open(path, "w+b") as file:
             file.write(bytes(PAGE_BYTES) + _build_vdso().ljust(PAGE_BYTES, b"\0"))
             file.flush()
@@ -69,11 +70,11 @@ class Clock:
         """Prepares the clocks for a thread that is about to run."""
         page = self.page
         page[NOW], page[READINGS_LEFT] = now_ns, READINGS_MAX
-        page[WALL_OFFSET] = TRUE_OFFSET_NS if self.deviation is TRUE else self.find_offset_ns(now_ns)
+        page[WALL_OFFSET] = self.find_offset_ns(now_ns)
 
     def find_offset_ns(self, now_ns: int) -> int:
         """Returns the wall clock minus the monotonic clock."""
-        return TRUE_OFFSET_NS + (0 if self.deviation is TRUE else self.deviation.at(now_ns))
+        return self.epoch_ns - BEGIN_NS + (0 if self.deviation is TRUE else self.deviation.at(now_ns))
 
     def read_ns(self, clock_id: int, now_ns: int) -> int:
         return now_ns + (self.find_offset_ns(now_ns) if clock_id in WALL_CLOCKS else 0)

@@ -15,7 +15,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from sunder.lockstep.protocol import EPOCH_NS
 from sunder.lockstep.supervisor.clock import SECOND
 from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread
 from sunder.lockstep.supervisor.time import REALTIME
@@ -87,7 +86,7 @@ class Metadata:
         )
         known, first_ns = self.find(thread.node, (device, inode)), seconds * SECOND + rest_ns
         if first_ns >= self.began_ns or not stat.S_ISREG(mode):
-            first_ns = EPOCH_NS
+            first_ns = thread.node.clock.epoch_ns
         if stat.S_ISDIR(mode):
             size, links = BLOCK_BYTES, min(links, 1)  # 1 says that the number of subfolders is unknown
         user = thread.users[1] if known.user is None else known.user

@@ -10,7 +10,7 @@ import uuid
 from functools import cache
 from itertools import count
 
-from sunder.lockstep.protocol import BEGIN_NS, EPOCH_NS
+from sunder.lockstep.protocol import BEGIN_NS
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.addresses import ANY_IPV6, Ports
 from sunder.lockstep.supervisor.clock import MS, SECOND
@@ -40,8 +40,6 @@ FIXED = {
         f"{name}: 0 kB\n" for name in ("Buffers", "Cached", "SwapTotal", "SwapFree", "Shmem", "SReclaimable")
     )
     + "Hugepagesize: 2048 kB\n",
-    "stat": "".join(f"cpu{core} {_IDLE}\n" for core in (" ", *range(CORES)))
-    + f"ctxt 0\nbtime {(EPOCH_NS - BEGIN_NS) // SECOND}\nprocesses 1\nprocs_running 1\nprocs_blocked 0\n",
     "loadavg": "0.00 0.00 0.00 1/1 1\n",
     "version": f"Linux version {RELEASE}\n",
     "filesystems": "\text4\nnodev\tproc\n",
@@ -153,6 +151,10 @@ class ProcFiles:
     def _render_general(self, thread: Thread, name: str) -> str:
         if name == "uptime":
             return f"{self._scheduler.now_ns / SECOND:.2f} 0.00\n"
+        if name == "stat":
+            cores = "".join(f"cpu{core} {_IDLE}\n" for core in (" ", *range(CORES)))
+            booted = (thread.node.clock.epoch_ns - BEGIN_NS) // SECOND
+            return f"{cores}ctxt 0\nbtime {booted}\nprocesses 1\nprocs_running 1\nprocs_blocked 0\n"
         if name == "sys/kernel/hostname":
             return f"{thread.node.name}\n"
         if name == "sys/kernel/random/uuid":

@@ -96,8 +96,8 @@ def isolate(workspace: Path) -> None:
 class Sandbox:
     """Works in the current folder, after `isolate`."""
 
-    def __init__(self, tracer: Tracer) -> None:
-        self._tracer = tracer
+    def __init__(self, tracer: Tracer, epoch_ns: int) -> None:
+        self._tracer, self._epoch_ns = tracer, epoch_ns
         self._own = linux.open_process(os.getpid())
         self._numbers = count()
         self._shared: dict[str, str] = {}
@@ -114,7 +114,7 @@ class Sandbox:
         linux.mount("tmpfs", str(data), "tmpfs", options=f"size={machine.data_mb}m,mode=755")
         devices = data.with_name("dev")
         devices.mkdir()
-        own_clock = clock.Clock(str(devices / os.path.basename(clock.FILE)))
+        own_clock = clock.Clock(str(devices / os.path.basename(clock.FILE)), self._epoch_ns)
         binds = [(self._prepare(each), each.target) for each in machine.mounts]
         binds += [(str(devices), "/dev")]
         binds += [(str(data), machine.data)] if machine.data else []

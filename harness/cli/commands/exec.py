@@ -8,6 +8,8 @@ import click
 
 from sunder.harness.cli.options import count_option, option, with_workers
 from sunder.harness.common import exits, processes, screen
+from sunder.harness.common.dates import choose_date, read_date
+from sunder.harness.common.errors import UsageError
 from sunder.harness.worlds.lockstep.single_command import find_failure
 
 SEED_MAX = 2**63 - 1
@@ -17,8 +19,9 @@ SEED_MAX = 2**63 - 1
 @click.argument("words", nargs=-1, required=True, metavar="-- COMMAND...")
 @option("--seed", "the first seed", "NUMBER", type=click.IntRange(0, SEED_MAX), default=1)
 @count_option("--seeds", "how many seeds to try", default=1)
+@option("--date", "the clock begins at this time in UTC  [default: the coming midnight]", "DATE")
 @with_workers
-def exec_(words: tuple[str, ...], seed: int, seeds: int, workers: int | None) -> int:
+def exec_(words: tuple[str, ...], seed: int, seeds: int, date: str | None, workers: int | None) -> int:
     """Run any command in lockstep, so that a flaky test repeats.
 
     It stops at the first seed that fails, shows its output, and prints the command that repeats it.
@@ -26,10 +29,15 @@ def exec_(words: tuple[str, ...], seed: int, seeds: int, workers: int | None) ->
     \b
         sunder exec --seeds 100 -- ./raft.test -test.run TestLeaderFails
     """
+    try:
+        date = read_date(date or choose_date())
+    except ValueError as problem:
+        raise UsageError(f"--date cannot be {date!r}: {problem}") from None
     with screen.line() as show:
         failure = find_failure(
             words,
             range(seed, seed + seeds),
+            date,
             workers or processes.count_cores(),
             lambda running: show(lambda: f"running seeds: {', '.join(map(str, running))}"),
         )
@@ -43,5 +51,5 @@ def exec_(words: tuple[str, ...], seed: int, seeds: int, workers: int | None) ->
         screen.note(f"FAILED  seed {failure.seed}: exit status {failure.end.status}")
     for text in dict.fromkeys(each.text for each in failure.end.gaps if each.failed_ns):
         screen.note(f"gap     {text}. That may explain the failure.")
-    screen.note(f"repeat  sunder exec --seed {failure.seed} -- {shlex.join(words)}")
+    screen.note(f"repeat  sunder exec --seed {failure.seed} --date {date} -- {shlex.join(words)}")
     return exits.UNKNOWN if refusal else exits.INVALID

@@ -54,7 +54,7 @@ GROUPS = {
     "Limits": "outage_max convergence_max memory_max disk_max files_max latency_max alarm_lines known_lines known_errors",
     "Clients": "time recovery_time rate concurrency keys hold preload",
     "Where it runs": "world nodes spares hosts compose roles containers leave_running",
-    "Results": "seed reseed runs verbose as_json dry_run config names helps",
+    "Results": "seed date reseed runs verbose as_json dry_run config names helps",
 }
 """The order of the options in `sunder run --help-all`. Those that worlds declare follow."""
 

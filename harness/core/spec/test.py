@@ -12,6 +12,7 @@ from typing import Any, ClassVar, Protocol, cast
 
 from sunder.checkers.guarantees import ResourceGuarantee
 from sunder.checkers.verdict import Checker
+from sunder.harness.common.dates import choose_date, read_date
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.database import Database
@@ -133,6 +134,8 @@ class Test:
 
     seed: int = field(default_factory=lambda: secrets.randbits(31))
     """Decides every random choice."""
+    date: str = field(default_factory=choose_date)
+    """The time in UTC at which the clocks begin in lockstep, such as `2027-01-15`. By default, the coming midnight."""
     reseed: Sequence[tuple[float, int]] = ()
     """Further seeds, each with the time in seconds from which it decides the operations and faults."""
 
@@ -161,6 +164,10 @@ class Test:
         ):
             if not isinstance(getattr(self, name), list | tuple):
                 raise UsageError(f"{name} needs a list: write {name}=[...]")
+        try:
+            read_date(self.date)
+        except ValueError as problem:
+            raise UsageError(f"date cannot be {self.date!r}: {problem}") from None
         for name in ("database", "world", "workload", "faults", "checkers"):
             value: Any = getattr(self, name)
             for each in cast("Sequence[Any]", value) if isinstance(value, list | tuple) else (value,):

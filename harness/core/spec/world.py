@@ -57,6 +57,8 @@ class World:
     """Whether the nodes run inside this process, in simulated time. Then waiting and observing cost nothing."""
     deterministic: ClassVar[bool] = False
     """Whether time is simulated, and the same test always gives the same history, byte for byte."""
+    sets_date: ClassVar[bool] = False
+    """Whether its clocks begin at `Test.date`."""
     attempt_seconds: ClassVar[float] = 20
     """About how long a short run takes on the wall clock. Campaigns derive their limits and priorities from it."""
     attempts_max: ClassVar[int] = 10

@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 
 from sunder.harness.common import scratch
+from sunder.harness.common.dates import to_epoch_ns
 from sunder.harness.common.errors import MachineProblem, NodeProblem, UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_settings, strip_config
@@ -36,11 +37,10 @@ from sunder.harness.worlds.nodes.program import SITE
 from sunder.harness.worlds.nodes.programs import Programs
 from sunder.history import capture
 from sunder.lockstep import (
+    BEGIN_NS,
     CONTROLLER,
     CONTROLLER_ADDRESS,
-    EPOCH_NS,
     TRACE,
-    TRUE_OFFSET_NS,
     Command,
     Dump,
     End,
@@ -106,8 +106,9 @@ def record(
         "inputs": inputs.summarize(end) | inputs.hash_services({**job.blueprints, CLIENTS: job.client}),
     }
     is_cut = answer.recorded.is_cut or not is_saved
+    epoch_ns = to_epoch_ns(test.date)
     captured = capture.pack(
-        end.capture, answer.recorded.environment.get("began_ns", EPOCH_NS) - TRUE_OFFSET_NS
+        end.capture, BEGIN_NS + answer.recorded.environment.get("began_ns", epoch_ns) - epoch_ns
     )
     return msgspec.structs.replace(
         answer.recorded,
@@ -237,6 +238,7 @@ def _plan_controller(test: Test, shared: Path, folders: list[Path]) -> Start:
     environment = inputs.list_variables() | {"PYTHONPATH": os.pathsep.join(paths)}
     return Start(
         seed=test.seed,
+        epoch_ns=to_epoch_ns(test.date),
         watchlist=None if test.reached is None else Watchlist(test.nodes, test.reached),
         stall_share=stalls.draw_stall_share(test.seed),
         preemption_share=stalls.choose_preemption_share(test),

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from sunder.harness.common import scratch, screen
+from sunder.harness.common.dates import Date, to_epoch_ns
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.worlds.lockstep import doctor, inputs, roots, stalls
 from sunder.harness.worlds.lockstep.blueprint import RESOLVER
@@ -31,13 +32,13 @@ class Failure(NamedTuple):
 
 
 def find_failure(
-    words: Sequence[str], seeds: range, workers: int, progress: Callable[[list[int]], None]
+    words: Sequence[str], seeds: range, date: Date, workers: int, progress: Callable[[list[int]], None]
 ) -> Failure | None:
     """Returns the first failure. With a single seed, prints the output as it comes.
 
     `progress` gets the seeds that are running. Raises UsageError or MachineProblem if the command cannot run.
     """
-    start, waiting, running = _plan(words), seeds, dict[Run, int]()
+    start, waiting, running = _plan(words, date), seeds, dict[Run, int]()
     with scratch.folder("lockstep") as folder:
         try:
             while waiting or running:
@@ -56,7 +57,7 @@ def find_failure(
     return None
 
 
-def _plan(words: Sequence[str]) -> Start:
+def _plan(words: Sequence[str], date: Date) -> Start:
     if found := find_wrong_system():
         raise UsageError(f"{doctor.explain_system(found)}: use another machine")
     if not (program := shutil.which(words[0])):
@@ -71,6 +72,7 @@ def _plan(words: Sequence[str]) -> Start:
     del environment["PYTHONHASHSEED"]  # the order of sets makes tests flaky, so the seed chooses it
     return Start(
         seed=0,
+        epoch_ns=to_epoch_ns(date),
         machine=Machine(name=NODE, address=ADDRESS, mounts=(*mounts,), links=links, files=files),
         command=Command(words=(*words,), environment=environment, folder=os.getcwd()),
     )

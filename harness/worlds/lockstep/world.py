@@ -30,6 +30,7 @@ class Lockstep(ContainerWorld):
     name = "lockstep"
     where = "in lockstep"
     deterministic = True
+    sets_date = True
     attempt_seconds = 10
     about_repeats = ""
     about_times = "all times are simulated, and computing takes none"

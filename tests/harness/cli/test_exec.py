@@ -3,15 +3,16 @@
 import shlex
 import signal
 import sys
+import time
 from pathlib import Path
 
 import pytest
-from commands import python, refused
+from commands import a_year_later, python, refused
 
 from sunder.harness.common import exits
 
 EXEC = ("-m", "sunder", "exec")
-RACE = "(echo a >>order) & (echo b >>order) & wait; date +%N >&2; cat order; [ $(head -1 order) = a ]"
+RACE = "(echo a >>order) & (echo b >>order) & wait; date +%s%N >&2; cat order; [ $(head -1 order) = a ]"
 
 
 @pytest.mark.slow
@@ -19,7 +20,7 @@ def test_a_race_is_found_and_the_printed_command_repeats_it(tmp_path: Path) -> N
     found = python(*EXEC, "--seeds", "100", "--", "sh", "-c", RACE, at=tmp_path)
     assert found.returncode == exits.INVALID and found.stdout.split()[1:] == ["b", "a"], found.stderr
     repeat = found.stderr.splitlines()[-1].removeprefix("repeat")
-    again = python("-m", *shlex.split(repeat), at=tmp_path)
+    again = python("-m", *shlex.split(repeat), at=tmp_path, **a_year_later(tmp_path))
     assert (again.returncode, again.stdout) == (exits.INVALID, found.stdout)
     assert not (tmp_path / "order").exists()
 
@@ -35,6 +36,17 @@ def test_a_deadlock_ends_with_its_seed(tmp_path: Path) -> None:
     code = "import _thread; lock = _thread.allocate_lock(); lock.acquire(); lock.acquire()"
     done = python(*EXEC, sys.executable, "-Sc", code, at=tmp_path)
     assert done.returncode == exits.UNKNOWN and "waits for ever" in done.stderr and "--seed 1" in done.stderr
+
+
+@pytest.mark.slow
+def test_a_certificate_that_is_valid_for_a_day_from_now_works(tmp_path: Path) -> None:
+    made = time.time()
+    assert made < int(python(*EXEC, "date", "+%s", at=tmp_path).stdout) <= time.time() + 86_400
+
+
+def test_a_wrong_date_is_refused() -> None:
+    assert "write a date such as" in refused(["exec", "--date", "tomorrow", "true"])
+    assert "add --world lockstep" in refused(["run", "--date", "2027-01-15"])
 
 
 def test_a_missing_program_is_no_failure_of_a_seed() -> None:

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import dpkt
 import pytest
-from commands import ROOT, count_lines, environment, python, run_tests
+from commands import ROOT, a_year_later, count_lines, environment, python, run_tests
 from containers import needs_compose, node_image
 from dask_machines import machines
 from waiting import wait_for
@@ -242,8 +242,9 @@ def test_preemption_finds_a_race_between_plain_instructions(place: Path, calls: 
 
 
 @pytest.mark.slow
-def test_a_replay_is_exact(failed: Path) -> None:
-    assert "REPRODUCED  byte for byte" in sunder("replay runs/latest --plugin tiny_store.py", failed)
+def test_a_replay_is_exact_a_year_later(failed: Path) -> None:
+    printed = sunder("replay runs/latest --plugin tiny_store.py", failed, **a_year_later(failed))
+    assert "REPRODUCED  byte for byte" in printed
 
 
 @pytest.mark.slow
