@@ -90,7 +90,9 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
     epoch_ns: int = 1_800_000_000 * 10**9
     """The wall clock at BEGIN_NS. By default, it is 15 January 2027."""
     stall_share: float = 0
-    """In this share of its turns, a thread of a node first stalls for 0.2 to 50 ms, as on a busy machine."""
+    """In this share of its turns, a thread of a node stalls for 0.2 to 50 ms."""
+    is_overloaded: bool = False
+    """Whether a few more stalls come early in the run, and last up to 0.2 s."""
     preemption_share: float = 0
     """After this share of its system calls, a thread of a node is stopped between two instructions."""
     machine: Machine

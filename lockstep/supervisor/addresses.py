@@ -9,21 +9,24 @@ from __future__ import annotations
 import errno
 import socket
 import struct
+from collections.abc import Collection
 from ipaddress import IPv4Address
+from itertools import chain
 from socket import SOL_SOCKET
 from typing import Generic, NamedTuple, TypeVar
 
 from sunder.lockstep.supervisor.descriptors import Descriptor, OpenFile
 from sunder.lockstep.supervisor.gaps import IPV6, Missing
 from sunder.lockstep.supervisor.options import DEFAULTS
-from sunder.lockstep.supervisor.scheduler import Node, Thread
+from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread
 from sunder.lockstep.supervisor.tracee import Address
 
 ANY, LOCALHOST = "0.0.0.0", "127.0.0.1"
 ANY_IPV6 = "::"
 """The address of a socket that takes only IPv6. Nothing can reach it."""
 MAPPED = bytes(10) + b"\xff\xff"
-EPHEMERAL = range(32768, 61000)
+OUTGOING_PORTS, FREE_PORTS = range(32768, 61000, 2), range(32769, 61000, 2)
+"""As in Linux, connections take the even ports in turn, and `bind` takes an odd one at random."""
 
 
 class Endpoint(NamedTuple):
@@ -123,7 +126,9 @@ S = TypeVar("S", bound=InternetSocket)
 class Ports(Generic[S]):
     """The bound sockets of one protocol."""
 
-    def __init__(self) -> None:
+    def __init__(self, scheduler: Scheduler, holders: Collection[S] = ()) -> None:
+        """`holders` are further sockets whose ports are not free."""
+        self._scheduler, self.holders = scheduler, holders
         self._bound: dict[tuple[Node, int], list[S]] = {}
         self._used: dict[Node, int] = {}
 
@@ -133,7 +138,7 @@ class Ports(Generic[S]):
             raise OSError(errno.EADDRNOTAVAIL, "")
         if owner.get_option(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
             wanted = wanted._replace(address=ANY_IPV6)
-        local = wanted._replace(port=wanted.port or self.choose_port(owner.node))
+        local = wanted._replace(port=wanted.port or self._draw_port(owner.node))
         self.check_free(owner, local)
         owner.local = local
         self._bound.setdefault((owner.node, local.port), []).append(owner)
@@ -143,10 +148,19 @@ class Ports(Generic[S]):
         if any(each.excludes(owner, wanted) for each in self.list_at(owner.node, wanted.port)):
             raise OSError(errno.EADDRINUSE, "")
 
+    def _draw_port(self, node: Node) -> int:
+        first = self._scheduler.get_stream("ports", node.name).randrange(len(FREE_PORTS))
+        held = {each.local.port for each in self.holders if each.node is node}
+        for port in chain(FREE_PORTS[first:], FREE_PORTS[:first]):
+            if port not in held and not self.list_at(node, port):
+                return port
+        raise OSError(errno.EADDRINUSE, "")
+
     def choose_port(self, node: Node) -> int:
+        """Returns the port for a new connection."""
         while True:
             self._used[node] = self._used.get(node, -1) + 1
-            port = EPHEMERAL[self._used[node] % len(EPHEMERAL)]
+            port = OUTGOING_PORTS[self._used[node] % len(OUTGOING_PORTS)]
             if not self.list_at(node, port):
                 return port
 

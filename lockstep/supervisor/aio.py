@@ -78,7 +78,8 @@ class AsyncIo:
         self, thread: Thread, address: Address, least: Long, most: Long, results: Address, timeout: Address
     ) -> Blocking:
         scheduler = self._scheduler
-        until_ns = scheduler.now_ns + read_span_ns(thread, timeout) if timeout else NEVER
+        span_ns = read_span_ns(thread, timeout) if timeout else NEVER
+        until_ns = span_ns and thread.node.clock.find_tick_ns(scheduler.now_ns, span_ns)
         while len((context := self._find(thread, address)).events) < least and scheduler.now_ns < until_ns:
             if thread not in context.waiters:
                 context.waiters.append(thread)

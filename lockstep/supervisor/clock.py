@@ -1,7 +1,8 @@
 """The clocks of a node. Programs read them without a system call, through a vDSO that replaces the kernel's.
 
 Each process maps two pages of one file: the time, and the vDSO. The supervisor writes the time before a thread runs.
-Each reading adds 200 ns, so a loop that waits for a time ends. After READINGS_MAX readings, it lets others run.
+That time stands still while threads compute, but no two readings are equal: each puts the node's own clock a little ahead,
+until the true time catches up. After READINGS_MAX readings, a thread lets others run.
 """
 
 import mmap
@@ -12,6 +13,10 @@ from sunder.models.wallclock import TRUE
 
 US, MS, SECOND = 1_000, 1_000_000, 1_000_000_000
 NEVER = 1 << 62
+
+TICK_NS = 1 << 20
+"""The timeouts of programs end only at the ticks of their node, about once in a millisecond. This rounds away the few
+nanoseconds by which further readings change a timeout. A round tick would not, because most timeouts are round too."""
 
 BOOT_NS = 1_000 * SECOND
 """The monotonic clock when the controller starts."""
@@ -28,20 +33,23 @@ SCRATCH = ADDRESS + 1024
 
 ZEROS = ADDRESS + 2048
 """Memory that nothing writes to."""
-NOW, READINGS_LEFT, WALL_OFFSET = range(3)
+NOW, READINGS_LEFT, WALL_OFFSET, READING_NS, RANDOM = range(5)
+"""The numbers in the first page."""
+WALL_READING_NS = US
+"""What a reading adds to the wall clock alone, because programs make ids and versions from its microseconds."""
 READINGS_MAX = 500
 SPIN = 1001
 """The system call that the vDSO makes after READINGS_MAX readings."""
 
-_FUNCTIONS = {"__vdso_clock_gettime": 0x00, "__vdso_gettimeofday": 0x3C, "__vdso_time": 0x62}
+_FUNCTIONS = {"__vdso_clock_gettime": 0x00, "__vdso_gettimeofday": 0x3D, "__vdso_time": 0x64}
 _CODE = bytes.fromhex(
     "8d47fe 83f801 7605 83ff0b 7608"  # clock_gettime: skip the next line if edi is 0, 1, or 4 to 11
     "b8e4000000 0f05 c3"  # return syscall clock_gettime
-    "e85d000000"  # call read
-    "41b921080000 83ff0b 770a 410fa3f9 7304"  # skip the next line unless edi is one of WALL_CLOCKS
-    "49034010"  # add rax, [r8 + 16]
+    "e85f000000"  # call read
+    "41b921080000 83ff0b 770b 410fa3f9 7305"  # skip the next line unless edi is one of WALL_CLOCKS
+    "e872000000"  # call wall
     "48f7f1 488906 48895608 31c0 c3"  # div rcx; mov [rsi], rax; mov [rsi + 8], rdx; return 0
-    "e836000000 49034010 48f7f1"  # gettimeofday: call read; add rax, [r8 + 16]; div rcx
+    "e837000000 e85b000000 48f7f1"  # gettimeofday: call read; call wall; div rcx
     "4885ff 7412 488907"  # if rdi: mov [rdi], rax
     "4869d2d34d6210 48c1ea26 48895708"  # and: mov [rdi + 8], rdx / 1000
     "31c0 c3"  # return 0
@@ -49,35 +57,66 @@ _CODE = bytes.fromhex(
     "4885ff 7403 488907 c3"  # if rdi: mov [rdi], rax; return rax
     "49b800000000007e0000"  # read: mov r8, ADDRESS
     "49ff4808 7f07 b8e9030000 0f05"  # if --[r8 + 8] <= 0: syscall SPIN
-    "498100c8000000 498b00"  # add [r8], 200; mov rax, [r8]
+    "498b4018 490100 498b00"  # mov rax, [r8 + 24]; add [r8], rax; mov rax, [r8]
     "31d2 b900ca9a3b c3"  # xor edx, edx; mov ecx, SECOND; ret
+    "49814010e8030000 49034010 c3"  # wall: add [r8 + 16], WALL_READING_NS; add rax, [r8 + 16]; ret
+)
+
+_RANDOM_OFFSET = 0x800
+RANDOM_63, RANDOM_64 = VDSO + _RANDOM_OFFSET, VDSO + _RANDOM_OFFSET + 9
+"""Functions that return so many random bits, from the state RANDOM (go.py). The generator is Wang Yi's wyrand."""
+_RANDOM_CODE = bytes.fromhex(
+    "e804000000 48d1e8 c3"  # 63 bits: call the next line; shr rax, 1; ret
+    "48b900000000007e0000"  # 64 bits: mov rcx, ADDRESS
+    "48b82f64bd78641d76a0 480fc14120"  # mov rax, a constant; xadd [rcx + 32], rax
+    "48badb28b4a0d17e03e7 4831c2"  # mov rdx, another one; xor rdx, rax
+    "48f7e2 4831d0 c3"  # mul rdx; xor rax, rdx; ret
 )
 
 
 class Clock:
-    """The clocks of one node. `path` is the file that the node sees as FILE."""
+    """The clocks of one node. `path` is the file that the node sees as FILE, and `epoch_ns` is as in `Start`."""
 
-    def __init__(self, path: str, epoch_ns: int) -> None:
-        self.epoch_ns = epoch_ns
+    def __init__(self, path: str, epoch_ns: int, *, reading_ns: int) -> None:
         with open(path, "w+b") as file:
-            file.write(bytes(PAGE_BYTES) + _build_vdso().ljust(PAGE_BYTES, b"\0"))
+            vdso = _build_vdso().ljust(_RANDOM_OFFSET, b"\0") + _RANDOM_CODE
+            file.write(bytes(PAGE_BYTES) + vdso.ljust(PAGE_BYTES, b"\0"))
             file.flush()
             self.page = memoryview(mmap.mmap(file.fileno(), PAGE_BYTES)).cast("q")
+        self.page[READING_NS] = reading_ns
+        self.epoch_ns = epoch_ns
         self.deviation = TRUE
         """The error of the wall clock."""
+        self.phase_ns = 0
+        """The time of any one tick."""
+        self._offset_ns = 0
+        """WALL_OFFSET without the lead that readings have added."""
 
     def show(self, now_ns: int) -> None:
-        """Prepares the clocks for a thread that is about to run."""
+        """Brings the clocks up to the true time."""
         page = self.page
-        page[NOW], page[READINGS_LEFT] = now_ns, READINGS_MAX
-        page[WALL_OFFSET] = self.find_offset_ns(now_ns)
-
-    def find_offset_ns(self, now_ns: int) -> int:
-        """Returns the wall clock minus the monotonic clock."""
-        return self.epoch_ns - BEGIN_NS + (0 if self.deviation is TRUE else self.deviation.at(now_ns))
+        passed_ns = max(0, now_ns - page[NOW])
+        lead_ns = max(0, page[WALL_OFFSET] - self._offset_ns - passed_ns)
+        self._offset_ns = (
+            self.epoch_ns - BEGIN_NS + (0 if self.deviation is TRUE else self.deviation.at(now_ns))
+        )
+        page[NOW] += passed_ns
+        page[WALL_OFFSET] = self._offset_ns + lead_ns
 
     def read_ns(self, clock_id: int, now_ns: int) -> int:
-        return now_ns + (self.find_offset_ns(now_ns) if clock_id in WALL_CLOCKS else 0)
+        """Reads a clock as the vDSO does."""
+        self.show(now_ns)
+        page = self.page
+        page[NOW] += page[READING_NS]
+        if clock_id not in WALL_CLOCKS:
+            return page[NOW]
+        page[WALL_OFFSET] += WALL_READING_NS
+        return page[NOW] + page[WALL_OFFSET]
+
+    def find_tick_ns(self, now_ns: int, span_ns: int) -> int:
+        """Returns the tick at which a timeout ends that begins now."""
+        end_ns = max(now_ns, self.page[NOW]) + span_ns
+        return min(NEVER, end_ns + (self.phase_ns - end_ns) % TICK_NS)
 
 
 def _build_vdso() -> bytes:

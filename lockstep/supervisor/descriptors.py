@@ -24,7 +24,7 @@ from typing import TypeVar
 from msgspec import Struct
 
 from sunder.lockstep.supervisor import linux
-from sunder.lockstep.supervisor.clock import NEVER, SECOND, US
+from sunder.lockstep.supervisor.clock import NEVER, SECOND, TICK_NS, US
 from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
@@ -174,7 +174,7 @@ class Descriptor(Watched):
             option = socket.SO_RCVTIMEO if events & select.POLLIN else socket.SO_SNDTIMEO
             seconds, rest_us = struct.unpack("qq", self.socket.getsockopt(socket.SOL_SOCKET, option, 16))
             span_ns = seconds * SECOND + rest_us * US
-        until_ns = self.scheduler.now_ns + span_ns if span_ns else NEVER
+        until_ns = self.scheduler.now_ns + span_ns + TICK_NS if span_ns else NEVER
         while self.scheduler.now_ns < until_ns:
             yield Wait(until_ns, [(self, events)], RESTART_UNLESS_HANDLED if span_ns else RESTART)
             if self._is_ready(events, bytes_min):

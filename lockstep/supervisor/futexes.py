@@ -74,7 +74,7 @@ class Futexes:
                 return -errno.EAGAIN
             end_ns = read_span_ns(thread, timeout) if timeout else NEVER
             if operation == WAIT:
-                end_ns += self._scheduler.now_ns if timeout else 0
+                end_ns += self._time.read_ns(thread, MONOTONIC) if timeout else 0
                 return self._wait(_Waiter(thread, ALL, key), MONOTONIC, end_ns)
             return self._wait(
                 _Waiter(thread, last, key), REALTIME if flags & IS_WALL_CLOCK else MONOTONIC, end_ns

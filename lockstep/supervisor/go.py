@@ -4,14 +4,20 @@ Go's monitor thread wakes up all the time, to see whether another thread is busy
 supervisor knows that anyway, so the monitor naps until it happens.
 
 Most other stops are reads and writes of healthy connections, which need little of their model.
+
+In every mode, `math/rand` gets its numbers from the supervisor. Go's own generator also seeds each map, so an election
+timeout would depend on all earlier work.
 """
 
+import os
 from collections.abc import Generator
+from contextlib import closing, suppress
 
-from sunder.lockstep.supervisor.clock import MS, US
-from sunder.lockstep.supervisor.scheduler import Monitor, Scheduler, Thread, Wait
+from sunder.lockstep.supervisor.clock import MS, RANDOM_63, RANDOM_64, US
+from sunder.lockstep.supervisor.scheduler import Monitor, Process, Scheduler, Thread, Wait
 from sunder.lockstep.supervisor.tcp import BUFFER_BYTES_MIN, TcpSocket
 from sunder.lockstep.supervisor.tracee import NUMBER, RDI, RDX, RIP, RSI
+from sunder.models.failpoints.functions import Code, Function, read_functions
 from sunder.models.syscalls import Call
 
 MASK_BYTES = 8192
@@ -27,14 +33,38 @@ POLL_EVENTS, RUNTIME_BYTES = 128, 4096
 """The runtime polls for this many events. The code of its other waits lies this close together."""
 READ, WRITE, POLL = map(int, (Call.read, Call.write, Call.epoll_pwait))
 
+GENERATORS = {
+    "math/rand/v2.(*runtimeSource).Uint64": RANDOM_64,
+    "math/rand.(*runtimeSource).Uint64": RANDOM_64,
+    "math/rand.(*runtimeSource).Int63": RANDOM_63,
+}
+"""The functions behind all numbers that a program has not seeded itself, each with its replacement."""
+JUMP = bytes.fromhex("ff2500000000")
+"""Jumps to the address that follows. It is one instruction, so no signal finds a stack that Go's tables do not describe."""
+
+_generators: dict[tuple[int, int, int], dict[int, Function]] = {}
+
 
 def limit_cores(thread: Thread, mask_bytes: int, cores: int) -> int:
     """Returns those of its cores that a thread may know of, with a bit for each. Notices whether Go's runtime asks."""
+    if mask_bytes == MASK_BYTES:
+        with suppress(PermissionError):
+            _replace_generators(thread.process)
     if mask_bytes != MASK_BYTES or thread.node.go_mode == "full":
         return cores
     thread.process.is_lean = True
     lowest = cores & -cores
     return lowest if thread.node.go_mode == "serial" else cores
+
+
+def _replace_generators(process: Process) -> None:
+    file = os.stat(path := f"/proc/{process.pid}/exe")
+    if (key := (file.st_ino, file.st_size, file.st_mtime_ns)) not in _generators:
+        found = read_functions(path, lambda symbol: (symbol if symbol in GENERATORS else "", ""))
+        _generators[key] = {at: each for at, each in found.items() if each.name in GENERATORS}
+    with closing(Code(process.pid, _generators[key])) as code:
+        for address, function in code.functions.items():
+            process.memory.write(address, JUMP + GENERATORS[function.name].to_bytes(8, "little"))
 
 
 def nap(scheduler: Scheduler, thread: Thread, sleep_ns: int) -> Generator[Wait, None, None]:

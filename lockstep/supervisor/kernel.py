@@ -14,13 +14,13 @@ from sunder.lockstep.supervisor.output import Outputs
 from sunder.lockstep.supervisor.polling import Polling
 from sunder.lockstep.supervisor.processes import Processes
 from sunder.lockstep.supervisor.procfs import ProcFiles
-from sunder.lockstep.supervisor.scheduler import Node, Process, Scheduler
+from sunder.lockstep.supervisor.scheduler import Node, Process, Scheduler, Thread
 from sunder.lockstep.supervisor.signals import Signals
 from sunder.lockstep.supervisor.sockets import Sockets
 from sunder.lockstep.supervisor.system import System
 from sunder.lockstep.supervisor.time import Time
 from sunder.lockstep.supervisor.timers import Timers
-from sunder.lockstep.supervisor.tracee import Tracer
+from sunder.lockstep.supervisor.tracee import RDI, Tracer
 from sunder.lockstep.supervisor.waits import Waits
 
 
@@ -56,6 +56,15 @@ class Kernel:
         self.processes.on_end.append(self._tell_failpoints_of_end)
         self.processes.on_program.append(lambda process: self._note(process, "starts"))
         self.processes.on_end.append(lambda process: self._note(process, "ends"))
+
+    def is_logging(self, thread: Thread) -> bool:
+        """Whether the first argument of the thread's call is a log."""
+        try:
+            return self.outputs.is_log(
+                thread.node, self.descriptors.find(thread, thread.registers[RDI] & 0x7FFFFFFF)
+            )
+        except OSError:
+            return False
 
     def _note(self, process: Process, what: str) -> None:
         if process.job.is_program and process is process.job.first:

@@ -49,6 +49,7 @@ class Outputs:
         self.files: dict[Node, dict[tuple[int, int], WrittenFile]] = {}
         self._first_writes_ns: dict[tuple[Job, str], int] = {}
         """When each job first wrote to each path."""
+        self._log_pipes: set[tuple[int, int]] = set()
         self._for_assertions: set[tuple[Node, str]] = set()
         self.assertions: dict[Node, list[tuple[str, bytes]]] = {}
         """The writes of the Antithesis SDK that the controller has not taken yet, each with its file."""
@@ -63,11 +64,18 @@ class Outputs:
             if is_log:
                 scheduler.capture.add(Event(scheduler.now_ns, "log", node.name, "", content))
 
+        status = os.fstat(reader)
+        self._log_pipes.add((status.st_dev, status.st_ino))
         os.set_blocking(reader, False)
         scheduler.watch(
             reader, lambda _: self._drain(reader, _pass_on if node is scheduler.first_node else keep)
         )
         return writer
+
+    def is_log(self, node: Node, descriptor: Descriptor) -> bool:
+        """Whether a descriptor is a log file, or a pipe that only the supervisor reads."""
+        file = self.files.get(node, {}).get(descriptor.key)
+        return file.is_log if file else descriptor.key in self._log_pipes
 
     def notice_write(self, thread: Thread, descriptor: Descriptor, content: bytes) -> None:
         is_stderr = thread.process.descriptors.get(2) is descriptor and thread.process.job.is_program

@@ -10,11 +10,12 @@ from select import POLLERR, POLLHUP, POLLIN, POLLNVAL, POLLOUT, POLLPRI
 from sunder.lockstep.supervisor.clock import MS, NEVER, US
 from sunder.lockstep.supervisor.descriptors import Descriptor, Descriptors
 from sunder.lockstep.supervisor.scheduler import Blocking, Scheduler, Thread, Wait
-from sunder.lockstep.supervisor.time import SLACK_NS, read_span_ns, write_span_ns
-from sunder.lockstep.supervisor.tracee import Address, Long
+from sunder.lockstep.supervisor.time import read_span_ns, write_span_ns
+from sunder.lockstep.supervisor.tracee import NUMBER, Address, Long
+from sunder.models.syscalls import Call
 
-POLLS_MAX = 2
-"""A thread that polls in vain more often than this gives way. Event loops do so until their next timer is due."""
+POLLS_MAX, CONTROLLER_POLLS_MAX = 8, 200
+"""A thread that polls in vain more often than this waits for a tick. Event loops do so until their next timer is due."""
 
 SETS = ((POLLIN, POLLIN | POLLHUP | POLLERR), (POLLOUT, POLLOUT | POLLERR), (POLLPRI, POLLPRI))
 """For each set of `select`: the event to ask for, and those that count."""
@@ -22,7 +23,7 @@ SETS = ((POLLIN, POLLIN | POLLHUP | POLLERR), (POLLOUT, POLLOUT | POLLERR), (POL
 
 def _find_slack_ns(span_ns: int) -> int:
     """Linux lets these calls wait 0.1 % longer. Programs rely on that: Kafka would wait for its whole timeout twice."""
-    return max(SLACK_NS, min(span_ns // 1000, 100 * MS))
+    return min(span_ns // 1000, 100 * MS) // MS * MS
 
 
 class Polling:
@@ -38,8 +39,6 @@ class Polling:
         self, thread: Thread, number: int, events: Address, length: int, timeout_ms: int, mask: Address
     ) -> Blocking:
         descriptor = self._descriptors.find(thread, number)
-        if timeout_ms > 1 and thread.process.is_lean:
-            timeout_ms += 1  # Go rounds down, and would wake up only to wait for one more millisecond
         until_ns = self._find_end_ns(thread, NEVER if timeout_ms < 0 else timeout_ms * MS)
         while not descriptor.poll(POLLIN):
             if self._scheduler.now_ns >= until_ns:
@@ -132,11 +131,13 @@ class Polling:
 
     def _find_end_ns(self, thread: Thread, span_ns: int) -> int:
         """Returns when a call with this timeout ends if nothing happens."""
-        now_ns = self._scheduler.now_ns
+        now_ns, node = self._scheduler.now_ns, thread.node
         if span_ns:
-            return NEVER if span_ns == NEVER else now_ns + span_ns + _find_slack_ns(span_ns)
+            thread.polls = 0
+            return node.clock.find_tick_ns(now_ns, span_ns + _find_slack_ns(span_ns))
         thread.polls += 1
-        return now_ns + (16 * US << min(thread.polls, 6) if thread.polls > POLLS_MAX else 0)
+        polls_max = CONTROLLER_POLLS_MAX if node.is_controller else POLLS_MAX
+        return node.clock.find_tick_ns(now_ns, 1) if thread.polls > polls_max else now_ns
 
     def _wait(
         self,
@@ -148,6 +149,8 @@ class Polling:
     ) -> Generator[Wait, None, list[int]]:
         """Returns the events of each descriptor, as soon as one has any that count, or when the time is over."""
         scheduler, until_ns = self._scheduler, self._find_end_ns(thread, span_ns)
+        if span_ns and thread.node.is_controller and thread.registers[NUMBER] == Call.ppoll:
+            until_ns = scheduler.now_ns + span_ns  # a replay must begin each event at its exact time
         while True:
             found = [descriptor.poll(events) for descriptor, events in watched]
             if counted:

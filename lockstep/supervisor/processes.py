@@ -23,6 +23,7 @@ from sunder.lockstep.supervisor.scheduler import (
     Scheduler,
     Thread,
     Wait,
+    spread,
 )
 from sunder.lockstep.supervisor.tracee import (
     NUMBER,
@@ -70,7 +71,9 @@ class Processes:
         thread = self._add_thread(pid, process)
         thread.users, thread.groups = (user, user, user), (group, group, group)
         self.notice_exec(thread)
-        self._scheduler.add(thread)
+        # Programs take seeds from the clock, so no two may begin at the same instant.
+        random = self._scheduler.get_stream("starts", job.node.name)
+        self._scheduler.suspend(thread, spread(random, 200 * clock.US, 3))
 
     def notice_child(self, parent: Thread, event: int) -> None:
         """Follows the thread or the process that a thread has just created."""

@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 
 from sunder.lockstep.supervisor import linux
-from sunder.lockstep.supervisor.clock import NOW, READINGS_LEFT, SCRATCH, Clock
+from sunder.lockstep.supervisor.clock import NOW, READING_NS, SCRATCH, Clock
 from sunder.lockstep.supervisor.scheduler import Thread
 from sunder.lockstep.supervisor.tracee import (
     ARITHMETIC_FLAGS,
@@ -119,8 +119,7 @@ def emulate(thread: Tracee, memory: Memory, clock: Clock, random: Random) -> boo
         answer = LEAVES[leaf] if leaf in LEAVES and not (subleaf and leaf in WITH_SUBLEAVES) else (0, 0, 0, 0)
         registers[RAX], registers[RBX], registers[RCX], registers[RDX] = answer
     elif code.startswith((RDTSC, RDTSCP)):
-        clock.page[NOW] += 20
-        clock.page[READINGS_LEFT] -= 1
+        clock.page[NOW] += clock.page[READING_NS]
         registers[RDX], registers[RAX] = divmod(2 * clock.page[NOW], 1 << 32)  # 2 GHz
         if code.startswith(RDTSCP):
             registers[RCX], size = 0, 3

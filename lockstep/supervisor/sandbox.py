@@ -114,7 +114,11 @@ class Sandbox:
         linux.mount("tmpfs", str(data), "tmpfs", options=f"size={machine.data_mb}m,mode=755")
         devices = data.with_name("dev")
         devices.mkdir()
-        own_clock = clock.Clock(str(devices / os.path.basename(clock.FILE)), self._epoch_ns)
+        # sunder's own work must leave no trace in the times of a history.
+        reading_ns = 0 if machine.name == CONTROLLER else 1
+        own_clock = clock.Clock(
+            str(devices / os.path.basename(clock.FILE)), self._epoch_ns, reading_ns=reading_ns
+        )
         binds = [(self._prepare(each), each.target) for each in machine.mounts]
         binds += [(str(devices), "/dev")]
         binds += [(str(data), machine.data)] if machine.data else []

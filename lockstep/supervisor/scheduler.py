@@ -2,6 +2,13 @@
 
 A system call that may wait is a generator. It yields a `Wait`, and checks its condition again when it continues. So
 waking a thread too often is harmless, as in a real kernel.
+
+The scheduler is *steady*: work that changes no decision, such as a log line, moves no other event.
+
+* Only waits take time. All that threads do in between happens in one *instant*.
+* Nodes cannot see each other within an instant, so the seed chooses only among the threads of one node.
+* A random number depends on its purpose, its node and the millisecond, and not on earlier numbers (`Stream`).
+* Timeouts end at ticks (clock.py), so a small delay does not last.
 """
 
 from __future__ import annotations
@@ -19,10 +26,11 @@ from typing import Any, NamedTuple
 from weakref import ref
 
 from msgspec import Struct
+from xxhash import xxh3_64_intdigest
 
 from sunder.history.capture import Capture
 from sunder.lockstep.protocol import GoMode
-from sunder.lockstep.supervisor.clock import BOOT_NS, NEVER, US, Clock
+from sunder.lockstep.supervisor.clock import BOOT_NS, MS, NEVER, Clock
 from sunder.lockstep.supervisor.trace import Trace
 from sunder.lockstep.supervisor.tracee import (
     RESTART_UNLESS_HANDLED,
@@ -31,13 +39,15 @@ from sunder.lockstep.supervisor.tracee import (
     Tracee,
     Tracer,
 )
-from sunder.models.draws import Draws
+from sunder.models.draws import MOMENT_BITS, Draws
 from sunder.models.failpoints.functions import Function
 
 FIRST_MAPPING = 0x6000_0000_0000
 READING = select.EPOLLIN | select.EPOLLRDNORM | select.EPOLLPRI | select.EPOLLRDHUP | select.EPOLLET
 WRITING = select.EPOLLOUT | select.EPOLLWRNORM
 ERRORS = select.EPOLLERR | select.EPOLLHUP
+FREE_YIELDS, YIELD_NS_MAX = 4, 4 * MS
+"""A thread that gives way more often in a row waits longer and longer, up to this time, because each turn costs CPU."""
 
 
 @dataclass(eq=False)
@@ -60,6 +70,9 @@ class Node:
     """The threads by the ids that the node sees."""
     packets_sent: int = 0
     """The number of its attempts to connect or to send."""
+    instant_ns: int = 0
+    turns: int = 0
+    """When its threads last ran, and how many turns they had then."""
 
 
 @dataclass(eq=False)
@@ -114,7 +127,7 @@ class Process:
     is_fork: bool = True
     """Whether it still runs the program of its parent."""
     cpu_ns: int = 0
-    """The simulated time that has passed during the turns of its threads."""
+    """The CPU time that it sees. It grows with each step of its threads."""
     status: int | None = None
     """Its exit status, as a shell reports it."""
     unreported: int = 0
@@ -160,6 +173,10 @@ class Wait(Struct, frozen=True):
     """The result of the call if a signal interrupts it. None if no signal can."""
     mask: Address = 0
     """The signals that are blocked meanwhile, if they are not the usual ones."""
+
+
+OTHERS_FIRST = Wait(interrupted=None)
+"""Waits until no other thread can run. That takes no time."""
 
 
 class Interrupted(Exception):
@@ -211,8 +228,8 @@ class Thread(Tracee):
         self.exit_futex: Address = 0
         self.deadline_ns: int | None = None
         """The end of a call that the kernel repeats."""
-        self.polls = self.turns = 0
-        """How often it has polled in vain, and how many turns it has had without waiting."""
+        self.polls = self.steps = self.quiet_calls = 0
+        """How often it has polled in vain, its steps since its last wait, and its quiet calls since its last step."""
 
 
 class Watched:
@@ -247,6 +264,25 @@ Timer = list[Any]
 """A time, a serial number, and a function. The function is None if the timer is cancelled."""
 
 
+class Stream(Random):
+    """The random numbers for one purpose. They begin anew in each millisecond."""
+
+    def __init__(self, scheduler: Scheduler, key: int) -> None:
+        self._scheduler, self.key = scheduler, key
+        self._place = 0
+        """The millisecond, and below it a count."""
+
+    def _draw(self) -> int:
+        self._place = max(self._place + 1, self._scheduler.now_ns >> MOMENT_BITS << 32)
+        return xxh3_64_intdigest(self._place.to_bytes(10), self.key)
+
+    def random(self) -> float:
+        return (self._draw() >> 11) / (1 << 53)
+
+    def getrandbits(self, k: int, /) -> int:
+        return self._draw() >> 64 - k if k <= 64 else Random(self._draw()).getrandbits(k)
+
+
 class Scheduler:
     """The threads that can run, the timers, and the random numbers of a run."""
 
@@ -256,9 +292,10 @@ class Scheduler:
         self.capture = Capture()
         self.nodes: dict[str, Node] = {}
         self.draws = Draws(seed, "lockstep")
-        self._streams: dict[tuple[str, ...], Random] = {}
-        self._choices = self.get_stream("turns")
+        self._streams: dict[tuple[str, ...], Stream] = {}
         self._ready: list[Thread] = []
+        self._deferred: list[Thread] = []
+        """The threads that can run, but only after those that are ready."""
         self.preferred: Thread | None = None
         """A thread that gets the next turn if it is ready, because it must take a signal before another thread does."""
         self._paused: list[Thread] = []
@@ -278,13 +315,13 @@ class Scheduler:
     def get_stream(self, *purpose: str) -> Random:
         """Returns the random numbers for one purpose. They do not depend on those for other purposes."""
         if purpose not in self._streams:
-            self._streams[purpose] = Random(self.draws("stream", purpose))
+            self._streams[purpose] = Stream(self, self.draws("stream", purpose))
         return self._streams[purpose]
 
     def reseed(self, seed: int) -> None:
         self.draws = Draws(seed, "lockstep")
         for purpose, stream in self._streams.items():
-            stream.seed(self.draws("stream", purpose))
+            stream.key = self.draws("stream", purpose)
 
     # Events
 
@@ -321,6 +358,10 @@ class Scheduler:
         """Gives a thread a turn soon. It must be neither blocked nor ready."""
         self._ready.append(thread)
 
+    def defer(self, thread: Thread) -> None:
+        """Like `add`, but all other threads go first, until they wait."""
+        self._deferred.append(thread)
+
     def block(self, thread: Thread, wait: Wait) -> None:
         thread.wait = wait
         if wait.until_ns < NEVER:
@@ -355,7 +396,7 @@ class Scheduler:
 
     def remove(self, thread: Thread) -> None:
         self.wake(thread)
-        for threads in (self._ready, self._paused):
+        for threads in (self._ready, self._deferred, self._paused):
             if thread in threads:
                 threads.remove(thread)
 
@@ -369,7 +410,7 @@ class Scheduler:
 
         If all threads wait, the clock jumps to the next timer. Returns None if there is none.
         """
-        ready, timers, random = self._ready, self._timers, self._choices.random
+        ready, timers = self._ready, self._timers
         self.notice_events()
         while True:
             if timers and timers[0][0] <= self.now_ns:
@@ -382,8 +423,8 @@ class Scheduler:
                 if preferred in ready and not preferred.process.is_stopped:
                     ready.remove(preferred)
                     return preferred
-            while ready:
-                thread = ready.pop(int(random() * len(ready)) if len(ready) > 1 else 0)
+            while ready or self._deferred:
+                thread = self._take_ready() if ready else self._deferred.pop(0)
                 if not thread.process.is_stopped:
                     return thread
                 self._paused.append(thread)
@@ -392,6 +433,14 @@ class Scheduler:
             if not timers:
                 return None
             self.now_ns = max(self.now_ns, timers[0][0])
+
+    def _take_ready(self) -> Thread:
+        """The controller is not under test, so its threads run in the order in which they became ready."""
+        ready, node = self._ready, self._ready[0].node
+        if len(ready) == 1 or node.is_controller:
+            return ready.pop(0)
+        places = [place for place, each in enumerate(ready) if each.node is node]
+        return ready.pop(self.get_stream("turns", node.name).choice(places) if places[1:] else 0)
 
     # Waits that many calls share
 
@@ -402,9 +451,13 @@ class Scheduler:
             yield Wait(until_ns, interrupted=None)
 
     def give_way(self, thread: Thread) -> Generator[Wait, None, None]:
-        """Lets others run. A thread that keeps polling waits longer and longer, up to 4 ms, because each turn costs CPU."""
+        """Lets others run."""
         thread.polls += 1
-        return self.stall(US << min(thread.polls, 12))
+        if thread.polls <= FREE_YIELDS:
+            yield OTHERS_FIRST
+        else:
+            span_ns = min((thread.polls - FREE_YIELDS) * MS // 4, YIELD_NS_MAX)
+            yield from self.stall(thread.node.clock.find_tick_ns(self.now_ns, span_ns) - self.now_ns)
 
 
 def spread(random: Random, low: int, doublings: int) -> int:

@@ -207,7 +207,8 @@ class Signals:
         """
         now_ns, deadline_ns, thread.deadline_ns = self._scheduler.now_ns, thread.deadline_ns, None
         if deadline_ns is None:
-            deadline_ns = now_ns + read_span_ns(thread, timeout) if timeout else NEVER
+            span_ns = read_span_ns(thread, timeout) if timeout else NEVER
+            deadline_ns = span_ns and thread.node.clock.find_tick_ns(now_ns, span_ns)
         result = thread.execute(may_block=True)
         if result not in (-errno.EINTR, RESTART, RESTART_UNLESS_HANDLED):
             return result

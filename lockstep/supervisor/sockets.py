@@ -60,7 +60,7 @@ class Sockets:
         self._scheduler, self._descriptors, self._gaps = scheduler, descriptors, gaps
         self.links = Links(scheduler)
         self.connections = Connections(scheduler, self.links)
-        self.ports = Ports[TcpSocket]()
+        self.ports = Ports[TcpSocket](scheduler, self.connections.port_holders)
         self.servers: dict[tuple[Node, int], Process] = {}
         """The process that has last begun to listen on each port."""
         self._datagrams = Datagrams(scheduler, self.links)

@@ -1,5 +1,6 @@
-"""Gives threads their turns. A turn ends when the thread waits, or before a system call that the seed chooses.
+"""Gives threads their turns. A turn ends when the thread waits, or at a step that the seed chooses.
 
+A *step* is a stop that may concern another thread. Quiet calls and log lines are none, so they change no choice.
 Every stop passes this file and `Tracee.resume`, so the usual path calls few functions.
 """
 
@@ -13,12 +14,12 @@ from types import GeneratorType
 from typing import Any
 
 from sunder.history.capture import Event
-from sunder.lockstep.protocol import BEGIN_NS, Start
+from sunder.lockstep.protocol import Start
 from sunder.lockstep.supervisor import go, preemption, processor
-from sunder.lockstep.supervisor.clock import NOW, READINGS_LEFT, SPIN, US
+from sunder.lockstep.supervisor.clock import MS, RANDOM, READINGS_LEFT, READINGS_MAX, SPIN, US
 from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.kernel import Kernel
-from sunder.lockstep.supervisor.scheduler import Interrupted, Job, Thread, spread
+from sunder.lockstep.supervisor.scheduler import OTHERS_FIRST, Interrupted, Job, Thread, spread
 from sunder.lockstep.supervisor.syscalls import (
     OWN_CALLS,
     Table,
@@ -37,21 +38,30 @@ from sunder.lockstep.supervisor.tracee import (
     VFORK,
     Unmodelled,
 )
+from sunder.models.draws import moment
 from sunder.models.syscalls import Call
 
-STEP_NS = 2 * US
-"""The simulated time that a thread needs from one system call to the next. Quiet calls do not count."""
+STEP_NS, READING_NS = 2 * US, 200
+"""The CPU time that a program sees for a step, and for a reading of the clock. No other clock counts it."""
 
 SWITCH_SHARE = 1 / 8
 """The share of the system calls before which a turn ends, although the thread could continue."""
-CONTROLLER_SWITCH_SHARE = 1 / 64
-"""The controller is not under test, and each switch lets its threads contend for their locks."""
-BUSY_TURNS = 12
-"""A thread that has had this many turns without waiting stalls too, for up to 10 ms. Otherwise, time would hardly pass."""
+OVERTAKEN_SHARE = 1 / 8
+"""After this share of the calls that may wake a thread, all others run before the caller's next instruction."""
+STALL_READINGS = (0, 0, 2, 2, 2, 3)
+"""A stall begins before the turn, or at this reading of the clock. So a millisecond may end between any two readings."""
+
+BUSY_STEPS, BUSY_NS_MAX = 100, 10 * MS
+"""After so many steps without a wait, a thread rests, each time longer. Otherwise, time would never pass."""
+INSTANT_TURNS_MAX = 500
+"""Likewise for threads that keep waking each other: a node has at most this many turns in an instant."""
+CONTROLLER_FACTOR = 20
+"""The controller gets so many times more of both, so that sunder's own work moves nothing."""
 QUIET_CALLS_MAX = 100_000
 SHORTCUTS_MAX = 16
-"""In one turn of a lean process, this many reads and writes of sockets may take a shortcut, and no time."""
+"""Between two steps of a lean process, this many reads and writes of sockets may take a shortcut, and are no steps."""
 
+WAKING = {Call.write, Call.writev, Call.sendto, Call.sendmsg, Call.futex, Call.kill, Call.tgkill}
 MAY_END = {Call.exit, Call.exit_group, Call.execve, Call.execveat}
 ENDS_TURN = {*MAY_END, Call.kill}
 """The supervisor reads what a process has printed only between turns. That must happen before the process ends."""
@@ -80,7 +90,9 @@ class Stepper:
             for number, how in table.items()
             if not isinstance(how, int)
         }
-        self._random = self._scheduler.get_stream("stalls")
+        self._is_overloaded, self._turns = start.is_overloaded, 0
+        self._emulated = 0
+        """How many instructions such as `rdtsc` have trapped since the last step."""
         self.current: Thread | None = None
 
     def run(self, job: Job) -> None:
@@ -90,70 +102,108 @@ class Stepper:
             if (thread := scheduler.choose()) is None:
                 raise Unmodelled("waits for ever, as all other threads do")
             self.current = thread
-            thread.turns += 1
-            if not thread.turns % BUSY_TURNS:
-                scheduler.suspend(thread, min(8 * thread.turns, 10_000) * US)
-                if monitor := thread.process.monitor:
-                    go.alert(scheduler, monitor)
-            elif self._random.random() < self._stall_share and not thread.node.is_controller:
-                scheduler.suspend(thread, stall_ns := spread(self._random, 200 * US, 8))
-                text = b"thread %d gets no CPU for %.1f ms" % (thread.local_id, stall_ns / 1e6)
-                scheduler.capture.add(Event(scheduler.now_ns, "stall", thread.node.name, "", text))
+            node, now_ns = thread.node, scheduler.now_ns
+            if node.instant_ns != now_ns:
+                if moment(node.instant_ns) != moment(now_ns):
+                    node.clock.page[RANDOM] = scheduler.get_stream("go", node.name).getrandbits(63)
+                node.instant_ns, node.turns = now_ns, 0
+            node.clock.show(now_ns)
+            node.turns += 1
+            if node.turns > INSTANT_TURNS_MAX * (CONTROLLER_FACTOR if node.is_controller else 1):
+                self._rest(thread, 2 * MS)
+            elif not node.is_controller and (stall_ns := self._draw_stall_ns(thread)):
+                self._stall(thread, stall_ns)
             else:
-                began_ns = scheduler.now_ns
-                if self._take_turn(thread):
-                    scheduler.add(thread)
-                if not began_ns < BEGIN_NS <= scheduler.now_ns:  # the request `begin` has set the clock
-                    thread.cpu_ns += scheduler.now_ns - began_ns
-                    thread.process.cpu_ns += scheduler.now_ns - began_ns
+                self._take_turn(thread)
 
-    def _take_turn(self, thread: Thread) -> bool:
-        """Returns whether the thread could continue."""
-        scheduler, random, registers = self._scheduler, self._random.random, thread.registers
-        clock, quiet_calls = thread.node.clock, 0
-        preemption_share = 0 if thread.node.is_controller else self._preemption_share
-        switch_share = CONTROLLER_SWITCH_SHARE if thread.node.is_controller else SWITCH_SHARE
-        shortcuts = SHORTCUTS_MAX if thread.process.is_lean else 0
-        while self._finish_call(thread):
-            if thread.process.is_stopped:  # by its own call
-                return True
-            if not quiet_calls:
-                clock.show(scheduler.now_ns)
+    def _take_turn(self, thread: Thread) -> None:
+        scheduler, node, registers = self._scheduler, thread.node, thread.registers
+        random, is_tested = scheduler.get_stream("switches", node.name).random, not node.is_controller
+        busy_steps = BUSY_STEPS if is_tested else BUSY_STEPS * CONTROLLER_FACTOR
+        while True:
+            may_wake = is_tested and thread.new_call is not None and registers[NUMBER] in WAKING
+            if not self._finish_call(thread):
+                return
+            if may_wake and random() < OVERTAKEN_SHARE:
+                if thread.is_before_call and registers[NUMBER] >= 0:
+                    thread.finish_call()
+                scheduler.defer(thread)
+                return
+            if not self._step(thread, walks=is_tested and 0 < self._preemption_share > random()):
+                return
+            if not thread.steps % busy_steps:
+                self._rest(thread, min(thread.steps * US, BUSY_NS_MAX))
+                return
+            must_end = not thread.new_call or registers[NUMBER] in ENDS_TURN or scheduler.preferred
+            if must_end or (is_tested and random() < SWITCH_SHARE):
+                scheduler.add(thread)
+                return
+
+    def _step(self, thread: Thread, *, walks: bool = False, readings: int = READINGS_MAX) -> bool:
+        """Runs a thread whose call is finished up to its next step. Returns False if it has ended, or waits before that."""
+        scheduler, registers, page = self._scheduler, thread.registers, thread.node.clock.page
+        page[READINGS_LEFT], shortcuts = readings, SHORTCUTS_MAX if thread.process.is_lean else 0
+        self._emulated = 0
+        while not thread.process.is_stopped:  # its own call may stop it
             number = registers[NUMBER] if thread.is_before_call else -1
-            status = self._resume(
-                thread, number, preemption_share > 0 and not quiet_calls and random() < preemption_share
-            )
-            while shortcuts and status >> 16 == SECCOMP and go.take_shortcut(thread):
-                shortcuts, number = shortcuts - 1, registers[NUMBER]
-                status = self._resume(thread, number, walks=False)
-            scheduler.now_ns = clock.page[NOW]
-            if status >> 16 == SECCOMP:
-                if (number := registers[NUMBER]) not in self._table:
-                    raise Unmodelled(f"makes system call {number}")
-                what, thread.new_call = self._table[number]
-                is_quiet = thread.new_call.is_quiet
-                if is_quiet is True or (is_quiet and is_quiet(thread)):
-                    what = ""
-                elif number not in POLLING:
-                    thread.polls = 0
-            else:
+            status, walks = self._resume(thread, number, walks), False
+            if status >> 16 != SECCOMP:
                 what = self._notice(thread, status, number)
+            elif shortcuts and go.take_shortcut(thread):
+                shortcuts -= 1
+                continue
+            else:
+                what = self._notice_call(thread)
             if what:
-                quiet_calls = 0
-                scheduler.now_ns += STEP_NS
+                used_ns = STEP_NS + READING_NS * (readings - page[READINGS_LEFT])
+                thread.cpu_ns += used_ns
+                thread.process.cpu_ns += used_ns
+                thread.steps, thread.quiet_calls = thread.steps + 1, 0
                 scheduler.trace.add(scheduler.now_ns, thread.label, what)
-                if (
-                    not thread.new_call
-                    or number in ENDS_TURN
-                    or scheduler.preferred
-                    or random() < switch_share
-                ):
-                    return not thread.is_dead
-            elif (quiet_calls := quiet_calls + 1) > QUIET_CALLS_MAX:  # it may be waiting for a file
+                return not thread.is_dead
+            thread.quiet_calls += 1
+            if not thread.quiet_calls % QUIET_CALLS_MAX:  # it may be waiting for a file
                 scheduler.trace.add(scheduler.now_ns, thread.label, "makes quiet calls in a loop")
-                scheduler.suspend(thread, QUIET_CALLS_MAX * STEP_NS)
-                break
+                self._rest(thread, QUIET_CALLS_MAX * STEP_NS)
+                return False
+            if not self._finish_call(thread):
+                return False
+        scheduler.add(thread)
         return False
+
+    def _notice_call(self, thread: Thread) -> str:
+        """Returns the name of the system call at which a thread has stopped, or "" if it is quiet."""
+        if (number := thread.registers[NUMBER]) not in self._table:
+            raise Unmodelled(f"makes system call {number}")
+        name, thread.new_call = self._table[number]
+        is_quiet = thread.new_call.is_quiet
+        if is_quiet is True or (is_quiet and is_quiet(thread)):
+            return ""
+        if number not in POLLING:
+            thread.polls = 0
+        return name
+
+    def _draw_stall_ns(self, thread: Thread) -> int:
+        """Returns 0 for most turns."""
+        random = self._scheduler.get_stream("stalls", thread.node.name)
+        self._turns += 1
+        if self._is_overloaded and random.random() < 2 / (2 + self._turns):
+            return spread(random, 1600 * US, 7)
+        return spread(random, 200 * US, 8) if random.random() < self._stall_share else 0
+
+    def _stall(self, thread: Thread, stall_ns: int) -> None:
+        scheduler = self._scheduler
+        readings = scheduler.get_stream("stalls", thread.node.name).choice(STALL_READINGS)
+        if not readings or (self._finish_call(thread) and self._step(thread, readings=readings)):
+            scheduler.suspend(thread, stall_ns)
+            text = b"thread %d gets no CPU for %.1f ms" % (thread.local_id, stall_ns / 1e6)
+            scheduler.capture.add(Event(scheduler.now_ns, "stall", thread.node.name, "", text))
+
+    def _rest(self, thread: Thread, rest_ns: int) -> None:
+        """Lets time pass for a thread that has been busy."""
+        self._scheduler.suspend(thread, rest_ns)
+        if monitor := thread.process.monitor:
+            go.alert(self._scheduler, monitor)
 
     def _finish_call(self, thread: Thread) -> bool:
         """Starts or continues the model of the thread's system call. Returns False if the thread cannot run yet."""
@@ -178,10 +228,13 @@ class Stepper:
                     and self._kernel.signals.is_due(thread, wait.mask)
                 ):
                     wait = call.throw(Interrupted())
+                if wait is OTHERS_FIRST:
+                    self._scheduler.defer(thread)
+                    return False
                 self._scheduler.block(thread, wait)
                 if monitor := thread.process.monitor:
                     go.notice_wait(self._scheduler, thread, monitor, wait)
-                thread.turns = 0
+                thread.steps = 0
                 return False
         except StopIteration as end:
             outcome = end.value
@@ -229,13 +282,15 @@ class Stepper:
     def _walk(self, thread: Thread) -> int:
         if thread.is_before_call:
             thread.finish_call()
-        return preemption.walk(thread, spread(self._random, 4, 10))
+        return preemption.walk(thread, spread(self._scheduler.get_stream("walks", thread.node.name), 4, 10))
 
     def _notice(self, thread: Thread, status: int, number: int) -> str:
         """Handles a stop that is no system call. Says what has happened, or returns "" if it concerns no other thread."""
         kernel, event = self._kernel, status >> 16
         if status == preemption.PREEMPTED:
-            thread.call = self._scheduler.stall(spread(self._random, 50 * US, 6))
+            thread.call = self._scheduler.stall(
+                spread(self._scheduler.get_stream("walks", thread.node.name), 50 * US, 6)
+            )
             return "is preempted"
         if status == preemption.SPINNING:
             thread.polls = max(thread.polls, 10)
@@ -257,7 +312,8 @@ class Stepper:
         random = self._scheduler.get_stream("rdrand", thread.node.name)
         if number == signal.SIGSEGV and processor.emulate(thread, thread.memory, clock, random):
             processor.restore_handler(thread)
-            if clock.page[READINGS_LEFT] > 0:
+            self._emulated += 1
+            if self._emulated < READINGS_MAX:
                 return ""
             thread.call = self._scheduler.give_way(thread)
             return "reads the clock in a loop"

@@ -286,7 +286,7 @@ class End:
     def _draw_burst_bytes(self) -> int:
         """Returns how many bytes arrive together. A message that has a packet of its own is never split."""
         if self._bytes > SEGMENT_BYTES and self.node is not self.peer.node:
-            random = self._scheduler.get_stream("bursts", self.node.name)
+            random = self._scheduler.get_stream("bursts", self.node.name, self.peer.node.name)
             if random.random() < SPLIT_SHARE:
                 return random.randrange(SEGMENT_BYTES, self._bytes, SEGMENT_BYTES)
         return sys.maxsize

@@ -13,7 +13,6 @@ from sunder.lockstep.supervisor.scheduler import (
     Scheduler,
     Thread,
     Wait,
-    spread,
 )
 from sunder.lockstep.supervisor.tracee import Address
 
@@ -21,11 +20,6 @@ REALTIME, MONOTONIC, PROCESS_CPU, THREAD_CPU, TAI = 0, 1, 2, 3, 11
 IS_OF_THREAD = 4
 """The id of another thread's or process's clock is negative. It has three such bits, and above them the inverted pid."""
 IS_ABSOLUTE = 1
-
-SLACK_NS = 50 * US
-"""Linux ends each wait up to this much too late."""
-SHORT_SLEEP_NS = 200 * US
-"""Shorter sleeps last at least this long. Go's runtime sleeps for 20 us in a loop, and each turn costs CPU."""
 
 
 def read_span_ns(thread: Thread, address: Address, unit_ns: int = 1) -> int:
@@ -52,7 +46,6 @@ def check_timer_clock(clock_id: int) -> None:
 class Time:
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
-        self._random = scheduler.get_stream("sleeps")
 
     def read_ns(self, thread: Thread, clock_id: int) -> int:
         """Raises OSError (EINVAL) if there is no such clock."""
@@ -67,7 +60,7 @@ class Time:
     def find_wake_up_ns(self, thread: Thread, clock_id: int, end_ns: int) -> int:
         """Returns when to wake a thread that waits until a clock shows `end_ns`. Returns 0 if that time has come."""
         left_ns = end_ns - self.read_ns(thread, clock_id)
-        return self._scheduler.now_ns + left_ns + SLACK_NS if left_ns > 0 else 0
+        return thread.node.clock.find_tick_ns(self._scheduler.now_ns, left_ns) if left_ns > 0 else 0
 
     def clock_gettime(self, thread: Thread, clock_id: int, result: Address) -> int:
         write_span_ns(thread, result, self.read_ns(thread, clock_id))
@@ -97,8 +90,7 @@ class Time:
         if not flags & IS_ABSOLUTE:
             if thread.process.is_lean:
                 yield from go.nap(self._scheduler, thread, end_ns)
-            span_ns = end_ns if end_ns >= SHORT_SLEEP_NS else spread(self._random, SHORT_SLEEP_NS, 3)
-            clock_id, end_ns = MONOTONIC, self._scheduler.now_ns + span_ns
+            clock_id, end_ns = MONOTONIC, self.read_ns(thread, MONOTONIC) + max(end_ns, US)
         try:
             while until_ns := self.find_wake_up_ns(thread, clock_id, end_ns):
                 yield Wait(until_ns)

@@ -6,9 +6,8 @@ import errno
 import signal
 import struct
 from collections.abc import Callable
-from functools import partial
 
-from sunder.lockstep.supervisor.clock import SECOND, US, WALL_CLOCKS
+from sunder.lockstep.supervisor.clock import SECOND, US, WALL_CLOCKS, Clock
 from sunder.lockstep.supervisor.descriptors import Descriptor, Descriptors, Invented, Transfer
 from sunder.lockstep.supervisor.scheduler import (
     Node,
@@ -21,7 +20,6 @@ from sunder.lockstep.supervisor.signals import Signals
 from sunder.lockstep.supervisor.time import (
     IS_ABSOLUTE,
     PROCESS_CPU,
-    SLACK_NS,
     Time,
     check_timer_clock,
     read_span_ns,
@@ -36,41 +34,41 @@ CANCEL_ON_SET = 2
 class IntervalTimer:
     """Calls a function once, or again and again. It gets the number of expirations, and returns whether to go on."""
 
-    def __init__(self, scheduler: Scheduler, expire: Callable[[int], bool]) -> None:
-        self._scheduler, self._expire = scheduler, expire
+    def __init__(self, scheduler: Scheduler, clock: Clock, expire: Callable[[int], bool]) -> None:
+        self._scheduler, self._clock, self._expire = scheduler, clock, expire
         self._timer: Timer | None = None
-        self.interval_ns = 0
+        self.interval_ns = self._due_ns = 0
 
     @property
     def left_ns(self) -> int:
-        """The time until the next call, or 0 if there is none."""
-        return 0 if self._timer is None else max(US, self._timer[0] - self._scheduler.now_ns)
+        """The time until the next expiration, or 0 if there is none."""
+        return 0 if self._timer is None else max(US, self._due_ns - self._scheduler.now_ns)
 
     def set(self, first_ns: int, interval_ns: int) -> None:
         """`first_ns` counts from now, and may be negative. 0 stops the timer."""
         if self._timer is not None:
             self._timer[2] = None
-        due_ns = self._scheduler.now_ns + first_ns
-        self._timer = self._scheduler.call_at(due_ns, partial(self._fire, due_ns)) if first_ns else None
-        self.interval_ns = interval_ns
+        scheduler = self._scheduler
+        self._due_ns, self.interval_ns = scheduler.now_ns + first_ns, interval_ns
+        tick_ns = self._clock.find_tick_ns(scheduler.now_ns, first_ns)
+        self._timer = scheduler.call_at(tick_ns, self._fire) if first_ns else None
 
     def report(self, thread: Thread, address: Address, unit_ns: int) -> None:
         if address:
             write_span_ns(thread, address, self.interval_ns, unit_ns)
             write_span_ns(thread, address + 16, self.left_ns, unit_ns)
 
-    def _fire(self, due_ns: int) -> None:
-        now_ns, self._timer = self._scheduler.now_ns, None
-        count = 1 + (now_ns - due_ns) // self.interval_ns if self.interval_ns else 1
+    def _fire(self) -> None:
+        late_ns, self._timer = self._scheduler.now_ns - self._due_ns, None
+        count = 1 + late_ns // self.interval_ns if self.interval_ns else 1
         if self._expire(count) and self.interval_ns:
-            due_ns += count * self.interval_ns
-            self._timer = self._scheduler.call_at(max(due_ns, now_ns + SLACK_NS), partial(self._fire, due_ns))
+            self.set(count * self.interval_ns - late_ns, self.interval_ns)
 
 
 class TimerFile(Invented):
-    def __init__(self, scheduler: Scheduler, clock_id: int) -> None:
+    def __init__(self, scheduler: Scheduler, clock: Clock, clock_id: int) -> None:
         self.clock_id = clock_id
-        self.timer = IntervalTimer(scheduler, self._expire)
+        self.timer = IntervalTimer(scheduler, clock, self._expire)
         self.expirations = 0
         self.is_cancelled = False
         """Whether the next read reports a jump of the clock."""
@@ -95,10 +93,15 @@ class PosixTimer:
     """`notify` sends its signal. While that may still be pending, further expirations only count as overruns."""
 
     def __init__(
-        self, scheduler: Scheduler, clock_id: int, notify: Callable[[], None], is_pending: Callable[[], bool]
+        self,
+        scheduler: Scheduler,
+        clock: Clock,
+        clock_id: int,
+        notify: Callable[[], None],
+        is_pending: Callable[[], bool],
     ) -> None:
         self.clock_id, self._notify, self._is_pending = clock_id, notify, is_pending
-        self.timer = IntervalTimer(scheduler, self._expire)
+        self.timer = IntervalTimer(scheduler, clock, self._expire)
         self.expirations = 0
         """Their number since the last signal, including that one."""
 
@@ -176,6 +179,7 @@ class Timers:
         thread.memory.pack("i", result, timer_id)
         own[timer_id] = PosixTimer(
             self._scheduler,
+            thread.node.clock,
             clock_id,
             notify,
             lambda: is_heard() and self._signals.is_pending(process, target, number),
@@ -230,7 +234,9 @@ class Timers:
 
     def timerfd_create(self, thread: Thread, clock_id: int, flags: int) -> int:
         check_timer_clock(clock_id)
-        return self._descriptors.create(thread, TimerFile(self._scheduler, clock_id), flags)
+        return self._descriptors.create(
+            thread, TimerFile(self._scheduler, thread.node.clock, clock_id), flags
+        )
 
     def timerfd_settime(self, thread: Thread, number: int, flags: int, new: Address, old: Address) -> int:
         descriptor, file = self._descriptors.find_file(thread, number, TimerFile)
@@ -248,5 +254,5 @@ class Timers:
             return True
 
         if process not in self._alarms:
-            self._alarms[process] = IntervalTimer(self._scheduler, expire)
+            self._alarms[process] = IntervalTimer(self._scheduler, process.node.clock, expire)
         return self._alarms[process]

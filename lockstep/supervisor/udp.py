@@ -6,7 +6,6 @@ import errno
 import socket
 import struct
 from collections import deque
-from itertools import count
 from socket import IPPROTO_IP, IPPROTO_IPV6
 
 from sunder.history.capture import Event
@@ -93,8 +92,7 @@ class Datagrams:
 
     def __init__(self, scheduler: Scheduler, links: Links) -> None:
         self._scheduler, self._links = scheduler, links
-        self.ports = Ports[UdpSocket]()
-        self._numbers = count()
+        self.ports = Ports[UdpSocket](scheduler)
 
     def connect(self, sender: UdpSocket, target: Endpoint) -> None:
         """Accepts any address, because programs learn their own one in this way. To send there may still fail."""
@@ -119,7 +117,8 @@ class Datagrams:
         scheduler.trace.add_bytes(scheduler.now_ns, here.name, f"sends a datagram to {there.name}", content)
         delay_ns, copies = self._links.send(here, there), 1
         if impairment := self._links.find_impairment(here, there):
-            packet = impairment.packet("datagram", next(self._numbers))
+            random = scheduler.get_stream("datagrams", here.name, there.name)
+            packet = impairment.packet("datagram", random.getrandbits(64))
             delay_ns, copies = delay_ns + packet.late_ns, 0 if packet.lost else 1 + packet.duplicated
             impairment.hits.update(
                 lost=bool(packet.lost), duplicated=packet.duplicated, reordered=packet.reordered

@@ -5,7 +5,7 @@ import mmap
 import os
 import re
 import struct
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import cached_property
 from typing import NamedTuple
 
@@ -38,23 +38,31 @@ class Function(NamedTuple):
     first_byte: int
 
 
-def read_functions(path: str) -> dict[int, Function]:
-    """Returns the functions of an x86-64 program by their offsets in its file. Leaves out the standard library."""
+NameGo = Callable[[str], tuple[str, str]]
+"""Takes the symbol of a function in Go. Returns its name, which is empty if it is left out, and its publisher."""
+
+
+def read_functions(path: str, name_go: NameGo | None = None) -> dict[int, Function]:
+    """Returns the functions of an x86-64 program by their offsets in its file. By default, none is of the standard library."""
     with open(path, "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as image:
         try:
-            return _read_elf(image) if image[:5] == b"\x7fELF\x02" and image[18] == 62 else {}
+            return (
+                _read_elf(image, name_go or shorten_go_name)
+                if image[:5] == b"\x7fELF\x02" and image[18] == 62
+                else {}
+            )
         except (struct.error, IndexError, KeyError):  # a packed program, or one without sections
             return {}
 
 
-def _read_elf(image: mmap.mmap) -> dict[int, Function]:
+def _read_elf(image: mmap.mmap, name_go: NameGo) -> dict[int, Function]:
     (table,), (size, count, names) = struct.unpack_from("<Q", image, 40), struct.unpack_from("<3H", image, 58)
     headers = [struct.unpack_from("<IIQQQQI", image, table + i * size) for i in range(count)]
     sections = {_read_text(image, headers[names][4] + each[0]): each for each in headers}
     _, _, _, start, offset, length, _ = sections[".text"]
     go = next((each for name, each in sections.items() if name.endswith(".gopclntab")), None)
     symbols = sections.get(".symtab") or sections.get(".dynsym")
-    named = [*_list_go_functions(image, go[4], start)] if go else []
+    named = [(at, *name_go(symbol)) for at, symbol in _list_go_functions(image, go[4], start)] if go else []
     # Some tables do not say where the code begins. A wrong guess would put breakpoints into the middle of instructions.
     # Go fills the gap before a function with breakpoints, which shows whether the addresses are right.
     if sum(image[address - start + offset - 1] == BREAKPOINT for address, _, _ in named) < len(named) / 2:
@@ -62,7 +70,7 @@ def _read_elf(image: mmap.mmap) -> dict[int, Function]:
     if not named and symbols:
         is_go = ".go.buildinfo" in sections
         for address, symbol in _list_symbols(image, symbols[4], symbols[5], headers[symbols[6]][4]):
-            name, publisher = shorten_go_name(symbol) if is_go else (demangle(symbol), "")
+            name, publisher = name_go(symbol) if is_go else (demangle(symbol), "")
             named.append((address, name, publisher))
     found = (
         (address - start + offset, name, publisher)
@@ -86,8 +94,8 @@ def _list_symbols(image: mmap.mmap, offset: int, size: int, names: int) -> Itera
             yield address, _read_text(image, names + name)
 
 
-def _list_go_functions(image: mmap.mmap, table: int, text: int) -> Iterator[tuple[int, str, str]]:
-    """Yields the address, the name and the publisher of each function. `text` is the address of the program's code."""
+def _list_go_functions(image: mmap.mmap, table: int, text: int) -> Iterator[tuple[int, str]]:
+    """Yields the address and the symbol of each function. `text` is the address of the program's code."""
     release = GO_TABLES.get(image[table : table + 6])
     if release is None:
         return
@@ -100,7 +108,7 @@ def _list_go_functions(image: mmap.mmap, table: int, text: int) -> Iterator[tupl
     first = table + entries
     for address, details in layout.iter_unpack(image[first : first + count * layout.size]):
         (name,) = struct.unpack_from("<i", image, first + details + layout.size // 2)
-        yield base + address, *shorten_go_name(_read_text(image, table + names + name))
+        yield base + address, _read_text(image, table + names + name)
 
 
 def shorten_go_name(symbol: str) -> tuple[str, str]:

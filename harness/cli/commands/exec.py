@@ -11,6 +11,7 @@ from sunder.harness.common import exits, processes, screen
 from sunder.harness.common.dates import choose_date, read_date
 from sunder.harness.common.errors import UsageError
 from sunder.harness.worlds.lockstep.single_command import find_failure
+from sunder.harness.worlds.lockstep.stalls import is_overloaded
 
 SEED_MAX = 2**63 - 1
 
@@ -49,6 +50,10 @@ def exec_(words: tuple[str, ...], seed: int, seeds: int, date: str | None, worke
         screen.note(f"UNKNOWN  seed {failure.seed}: {refusal}. Lockstep cannot continue.")
     else:
         screen.note(f"FAILED  seed {failure.seed}: exit status {failure.end.status}")
+    if is_overloaded(failure.seed):
+        screen.note(
+            "load    With this seed, a thread may wait 0.2 s for the CPU, as on an overloaded machine."
+        )
     for text in dict.fromkeys(each.text for each in failure.end.gaps if each.failed_ns):
         screen.note(f"gap     {text}. That may explain the failure.")
     screen.note(f"repeat  sunder exec --seed {failure.seed} --date {date} -- {shlex.join(words)}")

@@ -83,6 +83,7 @@ def _launch(start: Start, seed: int, folder: Path, *, is_live: bool) -> Run:
         start,
         seed=seed,
         stall_share=stalls.draw_stall_share(seed),
+        is_overloaded=stalls.is_overloaded(seed),
         preemption_share=stalls.draw_preemption_share(seed),
     )
     folder.mkdir()

@@ -15,6 +15,13 @@ STALL_TURNS = (2_000, 400, 80)
 """A thread stalls in one of this many turns, and the seed chooses. Computing takes no time, so requests would hardly ever
 overlap without stalls."""
 
+OVERLOADED_SEEDS = 3
+
+
+def is_overloaded(seed: int) -> bool:
+    """Only `sunder exec` asks. In a cluster, such long stalls would be faults that no history records."""
+    return seed % OVERLOADED_SEEDS == 0
+
 
 def draw_stall_share(seed: int) -> float:
     return 1 / STALL_TURNS[Draws(seed)("stalls") % len(STALL_TURNS)]

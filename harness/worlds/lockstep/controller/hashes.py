@@ -6,18 +6,15 @@ would join its threads in another order. Here, an object gets the next number wh
 
 from __future__ import annotations
 
-import asyncio
 import ctypes
 import gc
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from itertools import count, pairwise
 from typing import Any
 from weakref import ref
-
-from sunder.harness.worlds.nodes import names
 
 _numbers = count()
 _hashes: dict[int, tuple[int, ref[object]]] = {}
@@ -90,28 +87,3 @@ def _forget_collected(_phase: str, _details: object) -> None:
         address = _condemned.pop()
         if (known := _hashes.get(address)) and known[1]() is None:
             del _hashes[address]
-
-
-class _Future(asyncio.Future[Any]):
-    pass
-
-
-class _Task(asyncio.Task[Any]):
-    pass
-
-
-def _create_task(
-    loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, Any], **options: Any
-) -> _Task:
-    return _Task(coroutine, loop=loop, **options)
-
-
-class Loop(names.Loop):
-    """Makes tasks and futures from classes in Python, which `number_objects` can change."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.set_task_factory(_create_task)  # pyright: ignore[reportArgumentType]  no generator becomes a task
-
-    def create_future(self) -> asyncio.Future[Any]:
-        return _Future(loop=self)

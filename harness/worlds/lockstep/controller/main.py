@@ -30,7 +30,8 @@ from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.lockstep import messages, own_classes
 from sunder.harness.worlds.lockstep.controller import supervisor
 from sunder.harness.worlds.lockstep.controller.clients import ImagePrograms
-from sunder.harness.worlds.lockstep.controller.hashes import Loop, number_objects
+from sunder.harness.worlds.lockstep.controller.hashes import number_objects
+from sunder.harness.worlds.lockstep.controller.loop import Loop
 from sunder.harness.worlds.lockstep.controller.machines import Machines, SimulatedNodes
 from sunder.harness.worlds.lockstep.messages import Answer, Event, Job
 from sunder.harness.worlds.lockstep.world import Lockstep

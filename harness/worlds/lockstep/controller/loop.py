@@ -1,0 +1,51 @@
+"""The event loop of the controller. Its timers are exact to the nanosecond, as in the simulator."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import select
+import selectors
+import struct
+from collections.abc import Coroutine
+from typing import Any
+
+from sunder.history.generator import SECOND
+
+_ppoll = ctypes.CDLL(None).ppoll
+
+
+class Loop(asyncio.SelectorEventLoop):
+    """Makes tasks and futures from classes in Python, which `number_objects` can change."""
+
+    def __init__(self) -> None:
+        super().__init__(_Selector())
+        self._clock_resolution = 0.5 / SECOND  # asyncio runs timers this much too early
+        self.set_task_factory(_create_task)  # pyright: ignore[reportArgumentType]  no generator becomes a task
+
+    def create_future(self) -> asyncio.Future[Any]:
+        return _Future(loop=self)
+
+
+class _Selector(selectors.EpollSelector):
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        """Waits with `ppoll`, whose timeout the supervisor does not round."""
+        if not timeout:
+            return super().select(timeout)
+        entry = ctypes.create_string_buffer(struct.pack("ihh", self.fileno(), select.POLLIN, 0))
+        span = struct.pack("qq", *divmod(round(timeout * SECOND), SECOND))
+        return super().select(0) if _ppoll(entry, 1, span, None) else []
+
+
+class _Future(asyncio.Future[Any]):
+    pass
+
+
+class _Task(asyncio.Task[Any]):
+    pass
+
+
+def _create_task(
+    loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, Any], **options: Any
+) -> _Task:
+    return _Task(coroutine, loop=loop, **options)
