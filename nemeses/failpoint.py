@@ -28,9 +28,6 @@ SEND_UNSYNCED, SEND_AFTER_SILENCE = "after send with unsynced data", "after send
 WRITE_ACROSS_SECTORS = "after a write across sectors"
 """The failpoints that only lockstep sees."""
 
-NOT_REACHED = "did not reach the failpoint"
-"""Part of the evidence of a fault that has waited in vain."""
-
 DESTRUCTIVE = ("after delete *", "after truncate *")
 
 MOMENTS = {
@@ -63,13 +60,16 @@ class AtFailpoint(OfNodes, frozen=True):
     """The maximum time to wait until a thread reaches the failpoint."""
     during: str = ""
     """What else goes on, such as a maintenance operation. Each such activity has its own failpoints to choose from."""
+    delay_ns: int = 0
+    """The time before that wait. A node that is hit while it starts spends this time on one more start."""
 
     def problem(self) -> str:
         if len(self.nodes) != 1:
             return "a failpoint is inside one process: name one node"
         if not 0 <= self.hold_ns <= HOLD_NS_MAX:
             return "hold must be between 0s and 5s"
-        return "" if 0 < self.wait_ns <= WAIT_NS_MAX else "wait must be longer than 0s, and at most 60s"
+        has_time = 0 <= self.wait_ns <= WAIT_NS_MAX and self.delay_ns + self.wait_ns > 0
+        return "" if has_time else "wait must be longer than 0s, and at most 60s"
 
 
 class HoldAtFailpoint(AtFailpoint, frozen=True, tag="hold-at-failpoint"):

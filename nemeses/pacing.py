@@ -40,7 +40,13 @@ def order_schedule(schedule: Schedule, history: History) -> Schedule:
 def order_events(schedule: Schedule, matching: Matched) -> Schedule:
     """Like `order_schedule`, for events that are already paired with their operations."""
     after = {id(event): tuple(sorted(orders)) for event, orders in _predecessors(matching)}
-    return change_events(schedule, lambda event: {"after": after[id(event)]})
+    return loosen(change_events(schedule, lambda event: {"after": after[id(event)]}))
+
+
+def loosen(schedule: Schedule) -> Schedule:
+    """Removes what fits only the exact times of the original run."""
+    faults = tuple(msgspec.structs.replace(each, lookahead=None) for each in schedule.faults)
+    return msgspec.structs.replace(schedule, faults=faults, leader_questions=())
 
 
 def match_schedule(schedule: Schedule, history: History) -> Matched | None:
@@ -95,7 +101,7 @@ def change_gaps(schedule: Schedule, change: Callable[[int, int], float]) -> Sche
     times = {0: 0}
     for before_ns, at_ns in pairwise(sorted({0, *(event.time for event in schedule.events)})):
         times[at_ns] = times[before_ns] + ceil(change(at_ns, at_ns - before_ns))
-    moved, last_ns = change_events(schedule, lambda event: {"time": times[event.time]}), max(times)
+    moved, last_ns = change_events(loosen(schedule), lambda event: {"time": times[event.time]}), max(times)
     return msgspec.structs.replace(moved, end=max(0, schedule.end + times[last_ns] - last_ns))
 
 

@@ -24,7 +24,7 @@ from sunder.history.generator import (
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.journal import UNDECODABLE, describe_decoding_error
 from sunder.history.op import NEMESIS
-from sunder.nemeses.failpoint import WAIT_NS_MAX, AtFailpoint
+from sunder.nemeses.failpoint import WAIT_NS_MAX, AtFailpoint, CrashAtFailpoint
 from sunder.nemeses.fault import Action, Disruption, Heal, Restart, Settle, tag_of, takes_nodes, undo
 from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolve_targets
 
@@ -34,6 +34,9 @@ _BYTES_MAX = 1 << 30
 
 LEFT_STARTING = "left_starting"
 """The field of a completed fault's `meta` that says whether restarted nodes were still starting."""
+
+LOOKAHEAD, LEADER_QUESTION = "lookahead", "leader-question"
+"""What a history needs for an exact schedule: a field in the `meta` of each step, and a kind of observation."""
 
 Moment = Annotated[int, msgspec.Meta(ge=0)]
 
@@ -61,6 +64,21 @@ SERIES_MAX = 1_000
 """An upper limit for the number of faults in one injection. The faults of injection i are numbered from `SERIES_MAX * i`."""
 
 
+class Lookahead(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """All that a step takes from the other steps of its plan. With this, it acts the same in any schedule."""
+
+    gap_ns: int = 0
+    """The planned time until the next step."""
+    delay_ns: Moment = 0
+    """How long a heal waits, because its fault was injected late."""
+    is_brief: bool = False
+    """Whether it is a pause that the node ends by itself after `gap_ns`."""
+    patience_ns: int = NEVER
+    """How long it waits for nodes that start or join."""
+    has_more: bool = False
+    """For the end of a round: whether another one follows."""
+
+
 class TimedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """A fault to inject. `time`, `order` and `after` have the same meaning as for operations.
 
@@ -79,6 +97,8 @@ class TimedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     """Whether this step began before an earlier one was proved. A replay does not wait for that proof either."""
     awaits_write_ns: int = 0
     """In a dense plan, how long this step waits for an acknowledged write. It is injected right after that write."""
+    lookahead: Lookahead | None = None
+    """That of the original run, if its world repeats exactly."""
 
 
 class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -105,6 +125,8 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     healed after this event."""
     keys: tuple[str, ...] = ()
     """Keys for the final reads. If there are none, all keys of the workload are read."""
+    leader_questions: tuple[Moment, ...] = ()
+    """When sunder has asked the nodes who leads, apart from its regular questions."""
 
     @property
     def events(self) -> tuple[TimedOp | TimedFault, ...]:
@@ -145,6 +167,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
                     aim=str(op.meta.get("aim", "")),
                     left_starting=o.complete is not None and bool(o.complete.meta.get(LEFT_STARTING)),
                     overlaps=op.key is not None,
+                    lookahead=msgspec.convert(op.meta.get(LOOKAHEAD), Lookahead | None),
                 )
                 for op, o in found
                 if o.process == NEMESIS
@@ -163,6 +186,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             ops=tuple(ops),
             faults=tuple(faults),
             end=history.event(healed).time if healed != NEVER else 0,
+            leader_questions=tuple(o.invoke.time for o in history.select_observations(LEADER_QUESTION)),
         )
 
 
@@ -171,6 +195,8 @@ class _Reached(msgspec.Struct):
 
     failpoint: str = ""
     armed: str = ""
+    reached: str = ""
+    delay_ns: Moment | None = None
 
 
 class _FailpointEvidence(msgspec.Struct):
@@ -181,10 +207,19 @@ def _pin_failpoint(o: Operation, fault: Action) -> Action:
     """Gives a fault at a failpoint the failpoint that it has hit, and enough time to reach it. Leaves other faults as they are.
 
     If the fault has reached no failpoint, it gets the first one that was armed, so that a replay chooses no new one.
+    An exact schedule arms the failpoint at the original time, and turns a miss into a wait of the same length.
     """
     if not isinstance(fault, AtFailpoint) or o.complete is None or o.type != "ok":
         return fault
     seen = msgspec.convert(o.complete.value, _FailpointEvidence).after
+    if LOOKAHEAD in o.invoke.meta and seen.delay_ns is not None:
+        is_missed = not (seen.reached or (isinstance(fault, CrashAtFailpoint) and fault.starting))
+        return msgspec.structs.replace(
+            fault,
+            failpoint=seen.reached or seen.armed or fault.failpoint,
+            delay_ns=seen.delay_ns,
+            wait_ns=0 if is_missed and seen.delay_ns else fault.wait_ns,
+        )
     # The original first had to learn, and a replay begins to wait at once.
     if seen.failpoint and not fault.failpoint:
         wait_ns = min(fault.wait_ns + o.complete.time - o.invoke.time, WAIT_NS_MAX)

@@ -131,6 +131,7 @@ class Etcd(sunder.Database):
         varies=(2, 2, 10),
     )
     audit_lag = sunder.option("revisions that the maintenance `audit` looks back", 0, varies=(0, 0, 0, 1000))
+    log_level = sunder.option("what the nodes log", "warn", "info", "debug")
     election_ms = sunder.option(
         "time without a leader after which a node starts an election", 1000, varies=(300, 500, 500, 500, 500)
     )
@@ -141,7 +142,7 @@ class Etcd(sunder.Database):
             set_variables(
                 {flag: getattr(self, name) for name, flag in RENAMED.items() if self.is_tuned(name)}
             )
-            + f"etcd --name {node.name} --data-dir {self.data}/etcd --initial-cluster {cluster} --log-level warn "
+            + f"etcd --name {node.name} --data-dir {self.data}/etcd --initial-cluster {cluster} --log-level {self.log_level} "
             f"--initial-cluster-state {'existing' if self.membership.joins else 'new'} "
             f"--listen-client-urls http://0.0.0.0:{node.port} --advertise-client-urls http://{node.address}:{node.port} "
             f"--listen-peer-urls http://0.0.0.0:2380 --initial-advertise-peer-urls http://{node.address}:2380"

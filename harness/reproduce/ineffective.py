@@ -8,7 +8,7 @@ from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.repetition import count_copies
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS
-from sunder.nemeses.failpoint import NOT_REACHED, SEND_UNSYNCED
+from sunder.nemeses.failpoint import SEND_UNSYNCED
 from sunder.nemeses.fault import FAMILY_OF
 
 
@@ -48,7 +48,7 @@ def _found_all_synced(fault: Operation, history: History) -> bool:
     if fault.f == "power-loss-at-failpoint" and description(fault).get("failpoint") == SEND_UNSYNCED:
         during = (o for o in history.client if fault.index < o.end < fault.end)
         has_written = any(o.type == "ok" and is_write(o) for o in during)
-        return has_written and NOT_REACHED in str(seen_after(fault).get("problem"))
+        return has_written and seen_after(fault).get("reached") == ""
     if fault.f != "power-loss" or fault.type != "ok":
         return False
     states = {"before": "running", "after": "dead"}

@@ -159,7 +159,8 @@ class Stepper:
                 thread.cpu_ns += used_ns
                 thread.process.cpu_ns += used_ns
                 thread.steps, thread.quiet_calls = thread.steps + 1, 0
-                scheduler.trace.add(scheduler.now_ns, thread.label, what)
+                if not thread.node.is_controller:  # only what it sends counts
+                    scheduler.trace.add(scheduler.now_ns, thread.label, what)
                 return not thread.is_dead
             thread.quiet_calls += 1
             if not thread.quiet_calls % QUIET_CALLS_MAX:  # it may be waiting for a file

@@ -1,4 +1,4 @@
-"""The trace of a run: one line for each step of a thread, for the bytes that it sends or writes, and for each file of data.
+"""The trace of a run: one line for each step on a node, for all bytes that are sent or written, and for each file of data.
 
 Two runs are equal if their traces are. The lines contain no addresses, because these differ between machines.
 """

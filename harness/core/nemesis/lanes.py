@@ -9,13 +9,18 @@ from dataclasses import dataclass
 from typing import Literal, get_args
 
 from sunder.harness.core.nemesis.plan import Plan
+from sunder.history.generator import NEVER
 from sunder.nemeses import fault as faults
 from sunder.nemeses.fault import Action, Heal
-from sunder.nemeses.schedule import TimedFault, split_round
+from sunder.nemeses.schedule import Lookahead, TimedFault, split_round
+from sunder.nemeses.target import nodes_in
 
 Lane = Literal["processes", "links", "clocks", "clients"]
 
 ALL: tuple[Lane, ...] = get_args(Lane)
+
+BRIEF_NS = 50_000_000
+"""On real nodes, a pause that is planned for less than this ends without a further command."""
 
 
 @dataclass(eq=False)
@@ -26,23 +31,24 @@ class OpenStep:
     """Its place in the plan."""
     lanes: tuple[Lane, ...]
     """The lanes that it needs now."""
-    brief_ns: int | None = None
-    """The length of a pause that is so short that the node ends it by itself."""
-    due_ns: int | None = None
-    """The earliest time for a heal whose fault was injected late. No later step begins until then, so that the order stays."""
+    lookahead: Lookahead
+    is_delayed: bool
+    """Whether its delay lasts. No later step begins meanwhile, so that the order stays."""
 
 
 class Lanes:
     """The open steps of a nemesis, and the lanes that they hold."""
 
-    def __init__(self, plan: Plan, needs_all: Callable[[Action], bool], *, overlap: bool) -> None:
-        """A fault that `needs_all` runs alone. Unless steps may `overlap`, all of them do."""
+    def __init__(
+        self, plan: Plan, needs_all: Callable[[Action], bool], end_ns: int, *, overlap: bool
+    ) -> None:
+        """A fault that `needs_all` runs alone. Unless steps may `overlap`, all of them do. The plan ends at `end_ns`."""
         self.overlap = overlap
         self.open: dict[str | None, OpenStep] = {}
         """The open steps, by the key of their operations. A step that begins beside another has its lane as its key."""
         self.on_free: Callable[[], None] = lambda: None
         """Called when an open step lets further ones begin."""
-        self._plan, self._needs_all = plan, needs_all
+        self._plan, self._needs_all, self._end_ns = plan, needs_all, end_ns
         self._late_ns: dict[Lane, int] = {}
         """For each lane whose latest step was a fault, how long after its time in the plan this fault was injected."""
 
@@ -54,17 +60,33 @@ class Lanes:
     def has_room(self) -> bool:
         """Whether the next step of the plan may begin beside the open ones."""
         plan, steps = self._plan, self.open.values()
-        if plan.position >= len(plan.steps) or any(step.due_ns is not None for step in steps):
+        if plan.position >= len(plan.steps) or any(step.is_delayed for step in steps):
             return False
         return self._fits_beside(plan.steps[plan.position], [lane for step in steps for lane in step.lanes])
 
-    def begin(self, fault: Action) -> OpenStep:
+    def begin(self, fault: Action, now_ns: int, *, predict_heal: Callable[[Action], Action]) -> OpenStep:
         """Takes the next step of the plan. If a fault was late, its heal waits as long, so that the fault keeps its length."""
-        step, planned = OpenStep(self._plan.take(), self._list_needed(fault)), self._plan.steps
-        late_ns = self._late_ns.pop(list_lanes(fault)[0], None)
-        if late_ns is not None and isinstance(fault, Heal) and self.overlap and step.position < len(planned):
-            step.due_ns = planned[step.position].time + late_ns
-        return step
+        position, lanes = self._plan.take(), self._list_needed(fault)
+        late_ns, planned = (
+            self._late_ns.pop(list_lanes(fault)[0], None),
+            self._plan.steps[position : position + 2],
+        )
+        if not (self.overlap and planned):
+            return OpenStep(position, lanes, Lookahead(), is_delayed=False)
+        present, *later = planned
+        gap_ns = (later[0].time if later else self._end_ns) - present.time
+        is_late = late_ns is not None and isinstance(fault, Heal)
+        is_brief = isinstance(fault, faults.Pause) and any(
+            gap_ns + each.awaits_write_ns < BRIEF_NS and predict_heal(each.fault) == faults.undo(fault)
+            for each in later
+        )
+        lookahead = present.lookahead or Lookahead(
+            gap_ns=gap_ns,
+            delay_ns=max(0, present.time + (late_ns or 0) - now_ns) if is_late else 0,
+            is_brief=is_brief,
+            patience_ns=_find_patience_ns(self._list_upcoming(position, lanes)),
+        )
+        return OpenStep(position, lanes, lookahead, is_delayed=lookahead.delay_ns > 0)
 
     def note_injection(self, fault: Action, late_ns: int) -> None:
         """Notes how long after its time in the plan a fault was injected."""
@@ -80,15 +102,14 @@ class Lanes:
     def end_round(self) -> None:
         self._late_ns.clear()
 
-    def list_upcoming(self, step: OpenStep | None) -> Sequence[TimedFault]:
+    def _list_upcoming(self, position: int, lanes: tuple[Lane, ...]) -> Sequence[TimedFault]:
         """Returns this step and the later ones of its round, if they may begin before its nodes have started."""
-        position = step.position if step else max(0, self._plan.position - 1)
         planned, _ = split_round(self._plan.steps[position:])
-        if not self.overlap or not planned:
+        if not planned:
             return ()
         # Steps in other lanes do not wait anyway. The last of them may leave a fault that keeps nodes from starting.
-        while step and step.lanes != ALL and len(planned) > 2 and not faults.takes_nodes(planned[2].fault):
-            if not self._fits_beside(planned[1], step.lanes[:1]):
+        while lanes != ALL and len(planned) > 2 and not faults.takes_nodes(planned[2].fault):
+            if not self._fits_beside(planned[1], lanes[:1]):
                 break
             planned = [planned[0], *planned[2:]]
         return planned if self._plan.may_outlast(planned[0]) else ()
@@ -99,6 +120,25 @@ class Lanes:
 
     def _list_needed(self, fault: Action) -> tuple[Lane, ...]:
         return ALL if self._needs_all(fault) else list_lanes(fault)
+
+
+def _find_patience_ns(planned: Sequence[TimedFault]) -> int:
+    """Returns how long the first step may wait for nodes. Then a fault is due that need not wait for them.
+
+    Faults that take further nodes away wait, and so do the heals of these faults.
+    """
+    if not planned or isinstance(planned[0].fault, faults.Quiesce):
+        return NEVER
+    taken = {*nodes_in(planned[0].fault)} if faults.takes_nodes(planned[0].fault) else set[str]()
+    waits_ns = 0
+    for each in planned[1:]:
+        waits_ns += each.awaits_write_ns
+        hit = {*nodes_in(each.fault)}
+        if faults.takes_nodes(each.fault):
+            taken |= hit
+        elif isinstance(each.fault, faults.Disruption) or not hit or not hit <= taken:
+            return waits_ns + each.time - planned[0].time
+    return NEVER
 
 
 def list_lanes(fault: Action) -> tuple[Lane, ...]:

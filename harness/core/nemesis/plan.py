@@ -38,6 +38,12 @@ class Plan:
         return self.steps[self.position :]
 
     @property
+    def has_more(self) -> bool:
+        """Whether steps are left. A replayed round that settles also counts those that its original had left."""
+        lookahead = self.steps[self.position - 1].lookahead if self.is_settling else None
+        return bool(self.remaining or (lookahead and lookahead.has_more))
+
+    @property
     def next_round(self) -> tuple[Sequence[TimedFault], TimedFault | None]:
         """The remaining steps of the present round, and the `Settle` that ends it. A last round may have none."""
         return split_round(self.remaining)

@@ -1,7 +1,7 @@
 """Keeps the work that continues after its fault has completed: restarts, membership changes, and heals that failed."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 
 from sunder.harness.common.errors import NodeProblem
@@ -11,10 +11,9 @@ from sunder.harness.core.spec.running_world import Unsupported
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 from sunder.nemeses.custom import Custom, EndCustom
-from sunder.nemeses.fault import Action, Disruption, Evidence, Quiesce, is_instant, takes_nodes
+from sunder.nemeses.fault import Action, Evidence, is_instant, takes_nodes
 from sunder.nemeses.membership import TOO_FEW, RingFault, SettleRing
 from sunder.nemeses.process import Restart
-from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import nodes_in
 
 SETTLE_NS_MAX = 10_000_000_000
@@ -27,13 +26,13 @@ class Unfinished:
     def __init__(
         self,
         cluster: RunningCluster,
-        upcoming: Callable[[], Sequence[TimedFault]],
+        patience_ns: Callable[[], int],
         overlaps: Callable[[], bool],
     ) -> None:
-        """`upcoming` returns the present fault and the later ones. `overlaps` says whether faults may disturb each other."""
+        """`patience_ns` returns until when to wait for nodes. `overlaps` says whether faults may disturb each other."""
         self._cluster = cluster
         self._world = cluster.world
-        self._upcoming = upcoming
+        self._patience_ns = patience_ns
         self._overlaps = overlaps
         self._starting: set[str] = set()
         self._changing: asyncio.Task[Evidence] | None = None
@@ -54,25 +53,6 @@ class Unfinished:
             raise Unsupported("an earlier change of the members has not ended")
         await self.await_nodes()
         self._starting -= {*nodes_in(fault)}
-
-    def _patience_ns(self) -> int:
-        """Returns until when to wait for nodes. Then a fault is due that need not wait for them.
-
-        Faults that take further nodes away wait, and so do the heals of these faults.
-        """
-        planned = self._upcoming()
-        if not planned or isinstance(planned[0].fault, Quiesce):
-            return NEVER
-        taken = {*nodes_in(planned[0].fault)} if takes_nodes(planned[0].fault) else set[str]()
-        waits_ns = 0
-        for each in planned[1:]:
-            waits_ns += each.awaits_write_ns
-            hit = {*nodes_in(each.fault)}
-            if takes_nodes(each.fault):
-                taken |= hit
-            elif isinstance(each.fault, Disruption) or not hit or not hit <= taken:
-                return self._world.now_ns() + waits_ns + each.time - planned[0].time
-        return NEVER
 
     # Restarts
 

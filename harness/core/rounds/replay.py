@@ -1,6 +1,7 @@
 """A round that repeats the operations and faults of a schedule, each at its recorded time."""
 
 from bisect import bisect_left
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -19,10 +20,25 @@ class ReplayRound(Round):
         self._schedule = self.test.schedule
         self._ops = sorted(self._schedule.ops, key=_sort_key)
         """The operations that have not begun."""
+        self._asking: Any = None
+        """The task that repeats the questions for the leader."""
+
+    async def start(self) -> None:
+        if self._schedule.leader_questions:
+            self._asking = self.session.world.spawn(self._repeat_questions(), name="questions")
+
+    async def _repeat_questions(self) -> None:
+        for time_ns in self._schedule.leader_questions:
+            await self.session.world.sleep(max(0, time_ns - self.now_ns()))
+            self.ask_for_leader()
+
+    def close(self) -> None:
+        if self._asking:
+            self._asking.cancel()
 
     @property
     def has_more(self) -> bool:
-        return bool(self.plan.remaining or self._ops)
+        return self.plan.has_more or bool(self._ops)
 
     async def await_service(self) -> bool:
         return True

@@ -12,6 +12,7 @@ from sunder.harness.core.cluster.own_load import shape_load
 from sunder.harness.core.rounds.clients import GRACE_NS, Clients
 from sunder.harness.core.session import Session
 from sunder.history.generator import Generator
+from sunder.nemeses.schedule import LEADER_QUESTION
 
 
 class Round(ABC):
@@ -29,7 +30,7 @@ class Round(ABC):
     @property
     def has_more(self) -> bool:
         """Whether faults or operations are left after the present round."""
-        return bool(self.plan.remaining)
+        return self.plan.has_more
 
     @abstractmethod
     async def await_service(self) -> bool:
@@ -57,6 +58,11 @@ class Round(ABC):
         """Ends all clients at once, even after an error."""
 
     # What implementations share
+
+    def ask_for_leader(self) -> None:
+        if self.test.world.pacing.records_timing:
+            self.session.recorder.observe(LEADER_QUESTION, None)
+        self.session.cluster.ask_for_leader()
 
     def make_operations(self, rate: float) -> Generator:
         """Returns the operations of the workload at this rate, on the keys that are in use at each time."""

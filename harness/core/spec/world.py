@@ -45,6 +45,8 @@ class Pacing(NamedTuple):
     """How many of sunder's own reads run at the same time through one node."""
     polls_nodes: bool = True
     """Whether to follow the nodes' logs and resources all the time, so that an interrupted run keeps them."""
+    records_timing: bool = False
+    """Whether the history has all that a schedule needs to repeat overlapping steps at their exact times."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -16,6 +16,7 @@ from sunder.harness.core.spec.world import Diagnosis, Pacing, Tell
 from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.world import ContainerWorld
+from sunder.history.history import History
 from sunder.lockstep import TRACE, Dump
 from sunder.nemeses.schedule import Schedule, reseeded
 
@@ -40,7 +41,7 @@ class Lockstep(ContainerWorld):
     records_functions = True
     repeats_rounds = True
     measures = ()
-    pacing = Pacing(stretch_max=1, readers_max=1)
+    pacing = Pacing(stretch_max=1, readers_max=1, records_timing=True)
 
     preempt: int = option(
         "stop a thread between two instructions after one of N system calls; by default, the seed decides",
@@ -81,6 +82,11 @@ class Lockstep(ContainerWorld):
         from sunder.harness.worlds.lockstep import outside
 
         return outside.try_database(self, test, tell)
+
+    @classmethod
+    def pace(cls, schedule: Schedule, read_history: Callable[[], History | None]) -> Schedule:
+        is_exact = schedule.world == cls.name and all(each.lookahead for each in schedule.faults)
+        return schedule if is_exact else super().pace(schedule, read_history)
 
     @classmethod
     def repeat(cls, schedule: Schedule, attempt: int) -> Schedule:

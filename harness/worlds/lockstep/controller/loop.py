@@ -8,6 +8,7 @@ import select
 import selectors
 import struct
 from collections.abc import Coroutine
+from itertools import count
 from typing import Any
 
 from sunder.history.generator import SECOND
@@ -20,11 +21,26 @@ class Loop(asyncio.SelectorEventLoop):
 
     def __init__(self) -> None:
         super().__init__(_Selector())
+        self._serials = count()
         self._clock_resolution = 0.5 / SECOND  # asyncio runs timers this much too early
         self.set_task_factory(_create_task)  # pyright: ignore[reportArgumentType]  no generator becomes a task
 
     def create_future(self) -> asyncio.Future[Any]:
         return _Future(loop=self)
+
+    def call_at(self, when: float, *arguments: Any, **options: Any) -> asyncio.TimerHandle:  # pyright: ignore[reportIncompatibleMethodOverride]
+        time = _Time(round(when, 9))
+        time.rank = float(time), next(self._serials)
+        return super().call_at(time, *arguments, **options)
+
+
+class _Time(float):
+    """Lets the older of two equal timers run first. In asyncio's heap, their order would depend on all other timers."""
+
+    rank: tuple[float, int]
+
+    def __lt__(self, other: float) -> bool:
+        return self.rank < other.rank if isinstance(other, _Time) else float(self) < other
 
 
 class _Selector(selectors.EpollSelector):

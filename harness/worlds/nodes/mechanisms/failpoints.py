@@ -24,7 +24,6 @@ from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
 from sunder.nemeses.failpoint import (
     ANY_MOMENT,
     MOMENTS,
-    NOT_REACHED,
     Catalog,
     CrashAtFailpoint,
     FailpointFault,
@@ -127,9 +126,13 @@ class Failpoints(Mechanism):
         is_starting = isinstance(fault, CrashAtFailpoint) and fault.starting
         catalogs = self._moments if fault.failpoint == ANY_MOMENT else self._catalogs
         catalog = catalogs[STARTING if is_starting else fault.during]
-        if is_starting and not (fault.failpoint or catalog.seen):
+        began_ns = self.now_ns()
+        if is_starting and (fault.delay_ns or not (fault.failpoint or catalog.seen)):
             await self._learn_start(node)
+        learned_ns = self.now_ns()
         await self._attach(node, restarts=is_starting)
+        if fault.delay_ns and not is_starting:
+            await asyncio.sleep(fault.delay_ns / 1e9)
         if not (is_starting or fault.failpoint):
             await self._learn(node, catalog)
         failpoints = [fault.failpoint] if fault.failpoint else self._choose(catalog, preferred)
@@ -140,10 +143,14 @@ class Failpoints(Mechanism):
             counts = ARMED_COUNTS[2:3] if is_starting else ARMED_COUNTS
             stages = [failpoints[:count] for count in counts if failpoints]
             parts = len(counts)
-        seen = await self._await_failpoint(node, fault, stages, fault.wait_ns / 1e9 / parts, catalog)
+        seen, armed_ns = await self._await_failpoint(
+            node, fault, stages, fault.wait_ns / 1e9 / parts, catalog
+        )
         injected_ns = self.now_ns() - (seen.ago_ns if seen.reached else 0)
         after: dict[str, object] = {
             "armed": next(iter(failpoints), ""),
+            "reached": seen.reached,
+            "delay_ns": (learned_ns if is_starting else armed_ns) - began_ns,
             CANDIDATES: failpoints[1 : 1 + CANDIDATES_MAX],
         }
         if not seen.held_ns:
@@ -219,8 +226,11 @@ class Failpoints(Mechanism):
         stages: Iterable[Sequence[str]],
         stage_seconds: float,
         catalog: Catalog,
-    ) -> FailpointAnswer:
-        """Arms one stage after another, until a hold has ended. Returns the agent's last answer."""
+    ) -> tuple[FailpointAnswer, int]:
+        """Arms one stage after another, until a hold has ended.
+
+        Returns the agent's last answer, and when the stage began that was reached, or else the present time.
+        """
         arm = FailpointRequest("arm", hold_ns=fault.hold_ns, freeze=isinstance(fault, CrashAtFailpoint))
         passed: dict[str, str] = {}
 
@@ -231,9 +241,9 @@ class Failpoints(Mechanism):
                 answer.held_ns = max(1, answer.ago_ns)
             return answer
 
-        seen = FailpointAnswer()
+        seen, armed_ns = FailpointAnswer(), 0
         for stage in stages:
-            deadline = time.monotonic() + stage_seconds
+            deadline, armed_ns = time.monotonic() + stage_seconds, self.now_ns()
             seen = await ask(replace(arm, failpoints=[*stage]))
             while seen.traced and not seen.held_ns and (seen.reached or time.monotonic() < deadline):
                 await asyncio.sleep(min(POLL_S, fault.wait_ns / 1e9 / POLLS_MIN))
@@ -247,7 +257,7 @@ class Failpoints(Mechanism):
             seen.held_ns = 0  # a hold may have ended just before, but the thread has gone on since then
         if fault.failpoint in ("", ANY_MOMENT):  # the node may have passed new ones
             catalog.add({name: publisher for name, publisher in passed.items() if name not in catalog.seen})
-        return seen
+        return seen, armed_ns if seen.reached else self.now_ns()
 
     async def _start_agent(self, node: RunningNode) -> None:
         await self._agents[node.name].ensure_running()
@@ -261,13 +271,13 @@ def _is_lasting(fault: FailpointFault) -> bool:
 
 
 def _explain_miss(node: str, fault: FailpointFault, seen: FailpointAnswer, known: int) -> str:
-    wait = f"within {fault.wait_ns / 1e9:g} s"
+    wait = f"within {(fault.wait_ns or fault.delay_ns) / 1e9:g} s"
     if seen.reached:
         return f"the hold {describe_place(seen.reached)} ended early"
     if fault.failpoint == ANY_MOMENT:
         return f"{node} reached none of the armed moments {wait}"
     if fault.failpoint:
-        return f"{node} {NOT_REACHED} `{fault.failpoint}` {wait}: correct its name, or increase `wait`"
+        return f"{node} did not reach the failpoint `{fault.failpoint}` {wait}: correct its name, or increase `wait`"
     if known:
         return f"{node} reached none of the armed failpoints {wait}"
     return f"{node} showed no failpoints: it was idle or very slow, or it has no symbols and writes no files"
