@@ -97,8 +97,9 @@ class TimedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     """Whether this step began before an earlier one was proved. A replay does not wait for that proof either."""
     awaits_write_ns: int = 0
     """In a dense plan, how long this step waits for an acknowledged write. It is injected right after that write."""
+    leader: str = ""
     lookahead: Lookahead | None = None
-    """That of the original run, if its world repeats exactly."""
+    """The leader and the lookahead in the original run, if its world repeats exactly."""
 
 
 class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -131,6 +132,10 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     @property
     def events(self) -> tuple[TimedOp | TimedFault, ...]:
         return (*self.ops, *self.faults)
+
+    @property
+    def length_ns(self) -> int:
+        return max((self.end, *(event.time for event in self.events)))
 
     def threads(self) -> dict[int, list[TimedOp | TimedFault]]:
         """The events of each thread in order. Faults belong to NEMESIS_THREAD."""
@@ -167,6 +172,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
                     aim=str(op.meta.get("aim", "")),
                     left_starting=o.complete is not None and bool(o.complete.meta.get(LEFT_STARTING)),
                     overlaps=op.key is not None,
+                    leader=str(op.meta.get(LEADER, "")),
                     lookahead=msgspec.convert(op.meta.get(LOOKAHEAD), Lookahead | None),
                 )
                 for op, o in found
@@ -174,6 +180,9 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             ]
         except msgspec.ValidationError as problem:
             raise Malformed(f"the history contains a fault that cannot be repeated ({problem})") from None
+        is_exact = any(
+            each.lookahead for each in faults
+        )  # then the faults of a stopped run last until its end
         return cls(
             name=header.name,
             world=header.world,
@@ -185,7 +194,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             config=header.config,
             ops=tuple(ops),
             faults=tuple(faults),
-            end=history.event(healed).time if healed != NEVER else 0,
+            end=history.event(healed).time if healed != NEVER else history.last_ns if is_exact else 0,
             leader_questions=tuple(o.invoke.time for o in history.select_observations(LEADER_QUESTION)),
         )
 
@@ -325,7 +334,7 @@ def _mistake(schedule: Schedule) -> str:
     """Describes the first contradiction in a schedule. Returns "" if there is none."""
     if not 1 <= schedule.concurrency <= limits.CLIENTS_MAX:
         return f"concurrency is {schedule.concurrency}; choose 1 to {limits.CLIENTS_MAX} clients"
-    latest_ns = max((schedule.end, *(event.time for event in schedule.events)))
+    latest_ns = schedule.length_ns
     if latest_ns > limits.RUN_SECONDS_MAX * 1e9:
         return f"the schedule takes {latest_ns / 1e9:g} s; at most {limits.RUN_SECONDS_MAX:g} s are possible"
     for i, op in enumerate(schedule.ops):

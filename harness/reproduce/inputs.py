@@ -130,6 +130,12 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
 
         return replace(found, witness=renumber(found.witness), context=renumber(found.context))
 
+    def find_end_ns(self, failure: AnomalyKey) -> int:
+        """Returns when the witness of an anomaly was complete, or 0 if that is unknown."""
+        history = self.read_history()
+        witness = history.at(self._find_anomalies()[failure].witness) if history else ()
+        return max(((o.complete or o.invoke).time for o in witness), default=0)
+
     def pace(self, world: str) -> Schedule:
         """Returns the schedule for a run in this world. It stays as it is if the original run has played it there."""
         if self.was_scheduled and world == self.settings.world:

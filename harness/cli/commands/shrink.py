@@ -153,5 +153,6 @@ def conclude(
 def words(event: TimedOp | TimedFault, schedule: Schedule) -> str:
     """Describes an operation or fault of a schedule in words."""
     if isinstance(event, TimedOp):
-        return f"client {event.thread}: {find_workload(schedule.workload).format_operation(event.f, event.key, event.value)}"
+        node = f" of {schedule.nodes[event.thread % len(schedule.nodes)]}" if schedule.nodes else ""
+        return f"client {event.thread}{node}: {find_workload(schedule.workload).format_operation(event.f, event.key, event.value)}"
     return describe_fault(event.fault, schedule.nodes)[1]

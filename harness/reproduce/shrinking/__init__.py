@@ -1,7 +1,8 @@
 """Finds the smallest schedule that shows a failure of a saved run. `sunder shrink` and campaigns call `shrink`.
 
-The steps are the same in every world (search.py). They choose candidates (guesses.py, excerpts.py, edits.py), and an
-oracle runs them (oracle.py). The world only says how to repeat a schedule, how often, and what an attempt may leave out.
+The passes are the same in every world (passes.py). They make candidates (guesses.py, excerpts.py, edits.py). The shrinker
+takes only simpler ones (shrinker.py), and the oracle runs them (oracle.py). The world only says how to repeat a schedule,
+how often, and what an attempt may leave out.
 """
 
 import time
@@ -21,9 +22,16 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import AnomalyKey, Result
 from sunder.harness.reproduce import inputs
-from sunder.harness.reproduce.repetition import repeat_in_rounds
-from sunder.harness.reproduce.shrinking.oracle import Failing, Oracle
-from sunder.harness.reproduce.shrinking.search import Search
+from sunder.harness.reproduce.confidence import Rate, attempts_needed
+from sunder.harness.reproduce.repetition import (
+    COPIES_MAX,
+    count_copies,
+    count_failed_copies,
+    repeat_in_rounds,
+)
+from sunder.harness.reproduce.shrinking import passes
+from sunder.harness.reproduce.shrinking.oracle import ATTEMPTS_MIN, Failing, Oracle
+from sunder.harness.reproduce.shrinking.shrinker import Shrinker
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
@@ -31,6 +39,15 @@ from sunder.nemeses.schedule import Schedule
 
 FREQUENCY_SHARE = 0.2
 """The share of the time for making the smallest schedule fail with most seeds."""
+
+NEEDS_SHARE = 2 / 3
+"""The share of a campaign's time for finding out what a failure needs."""
+
+GUESSES_FACTOR = 1 / 4
+"""Once a schedule has failed again, guesses get only this much of their share."""
+
+STREAK = 4
+"""A schedule fails often enough if this many new seeds in a row fail."""
 
 SIMULATOR_SEEDS = 8
 """With how many seeds the simulator tries a run that has failed in another world."""
@@ -131,34 +148,129 @@ def _search(
         oracle = Oracle(world, key[0], replace(source.identify(key), marks=wanted.marks), show, end)
         reserve_seconds = FREQUENCY_SHARE * (end - began) if world.repeats_rounds else 0
         oracle.until = end - reserve_seconds
-        search = Search(oracle, source, key, settings, source.pace(settings.world))
-        search = _minimise(search, operations_seconds)
-        if world.repeats_rounds:
-            search.make_frequent(min(end, time.monotonic() + reserve_seconds))
-    return search.settings, Shrunk(
-        schedule=search.best,
+        whole = source.pace(settings.world)
+        s = Shrinker(oracle, source, key, settings, whole, whole.length_ns)
+        if operations_seconds is not None:
+            _find_needs_first(s, operations_seconds)
+        before = copy(s)
+        _reduce(s)
+        instead = s.explain_events()
+        if not _confirm(s):  # only abridged runs fail, so begin again without them
+            s, before.interrupted = before, s.interrupted
+            _reduce(s)
+            instead = s.explain_events()
+        oracle.until = min(end, time.monotonic() + reserve_seconds)
+        is_minimal = s.found is not None and len(instead) == len(s.best.events)
+        copies = _make_frequent(s) if world.repeats_rounds else 1
+    return s.settings, Shrunk(
+        schedule=s.best,
         attempts=oracle.count,
-        result=search.found and search.found.result,
-        failure=search.failure,
+        result=s.found and s.found.result,
+        failure=s.failure,
         wanted=oracle.wanted,
-        minimal=search.minimal,
-        copies=search.copies,
-        knows_needs=search.knows_needs or search.minimal,
-        instead=search.instead,
-        interrupted=search.interrupted,
+        minimal=is_minimal,
+        copies=copies,
+        knows_needs=s.knows_needs,
+        instead=instead,
+        interrupted=s.interrupted,
         why=f"it failed in none of {oracle.count} attempts in {time.monotonic() - began:.0f} s",
     )
 
 
-def _minimise(search: Search, operations_seconds: float | None) -> Search:
-    if operations_seconds is not None:
-        search.find_needs_first(operations_seconds)
-    before = copy(search)
-    search.reduce()
-    if not search.confirm():  # only abridged runs fail, so begin again without them
-        search, before.interrupted = before, search.interrupted
-        search.reduce()
-    return search
+def _find_needs_first(s: Shrinker, rest_seconds: float) -> None:
+    """Finds the kinds of faults and the settings that the bug needs. Then leaves `rest_seconds` for all else.
+
+    While all operations are there, the bug has many chances to show. In a tiny schedule, any fault may seem needed
+    only because it shifts the timing.
+    """
+    oracle = s.oracle
+    oracle.is_thorough = True
+    with s.within(NEEDS_SHARE):
+        passes.keep_rounds(s)
+        passes.keep_all(s)
+        if s.found:
+            passes.find_needs(s)
+            s.knows_needs = True
+            passes.remove_other_failures(s)
+            passes.remove_nodes(s)
+    oracle.is_thorough = False
+    if s.source is not None:  # it may have lost its data in another way
+        oracle.wanted = replace(s.source.identify(s.failure), marks=oracle.wanted.marks)
+    if s.knows_needs:
+        oracle.until = min(oracle.until, time.monotonic() + rest_seconds)
+
+
+def _reduce(s: Shrinker) -> None:
+    """Runs all passes again and again, until they have no new candidate, or the time is over."""
+    oracle, futile = s.oracle, set[passes.Pass]()
+    oracle.passed.clear()  # they have passed in another kind of run
+    with s.within(1):
+        _try_abridging(s)
+        while s.found or s.sweep < ATTEMPTS_MIN:
+            best, count = s.best, oracle.count
+            for each, share in (passes.OPENING | passes.REDUCING).items():
+                if each in futile or not (s.found or each in passes.OPENING):
+                    continue
+                oracle.check_time()
+                is_optional, before = each in passes.GUESSES and s.found is not None, s.best
+                with s.within(share * GUESSES_FACTOR if is_optional else share):
+                    each(s)
+                if is_optional and s.best is before:
+                    futile.add(each)
+            if oracle.count == count and oracle.tries_other_seeds:
+                s.knows_needs |= bool(s.explain_events()) or not s.best.events
+                return
+            oracle.tries_other_seeds |= s.best is best
+            s.sweep += s.best is not best or not s.found
+
+
+def _try_abridging(s: Shrinker) -> None:
+    """If abridged runs have no witness, they may also miss the failure. So one must show it before they are trusted."""
+    if s.oracle.abridges and not s.test.world.abridge(s.test, s.failure[0]).observes:
+        s.oracle.check_time()
+        hint = s.oracle.once(s.settings, s.best, "the whole run")
+        s.oracle.abridges, s.found = hint is not None, s.found or hint
+        s.oracle.passed.clear()
+
+
+def _confirm(s: Shrinker) -> bool:
+    """Repeats the best schedule in a complete run, as its regression test will. False if its result is of no use."""
+    s.oracle.abridges, found = False, s.found
+    if found is None or not found.is_abridged or (s.interrupted and found.has_witness):
+        return True
+    with s.within(1):
+        for number in range(min(ATTEMPTS_MIN, s.oracle.world.attempts_max)):
+            if s.accept(s.oracle.once(s.settings, s.best, "a complete run", number)):
+                return True
+            s.oracle.check_time()
+    return found.has_witness
+
+
+def _make_frequent(s: Shrinker) -> int:
+    """Repeats the best schedule in several rounds, if a new seed misses the failure. Returns the number of copies."""
+    copies = 1
+
+    def fails(copies_max: int, number: int) -> bool:
+        nonlocal copies
+        s.oracle.check_time()
+        played = repeat_in_rounds(s.best, copies_max)
+        found = s.oracle.once(
+            s.settings, played, f"a new seed, and {len(played.events)} operations and faults", number
+        )
+        if found and copies_max > 1:
+            copies = count_copies(played) // count_copies(s.best)
+            s.accept(replace(found, schedule=replace(s.best, seed=found.schedule.seed)))
+        return found is not None
+
+    if s.interrupted or s.found is None or repeat_in_rounds(s.best, COPIES_MAX) is s.best:
+        return copies
+    with s.within(1):
+        is_frequent = all(fails(1, number) for number in range(1, 1 + STREAK))
+        if not is_frequent and any(fails(COPIES_MAX, number) for number in range(ATTEMPTS_MIN)):
+            needed = attempts_needed(Rate(count_failed_copies(s.found.result, s.failure[0]), copies).likely)
+            if needed < copies:
+                fails(needed, 0)
+    return copies
 
 
 def save(source: inputs.Input, settings: Settings, shrunk: Shrunk, folder: Path | None = None) -> Recording:

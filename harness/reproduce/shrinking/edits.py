@@ -31,6 +31,14 @@ def without(schedule: Schedule, gone: Iterable[pacing.Event]) -> Schedule:
     return pacing.reconnect_events(left, schedule)
 
 
+def cut(schedule: Schedule, end_ns: int, begin_ns: int = 0) -> Schedule:
+    """Keeps the events between two times, both included. The result begins at 0."""
+    part = without(schedule, [each for each in schedule.events if not begin_ns <= each.time <= end_ns])
+    moved = pacing.change_events(part, lambda event: {"time": event.time - begin_ns})
+    questions = tuple(ns - begin_ns for ns in schedule.leader_questions if begin_ns <= ns <= end_ns)
+    return replace(moved, end=max(0, min(end_ns, schedule.end) - begin_ns), leader_questions=questions)
+
+
 def shorten_pauses(schedule: Schedule, pause_ns_max: int) -> Schedule:
     return pacing.change_gaps(schedule, lambda _, gap_ns: min(gap_ns, pause_ns_max))
 

@@ -7,7 +7,7 @@ guess: it counts if its own run fails in the same way.
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import pairwise, product, takewhile
 
 from msgspec.structs import replace
 
@@ -16,7 +16,8 @@ from sunder.checkers.verdict import Anomaly
 from sunder.harness.core.cluster.cluster import follows_leader
 from sunder.harness.core.spec.parts import Replication
 from sunder.harness.core.spec.test import Test
-from sunder.history.generator import NEMESIS_THREAD, NEVER
+from sunder.harness.reproduce.shrinking import edits
+from sunder.history.generator import MS, NEMESIS_THREAD, NEVER
 from sunder.history.history import History, Operation
 from sunder.nemeses import pacing
 from sunder.nemeses.fault import REPLACED, Disruption, Rollback, Settle, is_instant, undo
@@ -25,6 +26,9 @@ from sunder.nemeses.target import LEADER, nodes_in, resolve_targets
 
 SINGLE_FAULTS_MAX = 3
 """How many faults to try alone."""
+
+TAILS = (0, 1, 2, 4, 8)
+"""A tail begins at one of these moments without faults, counted from the end."""
 
 ELECTIONS = 4
 """The time for a failover, in election timeouts."""
@@ -63,6 +67,58 @@ def list_excerpts(test: Test, schedule: Schedule, history: History, anomaly: Ano
     return [each for place, each in enumerate(found) if each not in found[:place]]
 
 
+def list_tails(test: Test, schedule: Schedule, turn: int) -> Iterator[Schedule]:
+    """Yields ever longer ends of a schedule, each from a moment without faults. The leader then becomes the first leader.
+
+    Any follower may win the next election, so they take turns in their roles. Each `turn` gives slightly other times.
+    """
+    spans, nodes = [*_find_spans(schedule.faults)], schedule.nodes
+    calm = [
+        each.end_ns for each in spans if not any(o.injection.time <= each.end_ns < o.end_ns for o in spans)
+    ]
+    begins = sorted({ns for ns in calm if ns < spans[-1].injection.time}, reverse=True)
+    begins = [ns for place, ns in enumerate(begins) if place in TAILS]
+    for swap, begin_ns in product(range(max(1, len(nodes) - 1)), begins):
+        early = takewhile(
+            lambda e, ns=begin_ns: e.time <= ns or isinstance(getattr(e, "fault", 0), Settle),
+            edits.in_order(schedule),
+        )
+        rest = edits.without(schedule, early)
+        tail = edits.cut(rest, NEVER, min(each.time for each in rest.events) - turn * MS)
+        old, new = _order_nodes(tail), _order_nodes(schedule)
+        followers = [*new[1 + swap :], *new[1 : 1 + swap]]
+        yield (
+            _rename(tail, dict(zip(old, [new[0], *followers], strict=True)))
+            if _can_swap_roles(test)
+            else tail
+        )
+
+
+def _order_nodes(schedule: Schedule) -> list[str]:
+    """Returns the nodes in the order in which they first lead."""
+    leaders = (each.leader for each in schedule.faults if each.leader in schedule.nodes)
+    return [*dict.fromkeys((*leaders, *schedule.nodes))]
+
+
+def _rename(schedule: Schedule, names: Mapping[str, str]) -> Schedule:
+    """Gives the faults and the clients of each node to another one."""
+    nodes, targets = schedule.nodes, {old: (new,) for old, new in names.items()}
+
+    def move(event: pacing.Event) -> dict[str, object]:
+        if isinstance(event, TimedFault):
+            return {"fault": resolve_targets(event.fault, targets), "leader": names.get(event.leader, "")}
+        row, place = divmod(event.thread, len(nodes))
+        threads = range(nodes.index(names[nodes[place]]), schedule.concurrency, len(nodes))
+        return {"thread": threads[row % len(threads)] if threads else event.thread}
+
+    return pacing.change_events(schedule, move)
+
+
+def _can_swap_roles(test: Test) -> bool:
+    """Nodes cannot if each has other keys, or if some are spare."""
+    return Replication.of(test.database).replicas is None and "membership" not in test.families
+
+
 def group_faults(schedule: Schedule) -> list[tuple[TimedFault, ...]]:
     """Returns each fault of a schedule with the heals that end it."""
     return [(each.injection, *each.heals) for each in _find_spans(sorted(schedule.faults, key=_when))]
@@ -82,9 +138,7 @@ class _Run:
         self.witness = sorted((o for o in self.schedule.ops if o.order in self.anomaly.proof), key=_when)
         self.spans = [*_find_spans(sorted(self.schedule.faults, key=_when))]
         self.needs_final_reads = len(self.witness) < len(self.anomaly.proof)
-        # Nodes cannot swap their roles if each has other keys, or if some are spare.
-        is_spread = Replication.of(self.test.database).replicas is not None
-        self.can_rotate = not is_spread and "membership" not in self.test.families
+        self.can_rotate = _can_swap_roles(self.test)
         self.end_ns = NEVER if self.needs_final_reads else max(map(self._completed_ns, self.witness))
 
     def choose_faults(self) -> list[list[_Span]]:
@@ -149,7 +203,8 @@ class _Run:
             for o in self.schedule.ops
             if follows_leader(self.test, o.thread) and self.played[o.order].type == "ok"
         )
-        seen = sorted((ns, min(names)) for ns, names in (*hit, *served) if len(names) == 1)
+        told = ((each.time, {each.leader}) for each in self.schedule.faults)
+        seen = sorted((ns, min(names)) for ns, names in (*hit, *served, *told) if len(names) == 1)
         if leaders := [nodes.index(name) for ns, name in seen if ns <= begin_ns and name in nodes]:
             turn += leaders[0] - leaders[-1]
         if not self.can_rotate:

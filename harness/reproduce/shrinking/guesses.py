@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Anomaly
-from sunder.harness.reproduce.shrinking.edits import without
+from sunder.harness.reproduce.shrinking.edits import cut, without
 from sunder.nemeses import pacing
 from sunder.nemeses.fault import Disruption, Rollback, Settle
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
@@ -99,10 +99,6 @@ def select_rounds(schedule: Schedule, anomaly: Anomaly) -> Iterator[Schedule]:
     # Without the earlier rounds, another node may lead. So try that round with them too.
     first = [(begin_ns, end) for end in ends if first_ns <= end < end_ns for begin_ns in (spans[0][0], 0)][:2]
     for begin_ns, end_ns in dict.fromkeys((*first, *spans)):
-        if gone := [each for each in schedule.events if each.time > end_ns or 0 < each.time <= begin_ns]:
-            yield _shift(replace(without(schedule, gone), end=min(end_ns, schedule.end)), begin_ns)
-
-
-def _shift(schedule: Schedule, sooner_ns: int) -> Schedule:
-    moved = pacing.change_events(schedule, lambda event: {"time": max(0, event.time - sooner_ns)})
-    return replace(moved, end=max(0, schedule.end - sooner_ns))
+        later = without(schedule, [each for each in schedule.events if 0 < each.time <= begin_ns])
+        if len((part := cut(later, end_ns, begin_ns)).events) < len(schedule.events):
+            yield part

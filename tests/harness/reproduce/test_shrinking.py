@@ -27,7 +27,7 @@ def test_a_planted_bug_becomes_a_test_that_only_this_bug_fails(tmp_path: Path) -
     python(*sunder, "run", "--plant", "hint-pop-first", "--seed", "1", at=tmp_path)
     told = python(*sunder, "shrink", "runs/latest", "--emit", "test_hint.py", at=tmp_path).stdout
     assert " to 2 operations and faults" in told
-    assert re.search(r"client \d+: put k\d+ \d+", told)
+    assert re.search(r"client \d+ of n\d: put k\d+ \d+", told)
     assert "without it the failure disappears" in told
     test = tmp_path / "test_hint.py"
     test.write_text(test.read_text().replace("variations=30", "variations=1"))
