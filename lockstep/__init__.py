@@ -4,7 +4,8 @@ Theory of operation
 
 A supervisor runs all threads of all nodes under ptrace, one at a time. A thread stops at each system call that
 could affect another thread. There the seed chooses who continues. When all threads wait, the clock jumps to the next
-timer. So no two threads ever race, and nothing depends on the real clock.
+timer. So no two threads ever race, and nothing depends on the real clock. Time stands still while threads
+compute, so a further log line moves nothing (supervisor/scheduler.py).
 
 The real kernel still does most of the work: memory, files, pipes, signals, processes. It is deterministic as long as
 only one thread runs and no call blocks. The supervisor models the rest: waiting, time, random numbers, the network,
@@ -33,6 +34,8 @@ The controller may be any program. One in Python can also add nodes and inject f
 Weak spots
 
 * Computing takes no simulated time. Timeouts that expire during long work appear only through stalls and pauses.
+* More work makes a garbage collector run earlier. That changes the order of threads, and may change the run.
+* Timeouts end up to a millisecond late, as in a kernel without high-resolution timers.
 * A thread that waits in a loop must make a system call, or repeat its state exactly. A loop that counts ends the run.
 * A race between two plain instructions is found only within some thousand instructions after a system call.
 * A seed belongs to one version of all files that the run reads. The run folder has their hashes.
@@ -58,6 +61,7 @@ from sunder.lockstep.protocol import (
     BYTECODE,
     CONTROLLER,
     CONTROLLER_ADDRESS,
+    SCHEDULING,
     TRACE,
     Command,
     Dump,
@@ -78,6 +82,7 @@ __all__ = [
     "CONTROLLER",
     "CONTROLLER_ADDRESS",
     "KERNEL_MIN",
+    "SCHEDULING",
     "TRACE",
     "Command",
     "Dump",

@@ -43,6 +43,13 @@ class Supervisor(Protocol):
         """Takes all further turns and delays from another seed."""
         ...
 
+    def skip_draws(self, ticks: int, roles: dict[str, str]) -> None:
+        """From now on, each node gets the random numbers that its role would get so many ticks later. Call it at most once.
+
+        So the end of a run keeps its delays and stalls, even without its beginning, and with another first leader.
+        """
+        ...
+
     def set_weather(self, nodes: Sequence[str], longest_ns: int) -> None:
         """Delays some syncs of these nodes, and some messages between them (models/weather.py)."""
         ...

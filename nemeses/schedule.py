@@ -128,6 +128,10 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """Keys for the final reads. If there are none, all keys of the workload are read."""
     leader_questions: tuple[Moment, ...] = ()
     """When sunder has asked the nodes who leads, apart from its regular questions."""
+    skipped_ticks: Annotated[int, msgspec.Meta(ge=0, le=2**40)] = 0
+    roles: dict[str, str] = {}
+    """For the end of a longer run in lockstep: how much of that is missing, and the name that each node had there. With
+    these, the nodes keep their random numbers."""
 
     @property
     def events(self) -> tuple[TimedOp | TimedFault, ...]:

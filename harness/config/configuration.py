@@ -319,12 +319,21 @@ def list_withheld_options(withheld: Mapping[str, str]) -> list[str]:
 
 
 def placeholders(withheld: Mapping[str, str]) -> list[str]:
-    """Returns the flags for these settings without their values, such as `--hosts FILE`.
+    """Returns the flags for these settings without their values, such as `--hosts FILE`. A number with a unit can do no harm.
 
-    >>> placeholders({"options": "release=/opt/db,$(evil)=1"})
-    ['--option release=VALUE']
+    >>> placeholders({"options": "release=/opt/db,interval=5s,$(evil)=1"})
+    ['--option release=VALUE,interval=5s']
     """
-    shown = {"options": ",".join(f"{name}=VALUE" for name in list_withheld_options(withheld))}
+    numbers = dict(
+        re.findall(
+            r"(?a)(?:^|,)(\w[\w-]*)=(\d{1,6}(?:\.\d+)?[a-zA-Z]{0,3})(?=,|\Z)", withheld.get("options", "")
+        )
+    )
+    shown = {
+        "options": ",".join(
+            f"{name}={numbers.get(name, 'VALUE')}" for name in list_withheld_options(withheld)
+        )
+    }
     return [
         f"--{list_options()[key].name} {shown.get(key) or list_options()[key].metavar}".strip()
         for key in withheld

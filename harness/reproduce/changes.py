@@ -5,16 +5,59 @@ from typing import Any
 
 from sunder.harness.common import screen
 from sunder.harness.config import plugins
+from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
+from sunder.harness.reproduce.inputs import Input
 from sunder.harness.results import environment as surroundings
 from sunder.harness.results.wording import join_items
+from sunder.history.history import History, Operation
+from sunder.history.op import NEMESIS
+from sunder.nemeses.schedule import select_scheduled_operations
 
 CHANGES_MAX = 5
 
 
-def note_changes(environment: Mapping[str, Any]) -> None:
-    """Prints a note if the code or the planted bug changed since the run."""
+def explain_scheduling(world: str, then: object) -> str:
+    """Returns a warning if a world's scheduling no longer has this version, and otherwise ""."""
+    if (kind := find_world(world)).scheduling == then:
+        return ""
+    return (
+        f"the scheduling {kind.where} has changed since this failure was found, so its seed gives another run, and a pass "
+        "proves little: let a campaign find it again"
+    )
+
+
+def find_first_difference(then: History, now: History) -> str:
+    """Says which operation or fault was the first to go another way. Returns "" if there is none."""
+
+    def describe(o: Operation) -> str:
+        name = " ".join(str(each) for each in (o.f, o.key, o.node and f"on {o.node}") if each)
+        return f"{name} at {o.invoke.time / 1e9:.6f} s" + (
+            f": {o.type} at {o.complete.time / 1e9:.6f} s" if o.complete else ""
+        )
+
+    pairs = zip(select_scheduled_operations(then), select_scheduled_operations(now), strict=False)
+    for old, new in sorted(pairs, key=lambda pair: min(each.end for each in pair)):
+        if old.complete and describe(old) != describe(new):
+            return f"{describe(new)}; it was {describe(old)}"
+        if (
+            old.complete
+            and new.complete
+            and old.process != NEMESIS
+            and old.complete.value != new.complete.value
+        ):
+            return f"{describe(new)}, with {new.complete.value!r:.60}; it was {old.complete.value!r:.60}"
+    return ""
+
+
+def note_changes(source: Input) -> None:
+    """Prints a note if the code, the scheduling or the planted bug changed since the run."""
+    environment = source.environment
+    if "trace" in environment and (
+        warning := explain_scheduling(source.settings.world, environment.get("scheduling", 1))
+    ):
+        screen.note(warning)
     planted, changed = apply.current(), list[str]()
     then: Any = environment.get("planted_bug")
     if planted is not None and then and then.get("digest") != planted.digest:

@@ -94,7 +94,7 @@ def write_test(
     arguments |= {"unproved": original.unproved, "variations": variations.COUNT}
     reliability = ""
     if settings.world != Settings().world:
-        arguments["world"] = settings.world
+        arguments |= {"world": settings.world, "scheduling": find_world(settings.world).scheduling}
         arguments |= configuration.own_settings(settings)
     if rate.times:
         times = series.count_test_attempts(rate)

@@ -1,5 +1,6 @@
 """Prepares the replay in the regression tests that `sunder shrink --emit` writes."""
 
+import warnings
 from collections.abc import Collection, Generator, Mapping, Sequence
 from typing import Any
 from unittest import SkipTest
@@ -14,6 +15,7 @@ from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import races
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original
+from sunder.harness.reproduce.changes import explain_scheduling
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import of_schedule, retune, settings_in
 from sunder.harness.reproduce.series import Series
@@ -34,6 +36,7 @@ def replay_in_test(
     plugins: Collection[str] = (),
     variations: int = COUNT,
     ignore: Collection[str] = (),
+    scheduling: int = 1,
     inputs: object = None,
     **own: Any,
 ) -> Result:
@@ -48,7 +51,7 @@ def replay_in_test(
 
     `plugins` are files or modules to load first. A project is also built. `own` holds options that cannot be set in a
     schedule, such as `compose`. Paths are relative to the working directory.
-    Only older tests pass `inputs`, which is ignored.
+    The test warns if it passes with another `scheduling` than that of its failure. Only older tests pass `inputs`, which is ignored.
     """
     load_all()
     kind = find_world(world)
@@ -80,4 +83,6 @@ def replay_in_test(
         return results[red.number]
     if not passes and (problem := series.find_void()):
         raise AssertionError(f"{problem.message}, so this test proves nothing: shrink the failure again")
+    if warning := explain_scheduling(world, scheduling):
+        warnings.warn(warning, stacklevel=2)
     return results[ORIGINAL]

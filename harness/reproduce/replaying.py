@@ -1,11 +1,11 @@
 """Replays a saved run: makes one or more attempts, and compares their failures with the original ones.
 
-An attempt is an ordinary run of a `Test` that has a schedule. There is one exception. In lockstep, sunder's own work takes
-turns with the nodes, and following a schedule is other work than choosing the events. So only the seed repeats such a run
-exactly, and the first attempt runs from the seed. The simulator repeats exactly from the schedule too.
+An attempt is an ordinary run of a `Test` that has a schedule. In simulated time, that repeats the original exactly.
+In lockstep, the first attempt still runs from the seed: only then does `--fail-fast` stop it at the same event. But another
+build may offer other failpoints, and only the schedule says which ones were hit.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
 
 from msgspec.structs import replace
@@ -21,13 +21,17 @@ from sunder.harness.core import execution
 from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.judging.resource_limits import ResourceLimits, TimeIsUp, at_most
 from sunder.harness.judging.result import Attempts, Result
-from sunder.harness.reproduce.changes import note_changed_inputs, note_changes
+from sunder.harness.reproduce.changes import find_first_difference, note_changed_inputs, note_changes
 from sunder.harness.reproduce.ineffective import find_ineffective_faults
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.results import run_folder, unusual
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import Watch, run_in_folder
+from sunder.history.limits import printable
+from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.schedule import Schedule
+
+NEARBY_SEEDS = 2
 
 
 def replay(
@@ -51,9 +55,29 @@ def replay(
     if times < 1:
         raise UsageError(f"a replay cannot make {times} attempts: set `times` to 1 or more")
     check_finished(source)
-    note_changes(source.environment)
+    note_changes(source)
     attempt = prepare(source, settings, saves=saves, seconds_max=seconds_max, allowed=allowed, watch=watch)
-    return _compare(source, settings, map(attempt, range(times)))
+    tries_nearby = times == 1 and _is_exact(source, settings) and not find_world(settings.world).simulated
+    attempts = _try_nearby(source, attempt) if tries_nearby else map(attempt, range(times))
+    return _compare(source, settings, attempts)
+
+
+def _try_nearby(source: Input, attempt: Callable[[int], Result]) -> Iterator[Result]:
+    """Yields the first attempt. If that has lost the failure, says where it went another way, and tries a few seeds."""
+    yield (result := attempt(0))
+    if not source.list_failures() or result.verdict is Valid.INVALID:
+        return
+    if (history := source.read_history()) and (difference := find_first_difference(history, result.history)):
+        screen.note(
+            f"the first difference: {printable(difference)}. `--core NODE@TIME` shows a node in a debugger"
+        )
+    for number in range(1, 1 + NEARBY_SEEDS):
+        screen.note(
+            f"the failure has not appeared, so sunder tries a nearby seed ({number} of {NEARBY_SEEDS})"
+        )
+        yield (result := attempt(number))
+        if result.verdict is Valid.INVALID:
+            return
 
 
 def prepare(
@@ -74,8 +98,14 @@ def prepare(
     def attempt(number: int) -> Result:
         schedule = world.repeat(paced, number)  # in the simulator and in lockstep, each has its own seed
         if not world.simulated:  # any world but the simulator, and so lockstep too
-            is_from_seed = number == 0 and repeats_from_seed(source, settings)
-            return _run(settings, None if is_from_seed else schedule, saves=saves, watch=watch)
+            if number == 0 and repeats_from_seed(source, settings):
+                result = _run(settings, None, saves=saves, watch=watch)
+                has_failpoints = any(isinstance(each.fault, AtFailpoint) for each in schedule.faults)
+                if not has_failpoints or _is_identical(result, source) or _has_same_anomaly(result, source):
+                    return result
+                again = _run(settings, schedule, saves=saves, watch=watch)
+                return result if result.failures and not again.failures else again
+            return _run(settings, schedule, saves=saves, watch=watch)
         # The simulator runs in this process, so a stranger's schedule must not take all its memory or time.
         try:
             with limit_memory(), at_most(seconds_max, counts_cpu=True):
@@ -119,6 +149,8 @@ def _note_differences(first: Result, source: Input, settings: Settings) -> None:
     """Tells the user if the first attempt is not the exact copy that it should be."""
     has_other_inputs = note_changed_inputs(source.environment, first)
     must_be_equal = _is_exact(source, settings) and source.journal is not None and not has_other_inputs
+    if settings.options != source.settings.options and not source.settings.withheld:
+        must_be_equal = False
     if settings.fail_fast and find_world(settings.world).simulated:
         must_be_equal = False  # a schedule lacks the probes for the judge
     if source.environment.get("interrupted"):
@@ -134,6 +166,11 @@ def _is_identical(result: Result, source: Input) -> bool:
     if source.journal is not None:
         return result.recorded.journal == source.journal
     return bool(result.recorded.trace) and result.recorded.trace == source.environment.get("trace")
+
+
+def _has_same_anomaly(result: Result, source: Input) -> bool:
+    """Whether an attempt shows the original failure on the same key or node."""
+    return any(result.failures & {*source.list_anomalies(each)} for each in source.list_failures()[:1])
 
 
 def _reproduces(result: Result, source: Input, settings: Settings) -> bool:
@@ -205,7 +242,7 @@ def prepare_branches(
     source: Input, settings: Settings, seconds: float, seeds: Iterable[int]
 ) -> dict[int, Settings]:
     """Returns the settings for each seed that repeat a run up to this time, and then continue with this seed."""
-    note_changes(source.environment)
+    note_changes(source)
     source.check_moment(f"--until {seconds:g}s", seconds)
     if not repeats_from_seed(source, settings):
         raise UsageError(

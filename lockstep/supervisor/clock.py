@@ -9,12 +9,13 @@ import mmap
 import struct
 
 from sunder.lockstep.protocol import BEGIN_NS
+from sunder.models.draws import MOMENT_BITS
 from sunder.models.wallclock import TRUE
 
 US, MS, SECOND = 1_000, 1_000_000, 1_000_000_000
 NEVER = 1 << 62
 
-TICK_NS = 1 << 20
+TICK_NS = 1 << MOMENT_BITS
 """The timeouts of programs end only at the ticks of their node, about once in a millisecond. This rounds away the few
 nanoseconds by which further readings change a timeout. A round tick would not, because most timeouts are round too."""
 

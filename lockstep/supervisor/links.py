@@ -63,7 +63,10 @@ class Links:
         self._sent_ns[link] = now_ns
         if source.weather_ns and target.weather_ns:
             late_ns = self._scheduler.get_stream("weather", *link).choice(source.weather_ns)
-            delay_ns += max(late_ns, draw_clog_ns(self._scheduler.draws, link, now_ns, source.weather_ns[-1]))
+            (one, other), then_ns = self._scheduler.find_roles(*link), now_ns + self._scheduler.skipped_ns
+            delay_ns += max(
+                late_ns, draw_clog_ns(self._scheduler.draws, (one, other), then_ns, source.weather_ns[-1])
+            )
         return delay_ns
 
     def find_impairment(self, source: Node, target: Node) -> Impairment | None:

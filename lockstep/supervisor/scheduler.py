@@ -273,7 +273,8 @@ class Stream(Random):
         """The millisecond, and below it a count."""
 
     def _draw(self) -> int:
-        self._place = max(self._place + 1, self._scheduler.now_ns >> MOMENT_BITS << 32)
+        now_ns = self._scheduler.now_ns + self._scheduler.skipped_ns
+        self._place = max(self._place + 1, now_ns >> MOMENT_BITS << 32)
         return xxh3_64_intdigest(self._place.to_bytes(10), self.key)
 
     def random(self) -> float:
@@ -292,6 +293,8 @@ class Scheduler:
         self.capture = Capture()
         self.nodes: dict[str, Node] = {}
         self.draws = Draws(seed, "lockstep")
+        self.skipped_ns, self.roles = 0, dict[str, str]()
+        """See the request `skip_draws`."""
         self._streams: dict[tuple[str, ...], Stream] = {}
         self._ready: list[Thread] = []
         self._deferred: list[Thread] = []
@@ -315,13 +318,17 @@ class Scheduler:
     def get_stream(self, *purpose: str) -> Random:
         """Returns the random numbers for one purpose. They do not depend on those for other purposes."""
         if purpose not in self._streams:
-            self._streams[purpose] = Stream(self, self.draws("stream", purpose))
+            self._streams[purpose] = Stream(self, self.draws("stream", self.find_roles(*purpose)))
         return self._streams[purpose]
+
+    def find_roles(self, *names: str) -> list[str]:
+        """Returns the names under which these nodes draw. Other words stay."""
+        return [self.roles.get(each, each) for each in names]
 
     def reseed(self, seed: int) -> None:
         self.draws = Draws(seed, "lockstep")
         for purpose, stream in self._streams.items():
-            stream.key = self.draws("stream", purpose)
+            stream.key = self.draws("stream", self.find_roles(*purpose))
 
     # Events
 

@@ -75,7 +75,7 @@ def shrink(
     wanted = source.choose_failures(anomaly)
     if source.settings.planted_bug is not None and apply.current() is None:
         return running.repeat_with_bug(source.settings.planted_bug)
-    note_changes(source.environment)
+    note_changes(source)
     with allowed.memory() if find_world(world or source.settings.world).simulated else nullcontext():
         settings, shrunk = shrinking.shrink(source, own, wanted, budget_seconds, world)
     return conclude(source, settings, shrunk, emit, budget_seconds, verbose=verbose)

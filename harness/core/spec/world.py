@@ -59,6 +59,8 @@ class World:
     """Whether the nodes run inside this process, in simulated time. Then waiting and observing cost nothing."""
     deterministic: ClassVar[bool] = False
     """Whether time is simulated, and the same test always gives the same history, byte for byte."""
+    scheduling: ClassVar[int] = 1
+    """The version of the rules by which a seed becomes a run."""
     sets_date: ClassVar[bool] = False
     """Whether its clocks begin at `Test.date`."""
     attempt_seconds: ClassVar[float] = 20

@@ -7,7 +7,7 @@ guess: it counts if its own run fails in the same way.
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import pairwise, product, takewhile
+from itertools import pairwise, product
 
 from msgspec.structs import replace
 
@@ -17,8 +17,9 @@ from sunder.harness.core.cluster.cluster import follows_leader
 from sunder.harness.core.spec.parts import Replication
 from sunder.harness.core.spec.test import Test
 from sunder.harness.reproduce.shrinking import edits
-from sunder.history.generator import MS, NEMESIS_THREAD, NEVER
+from sunder.history.generator import NEMESIS_THREAD, NEVER
 from sunder.history.history import History, Operation
+from sunder.models.draws import MOMENT_BITS, Draws, moment
 from sunder.nemeses import pacing
 from sunder.nemeses.fault import REPLACED, Disruption, Rollback, Settle, is_instant, undo
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
@@ -27,8 +28,8 @@ from sunder.nemeses.target import LEADER, nodes_in, resolve_targets
 SINGLE_FAULTS_MAX = 3
 """How many faults to try alone."""
 
-TAILS = (0, 1, 2, 4, 8)
-"""A tail begins at one of these moments without faults, counted from the end."""
+TAILS, STARTS = (0, 1, 2, 4), 3
+"""A tail begins at one of these moments without faults, counted from the end. Each turn tries so many starts."""
 
 ELECTIONS = 4
 """The time for a failover, in election timeouts."""
@@ -70,28 +71,28 @@ def list_excerpts(test: Test, schedule: Schedule, history: History, anomaly: Ano
 def list_tails(test: Test, schedule: Schedule, turn: int) -> Iterator[Schedule]:
     """Yields ever longer ends of a schedule, each from a moment without faults. The leader then becomes the first leader.
 
-    Any follower may win the next election, so they take turns in their roles. Each `turn` gives slightly other times.
+    A tail keeps its random numbers. But the nodes' own timers may be in another phase, so it tries several starts.
     """
-    spans, nodes = [*_find_spans(schedule.faults)], schedule.nodes
+    spans = [*_find_spans(schedule.faults)]
     calm = [
         each.end_ns for each in spans if not any(o.injection.time <= each.end_ns < o.end_ns for o in spans)
     ]
     begins = sorted({ns for ns in calm if ns < spans[-1].injection.time}, reverse=True)
     begins = [ns for place, ns in enumerate(begins) if place in TAILS]
-    for swap, begin_ns in product(range(max(1, len(nodes) - 1)), begins):
-        early = takewhile(
-            lambda e, ns=begin_ns: e.time <= ns or isinstance(getattr(e, "fault", 0), Settle),
-            edits.in_order(schedule),
-        )
+    for start, begin_ns in product(range(turn * STARTS, (turn + 1) * STARTS), begins):
+        first = next(each.injection for each in spans if each.injection.time > begin_ns)
+        early = [
+            *(o for o in schedule.ops if o.time <= begin_ns),
+            *(f for f in schedule.faults if f.time < first.time),
+        ]
         rest = edits.without(schedule, early)
-        tail = edits.cut(rest, NEVER, min(each.time for each in rest.events) - turn * MS)
-        old, new = _order_nodes(tail), _order_nodes(schedule)
-        followers = [*new[1 + swap :], *new[1 : 1 + swap]]
-        yield (
-            _rename(tail, dict(zip(old, [new[0], *followers], strict=True)))
-            if _can_swap_roles(test)
-            else tail
+        lead_ns = Draws(start).below(test.election_ns, "lead")
+        ticks = moment(max(0, min(each.time for each in rest.events) - lead_ns))
+        tail = replace(
+            edits.cut(rest, NEVER, ticks << MOMENT_BITS), skipped_ticks=schedule.skipped_ticks + ticks
         )
+        names = dict(zip(_order_nodes(tail), _order_nodes(schedule), strict=True))
+        yield _rename(tail, names) if _can_swap_roles(test) else tail
 
 
 def _order_nodes(schedule: Schedule) -> list[str]:
@@ -111,7 +112,8 @@ def _rename(schedule: Schedule, names: Mapping[str, str]) -> Schedule:
         threads = range(nodes.index(names[nodes[place]]), schedule.concurrency, len(nodes))
         return {"thread": threads[row % len(threads)] if threads else event.thread}
 
-    return pacing.change_events(schedule, move)
+    roles = {new: schedule.roles.get(old, old) for old, new in names.items()}
+    return replace(pacing.change_events(schedule, move), roles=roles)
 
 
 def _can_swap_roles(test: Test) -> bool:

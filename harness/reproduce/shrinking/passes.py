@@ -71,7 +71,8 @@ def keep_all(s: Shrinker) -> None:
 
 def cut_by_halves(s: Shrinker) -> None:
     """Finds the end of the harm, which may come long before its proof. Later passes remove the last few events."""
-    low, high = 0, len(s.best.events)
+    proof, high = s.found.proof if s.found else {}, len(s.best.events)
+    low = max((place for place, each in enumerate(edits.in_order(s.best)) if each.order in proof), default=0)
     while high - low >= max(GAIN_MIN, high // 16):
         middle = (low + high) // 2
         if s.remove(edits.in_order(s.best)[middle:], "the later events"):

@@ -103,6 +103,7 @@ def record(
     assert answer.recorded is not None
     environment = {
         **answer.recorded.environment,
+        "scheduling": world.scheduling,
         "inputs": inputs.summarize(end) | inputs.hash_services({**job.blueprints, CLIENTS: job.client}),
     }
     is_cut = answer.recorded.is_cut or not is_saved

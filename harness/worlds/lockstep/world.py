@@ -17,7 +17,7 @@ from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.history.history import History
-from sunder.lockstep import TRACE, Dump
+from sunder.lockstep import SCHEDULING, TRACE, Dump
 from sunder.nemeses.schedule import Schedule, reseeded
 
 MEMORY_MB = 2_000
@@ -31,6 +31,7 @@ class Lockstep(ContainerWorld):
     name = "lockstep"
     where = "in lockstep"
     deterministic = True
+    scheduling = SCHEDULING
     sets_date = True
     attempt_seconds = 10
     about_repeats = ""

@@ -33,6 +33,7 @@ from sunder.harness.worlds.nodes.provider import Provider, choose_address
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.history.cluster_state import ClusterState
 from sunder.lockstep import CONTROLLER, CONTROLLER_ADDRESS, Machine, Mount
+from sunder.nemeses.schedule import Schedule
 
 POLL_S = 0.2
 DEPENDENCY_SHARE = 0.8
@@ -168,6 +169,13 @@ class Machines(Provider):
 
 class SimulatedNodes(NodesWorld):
     """The running world. It differs from that of containers only in how it injects and observes faults."""
+
+    schedule: Schedule | None = None
+
+    async def start(self) -> None:
+        await super().start()
+        if self.schedule and (self.schedule.skipped_ticks or self.schedule.roles):
+            supervisor.skip_draws(self.schedule.skipped_ticks, self.schedule.roles)
 
     def _select_mechanisms(self, families: tuple[str, ...]) -> list[type[Mechanism]]:
         possible = {each for each in families if self.provider.support(each).mechanism}

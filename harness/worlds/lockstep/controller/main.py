@@ -112,7 +112,7 @@ def _answer(job: Job, folder: Path) -> Answer:
     gc.freeze()
     cluster = RunningCluster.open(test, folder)
     assert isinstance(cluster.world, SimulatedNodes)
-    cluster.world.loop = Loop()
+    cluster.world.loop, cluster.world.schedule = Loop(), test.schedule
     if job.only_tries:
         return Answer(
             workloads=cluster.world.run(
