@@ -215,9 +215,6 @@ def _name_error(result: Result) -> ErrorName:
     """Names an error by the exception that has ended the run or spoiled an operation, or else by its checker."""
     if result.again not in (None, SAME):
         return RUNS_DIFFER
-    spoiled = (
-        each.meta["raised"] for each in result.history.events if {"harness_error", "raised"} <= {*each.meta}
-    )
     checker = next((each.checker for each in result.checks if each.valid is result.verdict), "")
-    kind, origin = result.recorded.raised or next(spoiled, ("error", checker))
+    kind, origin = result.raised or ("error", checker)
     return kind, origin

@@ -121,6 +121,13 @@ class Result(Decision, frozen=True, kw_only=True, omit_defaults=True):
         return None if self.path is None else Path(self.path)
 
     @property
+    def raised(self) -> Sequence[str]:
+        """Identifies the exception that has ended the run or spoiled an operation (`identify_error`). Empty if there is none."""
+        events = self.history.events if self.error else ()
+        spoiled = (each.meta["raised"] for each in events if {"harness_error", "raised"} <= {*each.meta})
+        return self.recorded.raised or next(spoiled, ())
+
+    @property
     def reproduced(self) -> bool | None:
         """Whether a replay showed the failure of the original run again. None if there is no original result."""
         return None if self.attempts is None or self.attempts.matched is None else self.attempts.matched > 0

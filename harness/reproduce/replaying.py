@@ -114,7 +114,7 @@ def prepare(
             raise UsageError(
                 f"{source.name} was stopped after {seconds_max:g} s, so it has no verdict: raise --time"
             ) from None
-        if "\nMemoryError" in result.error:
+        if MemoryError.__name__ in result.raised:
             raise MemoryError
         return result
 

@@ -91,6 +91,8 @@ def bugs(
     for name in names:
         if entries and name not in entries and name not in decided:
             raise refuse_unknown("bug", name, [*entries, *decided])
+        if clears and (until or mutes):
+            raise UsageError("--clear forgets what a mute covers: clear first, and then decide again")
         note = (
             entries[name].make_note()
             if name in entries and (until or mutes)

@@ -131,10 +131,14 @@ def test_a_search_resumed_with_another_budget_repeats_no_seed(tmp_path: Path) ->
     assert project.list_seeds().count(first) == 1
 
 
-def test_a_client_that_does_not_load_leaves_no_green_summary(tmp_path: Path) -> None:
+@pytest.mark.parametrize("broken", ["client", "plan"])
+def test_a_campaign_that_cannot_begin_leaves_no_green_summary(tmp_path: Path, broken: str) -> None:
     project = Project(tmp_path, "tiny", "", CALM | {"seeds": 1})
     project.campaign(code=0)
-    (project.folder / "store.py").write_text("import a_missing_driver")
+    if broken == "client":
+        (project.folder / "store.py").write_text("import a_missing_driver")
+    else:
+        project.configure(nightly=CALM | {"workloads": "misspelt"})
     project.campaign(code=254)
     assert not [*project.results.glob("junit.xml"), *project.results.glob("summary.*")]
 

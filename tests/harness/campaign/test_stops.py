@@ -45,7 +45,10 @@ def test_the_next_command_judges_the_job_of_a_killed_campaign(tmp_path: Path) ->
 
 
 def test_a_job_without_a_proof_counts_for_nothing_when_it_is_stopped(tmp_path: Path) -> None:
-    running = start_job(project := Project(tmp_path, "tiny_c", "", ENDLESS))
+    project = Project(tmp_path, "tiny_c", "", ENDLESS)
+    project.configure(build=None)  # on a busy machine, it would take the whole budget
+    subprocess.run(["cc", "-o", "server", "server.c"], cwd=project.folder, check=True)
+    running = start_job(project)
     running.terminate()
     assert "tested nothing: no job ran to its end" in finish(running, code=130).said
     said = project.campaign("--resume", "--budget", "3s", code=2).said
