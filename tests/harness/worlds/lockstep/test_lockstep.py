@@ -251,7 +251,11 @@ def test_a_replay_is_exact_a_year_later(failed: Path) -> None:
 def test_after_a_fix_a_replay_names_the_changed_file_and_proves_nothing(failed: Path) -> None:
     file = failed / "tiny_store.py"
     file.write_text(file.read_text().replace("(syncs and os.fsync(log))", "os.fsync(log)"))
+    saved = failed / "runs/latest/environment.json"
+    saved.write_text(saved.read_text().replace('"scheduling"', '"unknown at that time"'))
     printed = sunder("replay runs/latest --plugin tiny_store.py", failed, 1)
+    assert "the scheduling in lockstep has changed" in printed
+    assert "the first difference: " in printed and "0 of 3 attempts" in printed
     assert "its seed may give another run: /run/sunder/server.py, tiny_store.py" in printed
     assert "NOT REPRODUCED" in printed and "`sunder fixed`" in printed
 

@@ -1,0 +1,58 @@
+"""In simulated time, a schedule is its run, and one that lacks an event is the same run up to that event."""
+
+import shutil
+from itertools import takewhile
+from pathlib import Path
+
+import pytest
+from commands import TESTS
+from hypothesis import Phase, given, settings
+from hypothesis import strategies as st
+
+from examples import FEW
+from sunder.harness.config import plugins
+from sunder.harness.config.build import run_settings
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.variation import draw_settings
+from sunder.harness.judging.result import Result
+from sunder.harness.reproduce import inputs
+from sunder.harness.reproduce.shrinking import edits
+
+
+def list_events(result: Result, end_ns: float) -> list[object]:
+    """Leaves out the details of faults at failpoints: a schedule names the one that its run has had to choose."""
+    early = takewhile(lambda each: each.time < end_ns, result.history.events)
+    return [(each.f, each.type, each.time) if each.f.endswith("-at-failpoint") else each for each in early]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("world", ["sim", "lockstep"])
+def test_a_candidate_is_the_original_run_up_to_its_first_change(workdir: Path, world: str) -> None:
+    asked = {
+        "world": world,
+        "dense": True,
+        "weather": True,
+        "time": "1s",
+        "nemesis": "kill,pause",
+        "nodes": 3,
+    }
+    if world == "lockstep":
+        system = plugins.system_in(
+            shutil.copy(TESTS / "harness/worlds/lockstep/tiny_store.py", "own_store.py")
+        )
+        asked |= {"system": system, "nemesis": "pause,failpoint", "nodes": 1, "concurrency": 3, "keys": 2}
+
+    @settings(max_examples=FEW // 25, phases=[Phase.generate])
+    @given(st.integers(1, 10**6), st.data())
+    def check(seed: int, data: st.DataObject) -> None:
+        original = run_settings(drawn := draw_settings(resolve(asked | {"seed": seed})))
+        whole = inputs.of_result(original).pace(world)
+        again = run_settings(drawn, whole)
+        assert again.recorded.trace == original.recorded.trace
+        assert list_events(again, float("inf")) == list_events(original, float("inf"))
+
+        gone = data.draw(st.sampled_from(edits.in_order(whole)[::-1]))
+        candidate = run_settings(drawn, edits.without(whole, [gone]))
+        assert list_events(candidate, gone.time) == list_events(original, gone.time)
+
+    check()
