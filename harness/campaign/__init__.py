@@ -3,6 +3,7 @@
 The loop (campaign.py)
     First, repeat the small runs of open bugs. Then search, shrink the new failures, and trace them to their commits. If
     time is left, search again. The search keeps a reserve for the other two phases only while they have work (budget.py).
+    A resumed campaign first goes on with its shrinking.
 
 Jobs (planner.py, job.py)
     A job's settings are final before it leaves. It runs once: an error is tried again only if chance may have caused it.

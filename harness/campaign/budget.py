@@ -11,6 +11,9 @@ from sunder.harness.common import screen
 PREPARE, RECHECK = 0.15, 0.5
 """The largest shares for a smoke test or the build of a clean clone, and for repeating the small runs of open bugs."""
 
+BACKLOG = 0.5
+"""The largest share for the shrinking that a resumed campaign has left undone."""
+
 SHRINK, TRACE, TRACE_SECONDS_MAX = 0.2, 0.4, 3600.0
 """The shares that the search leaves to shrinking and to other commits, if these have work."""
 

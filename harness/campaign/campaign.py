@@ -104,6 +104,8 @@ class Campaign:
     def run(self) -> None:
         """Works until the budget is spent, or nothing is left to do. Raises MachineProblem if it cannot go on."""
         self._recheck(self.budget.take(shares.RECHECK))
+        if self._list_backlog() and not self.plan.base:  # the user has resumed in order to finish this
+            self._shrink(self.budget.take(shares.BACKLOG))
         while True:
             before = len(self.log.records)
             turn = self.budget.plan_turn(shrinks=self.plan.shrinks, traces=self.plan.traces)

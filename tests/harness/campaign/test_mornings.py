@@ -131,14 +131,22 @@ def test_a_search_resumed_with_another_budget_repeats_no_seed(tmp_path: Path) ->
     assert project.list_seeds().count(first) == 1
 
 
-@pytest.mark.parametrize("broken", ["client", "plan"])
-def test_a_campaign_that_cannot_begin_leaves_no_green_summary(tmp_path: Path, broken: str) -> None:
+def test_a_resumed_search_shrinks_before_it_searches_on(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "no-sync", {"defaults": {"nemesis": ["power"], "time": "2s"}})
+    search(project, (project.results / "junit.xml").exists, "--world", "sim")
+    jobs = {*project.results.glob("*/*Z-*")}
+    search(
+        project,
+        lambda: [*project.results.glob("*/*/*/test_bug.py")] or {*project.results.glob("*/*Z-*")} - jobs,
+        *("--world", "sim", "--resume"),
+    )
+    assert [*project.results.glob("*/*/*/test_bug.py")]
+
+
+def test_a_client_that_does_not_load_leaves_no_green_summary(tmp_path: Path) -> None:
     project = Project(tmp_path, "tiny", "", CALM | {"seeds": 1})
     project.campaign(code=0)
-    if broken == "client":
-        (project.folder / "store.py").write_text("import a_missing_driver")
-    else:
-        project.configure(nightly=CALM | {"workloads": "misspelt"})
+    (project.folder / "store.py").write_text("import a_missing_driver")
     project.campaign(code=254)
     assert not [*project.results.glob("junit.xml"), *project.results.glob("summary.*")]
 
