@@ -239,6 +239,8 @@ NIGHT = (
                 "bench_from_outside.py",
                 'bench_search.py "$CI_NIGHT/search"',
                 'bench_fixed.py "$CI_NIGHT/fixed" read-unconfirmed "$CI_NIGHT/search/read-unconfirmed-1/runs/kv/latest"',
+                'bench_hold.py runs/kv/latest --project "$CI_NIGHT/search/late-answer-confirms-1" '
+                "--verbose verbose=1 --rebuild --shrink 180",
                 'bench_unaimed.py "$CI_NIGHT/score"',
             ),
         ),

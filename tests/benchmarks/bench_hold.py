@@ -2,7 +2,7 @@
 
     python tests/benchmarks/bench_hold.py RUN... [--option NAME=VALUE] [--verbose NAME=VALUE] [--rebuild] [--shrink SECONDS]
 
-Run it in the folder of the project, such as one that bench_search.py has left. Each variant gets one attempt, from the run's
+`--project` is the folder to work in, such as one that bench_search.py has left. Each variant gets one attempt, from the run's
 schedule. A failure survives if the same anomaly shows on the same key or node. `--verbose` is the option that switches on
 debug logs. `--rebuild` adds other log lines to the Raft store instead.
 """
@@ -61,7 +61,9 @@ def main() -> None:
     parser.add_argument("--verbose")
     parser.add_argument("--rebuild", action="store_true")
     parser.add_argument("--shrink", type=float)
+    parser.add_argument("--project", default=".")
     chosen = parser.parse_args()
+    os.chdir(chosen.project)
     if Path("sunder.yaml").exists():
         plugins.load("sunder.yaml")
     for source in map(inputs.read, chosen.runs):
