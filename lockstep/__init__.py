@@ -35,6 +35,7 @@ Weak spots
 
 * Computing takes no simulated time. Timeouts that expire during long work appear only through stalls and pauses.
 * More work makes a garbage collector run earlier. That changes the order of threads, and may change the run.
+* Many readings put a wall clock up to a few milliseconds ahead. It then runs slow until it is right again.
 * Timeouts end up to a millisecond late, as in a kernel without high-resolution timers.
 * A thread that waits in a loop must make a system call, or repeat its state exactly. A loop that counts ends the run.
 * A race between two plain instructions is found only within some thousand instructions after a system call.

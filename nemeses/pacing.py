@@ -18,7 +18,7 @@ import msgspec
 from sunder.history.generator import NEMESIS_THREAD
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS
-from sunder.nemeses.failpoint import AtFailpoint
+from sunder.nemeses.failpoint import WAIT_NS_MAX, AtFailpoint
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp, select_scheduled_operations
 
 Event = TimedOp | TimedFault
@@ -45,7 +45,15 @@ def order_events(schedule: Schedule, matching: Matched) -> Schedule:
 
 def loosen(schedule: Schedule) -> Schedule:
     """Removes what fits only the exact times of the original run."""
-    faults = tuple(msgspec.structs.replace(each, lookahead=None) for each in schedule.faults)
+
+    def loosen_step(step: TimedFault) -> TimedFault:
+        if isinstance(fault := step.fault, AtFailpoint) and step.lookahead:
+            fault = msgspec.structs.replace(
+                fault, delay_ns=0, wait_ns=min(fault.delay_ns + fault.wait_ns, WAIT_NS_MAX)
+            )
+        return msgspec.structs.replace(step, fault=fault, lookahead=None)
+
+    faults = tuple(map(loosen_step, schedule.faults))
     return msgspec.structs.replace(schedule, faults=faults, leader_questions=())
 
 

@@ -25,10 +25,12 @@ from sunder.harness.config.registry import find_world
 from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.reproduce import emitting, inputs, shrinking
 from sunder.harness.reproduce.attempts import RED, Repeater
+from sunder.harness.reproduce.changes import check_scheduling
 from sunder.harness.reproduce.conditions import find_conditions
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.executor import Build, Task
 from sunder.harness.reproduce.series import Series, make_key
+from sunder.harness.results.run_folder import read_run
 from sunder.harness.results.wording import count
 from sunder.nemeses.fault import tag_of
 
@@ -156,5 +158,7 @@ def recheck(
     passes = series.passes(Rate()) and series.survives(VARIATIONS)
     if passes is None and repeater.is_late():
         return None
+    if passes and (warning := check_scheduling(read_run(repeater.run))):
+        return Recheck(run=entry.example.folder, passes=None, message=warning)
     problem = None if passes else series.find(*RED) or series.find_void()
     return Recheck(run=entry.example.folder, passes=passes, message=str(problem or ""))

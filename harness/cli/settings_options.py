@@ -75,8 +75,11 @@ def _make_row(option: click.Option, context: click.Context) -> tuple[str, str]:
 
 
 def is_users_choice(option: Option) -> bool:
-    """Whether only the user may choose a setting, such as hosts. Saved runs and campaign files cannot set these."""
-    return option.key == "options" or (not option.by_file and option.key != "leave_running")
+    """Whether only the user may choose a setting, such as hosts. Saved runs and campaign files cannot set these.
+
+    The user may also replace a saved date, because a new build may bring new certificates.
+    """
+    return option.key in ("options", "date") or (not option.by_file and option.key != "leave_running")
 
 
 @cache

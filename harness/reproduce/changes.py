@@ -10,6 +10,7 @@ from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.results import environment as surroundings
+from sunder.harness.results.run_folder import SavedRun
 from sunder.harness.results.wording import join_items
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS
@@ -26,6 +27,12 @@ def explain_scheduling(world: str, then: object) -> str:
         f"the scheduling {kind.where} has changed since this failure was found, so its seed gives another run, and a pass "
         "proves little: let a campaign find it again"
     )
+
+
+def check_scheduling(run: Input | SavedRun) -> str:
+    """Does the same for a saved run."""
+    then = run.environment.get("scheduling", 1)
+    return explain_scheduling(run.settings.world, then) if "trace" in run.environment else ""
 
 
 def find_first_difference(then: History, now: History) -> str:
@@ -54,9 +61,7 @@ def find_first_difference(then: History, now: History) -> str:
 def note_changes(source: Input) -> None:
     """Prints a note if the code, the scheduling or the planted bug changed since the run."""
     environment = source.environment
-    if "trace" in environment and (
-        warning := explain_scheduling(source.settings.world, environment.get("scheduling", 1))
-    ):
+    if warning := check_scheduling(source):
         screen.note(warning)
     planted, changed = apply.current(), list[str]()
     then: Any = environment.get("planted_bug")

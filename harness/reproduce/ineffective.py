@@ -46,7 +46,12 @@ def _found_all_synced(fault: Operation, history: History) -> bool:
     That is what a mended fsync looks like.
     """
     if fault.f == "power-loss-at-failpoint" and description(fault).get("failpoint") == SEND_UNSYNCED:
-        during = (o for o in history.client if fault.index < o.end < fault.end)
+        armed_ns = fault.invoke.time + description(fault).get("delay_ns", 0)
+        during = (
+            o
+            for o in history.client
+            if fault.index < o.end < fault.end and o.complete and o.complete.time >= armed_ns
+        )
         has_written = any(o.type == "ok" and is_write(o) for o in during)
         return has_written and seen_after(fault).get("reached") == ""
     if fault.f != "power-loss" or fault.type != "ok":

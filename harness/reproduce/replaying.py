@@ -46,7 +46,7 @@ def replay(
 ) -> Result:
     """Runs a schedule `times` times with the settings from `inputs.settings_in`. `Result.attempts` sums them up.
 
-    Returns the last attempt that reproduced the original run, or else the last attempt. If the original result is
+    Returns the last attempt that reproduced the original run, or else the worst one. If the original result is
     unknown, stops at the first invalid attempt, and returns the worst one.
 
     With `saves`, each attempt with real programs gets a run folder. Raises UsageError if the original run did not
@@ -65,7 +65,7 @@ def replay(
 def _try_nearby(source: Input, attempt: Callable[[int], Result]) -> Iterator[Result]:
     """Yields the first attempt. If that has lost the failure, says where it went another way, and tries a few seeds."""
     yield (result := attempt(0))
-    if not source.list_failures() or result.verdict is Valid.INVALID:
+    if not source.list_failures() or result.verdict in (Valid.INVALID, Valid.HARNESS_ERROR):
         return
     if (history := source.read_history()) and (difference := find_first_difference(history, result.history)):
         screen.note(
@@ -210,7 +210,11 @@ def _compare(source: Input, settings: Settings, attempts: Iterable[Result]) -> R
         seen.update(list_shown(result, source.settings.system, source.list_failures()))
         is_identical |= times == 1 and _is_identical(result, source)
         same = _reproduces(result, source, settings)
-        if same or not matched:  # keep the last attempt that reproduces, or else the last one
+        if (
+            same
+            or chosen is None
+            or (not matched and PRECEDENCE.index(result.verdict) < PRECEDENCE.index(chosen.verdict))
+        ):
             chosen = result
         matched += same
     assert chosen is not None

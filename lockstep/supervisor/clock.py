@@ -18,6 +18,8 @@ NEVER = 1 << 62
 TICK_NS = 1 << MOMENT_BITS
 """The timeouts of programs end only at the ticks of their node, about once in a millisecond. This rounds away the few
 nanoseconds by which further readings change a timeout. A round tick would not, because most timeouts are round too."""
+LEAD_GRAIN_NS = 1 << 15
+"""A timeout also waits for the lead of the clock, rounded up to this."""
 
 BOOT_NS = 1_000 * SECOND
 """The monotonic clock when the controller starts."""
@@ -114,9 +116,13 @@ class Clock:
         page[WALL_OFFSET] += WALL_READING_NS
         return page[NOW] + page[WALL_OFFSET]
 
+    def find_lead_ns(self, now_ns: int) -> int:
+        """Returns how far readings have put the wall clock ahead of the true time."""
+        return max(0, self.page[NOW] - now_ns + self.page[WALL_OFFSET] - self._offset_ns)
+
     def find_tick_ns(self, now_ns: int, span_ns: int) -> int:
-        """Returns the tick at which a timeout ends that begins now."""
-        end_ns = max(now_ns, self.page[NOW]) + span_ns
+        """Returns the tick at which a timeout ends that begins now. No clock then shows it as too short."""
+        end_ns = now_ns + (self.find_lead_ns(now_ns) | LEAD_GRAIN_NS - 1) + span_ns
         return min(NEVER, end_ns + (self.phase_ns - end_ns) % TICK_NS)
 
 

@@ -23,6 +23,8 @@ from sunder.lockstep.supervisor.timers import Timers
 from sunder.lockstep.supervisor.tracee import RDI, Tracer
 from sunder.lockstep.supervisor.waits import Waits
 
+LOG_LINES_MAX = 500
+
 
 class Kernel:
     def __init__(self, scheduler: Scheduler, began_ns: int) -> None:
@@ -58,13 +60,13 @@ class Kernel:
         self.processes.on_end.append(lambda process: self._note(process, "ends"))
 
     def is_logging(self, thread: Thread) -> bool:
-        """Whether the first argument of the thread's call is a log."""
+        """Whether the thread writes to a log. A loop that does nothing else must take time, so it soon stops counting."""
         try:
-            return self.outputs.is_log(
-                thread.node, self.descriptors.find(thread, thread.registers[RDI] & 0x7FFFFFFF)
-            )
+            descriptor = self.descriptors.find(thread, thread.registers[RDI] & 0x7FFFFFFF)
         except OSError:
             return False
+        thread.log_lines = thread.log_lines + 1 if self.outputs.is_log(thread.node, descriptor) else 0
+        return 0 < thread.log_lines <= LOG_LINES_MAX
 
     def _note(self, process: Process, what: str) -> None:
         if process.job.is_program and process is process.job.first:

@@ -230,6 +230,10 @@ class Thread(Tracee):
         """The end of a call that the kernel repeats."""
         self.polls = self.steps = self.quiet_calls = 0
         """How often it has polled in vain, its steps since its last wait, and its quiet calls since its last step."""
+        self.log_lines = 0
+        """How many it has written since any other step."""
+        self.is_timing = False
+        """Whether it reads the clock in a loop. Then each reading takes as long as a real one."""
 
 
 class Watched:

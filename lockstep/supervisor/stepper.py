@@ -16,7 +16,16 @@ from typing import Any
 from sunder.history.capture import Event
 from sunder.lockstep.protocol import Start
 from sunder.lockstep.supervisor import go, preemption, processor
-from sunder.lockstep.supervisor.clock import MS, RANDOM, READINGS_LEFT, READINGS_MAX, SPIN, US
+from sunder.lockstep.supervisor.clock import (
+    MS,
+    RANDOM,
+    READING_NS,
+    READINGS_LEFT,
+    READINGS_MAX,
+    SPIN,
+    TICK_NS,
+    US,
+)
 from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.kernel import Kernel
 from sunder.lockstep.supervisor.scheduler import OTHERS_FIRST, Interrupted, Job, Thread, spread
@@ -41,7 +50,7 @@ from sunder.lockstep.supervisor.tracee import (
 from sunder.models.draws import moment
 from sunder.models.syscalls import Call
 
-STEP_NS, READING_NS = 2 * US, 200
+STEP_NS, REAL_READING_NS = 2 * US, 200
 """The CPU time that a program sees for a step, and for a reading of the clock. No other clock counts it."""
 
 SWITCH_SHARE = 1 / 8
@@ -61,7 +70,8 @@ QUIET_CALLS_MAX = 100_000
 SHORTCUTS_MAX = 16
 """Between two steps of a lean process, this many reads and writes of sockets may take a shortcut, and are no steps."""
 
-WAKING = {Call.write, Call.writev, Call.sendto, Call.sendmsg, Call.futex, Call.kill, Call.tgkill}
+LOGGING = {Call.write, Call.writev}
+WAKING = {*LOGGING, Call.sendto, Call.sendmsg, Call.futex, Call.kill, Call.tgkill}
 MAY_END = {Call.exit, Call.exit_group, Call.execve, Call.execveat}
 ENDS_TURN = {*MAY_END, Call.kill}
 """The supervisor reads what a process has printed only between turns. That must happen before the process ends."""
@@ -124,8 +134,13 @@ class Stepper:
             may_wake = is_tested and thread.new_call is not None and registers[NUMBER] in WAKING
             if not self._finish_call(thread):
                 return
+            # The kernel must make an accepted call at once, because it could block later.
+            is_answered = not thread.is_before_call or registers[NUMBER] < 0
+            if is_answered and (lead_ns := node.clock.find_lead_ns(scheduler.now_ns)) > TICK_NS:
+                self._rest(thread, lead_ns)
+                return
             if may_wake and random() < OVERTAKEN_SHARE:
-                if thread.is_before_call and registers[NUMBER] >= 0:
+                if not is_answered:
                     thread.finish_call()
                 scheduler.defer(thread)
                 return
@@ -143,6 +158,8 @@ class Stepper:
         """Runs a thread whose call is finished up to its next step. Returns False if it has ended, or waits before that."""
         scheduler, registers, page = self._scheduler, thread.registers, thread.node.clock.page
         page[READINGS_LEFT], shortcuts = readings, SHORTCUTS_MAX if thread.process.is_lean else 0
+        if not thread.node.is_controller:
+            page[READING_NS] = REAL_READING_NS if thread.is_timing else 1
         self._emulated = 0
         while not thread.process.is_stopped:  # its own call may stop it
             number = registers[NUMBER] if thread.is_before_call else -1
@@ -155,7 +172,8 @@ class Stepper:
             else:
                 what = self._notice_call(thread)
             if what:
-                used_ns = STEP_NS + READING_NS * (readings - page[READINGS_LEFT])
+                used_ns = STEP_NS + REAL_READING_NS * (readings - page[READINGS_LEFT])
+                thread.is_timing = readings - page[READINGS_LEFT] >= READINGS_MAX
                 thread.cpu_ns += used_ns
                 thread.process.cpu_ns += used_ns
                 thread.steps, thread.quiet_calls = thread.steps + 1, 0
@@ -180,6 +198,8 @@ class Stepper:
         is_quiet = thread.new_call.is_quiet
         if is_quiet is True or (is_quiet and is_quiet(thread)):
             return ""
+        if number not in LOGGING:
+            thread.log_lines = 0
         if number not in POLLING:
             thread.polls = 0
         return name

@@ -28,6 +28,13 @@ print(events)
 PING_PONG = """
 import os, signal, time
 assert len({time.time_ns() // 1000 for _ in range(99)}) == len({time.monotonic_ns() for _ in range(99)}) == 99
+for readings in range(0, 3000, 100):
+    began = [time.time() for _ in range(readings + 1)][-1]
+    time.sleep(0.01)
+    assert time.time() - began >= 0.01
+rung = []
+signal.signal(signal.SIGALRM, lambda *_: rung.append(1)), signal.setitimer(signal.ITIMER_REAL, 0.01)
+assert any(os.write(1, b".") and rung for _ in range(10_000))
 there, back = os.pipe(), os.pipe()
 if not os.fork():
     there, back = back, there
@@ -77,7 +84,7 @@ def test_log_lines_change_neither_the_order_of_threads_nor_their_times(tmp_path:
     assert len(chatty) == 271 and chatty[-1:] == quiet != other
 
 
-def test_time_passes_for_threads_that_only_read_the_clock_or_wake_each_other(tmp_path: Path) -> None:
+def test_time_passes_for_threads_that_only_read_the_clock_or_log_or_wake_each_other(tmp_path: Path) -> None:
     assert python(*EXEC, sys.executable, "-Sc", PING_PONG, at=tmp_path).returncode == 0
 
 

@@ -24,6 +24,7 @@ from sunder.harness.config import loading, plugins
 from sunder.harness.judging import sources
 from sunder.harness.reproduce import inputs, series, variations
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Repeater
+from sunder.harness.reproduce.changes import check_scheduling
 from sunder.harness.reproduce.comparison import Answer, Comparison
 from sunder.harness.reproduce.confidence import CHECKPOINTS
 from sunder.harness.reproduce.executor import Build, Executor
@@ -105,6 +106,8 @@ def fixed(
     for name in (*plugin_names, *([str(project.path)] if project else [])):
         loading.load(name, builds=False)  # only now, because a client may be a program that the build makes
     source = inputs.read(path)
+    if warning := check_scheduling(source):
+        screen.note(warning)
     repository = _find_repository(command) if command else project and projects.find_repository(project)
     if source.folder is None or not (failures := source.list_failures()):
         raise UsageError(

@@ -21,6 +21,8 @@ ALL: tuple[Lane, ...] = get_args(Lane)
 
 BRIEF_NS = 50_000_000
 """On real nodes, a pause that is planned for less than this ends without a further command."""
+BRIEF_LATENESS_NS_MAX = 10 * BRIEF_NS
+"""Its heal is recorded within this time, although requests may come first."""
 
 
 @dataclass(eq=False)
@@ -80,13 +82,22 @@ class Lanes:
             gap_ns + each.awaits_write_ns < BRIEF_NS and predict_heal(each.fault) == faults.undo(fault)
             for each in later
         )
-        lookahead = present.lookahead or Lookahead(
+        lookahead = self._recall(position) or Lookahead(
             gap_ns=gap_ns,
             delay_ns=max(0, present.time + (late_ns or 0) - now_ns) if is_late else 0,
             is_brief=is_brief,
             patience_ns=_find_patience_ns(self._list_upcoming(position, lanes)),
         )
         return OpenStep(position, lanes, lookahead, is_delayed=lookahead.delay_ns > 0)
+
+    def _recall(self, position: int) -> Lookahead | None:
+        """Returns the recorded lookahead of a step, unless it is a brief pause whose end was moved or removed."""
+        present, *later = self._plan.steps[position:]
+        if present.lookahead and present.lookahead.is_brief:
+            ends = (each.time for each in later if isinstance(each.fault, faults.Resume))
+            if next(ends, NEVER) > present.time + BRIEF_LATENESS_NS_MAX:
+                return None
+        return present.lookahead
 
     def note_injection(self, fault: Action, late_ns: int) -> None:
         """Notes how long after its time in the plan a fault was injected."""

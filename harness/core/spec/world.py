@@ -21,7 +21,7 @@ from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.result import Recorded
 from sunder.history.controls import Controls
 from sunder.history.history import History
-from sunder.nemeses.pacing import order_schedule
+from sunder.nemeses.pacing import loosen, order_schedule
 from sunder.nemeses.schedule import Schedule, aimed_at_leader
 
 if TYPE_CHECKING:
@@ -196,7 +196,7 @@ class World:
         Each event then waits for those that had ended before it began.
         """
         history = read_history()
-        return schedule if history is None else order_schedule(schedule, history)
+        return loosen(schedule) if history is None else order_schedule(loosen(schedule), history)
 
     @classmethod
     def repeat(cls, schedule: Schedule, attempt: int) -> Schedule:

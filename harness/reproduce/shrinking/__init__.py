@@ -257,7 +257,7 @@ def _make_frequent(s: Shrinker) -> int:
         found = s.oracle.once(
             s.settings, played, f"a new seed, and {len(played.events)} operations and faults", number
         )
-        if found and copies_max > 1:
+        if found and max(copies, copies_max) > 1:
             copies = count_copies(played) // count_copies(s.best)
             s.accept(replace(found, schedule=replace(s.best, seed=found.schedule.seed)))
         return found is not None
