@@ -28,7 +28,7 @@ class Server:
         accepted = []
         for other in (NODES[(self.term + step) % 3] for step in (1, 2)):
             try:
-                accepted.append(ask(other, "copy", self.term, values, timeout=0.03))
+                accepted.append(ask(other, "copy", self.term, values, timeout=0.06))  # longer than a stall
             except (OSError, ValueError):
                 accepted.append(False)
         return accepted[0]

@@ -162,7 +162,9 @@ def test_the_report_shows_where_a_thread_was_held(place: Path) -> None:
     (place / "faults.yaml").write_text(
         "- {at: 0.8s, fault: power-loss-at-failpoint, nodes: n1, failpoint: '* write log', for: 0.3s}"
     )
-    sunder(f"{RUN} --time 2s --rate 60 --keys 20 --faults faults.yaml --option syncs=false", place, 1)
+    sunder(
+        f"{RUN} --seed 2 --time 2s --rate 60 --keys 20 --faults faults.yaml --option syncs=false", place, 1
+    )
     assert re.search(
         "a thread is held at `.*?all threads stop", (place / "runs/latest/report.html").read_text()
     )
