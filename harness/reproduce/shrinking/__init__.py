@@ -145,7 +145,7 @@ def _search(
     with screen.line() as show:
         anomalies = source.list_anomalies(wanted)
         key = min(anomalies, key=lambda each: source.identify(each).fingerprint != wanted.fingerprint)
-        oracle = Oracle(world, key[0], replace(source.identify(key), marks=wanted.marks), show, end)
+        oracle = Oracle(world, key[0], replace(source.identify(key), marks=wanted.marks), show, end, end)
         reserve_seconds = FREQUENCY_SHARE * (end - began) if world.repeats_rounds else 0
         oracle.until = end - reserve_seconds
         whole = source.pace(settings.world)
@@ -186,7 +186,10 @@ def _find_needs_first(s: Shrinker, rest_seconds: float) -> None:
     oracle = s.oracle
     oracle.is_thorough = True
     with s.within(NEEDS_SHARE):
-        passes.keep_rounds(s)
+        with s.within(passes.OPENING[passes.keep_rounds]):
+            passes.keep_rounds(s)
+        if not s.found:
+            passes.cut_after_witness(s)
         passes.keep_all(s)
         if s.found:
             passes.find_needs(s)
@@ -252,7 +255,7 @@ def _make_frequent(s: Shrinker) -> int:
 
     def fails(copies_max: int, number: int) -> bool:
         nonlocal copies
-        s.oracle.check_time()
+        s.oracle.check_time(factor=(copies_max / copies) ** 0.5)  # all copies share one start
         played = repeat_in_rounds(s.best, copies_max)
         found = s.oracle.once(
             s.settings, played, f"a new seed, and {len(played.events)} operations and faults", number
