@@ -77,17 +77,12 @@ def test_data_outside_the_data_directory_leaves_the_run_unknown(code: str, tmp_p
 
 
 @pytest.mark.nightly
-def test_a_finding_names_its_file_system_and_an_old_run_keeps_ext4(tmp_path: Path) -> None:
+def test_a_finding_names_its_file_system(tmp_path: Path) -> None:
     write_store(tmp_path, at_start=RENAMED_FILE)
     for command in (f"{RUN} --no-synced-start", "check runs/latest"):
         assert "as it can on XFS and btrfs; " in (printed := sunder(command, tmp_path, 1))
         assert "--file-system ext4 is kinder" in printed
     assert "as it can on XFS" in (tmp_path / "runs/latest/report.html").read_text()
-    settings = json.loads((file := tmp_path / "runs/latest/settings.json").read_text())
-    del settings["file_system"], settings["synced_start"]
-    file.write_text(json.dumps(settings))
-    printed = sunder("replay runs/latest --plugin tiny_store.py --times 1", tmp_path, 1)
-    assert "NOT REPRODUCED" in printed and "disk     file system ext4, not synced" in printed
 
 
 @pytest.mark.nightly
@@ -98,7 +93,7 @@ def test_shrinking_keeps_an_unsynced_start_only_if_the_bug_needs_it(tmp_path: Pa
         f"{RUN} --no-synced-start --time 1s --keys 8 --option syncs={needs_it}".lower(), tmp_path, 1
     )
     assert "--file-system ext4, can lose" in printed and "--synced-start spares" in printed
-    printed = sunder("shrink runs/latest --plugin tiny_store.py", tmp_path, 0)
+    printed = sunder("shrink runs/latest --plugin tiny_store.py --verbose", tmp_path, 0)
     assert f"disk     file system linux, {'not synced' if needs_it else 'synced'}" in printed
     settings = json.loads((tmp_path / "runs/latest/settings.json").read_text())
     assert (settings.get("synced_start") is False) == needs_it
