@@ -8,6 +8,7 @@ import io
 import re
 import secrets
 import tarfile
+import time
 from collections.abc import Container, Coroutine, Iterable, Mapping, Sequence
 from datetime import datetime
 from ipaddress import IPv4Network
@@ -95,6 +96,10 @@ class Provider:
     async def collect(self, node: str) -> None:
         """Copies the node's log for the last time, and may close the node's shell. Never raises."""
         await self.copy_log(node)
+
+    def read_wall_ns(self) -> int:
+        """Returns the present time on the clock of `line_times`."""
+        return time.time_ns()
 
     def log(self, node: str) -> Path:
         """Returns the path of the node's log on this machine."""

@@ -355,7 +355,7 @@ class NodesWorld:
                     await from_each(self._watched.values(), partial(_notice_exits, is_last=True))
         if self._collection is not None and not is_interrupted:
             if self._collection.stops_nodes:
-                self._ended_ns = time.time_ns()
+                self._ended_ns = self.provider.read_wall_ns()
                 self._log_bytes = {name: node.log_sizes[-1][1] for name, node in self._nodes.items()}
             await self._collection.collect([self._nodes[name] for name in self._all if name in self._nodes])
         for transport in [*self._transports]:
@@ -426,7 +426,7 @@ class NodesWorld:
         if (stamps := self.provider.line_times.get(node)) is not None:
             if self._ended_ns is not None and (judged := bisect_left(stamps, self._ended_ns)) < len(stamps):
                 stamps, log = stamps[:judged], b"".join(log.splitlines(keepends=True)[:judged])
-            began_ns = time.time_ns() - self.now_ns()
+            began_ns = self.provider.read_wall_ns() - self.now_ns()
             times = [Written(line, at_ns - began_ns, at_ns - began_ns) for line, at_ns in enumerate(stamps)]
             times.append(Written(len(stamps), 0, self.now_ns()))  # the provider may have added lines
         else:

@@ -9,6 +9,7 @@ from ipaddress import IPv4Network
 from itertools import count
 from pathlib import Path, PurePosixPath
 
+from sunder.harness.common.dates import to_epoch_ns
 from sunder.harness.common.tasks import from_each
 from sunder.harness.core.spec.running_world import Support
 from sunder.harness.core.spec.test import Test
@@ -32,7 +33,7 @@ from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, Program
 from sunder.harness.worlds.nodes.provider import Provider, choose_address
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.history.cluster_state import ClusterState
-from sunder.lockstep import CONTROLLER, CONTROLLER_ADDRESS, Machine, Mount
+from sunder.lockstep import BEGIN_NS, CONTROLLER, CONTROLLER_ADDRESS, Machine, Mount
 from sunder.nemeses.schedule import Schedule
 
 POLL_S = 0.2
@@ -150,9 +151,13 @@ class Machines(Provider):
             )
         return {**RESOLVER, "/etc/hosts": "".join(f"{line}\n" for line in lines).encode()}
 
+    def read_wall_ns(self) -> int:
+        """Each reading puts the wall clock ahead. A log line would then seem to come before its cause."""
+        return to_epoch_ns(self._test.date) + time.monotonic_ns() - BEGIN_NS
+
     async def copy_log(self, node: str) -> None:
         lines, times = split_lines(supervisor.read_log(node) if node in self._made else [])
-        offset_ns = time.time_ns() - time.monotonic_ns()
+        offset_ns = self.read_wall_ns() - time.monotonic_ns()
         self.log(node).write_bytes(b"".join(line + b"\n" for line in lines))
         self.line_times[node] = [at_ns + offset_ns for at_ns in times]
 
