@@ -32,6 +32,14 @@ class Supervisor(Protocol):
 
     # The run
 
+    def checkpoint(self) -> None:
+        """Lets later runs of the same command begin here, as long as the files that it has read stay the same.
+
+        Call it before any other request, with one thread and no open file. It keeps only memory, so set the handlers of
+        signals again. The seed decides nothing before this call.
+        """
+        ...
+
     def begin(self, seed: int) -> None:
         """Sets the clock to BEGIN_NS, and starts the trace and the random numbers anew. Call it at most once.
 

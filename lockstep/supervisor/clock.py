@@ -21,8 +21,8 @@ nanoseconds by which further readings change a timeout. A round tick would not, 
 LEAD_GRAIN_NS = 1 << 15
 """A timeout also waits for the lead of the clock, rounded up to this."""
 
-BOOT_NS = 1_000 * SECOND
-"""The monotonic clock when the controller starts."""
+BOOT_NS, CHECKPOINT_NS = 1_000 * SECOND, 1_500 * SECOND
+"""The monotonic clock when the controller starts, and after its checkpoint."""
 
 WALL_CLOCKS = (0, 5, 11)
 """CLOCK_REALTIME, CLOCK_REALTIME_COARSE and CLOCK_TAI. The vDSO leaves clocks of CPU time to a system
@@ -33,6 +33,8 @@ ADDRESS, PAGE_BYTES = 0x7E00_0000_0000, 4096
 VDSO = ADDRESS + PAGE_BYTES
 SCRATCH = ADDRESS + 1024
 """Memory for the arguments of system calls that the supervisor changes."""
+SCRATCH_CODE = ADDRESS + 512
+"""Memory for a system call that the supervisor injects."""
 
 ZEROS = ADDRESS + 2048
 """Memory that nothing writes to."""

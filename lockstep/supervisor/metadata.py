@@ -60,13 +60,19 @@ class Metadata:
         self._scheduler = scheduler
         self.began_ns = began_ns
         self._known: dict[Node, dict[Key, Attributes]] = {}
+        self._first_numbers: dict[Node, int] = {}
         self._listings: dict[Node, list[Listing]] = {}
 
     def find(self, node: Node, key: Key) -> Attributes:
         known = self._known.setdefault(node, {})
         if key not in known:
-            known[key] = Attributes(len(known) + 2)
+            known[key] = Attributes(len(known) + self._first_numbers.get(node, 2))
         return known[key]
+
+    def forget(self, node: Node) -> None:
+        """Gives all files of a node new numbers. A loader that has seen the old ones must not meet them again."""
+        self._known[node], self._first_numbers[node] = {}, 1 << 20
+        self._listings.pop(node, None)
 
     def touch(self, node: Node, key: Key) -> None:
         known = self.find(node, key)

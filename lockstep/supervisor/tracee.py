@@ -158,7 +158,7 @@ class Memory:
         except OSError:
             raise OSError(errno.EFAULT, "") from None
 
-    def write(self, address: Address, content: bytes | bytearray) -> None:
+    def write(self, address: Address, content: bytes | bytearray | memoryview) -> None:
         try:
             os.pwrite(self._fd, content, address)
         except OSError:

@@ -1,9 +1,13 @@
-"""Starts the controller. Each run loads about 800 modules under the supervisor, so this makes loading cheaper first."""
+"""Starts the controller. It loads about 800 modules under the supervisor, so later runs begin at a checkpoint behind that."""
 
 import gc
 import os
-from importlib import import_module
+import signal
+from importlib import import_module, invalidate_caches
 from importlib.machinery import SourceFileLoader
+
+LOADED_LATER = ("forked_clients", "log_controls", "pool.pool", "programs")
+"""The modules of `harness.worlds.nodes` that most runs would load after the checkpoint."""
 
 CHUNK_BYTES = 1 << 16
 
@@ -24,5 +28,16 @@ if __name__ == "__main__":
     SourceFileLoader.get_data = read_file
     gc.disable()  # modules leave hardly any garbage
     controller = import_module("sunder.harness.worlds.lockstep.controller.main")
+    for name in LOADED_LATER:
+        import_module(f"sunder.harness.worlds.nodes.{name}")
+    dict(import_module("sunder.checkers.registry").CHECKERS)  # this loads them
+    controller.number_objects()
+    gc.collect()
+    gc.freeze()
+    controller.supervisor.checkpoint()
+    for number in signal.valid_signals():
+        if handler := signal.getsignal(number):
+            signal.signal(number, handler)
+    invalidate_caches()
     gc.enable()
     controller.main()

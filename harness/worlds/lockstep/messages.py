@@ -27,6 +27,9 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     """The `HELLOS` of the client programs in images."""
     variables: dict[str, str]
     """The environment of the programs that the controller starts."""
+    folder: str
+    paths: list[str]
+    """The controller's working directory, and its `sys.path`."""
     schedule: bytes = b""
     lean: bool = False
     has_judge: bool = False

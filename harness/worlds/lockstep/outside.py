@@ -169,6 +169,8 @@ def _ask(
         blueprints=_plan_nodes(world, test, project, folders),
         client=_plan_client(test),
         variables=inputs.list_variables(),
+        folder=os.getcwd(),
+        paths=[each for each in map(os.path.abspath, sys.path) if os.path.exists(each)],
         hellos=list_hellos(),
         schedule=b"" if schedule is None else encode_schedule(schedule),
         lean=test.lean,
@@ -177,7 +179,7 @@ def _ask(
     )
     (shared := exchange / "shared").mkdir()
     (shared / messages.JOB).write_bytes(msgspec.msgpack.encode(job))
-    start = msgspec.structs.replace(_plan_controller(test, shared, folders), dump=dump)
+    start = msgspec.structs.replace(_plan_controller(test, job, shared, folders), dump=dump)
     try:
         end = supervise(
             start, exchange, lambda line: msgspec.json.encode(hear(msgspec.json.decode(line, type=Event)))
@@ -222,21 +224,24 @@ def _plan_client(test: Test) -> Blueprint | None:
     )
 
 
-def _plan_controller(test: Test, shared: Path, folders: list[Path]) -> Start:
+def _plan_controller(test: Test, job: Job, shared: Path, folders: list[Path]) -> Start:
     """The controller sees this machine, because hooks and drivers may read any file. It cannot change any."""
-    paths = [each for each in map(os.path.abspath, sys.path) if os.path.exists(each)]
+    own = import_module("sunder").__path__
     needed = [
-        *paths,
+        *job.paths,
         sys.prefix,
         sys.base_prefix,
-        *import_module("sunder").__path__,
+        *own,
         *Releases.of(test.database).release_folders,
     ]
     with suppress(UsageError):  # the run reports it
         needed += [str(each.parent) for each in plugins.watch_nodes(test)[0]]
     mounts, links = roots.mount_with_tmp([*folders, *map(Path, needed)])
     mounts.append(Mount(messages.FOLDER, (str(shared),), writes_through=True))
-    environment = inputs.list_variables() | {"PYTHONPATH": os.pathsep.join(paths)}
+    # The command says nothing about the project, so that all projects share one checkpoint.
+    paths = [each for each in job.paths if Path(each) not in folders or os.path.join(each, "sunder") in own]
+    environment = {name: value for name, value in job.variables.items() if inputs.OF_START.match(name)}
+    environment["PYTHONPATH"] = os.pathsep.join(paths)
     return Start(
         seed=test.seed,
         epoch_ns=to_epoch_ns(test.date),
@@ -246,7 +251,5 @@ def _plan_controller(test: Test, shared: Path, folders: list[Path]) -> Start:
         machine=Machine(
             name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links, go_mode="serial"
         ),
-        command=Command(
-            words=(sys.executable, "-P", "-m", PROGRAM), environment=environment, folder=os.getcwd()
-        ),
+        command=Command(words=(sys.executable, "-P", "-m", PROGRAM), environment=environment),
     )

@@ -24,7 +24,10 @@ _condemned: list[int] = []
 
 
 def number_objects() -> None:
-    """Changes all classes that exist by now, and that hash by address. Their present objects keep their hashes."""
+    """Changes all classes that exist by now, and that hash by address. Their present objects keep their hashes.
+
+    It does not see what `gc.freeze` has put aside.
+    """
     objects: list[object] = gc.get_objects()
     kinds: dict[int, Any] = {id(each): each for each in objects if _hashes_by_address(each)}
     for kind in kinds.values():
@@ -36,7 +39,8 @@ def number_objects() -> None:
     for each in objects:
         if id(type(each)) in changed:
             _remember(each, object.__hash__(each))
-    gc.callbacks.append(_forget_collected)
+    if _forget_collected not in gc.callbacks:
+        gc.callbacks.append(_forget_collected)
 
 
 def _hashes_by_address(kind: Any) -> bool:

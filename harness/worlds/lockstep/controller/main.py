@@ -90,6 +90,9 @@ def main() -> None:
     job = msgspec.msgpack.decode((shared / messages.JOB).read_bytes(), type=Job)
     os.environ.clear()
     os.environ.update(job.variables)
+    os.makedirs(job.folder, exist_ok=True)  # such as one in /dev/shm
+    os.chdir(job.folder)
+    sys.path[:] = job.paths
     try:
         answer = _answer(job, shared / messages.RUN)
     except UsageError as mistake:
