@@ -1,7 +1,7 @@
 """The capture of a run: what its nodes have sent, logged, written and synced, on one clock.
 
 Only a world with simulated time has one. Such a world handles these bytes anyway, so it keeps them in every run.
-Only a red run saves them.
+Usually, only a red run saves them.
 """
 
 from collections import deque
@@ -74,13 +74,20 @@ def pack(encoded: bytes, zero_ns: int) -> bytes:
 def read(file: Path) -> list[Event]:
     """Returns the events with the times of the history, in order. Returns none if the file is missing or damaged."""
     try:
-        content = limits.unpack_body(limits.read_stored_file(file, 2 * BYTES_MAX), 2 * BYTES_MAX)
+        return unpack(limits.unpack_body(limits.read_stored_file(file, 2 * BYTES_MAX), 2 * BYTES_MAX))
+    except (OSError, ValueError, Malformed):
+        return []
+
+
+def unpack(content: bytes) -> list[Event]:
+    """Does the same as `read` for the result of `pack`."""
+    try:
         zero_ns, encoded = msgspec.msgpack.decode(content, type=tuple[Time, msgspec.Raw])
         head = memoryview(encoded)[:5]
         if head[0] == _LONG_ARRAY and int.from_bytes(head[1:]) > BYTES_MAX // EVENT_BYTES:
             return []  # no run keeps so many events, and they could fill the memory
         events = msgspec.msgpack.decode(encoded, type=list[Event])
-    except (OSError, ValueError, Malformed, msgspec.MsgspecError, RecursionError):
+    except (ValueError, msgspec.MsgspecError, RecursionError):
         return []
     for each in events:
         each.at_ns -= zero_ns

@@ -13,6 +13,7 @@ from sunder.models.links import Quality, Train
 from sunder.models.wallclock import Deviation
 from sunder.nemeses.base import Link
 from sunder.nemeses.network import Impair
+from sunder.nemeses.pins import Pins
 
 State = Literal["running", "paused", "dead"]
 
@@ -56,6 +57,10 @@ class Supervisor(Protocol):
 
         So the end of a run keeps its delays and stalls, even without its beginning, and with another first leader.
         """
+        ...
+
+    def pin(self, pins: Pins) -> None:
+        """From now on, the seed decides only the pinned choices. The times of the pins count from this moment."""
         ...
 
     def set_weather(self, nodes: Sequence[str], longest_ns: int) -> None:

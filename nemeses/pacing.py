@@ -54,7 +54,7 @@ def loosen(schedule: Schedule) -> Schedule:
         return msgspec.structs.replace(step, fault=fault, lookahead=None)
 
     faults = tuple(map(loosen_step, schedule.faults))
-    return msgspec.structs.replace(schedule, faults=faults, leader_questions=())
+    return msgspec.structs.replace(schedule, faults=faults, leader_questions=(), fails_fast=False, pins=None)
 
 
 def match_schedule(schedule: Schedule, history: History) -> Matched | None:

@@ -26,6 +26,7 @@ from sunder.history.journal import UNDECODABLE, describe_decoding_error
 from sunder.history.op import NEMESIS
 from sunder.nemeses.failpoint import WAIT_NS_MAX, AtFailpoint, CrashAtFailpoint
 from sunder.nemeses.fault import Action, Disruption, Heal, Restart, Settle, tag_of, takes_nodes, undo
+from sunder.nemeses.pins import Pins
 from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolve_targets
 
 FORMAT = "sunder-schedule"
@@ -132,6 +133,9 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     roles: dict[str, str] = {}
     """For the end of a longer run in lockstep: how much of that is missing, and the name that each node had there. With
     these, the nodes keep their random numbers."""
+    fails_fast: bool = False
+    """Whether a run in lockstep stops at `end` if it has failed by then, as with `--fail-fast`."""
+    pins: Pins | None = None
 
     @property
     def events(self) -> tuple[TimedOp | TimedFault, ...]:
@@ -200,6 +204,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             faults=tuple(faults),
             end=history.event(healed).time if healed != NEVER else history.last_ns if is_exact else 0,
             leader_questions=tuple(o.invoke.time for o in history.select_observations(LEADER_QUESTION)),
+            fails_fast=is_exact and healed == NEVER,
         )
 
 
@@ -257,7 +262,14 @@ def split_round(planned: Sequence[TimedFault]) -> tuple[Sequence[TimedFault], Ti
 
 
 def reseeded(schedule: Schedule, step: int) -> Schedule:
-    """Returns the schedule with a later seed. In simulated time, its messages then have other delays."""
+    """Returns the schedule with a later seed. In simulated time, its messages then have other delays.
+
+    A schedule with pins keeps its seed for the pinned choices.
+    """
+    if pins := schedule.pins:
+        return msgspec.structs.replace(
+            schedule, pins=msgspec.structs.replace(pins, attempt=(pins.attempt + step) % 2**62)
+        )
     return msgspec.structs.replace(schedule, seed=(schedule.seed + step) % 2**63)
 
 

@@ -25,7 +25,7 @@ from sunder.harness.config.plugins import hash_plugins
 from sunder.harness.reproduce.attempts import ORIGINAL, RED, Attempt, Repeater
 from sunder.harness.reproduce.confidence import CHECKPOINTS, attempts_needed
 from sunder.harness.reproduce.executor import Executor
-from sunder.harness.reproduce.series import Series, is_rarer, make_key
+from sunder.harness.reproduce.series import Series, align, is_rarer, make_key
 from sunder.harness.results import wording
 
 PASSES_MIN = 2
@@ -76,10 +76,13 @@ class Tracer:
     """The base of a pull request."""
     _series: dict[tuple[str, ...], Series] = field(default_factory=dict[tuple[str, ...], Series])
     _uses_new_runs: bool = False
+    _has_pins: bool = False
 
     def trace(self, job: str, suspects: Iterable[Commit]) -> Trace:
         """`job` names the run for the log. `suspects` have caused other failures, and one bug often causes several."""
-        self._uses_new_runs = self._open(self.latest).prefers_new_runs()
+        (latest := self._open(self.latest)).measure_at(CHECKPOINTS[0])
+        self._has_pins = latest.pinned_ns > 0
+        self._uses_new_runs = self._on(self.latest).prefers_new_runs()
         on_base = self._compare_with_base() if self.base else None
         commit, between = None, ""
         if on_base in (None, "lacks it"):
@@ -107,11 +110,21 @@ class Tracer:
     def _on(self, commit: str, *without: str) -> Series:
         """Returns the attempts that measure a commit, after taking out the commits in `without`."""
         series = self._open(commit, *without)
-        return series.select_new_runs() if self._uses_new_runs else series
+        if self._uses_new_runs:
+            return series.select_new_runs()
+        # With pins, the search would end at the last commit that has changed the timing.
+        return series.select_branches(0) if self._has_pins else series
+
+    def _is_rarer(self, one: tuple[str, ...], other: str) -> bool | None:
+        """`one` has the arguments of `_on`."""
+        pair = align(self._open(*one), self._open(other))
+        if self._uses_new_runs and pair[1].is_rare():
+            pair = self._on(*one), self._on(other)
+        return is_rarer(*pair)
 
     def _compare_with_base(self) -> OnBase | None:
         """Only a failure on the base excuses one of the branch. It does not if the branch fails clearly more often."""
-        if (is_new := is_rarer(self._on(self.base), self._on(self.latest))) is not None:
+        if (is_new := self._is_rarer((self.base,), self.latest)) is not None:
             return "lacks it" if is_new else "has it"
         (before := self._open(self.base)).extend([ORIGINAL])  # the failure may be too rare for new seeds
         if before.find("failed") and not self._on(self.latest).measure() and not self.repeater.is_late():
@@ -125,9 +138,9 @@ class Tracer:
     def _is_guilty(self, commit: str) -> bool:
         """If later changes keep a commit from being taken out, compares it with its parent."""
         if self.checkout.hash_code(self.latest, [commit]):
-            return bool(is_rarer(self._on(self.latest, commit), self._on(self.latest)))
+            return bool(self._is_rarer((self.latest, commit), self.latest))
         parent, whole = self.checkout.git("rev-parse", f"{commit}~1", commit).split()
-        return bool(is_rarer(self._on(parent), self._on(whole)))
+        return bool(self._is_rarer((parent,), whole))
 
     def _search(self) -> tuple[Commit | None, str]:
         """Returns the guilty commit, or else the range in which the failure began, if that is known."""

@@ -91,8 +91,7 @@ class Shrink(Task, frozen=True, kw_only=True):
             run=f"{nothing.job}/{name}",
             message=list_failures(settings.system, checks).get(replace(shrunk.wanted, marks=()), ""),
             size=len(schedule.events),
-            events=", ".join(count(n, kind) for kind, n in kinds.items())
-            + (f", repeated {shrunk.copies} times" if shrunk.copies > 1 else ""),
+            events=", ".join(count(n, kind) for kind, n in kinds.items()),
             needs=find_conditions(settings, schedule) if shrunk.knows_needs else None,
             passes={each.checker: not each.fails for each in checks if each.judged},
             is_cut=not shrunk.knows_needs,

@@ -57,7 +57,7 @@ def run(
     """Runs a test and judges its history. If a folder is given, the history is written there during the run.
 
     If an error ends the run, the history so far is judged. A UsageError is raised only if that is not invalid.
-    The world's large files stay in the folder only if the run is invalid, or if it `keeps_evidence`.
+    The capture, and the world's large files in the folder, stay only if the run is invalid, or if it `keeps_evidence`.
     """
     began = perf_counter()
     with ExitStack() as stack:
@@ -68,7 +68,7 @@ def run(
         decision, history = _judge(test, recorded, live)
         if folder is not None and decision.verdict is not Valid.INVALID and not keeps_evidence:
             test.world.discard_evidence(folder)
-    if decision.verdict is not Valid.INVALID:
+    if decision.verdict is not Valid.INVALID and not keeps_evidence:
         recorded = structs.replace(recorded, capture=b"")
     seconds = perf_counter() - began
     result = build_result(decision, history, recorded=recorded, repeated=test.schedule, seconds=seconds)
@@ -86,7 +86,7 @@ def start_judge(test: Test, folder: Path | None) -> Generator[JudgeProcess | Pre
         yield None
         return
     path, is_simulated = folder / run_files.HISTORY, test.world.deterministic
-    whole = None if is_judged_live(test) else PrefixJudge(path, test.go_on_after)
+    whole = None if is_judged_live(test) else PrefixJudge(path, () if test.schedule else test.go_on_after)
     if whole and is_simulated:  # the time stands still while it works, so it disturbs no client
         yield whole
         return

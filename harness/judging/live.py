@@ -11,8 +11,9 @@ from sunder.history.op import Op
 
 DISK_FULL = "The disk is full, so the rest of the run could not be judged. Free some space."
 
-Question = Literal["anomaly", "nodes", "unsettled", "latest"]
-"""`anomaly` judges the answers so far, and `nodes` the exits and alarms. The others ask for their field of `Findings`."""
+Question = Literal["anomaly", "any anomaly", "nodes", "unsettled", "latest"]
+"""`anomaly` judges the answers so far, and `nodes` the exits and alarms. `any anomaly` also counts a stale read that may
+yet turn out to be a lost write. The others ask for their field of `Findings`."""
 
 
 class Findings(msgspec.Struct, frozen=True):

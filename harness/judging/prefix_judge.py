@@ -44,11 +44,18 @@ class PrefixJudge:
                 *_check(history, (each for each in checkers if each.proves_early())),
                 *_check(observations, (each for each in checkers if each.watches)),
             ]
-        checks = (damage.keep_decided(history, each) for each in verdicts.conclude(history, found).checks)
+        checks = verdicts.conclude(history, found).checks
+        if question != "any anomaly":
+            checks = [damage.keep_decided(history, each) for each in checks]
         for each in list_failures(history.header.system, [each for each in checks if each is not None]):
             if each.fingerprint not in self._ignored and each.symptom not in self._ignored:
                 return Findings(each.fingerprint)
         return Findings()
+
+
+def can_judge_early(checker: type[Checker]) -> bool:
+    """Whether a PrefixJudge reports the anomalies of this checker."""
+    return checker.finds in ("crash", "alarm") or checker.proves_early()
 
 
 def _check(history: History, checkers: Iterable[type[Checker]]) -> Sequence[Verdict]:

@@ -26,20 +26,29 @@ from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import inputs, refusals, replaying, variations
+from sunder.harness.reproduce.changes import find_common_ns
 from sunder.harness.reproduce.executor import Build, Executor, NoAnswer, Task
 from sunder.harness.reproduce.ineffective import find_ineffective_faults, had_nothing_to_lose
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording, create_folder
+from sunder.history.generator import MS
 from sunder.history.limits import short
 from sunder.nemeses.failpoint import SEND_UNSYNCED
 from sunder.nemeses.pacing import reconnect_events
+from sunder.nemeses.pins import Pins
 from sunder.nemeses.schedule import Schedule
 
 ORIGINAL = 0
-"""The number of the attempt with the failure's own seed. Attempt N adds N to this seed. Negative ones are variations."""
+"""The number of the attempt with the failure's own seed. Attempt N has new random numbers. Negative ones are variations."""
+
+BRANCHES = 1_000
+"""Attempt `BRANCHES * (T + 1) + N` is a branch: it keeps the choices of the failure for T milliseconds, and draws the rest anew."""
 
 START_ATTEMPTS = 120
 """An attempt may take as long as this many short runs, on top of its own. Images may have to be built first."""
+
+STEPS_MAX = 20
+"""A run with more steps counts as not shrunk. Some of its faults miss in every attempt."""
 
 HEALTH = ("node", "formation", "heal", PROGRESS, errors.OBLIGATION)
 """The kinds of obligations that no run is too short for. If the failing run has left one open, its bug may be the cause."""
@@ -59,11 +68,17 @@ class Attempt(msgspec.Struct, frozen=True):
     """What it has tested of the things that another build may lack: failpoints, maintenance operations and guarantees."""
     folder: str = ""
     """Where a variation that has failed is saved, within the folder of the original run."""
+    pinned_ns: int = 0
+    """Until when it has had pinned choices."""
+    common_ns: int = 0
+    """For the original seed in a world with pins: how long it has followed the course of the failure."""
 
     @property
     def name(self) -> str:
         if self.number < ORIGINAL:
             return f"variation {-self.number} ({variations.get_kind(self.number)})"
+        if self.number > BRANCHES:
+            return f"branch {self.number % BRANCHES}"
         return f"attempt {self.number}" if self.number else "the run with the original seed"
 
     def __str__(self) -> str:
@@ -91,7 +106,8 @@ class Original(msgspec.Struct, frozen=True):
         unproved = tuple(each.name for each in result.obligations if each.status is Status.OPEN)
         declared = result.history.header.guarantees
         broken = tuple(each.checker for each in result.checks if each.fails and declared.get(each.checker))
-        return cls(failures, unproved, tuple(find_ineffective_faults(result)) if is_shrunk else None, broken)
+        is_small = is_shrunk and len(result.schedule.faults) <= STEPS_MAX
+        return cls(failures, unproved, tuple(find_ineffective_faults(result)) if is_small else None, broken)
 
     def prepare(self, source: inputs.Input, settings: Settings, seconds_max: float | None = None) -> Maker:
         """Returns a function that makes the attempt with a number, and judges it. See `replaying.replay` for the errors."""
@@ -100,6 +116,7 @@ class Original(msgspec.Struct, frozen=True):
 
         def play(schedule: Schedule, number: int) -> Result:
             changed = inputs.Input(name=source.name, settings=source.settings, schedule=schedule)
+            changed = replace(changed, environment={"scheduled": True})  # it is paced already
             return replaying.prepare(changed, settings, seconds_max=seconds_max)(number)
 
         def vary(number: int) -> tuple[Attempt, Result]:
@@ -116,11 +133,21 @@ class Original(msgspec.Struct, frozen=True):
         def make(number: int) -> tuple[Attempt, Result]:
             if number < ORIGINAL:
                 return vary(number)
-            attempt = self.judge(number, result := run(number))
+            branch, turn = divmod(number, BRANCHES)
+            if branch:
+                pins = Pins(end_ns=(branch - 1) * MS) if branch > 1 else None
+                return repeat(number, play(replace(whole, pins=pins), turn))
+            attempt, result = repeat(number, run(number))
+            if number == ORIGINAL and find_world(settings.world).pins_choices:
+                attempt = replace(attempt, common_ns=find_common_ns(source, result))
+            return replace(attempt, pinned_ns=max(1, whole.pins.end_ns) if whole.pins else 0), result
+
+        def repeat(number: int, result: Result) -> tuple[Attempt, Result]:
+            attempt = self.judge(number, result)
             needs_control = attempt.outcome == "unknown" and self.ineffective is not None
             if not needs_control or refusals.find_refusal(result) is None:
                 return attempt, result
-            control = play(reconnect_events(replace(whole, faults=()), whole), number)
+            control = play(reconnect_events(replace(whole, faults=(), pins=None), whole), number)
             if control.verdict in (Valid.INVALID, Valid.HARNESS_ERROR):
                 attempt = self.judge(number, control)
                 return replace(attempt, message=f"without the faults: {attempt.message}"), control

@@ -6,12 +6,15 @@ from typing import Any
 from sunder.harness.common import screen
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import find_world
+from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.results import environment as surroundings
 from sunder.harness.results.run_folder import SavedRun
 from sunder.harness.results.wording import join_items
+from sunder.history import capture
+from sunder.history.generator import MS
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS
 from sunder.nemeses.schedule import select_scheduled_operations
@@ -56,6 +59,27 @@ def find_first_difference(then: History, now: History) -> str:
         ):
             return f"{describe(new)}, with {new.complete.value!r:.60}; it was {old.complete.value!r:.60}"
     return ""
+
+
+def find_common_ns(source: Input, result: Result) -> int:
+    """Returns how long an attempt has followed the course of the saved run. Returns 0 if that is unknown.
+
+    The course is the timing of all messages, syncs and stalls. Their contents may differ, and so may the logs.
+    """
+    then = capture.read(source.folder / run_files.CAPTURE) if source.folder else []
+    old, new = (
+        [
+            (e.at_ns, e.done_ns, e.kind, e.node, e.target)
+            for e in events
+            if e.kind not in ("log", "write", "note")
+        ]
+        for events in (then, capture.unpack(result.recorded.capture))
+    )
+    if not (old and new) or max(old[0][0], new[0][0]) >= 0:  # a full capture has lost its beginning
+        return 0
+    end_ns = min(old[-1][0], new[-1][0])
+    # The choice that has caused the first difference may be a little older.
+    return max(0, next((min(a[0], b[0]) for a, b in zip(old, new, strict=False) if a != b), end_ns) - MS)
 
 
 def note_changes(source: Input) -> None:

@@ -46,6 +46,11 @@ With the bug, it failed in {rate}.
 This test makes {times} attempts, which miss the bug in about {overlooked:.0%} of its runs. Then it tries variations.
 """
 
+PINNED = """\
+New seeds often miss the bug, so the schedule pins the random choices that it needs. Pins lose their effect when the
+timing of the database changes. A pass then proves less, although the test also makes {times} attempts without them.
+"""
+
 PATCH = """
 Keep the bug next to this test, so that CI can show that the test fails with it. Before you commit the fix, run:
 
@@ -58,7 +63,7 @@ def measure(settings: Settings, shrunk: Shrunk, folder: Path, seconds: float) ->
     assert shrunk.result is not None, shrunk
     original = Original.of(shrunk.result, [shrunk.wanted] if shrunk.wanted else [], is_shrunk=True)
     end = time.monotonic() + seconds
-    schedule = races.multiply(shrunk.played, find_world(settings.world))
+    schedule = races.multiply(shrunk.schedule, find_world(settings.world))
     make = original.prepare(Input(name=str(folder), settings=settings, schedule=schedule), settings)
 
     def make_in_time(numbers: Sequence[int]) -> Generator[Attempt]:
@@ -80,7 +85,7 @@ def write_test(
     """
     result, wanted, rate = shrunk.result, shrunk.failure, rate or Rate()
     assert result is not None, shrunk
-    content: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(_bare(shrunk.played)))
+    content: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(_bare(shrunk.schedule)))
     shown = [(v.checker, a) for v in result.checks for a in v.anomalies if v.judged]
     # Prefer an anomaly on the wanted key. On real nodes, the failure may appear on another key.
     alike = [a for checker, a in shown if (checker, a.kind) == wanted[:2]]
@@ -99,6 +104,8 @@ def write_test(
     if rate.times:
         times = series.count_test_attempts(rate)
         reliability = RATE.format(rate=rate, times=times, overlooked=(1 - rate.likely) ** times)
+    if shrunk.schedule.pins:
+        reliability += PINNED.format(times=series.TEST_ATTEMPTS_MAX)
     if used := plugins.list_names():
         arguments["plugins"] = tuple(FILE if Path(each).resolve() == find_file() else each for each in used)
     patch = f"{next_steps.REGRESSIONS}/{file.stem}.patch"

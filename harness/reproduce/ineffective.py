@@ -5,7 +5,6 @@ from sunder.checkers.health.failover import MAY_CHANGE_NOTHING
 from sunder.checkers.health.faults import description, family_of, faults_without_effect, seen_after
 from sunder.checkers.health.outages import kind_of
 from sunder.harness.judging.result import Result
-from sunder.harness.reproduce.repetition import count_copies
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS
 from sunder.nemeses.failpoint import SEND_UNSYNCED
@@ -13,20 +12,14 @@ from sunder.nemeses.fault import FAMILY_OF
 
 
 def find_ineffective_faults(result: Result) -> dict[int, str]:
-    """Returns the names of the faults without a measurable effect. Faults are numbered from 1 in order of time.
-
-    If the schedule has several copies of a fault, the first stands for all, and one with an effect is enough.
-    """
+    """Returns the names of the faults without a measurable effect. Faults are numbered from 1 in order of time."""
     own = (o for o in result.history.harness_operations if o.process == NEMESIS)
     made = [o for o in own if o.f in FAMILY_OF and o.parent is None]
     idle = faults_without_effect(result.history)
-    steps = len(made)
-    if result.repeated and (copies := count_copies(result.repeated)) > 1:
-        steps = (len(result.repeated.faults) + 1) // copies
     return {
-        place + 1: first.f
-        for place, first in enumerate(made[:steps])
-        if all(o.index in idle and not _found_all_synced(o, result.history) for o in made[place::steps])
+        number: o.f
+        for number, o in enumerate(made, 1)
+        if o.index in idle and not _found_all_synced(o, result.history)
     }
 
 

@@ -35,7 +35,7 @@ from sunder.harness.reproduce.long_runs import read_stretch
 from sunder.harness.results import run_folder
 from sunder.history import journal as journals
 from sunder.history import limits
-from sunder.history.history import History, Malformed
+from sunder.history.history import NEVER, History, Malformed
 from sunder.history.op import OWN_SYSTEMS
 from sunder.history.shape import ClientMeta
 from sunder.history.stream import find_windowed_header
@@ -135,6 +135,11 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         history = self.read_history()
         witness = history.at(self._find_anomalies()[failure].witness) if history else ()
         return max(((o.complete or o.invoke).time for o in witness), default=0)
+
+    def find_heal_ns(self) -> int:
+        """Returns when the last faults were healed, or NEVER if the run has stopped before that."""
+        history = self.read_history()
+        return history.event(history.phases["heal"]).time if history and "heal" in history.phases else NEVER
 
     def pace(self, world: str) -> Schedule:
         """Returns the schedule for a run in this world. It stays as it is if the original run has played it there."""

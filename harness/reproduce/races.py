@@ -33,7 +33,7 @@ def multiply(schedule: Schedule, world: type[World]) -> Schedule:
     """
     ops = sorted(schedule.ops, key=lambda o: (o.time, o.order))
     workload = find_workload(schedule.workload)
-    if world.deterministic or schedule.faults or not can_change_keys(schedule):
+    if world.deterministic or schedule.faults or not _can_change_keys(schedule):
         return schedule
     copies = OPERATIONS_MAX // workload.calls_per_operation // len(ops)
     if copies < 2:
@@ -45,7 +45,7 @@ def multiply(schedule: Schedule, world: type[World]) -> Schedule:
 
     def move_operation(op: TimedOp, time: int, turn: int) -> TimedOp:
         return replace(
-            change_keys(op, turn),
+            _change_keys(op, turn),
             time=time + turn * length_ns,
             thread=(op.thread + turn) % schedule.concurrency,
             order=op.order + turn * step,
@@ -58,13 +58,13 @@ def multiply(schedule: Schedule, world: type[World]) -> Schedule:
     return replace(schedule, ops=moved, keys=keys, end=0)
 
 
-def can_change_keys(schedule: Schedule) -> bool:
+def _can_change_keys(schedule: Schedule) -> bool:
     """Whether a schedule has operations, and they would do the same on other keys."""
     have_keys = all(o.key is not None or o.f == "txn" for o in schedule.ops)
     return bool(schedule.ops) and have_keys and find_workload(schedule.workload).empty_at_first
 
 
-def change_keys(op: TimedOp, turn: int) -> TimedOp:
+def _change_keys(op: TimedOp, turn: int) -> TimedOp:
     """Moves an operation to the keys of the copy with this number."""
     if op.key is None:
         return replace(op, value=with_suffix("txn", (op.value,), f"-{turn}")[0])

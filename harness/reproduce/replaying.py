@@ -137,7 +137,7 @@ def _run(settings: Settings, schedule: Schedule | None, *, saves: bool, watch: W
     test = build_test(settings, schedule)
     if not saves:
         with watch() as progress:
-            return execution.run(test, progress=progress)
+            return execution.run(test, progress=progress, keeps_evidence=test.world.pins_choices)
     recording = Recording.begin(settings, repeats="replay")
     result = run_in_folder(test, recording, watch=watch)
     recording.note_problems()

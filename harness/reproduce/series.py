@@ -1,6 +1,6 @@
 """Compares builds by how often they show a failure, and keeps their attempts in the failure's run folder.
 
-A seed belongs to one build: after any change, it gives another run. So builds are compared with new seeds. The original
+A seed belongs to one build: after a change, it may give another run. So builds are compared with new seeds. The original
 seed was chosen because it fails, and counts for no rate. But if it fails again, the build still has the bug. The same
 holds for variations (variations.py).
 
@@ -23,11 +23,12 @@ from msgspec.structs import replace
 from sunder.harness.common import screen
 from sunder.harness.judging import run_files
 from sunder.harness.judging.failure import Failure
-from sunder.harness.reproduce.attempts import ORIGINAL, RED, Attempt, Outcome
+from sunder.harness.reproduce.attempts import BRANCHES, ORIGINAL, RED, Attempt, Outcome
 from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
 from sunder.harness.reproduce.variations import OTHER_GAPS, get_kind, list_new_runs
 from sunder.harness.results import environment
 from sunder.history import limits
+from sunder.history.generator import MS
 
 FILE = "attempts.jsonl"
 
@@ -137,6 +138,8 @@ class Series:
         """
         times_min, shows = count_test_attempts(before), None
         self.extend(range(times_min + 1), *RED)
+        if self.pinned_ns:  # the pins may not fit the code any more
+            self.select_branches(0, *RED).measure_at(TEST_ATTEMPTS_MAX)
         for times in (each for each in CHECKPOINTS if times_min <= each <= TEST_ATTEMPTS_MAX):
             if shows := self.shows(times, "failed differently"):
                 return False
@@ -157,23 +160,37 @@ class Series:
 
     def select_new_runs(self, *until: Outcome) -> Series:
         """Returns a series whose attempts are the new runs among the variations of this one."""
+        return self._select("in new runs", lambda number: list_new_runs(2 * number)[number - 1], until)
 
+    def select_branches(self, pinned_ns: int, *until: Outcome) -> Series:
+        """Returns a series whose attempts keep the choices of the failure until this time, and draw all later ones anew."""
+        name = f"with other seeds from {pinned_ns // MS / 1e3:g} s on" if pinned_ns >= MS else "without pins"
+        return self._select(name, lambda number: BRANCHES * (pinned_ns // MS + 1) + number, until)
+
+    def _select(self, name: str, renumber: Callable[[int], int], until: Sequence[Outcome]) -> Series:
         def make(numbers: Sequence[int]) -> Generator[Attempt]:
-            runs = dict(enumerate(list_new_runs(2 * max(numbers)), 1))
-            self.extend([runs[n] for n in numbers], *until)
-            for number in numbers:
-                if attempt := self.attempts.get(runs[number]):
-                    yield replace(attempt, number=number)
+            own = {number: renumber(number) if number > ORIGINAL else number for number in numbers}
+            self.extend([*own.values()], *until)
+            return (replace(self.attempts[own[n]], number=n) for n in numbers if own[n] in self.attempts)
 
-        return Series(f"{self.name}, in new runs", make)
+        return Series(f"{self.name}, {name}", make)
+
+    def is_rare(self) -> bool:
+        """Whether the attempts fail less often than FREQUENT. False if they cannot be made."""
+        if not (first := self.measure_at(CHECKPOINTS[0])) or first.matched >= FREQUENT.matched:
+            return False
+        rate = self.measure_at(FREQUENT.times) if first.matched else first
+        return rate is not None and rate.matched < FREQUENT.matched
 
     def prefers_new_runs(self) -> bool:
         """Whether new runs are the better measure: the schedule fails rarely, and they fail at least as often."""
-        for times in (CHECKPOINTS[0], FREQUENT.times):
-            if not (rate := self.measure_at(times)) or rate.matched >= FREQUENT.matched:
-                return False
-        runs = self.select_new_runs().measure_at(FREQUENT.times)
+        runs = self.select_new_runs().measure_at(FREQUENT.times) if self.is_rare() else None
         return runs is not None and runs.matched >= self.rate(FREQUENT.times).matched
+
+    @property
+    def pinned_ns(self) -> int:
+        """Until when the attempts so far have had pinned choices."""
+        return max((each.pinned_ns for each in self.attempts.values()), default=0)
 
     def find_void(self) -> Attempt | None:
         """Returns the first attempt without a verdict. Other gaps often leave a fault without effect, so they do not count."""
@@ -226,6 +243,22 @@ class Series:
         except OSError as problem:
             screen.note(f"the attempts are not saved in {self.run / FILE}: {problem.strerror}")
             self.run = None
+
+
+def align(one: Series, other: Series, *until: Outcome) -> tuple[Series, Series]:
+    """Returns the series in which to compare a build that may have the fix with the `other` one, which has the bug.
+
+    Pins make a failure frequent only on a build that follows its course. Any change of the timing would look like a fix.
+    So both builds keep the choices of the failure only until the first one leaves that course. A rare failure without
+    pins gains the same choices.
+    """
+    first = other.measure_at(CHECKPOINTS[0])
+    if other.pinned_ns or (other.make and first and 2 * first.matched < first.times):
+        one.extend([ORIGINAL])
+        common_ns = one.attempts[ORIGINAL].common_ns if ORIGINAL in one.attempts else 0
+        if common_ns < other.pinned_ns or (common_ns and not other.pinned_ns):
+            return one.select_branches(common_ns, *until), other.select_branches(common_ns)
+    return one, other
 
 
 def is_rarer(

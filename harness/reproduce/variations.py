@@ -49,6 +49,7 @@ def list_new_runs(count: int) -> list[int]:
 
 def vary(settings: Settings, schedule: Schedule, number: int) -> tuple[Settings, Schedule | None]:
     """Returns the settings of a variation, and its schedule unless it is a new run."""
+    schedule = replace(schedule, pins=None)  # with them, all variations would have one seed
     if (kind := get_kind(number)) != OTHER_GAPS:
         with suppress(UsageError):  # some faults are possible only in a written schedule
             return _plan_run(settings, reseeded(schedule, number), kind), None

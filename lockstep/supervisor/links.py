@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from itertools import permutations
 
 from sunder.lockstep.supervisor.clock import MS, US
@@ -64,9 +65,8 @@ class Links:
         if source.weather_ns and target.weather_ns:
             late_ns = self._scheduler.get_stream("weather", *link).choice(source.weather_ns)
             (one, other), then_ns = self._scheduler.find_roles(*link), now_ns + self._scheduler.skipped_ns
-            delay_ns += max(
-                late_ns, draw_clog_ns(self._scheduler.draws, (one, other), then_ns, source.weather_ns[-1])
-            )
+            draws = self._scheduler.find_draws("weather", source.name)
+            delay_ns += max(late_ns, draw_clog_ns(draws, (one, other), then_ns, source.weather_ns[-1]))
         return delay_ns
 
     def find_impairment(self, source: Node, target: Node) -> Impairment | None:
@@ -75,9 +75,9 @@ class Links:
     def impair(self, fault: Impair | None) -> Counter[str]:
         """Replaces the impairment. Returns how many packets the previous one has affected, by kind."""
         hits = sum((each.hits for each in self._impairments.values()), Counter[str]())
-        now_ns, draws = self._scheduler.now_ns, self._scheduler.draws
+        now_ns, draws = self._scheduler.now_ns, partial(self._scheduler.find_draws, "impair")
         self._impairments = (
-            {link: Impairment(fault, *link, now_ns, draws) for link in fault.links} if fault else {}
+            {link: Impairment(fault, *link, now_ns, draws(link[0])) for link in fault.links} if fault else {}
         )
         return hits
 

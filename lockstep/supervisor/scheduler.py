@@ -41,6 +41,7 @@ from sunder.lockstep.supervisor.tracee import (
 )
 from sunder.models.draws import MOMENT_BITS, Draws
 from sunder.models.failpoints.functions import Function
+from sunder.nemeses.pins import CLIENTS, Kind, Pins
 
 FIRST_MAPPING = 0x6000_0000_0000
 READING = select.EPOLLIN | select.EPOLLRDNORM | select.EPOLLPRI | select.EPOLLRDHUP | select.EPOLLET
@@ -48,6 +49,14 @@ WRITING = select.EPOLLOUT | select.EPOLLWRNORM
 ERRORS = select.EPOLLERR | select.EPOLLHUP
 FREE_YIELDS, YIELD_NS_MAX = 4, 4 * MS
 """A thread that gives way more often in a row waits longer and longer, up to this time, because each turn costs CPU."""
+
+PURPOSES: dict[str, Kind] = {
+    **dict.fromkeys(("disk", "damage"), "disk"),
+    **dict.fromkeys(("turns", "switches", "stalls", "walks", "starts"), "threads"),
+    **dict.fromkeys(("link", "weather", "impair", "bursts", "buffers", "datagrams"), "messages"),
+    **dict.fromkeys(("go", "random", "rdrand", "ports"), "random"),
+}
+"""All purposes of random numbers, each with the kind of pin that holds it."""
 
 
 @dataclass(eq=False)
@@ -137,6 +146,8 @@ class Process:
     """Its `struct sigaction` for SIGSEGV, if it has a handler (processor.py)."""
     watched: dict[Address, Function] = field(default_factory=dict[Address, Function])
     """The functions that had not run yet when its program started (coverage.py)."""
+    loops: set[tuple[Address, ...]] = field(default_factory=set[tuple[Address, ...]])
+    """The instructions of each loop in which a thread has waited, and counted (preemption.py)."""
     is_lean: bool = False
     """Whether it is written in Go, and may save stops (go.py)."""
     monitor: Monitor | None = None
@@ -299,6 +310,7 @@ class Scheduler:
         self.draws = Draws(seed, "lockstep")
         self.skipped_ns, self.roles = 0, dict[str, str]()
         """See the request `skip_draws`."""
+        self._pins, self._pinned_ns = Pins(), 0
         self._streams: dict[tuple[str, ...], Stream] = {}
         self._ready: list[Thread] = []
         self._deferred: list[Thread] = []
@@ -320,10 +332,17 @@ class Scheduler:
     # Random numbers
 
     def get_stream(self, *purpose: str) -> Random:
-        """Returns the random numbers for one purpose. They do not depend on those for other purposes."""
+        """Returns the random numbers for one of the PURPOSES, and a node. They do not depend on those for other purposes."""
         if purpose not in self._streams:
-            self._streams[purpose] = Stream(self, self.draws("stream", self.find_roles(*purpose)))
+            self._streams[purpose] = Stream(self, self._find_key(purpose))
         return self._streams[purpose]
+
+    def find_draws(self, purpose: str, node: str) -> Draws:
+        """Returns `draws` if the pins hold this choice now. Otherwise, returns those of the attempt."""
+        name = CLIENTS if node in self.nodes and self.nodes[node].is_controller else node
+        if self._pins.holds(PURPOSES[purpose], name, self.now_ns - self._pinned_ns):
+            return self.draws
+        return Draws(self.draws.seed, "attempt", self._pins.attempt)
 
     def find_roles(self, *names: str) -> list[str]:
         """Returns the names under which these nodes draw. Other words stay."""
@@ -331,8 +350,21 @@ class Scheduler:
 
     def reseed(self, seed: int) -> None:
         self.draws = Draws(seed, "lockstep")
+        self._renew_keys()
+
+    def pin(self, pins: Pins) -> None:
+        self._pins, self._pinned_ns = pins, self.now_ns
+        self._renew_keys()
+        for time_ns in (self.now_ns + pins.begin_ns, self.now_ns + pins.end_ns):
+            if time_ns < NEVER:
+                self.call_at(time_ns, self._renew_keys)
+
+    def _renew_keys(self) -> None:
         for purpose, stream in self._streams.items():
-            stream.key = self.draws("stream", self.find_roles(*purpose))
+            stream.key = self._find_key(purpose)
+
+    def _find_key(self, purpose: tuple[str, ...]) -> int:
+        return self.find_draws(*purpose[:2])("stream", self.find_roles(*purpose))
 
     # Events
 

@@ -49,7 +49,8 @@ def check_survival(source: inputs.Input, options: list[str]) -> str:
 def shrink(source: inputs.Input, options: list[str], seconds: float) -> str:
     began, own = sum(os.times()[:4]), {"options": ",".join(options) or None}
     _, shrunk = shrinking.shrink(source, own, source.list_failures(), seconds)
-    size = f"{len(shrunk.schedule.events)} (copies: {shrunk.copies})" if shrunk.result else "NOT REPRODUCED"
+    rate = "rare" if shrunk.is_rare else "pinned" if shrunk.schedule.pins else "frequent"
+    size = f"{len(shrunk.schedule.events)} ({rate})" if shrunk.result else "NOT REPRODUCED"
     cost = f"{shrunk.attempts} attempts, {sum(os.times()[:4]) - began:.0f} s of CPU"
     return f"from {len(source.schedule.events)} to {size} in {cost}"
 

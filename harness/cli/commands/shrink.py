@@ -128,9 +128,16 @@ def conclude(
         screen.prose(f"    with the option {name} = {value}")
     if settings.nodes < source.settings.nodes:
         screen.prose(f"    on {count(settings.nodes, 'node')} instead of {source.settings.nodes}")
-    if shrunk.copies > 1:
-        screen.prose(f"    repeated {shrunk.copies} times on new keys, because some seeds miss the failure")
+    if pins := shrunk.schedule.pins:
+        screen.prose("    new seeds often miss the failure, so attempts keep these choices of its seed:")
+        for line in pins.describe():
+            screen.prose(f"{'':8}{line}")
     saved = shrinking.save(source, settings, shrunk)
+    if shrunk.is_rare:
+        screen.prose(
+            "    the failure stays rare: only its own seed is known to show it. Shrink the new run with a longer --budget, "
+            "to find the choices that it needs"
+        )
     saved.note_problems()
     step = saved.command
     if source.settings.world != settings.world:

@@ -41,7 +41,8 @@ class Digests(Participant):
 
     @classmethod
     def is_needed(cls, session: Session) -> bool:
-        return compares_digests(session.database) and not session.test.ends_with_clients
+        is_optional = session.test.ends_with_clients and not session.test.world.deterministic
+        return compares_digests(session.database) and not is_optional
 
     async def set_up(self) -> None:
         """Records the digests before the clients start. A digest that is still the same at the end proves nothing."""

@@ -24,7 +24,7 @@ class FailFast(Participant):
 
     @classmethod
     def is_needed(cls, session: Session) -> bool:
-        return session.test.fail_fast and session.judge is not None
+        return session.test.fail_fast and session.judge is not None and session.test.schedule is None
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
@@ -60,3 +60,20 @@ class FailFast(Participant):
         if (await self.session.ask_judge(question)).anomaly:
             self.session.report_progress()
             self.session.stopping.set()
+
+
+class FailFastAtEnd(Participant):
+    """Stops a schedule that `fails_fast` before its heal. Final reads could give its failure another name."""
+
+    @classmethod
+    def is_needed(cls, session: Session) -> bool:
+        return session.judge is not None and session.test.schedule is not None
+
+    @asynccontextmanager
+    async def running(self) -> AsyncGenerator[None]:
+        yield
+        session = self.session
+        await session.world.processes(recovered=False)
+        await session.alarms.poll()
+        if (await session.ask_judge("nodes")).anomaly or (await session.ask_judge("any anomaly")).anomaly:
+            session.stopping.set()

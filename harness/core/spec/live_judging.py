@@ -37,7 +37,9 @@ def is_judged_live(test: Test) -> bool:
 
 def has_judge(test: Test) -> bool:
     """Whether the run has a `LiveJudge`, with windows or without."""
-    return is_judged_live(test) or (test.fail_fast and test.schedule is None and not is_long(test))
+    if test.schedule is not None:
+        return test.schedule.fails_fast and not (test.ends_with_clients or test.world.simulated)
+    return is_judged_live(test) or (test.fail_fast and not is_long(test))
 
 
 def explain_obstacle(test: Test) -> str:

@@ -73,8 +73,8 @@ class World:
     """Whether the world has `dump_core`."""
     records_functions: ClassVar[bool] = False
     """Whether a run can say which functions of the database it has reached."""
-    repeats_rounds: ClassVar[bool] = False
-    """Whether another round costs much less than another run. Shrinking then repeats a schedule that fails rarely."""
+    pins_choices: ClassVar[bool] = False
+    """Whether it follows `Schedule.pins`."""
     compares_with: ClassVar[str] = ""
     """The command of sunder that shows where two runs of one seed begin to differ, if there is one."""
     where: ClassVar[str] = "on real nodes"

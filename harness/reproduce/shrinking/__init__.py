@@ -1,8 +1,8 @@
 """Finds the smallest schedule that shows a failure of a saved run. `sunder shrink` and campaigns call `shrink`.
 
 The passes are the same in every world (passes.py). They make candidates (guesses.py, excerpts.py, edits.py). The shrinker
-takes only simpler ones (shrinker.py), and the oracle runs them (oracle.py). The world only says how to repeat a schedule,
-how often, and what an attempt may leave out.
+takes only simpler ones (shrinker.py), and the oracle runs them (oracle.py). Last, pinning.py makes a rare failure frequent.
+The world only says how to repeat a schedule, how often, and what an attempt may leave out.
 """
 
 import time
@@ -22,32 +22,26 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import AnomalyKey, Result
 from sunder.harness.reproduce import inputs
-from sunder.harness.reproduce.confidence import Rate, attempts_needed
-from sunder.harness.reproduce.repetition import (
-    COPIES_MAX,
-    count_copies,
-    count_failed_copies,
-    repeat_in_rounds,
-)
 from sunder.harness.reproduce.shrinking import passes
 from sunder.harness.reproduce.shrinking.oracle import ATTEMPTS_MIN, Failing, Oracle
+from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
 from sunder.nemeses.schedule import Schedule
 
-FREQUENCY_SHARE = 0.2
-"""The share of the time for making the smallest schedule fail with most seeds."""
+FREQUENCY_SHARE, PINNING_ATTEMPTS_MIN = 0.2, 5
+"""The share of the time for making the smallest schedule fail with most seeds, if so many attempts fit into it."""
 
 NEEDS_SHARE = 2 / 3
 """The share of a campaign's time for finding out what a failure needs."""
 
-GUESSES_FACTOR = 1 / 4
+GUESSES_FACTOR = 1 / 8
 """Once a schedule has failed again, guesses get only this much of their share."""
 
-STREAK = 4
-"""A schedule fails often enough if this many new seeds in a row fail."""
+SHRINKING_SHARE = 0.9
+"""While a sweep leaves less than this share of the events, the next one begins without polishing."""
 
 SIMULATOR_SEEDS = 8
 """With how many seeds the simulator tries a run that has failed in another world."""
@@ -73,13 +67,8 @@ class Shrunk(msgspec.Struct, frozen=True, kw_only=True):
     interrupted: bool = False
     why: str = ""
     """What happened instead of the failure, if it did not appear again."""
-    copies: int = 1
-    """How often a run repeats the schedule, so that it fails with most seeds."""
-
-    @property
-    def played(self) -> Schedule:
-        """The schedule with all its copies."""
-        return repeat_in_rounds(self.schedule, self.copies)
+    is_rare: bool = False
+    """Whether new seeds miss the failure, and no pins were found that make it frequent."""
 
 
 def shrink(
@@ -146,22 +135,29 @@ def _search(
         anomalies = source.list_anomalies(wanted)
         key = min(anomalies, key=lambda each: source.identify(each).fingerprint != wanted.fingerprint)
         oracle = Oracle(world, key[0], replace(source.identify(key), marks=wanted.marks), show, end, end)
-        reserve_seconds = FREQUENCY_SHARE * (end - began) if world.repeats_rounds else 0
+        reserve_seconds = FREQUENCY_SHARE * (end - began) if world.pins_choices else 0
         oracle.until = end - reserve_seconds
         whole = source.pace(settings.world)
+        if whole.pins and not whole.pins.attempt:  # a smaller schedule needs other pins
+            whole = replace(whole, pins=None)
         s = Shrinker(oracle, source, key, settings, whole, whole.length_ns)
         if operations_seconds is not None:
             _find_needs_first(s, operations_seconds)
         before = copy(s)
+        oracle.passed.clear()  # they have passed in another kind of run
         _reduce(s)
+        if operations_seconds is None and 0 < reserve_seconds < PINNING_ATTEMPTS_MIN * oracle.last_seconds:
+            oracle.until = 0 if s.interrupted else end
+            _reduce(s)
         instead = s.explain_events()
         if not _confirm(s):  # only abridged runs fail, so begin again without them
             s, before.interrupted = before, s.interrupted
+            oracle.passed.clear()
             _reduce(s)
             instead = s.explain_events()
-        oracle.until = min(end, time.monotonic() + reserve_seconds)
+        oracle.until = end if operations_seconds is None else min(end, time.monotonic() + reserve_seconds)
         is_minimal = s.found is not None and len(instead) == len(s.best.events)
-        copies = _make_frequent(s) if world.repeats_rounds else 1
+        is_rare = world.pins_choices and not _make_frequent(s)
     return s.settings, Shrunk(
         schedule=s.best,
         attempts=oracle.count,
@@ -169,7 +165,7 @@ def _search(
         failure=s.failure,
         wanted=oracle.wanted,
         minimal=is_minimal,
-        copies=copies,
+        is_rare=is_rare,
         knows_needs=s.knows_needs,
         instead=instead,
         interrupted=s.interrupted,
@@ -205,21 +201,22 @@ def _find_needs_first(s: Shrinker, rest_seconds: float) -> None:
 
 def _reduce(s: Shrinker) -> None:
     """Runs all passes again and again, until they have no new candidate, or the time is over."""
-    oracle, futile = s.oracle, set[passes.Pass]()
-    oracle.passed.clear()  # they have passed in another kind of run
+    oracle = s.oracle
     with s.within(1):
         _try_abridging(s)
         while s.found or s.sweep < ATTEMPTS_MIN:
             best, count = s.best, oracle.count
-            for each, share in (passes.OPENING | passes.REDUCING).items():
-                if each in futile or not (s.found or each in passes.OPENING):
+            for each, share in (passes.OPENING | passes.REDUCING | passes.POLISHING).items():
+                if each in passes.POLISHING and len(s.best.events) < SHRINKING_SHARE * len(best.events):
+                    break
+                if each in s.futile or not (s.found or each in passes.OPENING):
                     continue
                 oracle.check_time()
                 is_optional, before = each in passes.GUESSES and s.found is not None, s.best
                 with s.within(share * GUESSES_FACTOR if is_optional else share):
                     each(s)
                 if is_optional and s.best is before:
-                    futile.add(each)
+                    s.futile |= {each}
             if oracle.count == count and oracle.tries_other_seeds:
                 s.knows_needs |= bool(s.explain_events()) or not s.best.events
                 return
@@ -249,31 +246,16 @@ def _confirm(s: Shrinker) -> bool:
     return found.has_witness
 
 
-def _make_frequent(s: Shrinker) -> int:
-    """Repeats the best schedule in several rounds, if a new seed misses the failure. Returns the number of copies."""
-    copies = 1
-
-    def fails(copies_max: int, number: int) -> bool:
-        nonlocal copies
-        s.oracle.check_time(factor=(copies_max / copies) ** 0.5)  # all copies share one start
-        played = repeat_in_rounds(s.best, copies_max)
-        found = s.oracle.once(
-            s.settings, played, f"a new seed, and {len(played.events)} operations and faults", number
-        )
-        if found and max(copies, copies_max) > 1:
-            copies = count_copies(played) // count_copies(s.best)
-            s.accept(replace(found, schedule=replace(s.best, seed=found.schedule.seed)))
-        return found is not None
-
-    if s.interrupted or s.found is None or repeat_in_rounds(s.best, COPIES_MAX) is s.best:
-        return copies
+def _make_frequent(s: Shrinker) -> bool:
+    """Returns False if the failure stays rare. A run that has itself drawn choices anew needs its pins, and keeps them."""
+    if s.found is None or s.best.pins or s.interrupted:
+        return True
+    s.oracle.abridges, pinner = True, Pinner(s)
     with s.within(1):
-        is_frequent = all(fails(1, number) for number in range(1, 1 + STREAK))
-        if not is_frequent and any(fails(COPIES_MAX, number) for number in range(ATTEMPTS_MIN)):
-            needed = attempts_needed(Rate(count_failed_copies(s.found.result, s.failure[0]), copies).likely)
-            if needed < copies:
-                fails(needed, 0)
-    return copies
+        pinner.run()
+    # Pins do not change the run with the original seed.
+    s.found = replace(s.found, result=replace(s.found.result, repeated=s.best))
+    return not pinner.is_rare
 
 
 def save(source: inputs.Input, settings: Settings, shrunk: Shrunk, folder: Path | None = None) -> Recording:

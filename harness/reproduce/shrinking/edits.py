@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable, Iterator
 
+from msgspec.json import encode
 from msgspec.structs import asdict, replace
 
 from sunder.harness.config.configuration import encode_settings
@@ -10,7 +11,7 @@ from sunder.harness.config.registry import options_of_system
 from sunder.harness.config.settings import Settings
 from sunder.harness.reproduce.conditions import name_fault
 from sunder.nemeses import pacing
-from sunder.nemeses.fault import FAULTS, Disruption, tag_of
+from sunder.nemeses.fault import FAULTS, Disruption, Settle, tag_of
 from sunder.nemeses.schedule import Schedule, TimedFault
 from sunder.nemeses.target import nodes_in, resolve_targets
 from sunder.workloads import find_workload
@@ -22,11 +23,14 @@ def in_order(schedule: Schedule) -> list[pacing.Event]:
 
 
 def without(schedule: Schedule, gone: Iterable[pacing.Event]) -> Schedule:
-    ids = {id(event) for event in gone}
+    def identify(event: pacing.Event) -> bytes:
+        return encode(replace(event, after=()))  # earlier removals may have changed that
+
+    ids = {*map(identify, gone)}
     left = replace(
         schedule,
-        ops=tuple(o for o in schedule.ops if id(o) not in ids),
-        faults=tuple(f for f in schedule.faults if id(f) not in ids),
+        ops=tuple(o for o in schedule.ops if identify(o) not in ids),
+        faults=tuple(f for f in schedule.faults if identify(f) not in ids),
     )
     return pacing.reconnect_events(left, schedule)
 
@@ -37,6 +41,15 @@ def cut(schedule: Schedule, end_ns: int, begin_ns: int = 0) -> Schedule:
     moved = pacing.change_events(part, lambda event: {"time": event.time - begin_ns})
     questions = tuple(ns - begin_ns for ns in schedule.leader_questions if begin_ns <= ns <= end_ns)
     return replace(moved, end=max(0, min(end_ns, schedule.end) - begin_ns), leader_questions=questions)
+
+
+def remove_last_settle(schedule: Schedule) -> Schedule:
+    """Ends the schedule where its last round would settle. The end of a run examines the cluster anyway."""
+    match in_order(schedule)[-1:]:
+        case [TimedFault(fault=Settle()) as last]:
+            return replace(without(schedule, [last]), end=last.time)
+        case _:
+            return schedule
 
 
 def shorten_pauses(schedule: Schedule, pause_ns_max: int) -> Schedule:

@@ -12,7 +12,7 @@ from itertools import pairwise, product
 from msgspec.structs import replace
 
 from sunder.checkers.health.formation import serving
-from sunder.checkers.verdict import Anomaly
+from sunder.checkers.verdict import LOST, Anomaly
 from sunder.harness.core.cluster.cluster import follows_leader
 from sunder.harness.core.spec.parts import Replication
 from sunder.harness.core.spec.test import Test
@@ -28,8 +28,11 @@ from sunder.nemeses.target import LEADER, nodes_in, resolve_targets
 SINGLE_FAULTS_MAX = 3
 """How many faults to try alone."""
 
-TAILS, STARTS = (0, 1, 2, 4), 3
-"""A tail begins at one of these moments without faults, counted from the end. Each turn tries so many starts."""
+TAILS, STARTS = (1, 2, 3, 4, 6, 9, 14, 22), 4
+"""A tail begins so many faults before the harm. Each turn tries so many starts."""
+
+BURST_NS = 50_000_000
+"""A tail also has the operations of this time before its first fault."""
 
 ELECTIONS = 4
 """The time for a failover, in election timeouts."""
@@ -68,31 +71,45 @@ def list_excerpts(test: Test, schedule: Schedule, history: History, anomaly: Ano
     return [each for place, each in enumerate(found) if each not in found[:place]]
 
 
-def list_tails(test: Test, schedule: Schedule, turn: int) -> Iterator[Schedule]:
-    """Yields ever longer ends of a schedule, each from a moment without faults. The leader then becomes the first leader.
+def list_tails(test: Test, schedule: Schedule, anomaly: Anomaly | None, turn: int) -> Iterator[Schedule]:
+    """Yields ends of a schedule, each from one of its last faults on. The leader then becomes the first leader.
 
     A tail keeps its random numbers. But the nodes' own timers may be in another phase, so it tries several starts.
+    Nobody knows how long a tail must be, so each length gets about the same time (Luby et al. 1993).
     """
+    witness = [o.time for o in schedule.ops if anomaly and o.order in anomaly.proof]
+    if anomaly and len(witness) < len(anomaly.proof):  # the final reads show it
+        witness = witness[-1:] if anomaly.kind in LOST else []
+    harm_ns = min(witness[-2:], default=NEVER)
     spans = [*_find_spans(schedule.faults)]
-    calm = [
-        each.end_ns for each in spans if not any(o.injection.time <= each.end_ns < o.end_ns for o in spans)
-    ]
-    begins = sorted({ns for ns in calm if ns < spans[-1].injection.time}, reverse=True)
-    begins = [ns for place, ns in enumerate(begins) if place in TAILS]
-    for start, begin_ns in product(range(turn * STARTS, (turn + 1) * STARTS), begins):
-        first = next(each.injection for each in spans if each.injection.time > begin_ns)
-        early = [
-            *(o for o in schedule.ops if o.time <= begin_ns),
-            *(f for f in schedule.faults if f.time < first.time),
-        ]
-        rest = edits.without(schedule, early)
-        lead_ns = Draws(start).below(test.election_ns, "lead")
+    latest = [each for each in spans if each.injection.time <= harm_ns][:0:-1]
+    rests = [_begin_with(first, spans, schedule) for count, first in enumerate(latest, 1) if count in TAILS]
+    # A short run first loses its operations. That is more likely to work, and makes its tails cheaper.
+    rests = [each for each in rests if turn or 3 * _estimate_cost(each) <= _estimate_cost(schedule)]
+    tries = product(range(STARTS), rests)
+    for start, rest in sorted(tries, key=lambda each: (1 + each[0]) * _estimate_cost(each[1])):
+        lead_ns = Draws(turn).below(test.election_ns, "lead", start)
         ticks = moment(max(0, min(each.time for each in rest.events) - lead_ns))
         tail = replace(
             edits.cut(rest, NEVER, ticks << MOMENT_BITS), skipped_ticks=schedule.skipped_ticks + ticks
         )
         names = dict(zip(_order_nodes(tail), _order_nodes(schedule), strict=True))
         yield _rename(tail, names) if _can_swap_roles(test) else tail
+
+
+def _begin_with(first: _Span, spans: Sequence[_Span], schedule: Schedule) -> Schedule:
+    """Removes the faults before this one with their heals, and the operations before its burst."""
+    begin_ns = first.injection.time
+    needed = [heal for each in spans if each.injection.time >= begin_ns for heal in each.heals]
+    heals = [heal for each in spans if each.injection.time < begin_ns for heal in each.heals]
+    early = (e for e in schedule.events if e.time < begin_ns - BURST_NS * isinstance(e, TimedOp))
+    return edits.without(schedule, [*early, *(heal for heal in heals if heal not in needed)])
+
+
+def _estimate_cost(schedule: Schedule) -> float:
+    """Returns about how long an attempt takes, in operations. The weights were measured on a small Raft store."""
+    seconds = (schedule.length_ns - min((each.time for each in schedule.events), default=0)) / 1e9
+    return 100 + len(schedule.ops) + 6 * len(schedule.faults) + 20 * seconds
 
 
 def _order_nodes(schedule: Schedule) -> list[str]:

@@ -6,17 +6,23 @@ In simulated time, a candidate is the same run up to its first change. A late ch
 failure, so passes work from the end towards the beginning.
 """
 
+from bisect import bisect
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
-from itertools import chain, zip_longest
-from typing import Any
+from itertools import accumulate, chain, takewhile, zip_longest
+from operator import mul
+from typing import TypeVar
 
 from msgspec.structs import replace
 
+from sunder.checkers.health.errors import READS
+from sunder.checkers.registry import find_checker
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.variation import list_choices
 from sunder.harness.core.spec.declaration import list_refused_faults
 from sunder.harness.core.spec.parts import Replication
 from sunder.harness.core.spec.planning import families_in
+from sunder.harness.judging.prefix_judge import can_judge_early
 from sunder.harness.reproduce.conditions import MILDER, list_faults, risks_first_files
 from sunder.harness.reproduce.shrinking import edits, excerpts
 from sunder.harness.reproduce.shrinking.guesses import Guesses, select_rounds
@@ -27,14 +33,37 @@ from sunder.nemeses.schedule import Schedule
 GAIN_MIN = 10
 """A guess must remove this many events."""
 
+NEEDED_UNITS, UNLIKELY = 3, 0.1
+"""How many operations or faults a failure is expected to need, and the weight of one that is unlikely to be among them."""
+
+T = TypeVar("T")
+
 
 # Large steps
 
 
+def guess_later_start(s: Shrinker) -> None:
+    if s.oracle.world.pacing.records_timing:
+        _guess(s, excerpts.list_tails(s.test, _end_with_witness(s), s.anomaly, s.sweep))
+
+
 def cut_after_witness(s: Shrinker) -> None:
-    """This cannot fail in a world that repeats exactly. In others, guesses are a cheaper start."""
-    if s.oracle.world.deterministic and s.source and (end_ns := s.source.find_end_ns(s.failure)):
-        s.consider(edits.cut(s.best, end_ns), "without the later events")
+    """This hardly ever loses the failure in a world that repeats exactly. In others, guesses are a cheaper start."""
+    if s.oracle.world.deterministic and s.source:
+        s.consider(_end_with_witness(s), "without the later events")
+
+
+def _end_with_witness(s: Shrinker) -> Schedule:
+    if not (s.source and (end_ns := s.source.find_end_ns(s.failure))):
+        return s.best
+    cut, key, checker = edits.cut(s.best, end_ns), s.failure[2], find_checker(s.failure[0])
+    if not s.oracle.world.pacing.records_timing:
+        return cut
+    if end_ns <= s.source.find_heal_ns():  # but only the final reads tell a lost write from a stale read
+        return replace(cut, fails_fast=can_judge_early(checker) and not s.oracle.wanted.is_loss)
+    # If the cluster does not recover, each examination and each final read takes long.
+    cut = edits.remove_last_settle(cut)
+    return replace(cut, keys=(key,)) if isinstance(key, str) and any(o.key == key for o in cut.ops) else cut
 
 
 def guess_witness(s: Shrinker) -> None:
@@ -49,15 +78,10 @@ def guess_neighbours(s: Shrinker) -> None:
         _guess(s, Guesses(s.best, anomaly).of_neighbours())
 
 
-def guess_later_start(s: Shrinker) -> None:
-    while s.oracle.world.pacing.records_timing and _guess(s, excerpts.list_tails(s.test, s.best, s.sweep)):
-        cut_after_witness(s)
-
-
-def _guess(s: Shrinker, guesses: Iterable[Schedule]) -> bool:
+def _guess(s: Shrinker, guesses: Iterable[Schedule]) -> None:
     small = (each for each in guesses if len(each.events) + GAIN_MIN <= len(s.best.events))
     distinct = {repr(each): each for each in small}.values()
-    return any(s.consider(each, f"only {len(each.events)}", is_guess=True) for each in distinct)
+    any(s.consider(each, f"only {len(each.events)}", is_guess=True) for each in distinct)
 
 
 def keep_rounds(s: Shrinker) -> None:
@@ -70,21 +94,21 @@ def keep_all(s: Shrinker) -> None:
 
 
 def cut_by_halves(s: Shrinker) -> None:
-    """Finds the end of the harm, which may come long before its proof. Later passes remove the last few events."""
-    proof, high = s.found.proof if s.found else {}, len(s.best.events)
-    low = max((place for place, each in enumerate(edits.in_order(s.best)) if each.order in proof), default=0)
-    while high - low >= max(GAIN_MIN, high // 16):
-        middle = (low + high) // 2
-        if s.remove(edits.in_order(s.best)[middle:], "the later events"):
-            high = middle
-        else:
-            low = middle + 1
+    """The harm may come long before its proof. Halves the events after the witness, until the failure is lost."""
+    if s.oracle.world.pacing.records_timing and not s.oracle.wanted.is_loss:
+        return  # attempts are dear there, and other harm is mostly recent
+    proof = s.found.proof if s.found else {}
+    later = [*takewhile(lambda each: each.order not in proof, reversed(edits.in_order(s.best)))]
+    while len(later) >= GAIN_MIN and s.remove(later[: len(later) // 2], "the later events"):
+        del later[: len(later) // 2]
 
 
 def end_sooner(s: Shrinker) -> None:
+    s.consider(edits.remove_last_settle(s.best), "without the last examination")
     end, last = s.best.end, max((e.time for e in s.best.events), default=0)
     times = (last, last + (end - last) // 4, last + (end - last) // 2)
-    any(s.consider(replace(s.best, end=each), "an earlier end") for each in times)
+    if s.oracle.tries_other_seeds or end - last > end // 10:  # a small gain can wait
+        any(s.consider(replace(s.best, end=each), "an earlier end") for each in times)
 
 
 def shorten_pauses(s: Shrinker) -> None:
@@ -94,14 +118,11 @@ def shorten_pauses(s: Shrinker) -> None:
 # Operations and faults
 
 
-def remove_kinds_of_operations(s: Shrinker) -> None:
-    """Those that the database has refused are the most likely to have changed nothing."""
-    s.remove(s.found.list_refused() if s.found else (), "refused operations")
+def remove_other_keys(s: Shrinker) -> None:
     if isinstance(key := s.failure[2], str) and any(o.key == key for o in s.best.ops):
         s.remove([o for o in s.best.ops if o.key != key], "other keys")
-        s.consider(replace(s.best, keys=(key,)), "fewer final reads")
-    for kind in sorted({each.f for each in s.best.ops}):
-        s.remove([each for each in s.best.ops if each.f == kind], f"any {kind}")
+        if not s.best.fails_fast:
+            s.consider(replace(s.best, keys=(key,)), "fewer final reads")
 
 
 def remove_other_failures(s: Shrinker) -> None:
@@ -116,15 +137,24 @@ def remove_other_failures(s: Shrinker) -> None:
 
 
 def remove_operations(s: Shrinker) -> None:
-    _ddmin(lambda: s.best.ops, lambda gone: s.remove(gone, "some operations"))
+    """A read is needed less often than a write. Of similar operations between two steps, the first or last mostly suffices."""
+    assert s.found is not None
+    ops = [o for o in s.best.ops if o.order not in s.found.proof]
+    times, refused = sorted(each.time for each in s.best.faults), s.found.list_refused()
+    similar = defaultdict[object, list[int]](list)
+    for o in ops:
+        similar[bisect(times, o.time), o.f, o.order in refused].append(o.order)
+    outer = {order for each in similar.values() for order in (each[0], each[-1])}
+    weights = [UNLIKELY ** ((o.f in READS) + (o.order not in outer)) for o in ops]
+    remove_most(ops, lambda gone: s.remove(gone, f"{len(gone)} operations"), weights)
 
 
 def remove_faults(s: Shrinker) -> None:
-    _ddmin(lambda: excerpts.group_faults(s.best), lambda gone: s.remove(chain(*gone), "some faults"))
+    remove_most(excerpts.group_faults(s.best), lambda gone: s.remove(chain(*gone), "some faults"))
 
 
 def remove_steps(s: Shrinker) -> None:
-    _ddmin(lambda: s.best.faults, lambda gone: s.remove(gone, "some steps"))
+    remove_most(s.best.faults, lambda gone: s.remove(gone, "some steps"))
 
 
 def simplify_events(s: Shrinker) -> None:
@@ -138,25 +168,34 @@ def simplify_events(s: Shrinker) -> None:
 
 
 def _narrow(s: Shrinker, number: int, name: str) -> None:
-    def hit() -> Sequence[Any]:
-        return getattr(s.best.faults[number].fault, name, ())
-
-    def drop(gone: Sequence[int]) -> bool:
-        left = tuple(one for place, one in enumerate(hit()) if place not in gone)
+    def drop(gone: Sequence[object]) -> bool:
+        left = tuple({one: 0 for one in getattr(s.best.faults[number].fault, name) if one not in gone})
         return bool(left) and s.consider(
             edits.change_fault(s.best, number, **{name: left}), "a narrower fault"
         )
 
-    _ddmin(lambda: range(len(hit())), drop)
+    remove_most(getattr(s.best.faults[number].fault, name, ()), drop)
 
 
-def _ddmin(units: Callable[[], Sequence[Any]], drop: Callable[[Sequence[Any]], bool]) -> None:
-    """Delta debugging (Zeller and Hildebrandt 2002): removes a quarter of the units at a time, and then ever fewer."""
-    size = max(1, -(-len(units()) // 4))
-    while size:
-        for end in range(len(units()), 0, -size):
-            drop(units()[max(0, end - size) : end])
-        size //= 2
+def remove_most(
+    units: Sequence[T], drop: Callable[[Sequence[T]], bool], weights: Sequence[float] = ()
+) -> None:
+    """Probabilistic delta debugging (Wang et al. 2021): always tries to drop the units with the highest expected gain.
+
+    Each unit has a chance to be needed, at first in proportion to its weight. A miss raises the chances of its units.
+    """
+    weights = weights or [1] * len(units)
+    scale = NEEDED_UNITS / max(sum(weights), 2 * NEEDED_UNITS)
+    chances = {place: scale * weight for place, weight in reversed([*enumerate(weights)])}
+    while chances:
+        places = sorted(chances, key=chances.__getitem__)
+        hits = [*accumulate((1 - chances[each] for each in places), mul)]
+        count = 1 + max(range(len(hits)), key=lambda at: (at + 1) * hits[at])
+        is_settled = drop([units[each] for each in places[:count]]) or count == 1
+        for each in places[:count]:
+            chances[each] /= 1 - hits[count - 1]
+            if is_settled:
+                del chances[each]
 
 
 # What the failure needs
@@ -203,27 +242,26 @@ def remove_nodes(s: Shrinker) -> None:
 
 Pass = Callable[[Shrinker], None]
 
-GUESSES = guess_witness, guess_neighbours
-"""These pay for shallow bugs, and on real nodes."""
+GUESSES = guess_witness, guess_neighbours, remove_other_keys
+"""These pay for shallow bugs, and on real nodes. One that gains nothing gets no further turn."""
 
 OPENING: dict[Pass, float] = {
+    guess_later_start: 0.6,
     cut_after_witness: 1,
     guess_witness: 0.35,
-    guess_later_start: 0.35,
     guess_neighbours: 0.2,
     keep_rounds: 0.5,
     keep_all: 0.5,
 }
 REDUCING: dict[Pass, float] = {
     cut_by_halves: 1,
-    remove_kinds_of_operations: 1,
+    remove_other_keys: 1,
     end_sooner: 0.1,
-    remove_operations: 0.4,
+    remove_operations: 0.6,
     remove_faults: 0.5,
-    remove_steps: 0.3,
-    find_needs: 0.3,
+    find_needs: 0.2,
     remove_nodes: 0.3,
-    shorten_pauses: 0.3,
-    simplify_events: 0.2,
 }
-"""All passes in their order, each with its share of the remaining time. The second list needs a schedule that has failed."""
+POLISHING: dict[Pass, float] = {remove_steps: 0.4, shorten_pauses: 0.3, simplify_events: 0.3}
+"""All passes in their order, each with its share of the remaining time. The second list needs a schedule that has failed.
+The third one waits until the others hardly remove any more events."""

@@ -30,7 +30,7 @@ def rank(settings: Settings, schedule: Schedule) -> tuple[int, ...]:
     choices = len(edits.list_tuning(schedule)) + (settings.synced_start is False)
     details = msgspec.json.encode([*(o.value for o in schedule.ops), *(f.fault for f in schedule.faults)])
     counts = len(schedule.events), len(kinds), harshness, choices, settings.nodes, len(details)
-    return *counts, len(schedule.keys) != 1, schedule.length_ns
+    return *counts, not schedule.fails_fast, len(schedule.keys) != 1, schedule.length_ns
 
 
 @dataclass(eq=False)
@@ -48,6 +48,8 @@ class Shrinker:
     """The run in which `best` has failed. None until a schedule has failed again."""
     sweep: int = 0
     """How often all passes have run."""
+    futile: frozenset[object] = frozenset()
+    """The passes that have lost their turn."""
     knows_needs: bool = False
     interrupted: bool = False
 

@@ -30,7 +30,9 @@ OF_SESSION = re.compile(
 )
 """Matches the variables that only describe a terminal, or how sunder was started."""
 
-OF_START = re.compile(r"(GLIBC|LC|LD|OPENSSL|SSL)_|LANG|PYTHON|(HOME|SUNDER_VARIANT|TMPDIR|TZ|\w+_NUM_THREADS)$")
+OF_START = re.compile(
+    r"(GLIBC|LC|LD|OPENSSL|SSL)_|LANG|PYTHON|(HOME|SUNDER_VARIANT|TMPDIR|TZ|\w+_NUM_THREADS)$"
+)
 """Matches the variables that Python, its libraries and sunder read when they start."""
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from sunder.harness.common.options import option
@@ -40,7 +40,7 @@ class Lockstep(ContainerWorld):
     compares_with = "first-difference"
     dumps_cores = True
     records_functions = True
-    repeats_rounds = True
+    pins_choices = True
     measures = ()
     pacing = Pacing(stretch_max=1, readers_max=1, records_timing=True)
 
@@ -86,15 +86,16 @@ class Lockstep(ContainerWorld):
 
     @classmethod
     def pace(cls, schedule: Schedule, read_history: Callable[[], History | None]) -> Schedule:
-        is_exact = schedule.world == cls.name and all(each.lookahead for each in schedule.faults)
-        return schedule if is_exact else super().pace(schedule, read_history)
+        fits = schedule.pins or schedule.fails_fast or all(each.lookahead for each in schedule.faults)
+        return schedule if fits and schedule.world == cls.name else super().pace(schedule, read_history)
 
     @classmethod
     def repeat(cls, schedule: Schedule, attempt: int) -> Schedule:
         return reseeded(schedule, attempt)
 
     def abridge(self, test: Test, checker: str) -> Test:
-        return test  # whatever sunder leaves out changes the timing of the nodes
+        # Leaving out anything but the end would change the timing of the nodes.
+        return replace(test, lean=True) if test.schedule and test.schedule.fails_fast else test
 
     def can_inject(self, family: str, open_world: Callable[[], RunningWorld]) -> bool:
         return True  # no fault depends on the machine

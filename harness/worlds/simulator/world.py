@@ -8,6 +8,8 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from msgspec import structs
+
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.live_judging import is_judged_live
@@ -89,7 +91,7 @@ class Simulator(World):
 
     @classmethod
     def repeat(cls, schedule: Schedule, attempt: int) -> Schedule:
-        return reseeded(schedule, attempt)
+        return reseeded(structs.replace(schedule, fails_fast=False, pins=None), attempt)
 
     def abridge(self, test: Test, checker: str) -> Test:
         recovery_seconds = min(SHORT_RECOVERY_SECONDS, test.recovery_time_seconds)

@@ -18,10 +18,11 @@ from sunder.checkers.obligations import Status
 from sunder.harness.common import exits
 from sunder.harness.config.configuration import resolve, screen_settings
 from sunder.harness.judging.failure import Failure
-from sunder.harness.reproduce import inputs, series
-from sunder.harness.reproduce.attempts import Attempt, Original, Outcome, Repeater
+from sunder.harness.reproduce import inputs, series, variations
+from sunder.harness.reproduce.attempts import BRANCHES, Attempt, Original, Outcome, Repeater
 from sunder.harness.reproduce.confidence import CERTAINTY_MIN, CHECKPOINTS, Rate
 from sunder.harness.reproduce.executor import Build
+from sunder.nemeses.pins import Pins
 from sunder.nemeses.schedule import Schedule
 
 LETTERS: dict[str, Outcome] = {
@@ -114,6 +115,31 @@ def test_the_answer_follows_from_new_seeds_with_a_verdict(
     script(old=old, new=new)
     found = ask(run, code, *BUILDS)
     assert (found["answer"], found["after"]["times"]) == (answer, times)
+
+
+@pytest.mark.parametrize("pinned_s", [0, 2], ids=["without pins", "with pins"])
+@pytest.mark.parametrize(
+    ("common_s", "answer", "code"), [(3, "fixed", 0), (1, "undecided", 2), (0, "undecided", 2)]
+)
+def test_a_rare_failure_is_fixed_only_by_a_build_that_meets_its_choices(
+    run: str, monkeypatch: pytest.MonkeyPatch, pinned_s: int, common_s: int, answer: str, code: int
+) -> None:
+    """The failure needs the choices of its first two seconds. The new build never fails, and leaves its course at `common_s`."""
+
+    def repeat(_: Repeater, build: Build, _own: object, numbers: Sequence[int]) -> Generator[Attempt]:
+        for number in numbers:
+            kept_s = (number // BRANCHES - 1) / 1000 if number > BRANCHES else pinned_s * (number > 0)
+            outcome = "failed" if build.variables["V"] == "old" and kept_s >= 2 else "passed"
+            yield Attempt(number, outcome, pinned_ns=pinned_s * 10**9, common_ns=common_s * 10**9)
+
+    monkeypatch.setattr(Repeater, "repeat", repeat)
+    assert ask(run, code, *BUILDS)["answer"] == answer
+
+
+def test_variations_of_a_pinned_failure_have_seeds_of_their_own(failure: Path) -> None:
+    source = inputs.read(failure)
+    varied = [variations.vary(source.settings, replace(source.schedule, pins=Pins()), n) for n in (-2, -5)]
+    assert len({source.schedule.seed, *(settings.seed for settings, _ in varied)}) == 3
 
 
 def test_only_the_user_can_say_that_an_old_failure_is_unrelated(run: str, script: Script) -> None:

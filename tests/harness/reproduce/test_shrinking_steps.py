@@ -17,11 +17,10 @@ import pytest
 from commands import printed, refused
 from containers import needs_compose
 
-from sunder import Docker, option
+from sunder import Docker, Lockstep, option
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.databases import Etcd
 from sunder.harness.config import configuration, plugins
-from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.objects import make_settings, make_test, read_tuning
 from sunder.harness.config.registry import DATABASES
@@ -31,19 +30,19 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import AnomalyKey, Result
 from sunder.harness.reproduce import emitting, inputs, races, shrinking
+from sunder.harness.reproduce.attempts import Attempt, Original
 from sunder.harness.reproduce.conditions import find_conditions, list_faults
 from sunder.harness.reproduce.confidence import Rate
-from sunder.harness.reproduce.ineffective import find_ineffective_faults
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.regression import replay_in_test
-from sunder.harness.reproduce.repetition import repeat_in_rounds
-from sunder.harness.reproduce.shrinking import Shrunk
+from sunder.harness.reproduce.shrinking import Shrunk, excerpts, passes
 from sunder.harness.reproduce.shrinking.guesses import Guesses
 from sunder.harness.reproduce.shrinking.oracle import GONE
 from sunder.history.journal import MemoryJournal
 from sunder.history.op import Header
 from sunder.history.text import parse
-from sunder.nemeses.fault import Kill, Partition, Pause, PowerLoss, Restart, Settle, Wipe
+from sunder.nemeses.fault import Kill, Partition, Pause, PowerLoss, Restart, Settle
+from sunder.nemeses.pins import Pins
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 
 SECOND = 1_000_000_000
@@ -371,49 +370,60 @@ def test_a_campaign_separates_a_failure_from_a_frequent_bug_without_time_for_sin
     assert found.result and found.result.failures == {WANTED}
 
 
-def lose_by_chance(monkeypatch: pytest.MonkeyPatch, every: int) -> None:
-    """Replaces runs with fake ones, in which a kill loses one in so many copies of put 4."""
-
-    def run(_: Settings, candidate: Schedule, **__: Any) -> Result:
-        puts = [o for o in candidate.ops if o.value == 4 and four_and_a_kill(candidate)]
-        lost = [outcome(candidate, (*WANTED[:2], o.key)) for o in puts[candidate.seed % every :: every]]
-        return msgspec.structs.replace(
-            outcome(candidate, None), checks=tuple(each.checks[0] for each in lost)
-        )
-
-    replace_runs(monkeypatch, run)
+def needs_a_late_message(candidate: Schedule) -> bool:
+    """Only the original seed delays the message that n2 sends at 35 ms."""
+    pins = candidate.pins or Pins()
+    return four_and_a_kill(candidate) and candidate.seed == 0 and pins.holds("messages", "n2", 35_000_000)
 
 
-@pytest.mark.parametrize(("every", "copies"), [(1, 1), (2, 5)])
-def test_lockstep_repeats_the_smallest_schedule_until_most_seeds_fail(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, every: int, copies: int
+def test_a_rare_failure_gets_the_pins_that_it_needs_and_keeps_them_in_its_test(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    lose_by_chance(monkeypatch, every)
+    nodes_that_fail(monkeypatch, cycle([True]), needs_a_late_message)
     found = minimised(world="lockstep")
-    assert (len(found.schedule.events), found.copies) == (2, copies)
-    assert found.result and found.result.schedule == found.played
+    assert found.schedule.pins == Pins(30_000_000, 40_000_000, (("messages", "n2"),))
+    assert len(found.schedule.events) == 2 and not found.is_rare
+    assert found.result and found.result.schedule == found.schedule
     emitting.write_test(saved(), saved().settings, found, tmp_path / "test_it.py")
-    assert (
-        len({op["key"] for op in runpy.run_path(str(tmp_path / "test_it.py"))["SCHEDULE"]["ops"]}) == copies
-    )
+    written = runpy.run_path(str(tmp_path / "test_it.py"))["SCHEDULE"] | {"world": "lockstep"}
+    written["config"] = {"workload": "register"}
+    assert inputs.of_schedule(written).pace("lockstep").pins == found.schedule.pins
 
 
-def test_faults_that_may_leave_damage_are_not_repeated_in_rounds() -> None:
-    once = msgspec.structs.replace(stale(0), faults=(TimedFault(1, Wipe(("n1",))),))
-    assert repeat_in_rounds(once, 3) is once
+def test_a_frequent_failure_gets_no_pins(monkeypatch: pytest.MonkeyPatch) -> None:
+    found = shrink_while(monkeypatch, four_and_a_kill, "lockstep")
+    assert found.schedule.pins is None and not found.is_rare
 
 
-@pytest.mark.slow
-def test_a_correct_store_passes_all_copies_and_an_idle_fault_is_named_once() -> None:
-    settings = resolve({"workload": "set", "nemesis": "kill", "nodes": 3, "concurrency": 1, "seed": 1})
-    once = Schedule(
-        workload="set",
-        ops=(TimedOp(0, 0, "add", "x", 1),),
-        faults=(TimedFault(SECOND, KILL, 1), TimedFault(2 * SECOND, KILL, 2)),
-        keys=("x",),
-    )
-    result = run_settings(settings, repeat_in_rounds(once, 3))
-    assert not result.failures and find_ineffective_faults(result) == {2: "kill"}
+def test_sunder_says_if_a_failure_stays_rare(monkeypatch: pytest.MonkeyPatch) -> None:
+    def needs(candidate: Schedule) -> bool:
+        pins = candidate.pins
+        return four_and_a_kill(candidate) and candidate.seed == 0 and not (pins and pins.attempt)
+
+    found = shrink_while(monkeypatch, needs, "lockstep")
+    assert found.is_rare and found.schedule.pins is None
+
+
+def test_lockstep_drops_the_earlier_faults_and_lets_the_first_leader_take_over(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each pause makes the next node the leader, and the bug needs put 95 after the pause of a leader."""
+    leaders = [f"n{1 + second % 3}" for second in range(20)]
+    faults = [TimedFault(s * SECOND, Pause((name,)), 200 + s, leader=name) for s, name in enumerate(leaders)]
+    ops = [TimedOp(i * SECOND // 5 + 1, 0, "put", "k4", i, order=i) for i in range(100)]
+
+    def needs(candidate: Schedule) -> bool:
+        hit = [each.fault for each in candidate.faults]
+        return has_puts(95)(candidate) and hit != [] and hit == [Pause((n,)) for n in leaders[: len(hit)]]
+
+    monkeypatch.setattr(passes, "REDUCING", {})
+    monkeypatch.setattr(passes, "POLISHING", {})
+    monkeypatch.setattr(Input, "anomaly", lambda *_: None)
+    monkeypatch.setattr(Input, "pace", lambda source, _: source.schedule)
+    monkeypatch.setattr(excerpts, "_can_swap_roles", lambda _: True)
+    found = shrink_while(monkeypatch, needs, "lockstep", ops=tuple(ops), faults=tuple(faults))
+    assert [each.fault for each in found.schedule.faults] == [Pause(("n1",))]
+    assert found.schedule.roles["n1"] == "n2" and found.schedule.skipped_ticks > 0
 
 
 def stale(client: int) -> Schedule:
@@ -630,6 +640,15 @@ def test_a_test_stops_at_the_first_attempt_that_fails(monkeypatch: pytest.Monkey
     found = replay_in_test(content, world="docker", times=5)
     assert found.failures
     assert len(tried) == 2
+
+
+def test_a_test_from_an_older_scheduling_does_not_pass_in_silence(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Original, "judge", lambda _, number, __: Attempt(number, "passed"))
+    monkeypatch.setattr(Lockstep, "why_unavailable", lambda: "")
+    nodes_that_fail(monkeypatch, cycle([False]), four_and_a_kill)
+    content = msgspec.to_builtins(msgspec.structs.replace(schedule(), config={"workload": "register"}))
+    with pytest.warns(UserWarning, match="the scheduling in lockstep has changed"):
+        replay_in_test(content, world="lockstep", variations=0)
 
 
 def test_an_emitted_test_is_skipped_without_its_world(monkeypatch: pytest.MonkeyPatch) -> None:

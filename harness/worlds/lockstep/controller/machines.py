@@ -181,6 +181,8 @@ class SimulatedNodes(NodesWorld):
         await super().start()
         if self.schedule and (self.schedule.skipped_ticks or self.schedule.roles):
             supervisor.skip_draws(self.schedule.skipped_ticks, self.schedule.roles)
+        if self.schedule and self.schedule.pins:
+            supervisor.pin(self.schedule.pins)
 
     def _select_mechanisms(self, families: tuple[str, ...]) -> list[type[Mechanism]]:
         possible = {each for each in families if self.provider.support(each).mechanism}

@@ -24,10 +24,17 @@ from waiting import wait_for
 
 from sunder import check
 from sunder.harness.common import exits
-from sunder.harness.reproduce.attempts import Original
+from sunder.harness.config import plugins
+from sunder.harness.config.build import run_settings
+from sunder.harness.config.configuration import resolve
+from sunder.harness.reproduce import inputs
+from sunder.harness.reproduce.attempts import BRANCHES, ORIGINAL, Original
+from sunder.harness.reproduce.changes import find_common_ns
 from sunder.history.generator import SECOND
 from sunder.history.journal import read_journal
 from sunder.lockstep import TRACE
+from sunder.nemeses.fault import Kill, Restart
+from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 
 RUN = "run --client tiny_store.py --world lockstep --nodes 2 --concurrency 2 --keys 4 --rate 20 --seed 1"
 POWER_LOSS = "- {at: 0.6s, fault: power-loss, nodes: n1, for: 0.3s}"
@@ -260,6 +267,37 @@ def test_after_a_fix_a_replay_names_the_changed_file_and_proves_nothing(failed: 
     assert "the first difference: " in printed and "0 of 3 attempts" in printed
     assert "its seed may give another run: /run/sunder/server.py, tiny_store.py" in printed
     assert "NOT REPRODUCED" in printed and "`sunder fixed`" in printed
+
+
+@pytest.fixture
+def system(failed: Path, workdir: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    """Loads the store into this process, and works beside its failure."""
+    monkeypatch.chdir(failed)
+    yield plugins.system_in("tiny_store.py")
+    del sys.modules["tiny_store"]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("system")
+def test_a_branch_follows_the_course_of_its_failure_only_while_its_choices_are_pinned() -> None:
+    source = inputs.read(Path("runs/latest"))
+    settings = inputs.settings_in(source, "lockstep", {})
+    make = Original((), None, None).prepare(source, settings)
+    assert make(ORIGINAL)[0].common_ns > SECOND
+    _, branch = make(BRANCHES * 501 + 1)
+    assert 0.49 < find_common_ns(source, branch) / SECOND < 0.7
+
+
+@pytest.mark.slow
+def test_a_schedule_that_fails_fast_stops_before_its_heal_only_if_it_has_failed(system: str) -> None:
+    asked = {"system": system, "world": "lockstep", "nodes": 1, "seed": 1}
+    forgets = {"before": "rm -f /var/lib/sunder/log"}
+    settings = resolve(asked | {"workload": "register", "nemesis": "kill", "options": forgets})
+    ops = (TimedOp(0, 0, "put", "k0", 1), TimedOp(SECOND, 0, "get", "k0", order=2))
+    loss = TimedFault(SECOND // 10, Kill(("n1",)), 1), TimedFault(SECOND // 5, Restart(("n1",)), 3)
+    for faults in ((), loss):
+        result = run_settings(settings, Schedule(world="lockstep", ops=ops, faults=faults, fails_fast=True))
+        assert bool(result.failures) == bool(faults) != ("heal" in result.history.phases)
 
 
 @pytest.mark.nightly
