@@ -8,7 +8,7 @@ import signal
 import struct
 from time import process_time_ns
 
-from xxhash import xxh3_64
+from xxhash import xxh3_64_intdigest
 
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.clock import PAGE_BYTES
@@ -28,6 +28,8 @@ PREEMPTED, SPINNING, UNDECIDED = -1, -2, -3
 
 CYCLE_MIN, SEARCH_SHARE = 100, 0.1
 """The search for a cycle takes this many steps, and goes on for this share of the time that the thread has computed."""
+STILL_NS, STILL_PAGES_MAX, LOOP_MAX = 400_000_000, 8, 1_000
+"""A loop that counts also waits, if it changes only so many pages after this CPU time, and has so many instructions."""
 REVEALING = (b"\x0f\x05", b"\x9c", b"\xcc")
 """`syscall` and `pushf` would show the program that it is stepped, and a breakpoint would look like a step."""
 
@@ -41,30 +43,70 @@ def walk(thread: Thread, instructions: int) -> int:
 
 
 def examine(thread: Thread) -> int:
-    """Finds out whether a thread that has not stopped for long is SPINNING: its registers and its memory repeat.
+    """Finds out whether a thread that has not stopped for long is SPINNING.
 
-    The real clock decides when this is called. So a spinning thread is left in the least state of its cycle, and any
-    other thread is not affected.
+    The real clock decides when this is called. So a spinning thread is left at a fixed place of its loop. Any other
+    thread goes on unchanged, unless it computes for seconds in a tiny loop.
     """
+    status = UNDECIDED
+    if thread.registers[NUMBER] >= 0:  # it is inside a system call
+        return status
+    if any(thread.registers[RIP] in loop for loop in thread.process.loops):
+        status = _examine_counting(thread, is_still=False)
+    if status == UNDECIDED:
+        status = _examine_cycle(thread)
+    return _examine_counting(thread, is_still=True) if status == UNDECIDED and _is_still(thread) else status
+
+
+def _examine_cycle(thread: Thread) -> int:
+    """Finds a loop in which the registers and the memory repeat, and leaves the thread in its least state."""
     seen: list[tuple[int, ...]] = []
     end_ns = process_time_ns() + thread.tracer.computed_ns * SEARCH_SHARE
-    if thread.registers[NUMBER] >= 0:  # it is inside a system call
-        return UNDECIDED
     while len(seen) < 2 or seen[-1] != seen[0]:
         if len(seen) > CYCLE_MIN and process_time_ns() > end_ns:
             return UNDECIDED
         if (status := _step(thread)) != STEPPED:
             return status
         seen.append(_read_state(thread))
-    memory = _hash_memory(thread)  # registers alone repeat in many ordinary loops
+    memory = _hash_pages(thread)  # registers alone repeat in many ordinary loops
     if (status := walk(thread, len(seen) - 1)) != PREEMPTED:
         return status
-    if _hash_memory(thread) != memory or _read_state(thread) != seen[0]:
+    if _hash_pages(thread) != memory or _read_state(thread) != seen[0]:
         return UNDECIDED
     cycle, least = seen[:-1], min(seen)
     starts = [at for at, each in enumerate(cycle) if each == least]  # their memory may differ
     status = walk(thread, min(starts, key=lambda at: cycle[at:] + cycle[:at]))
     return SPINNING if status == PREEMPTED else status
+
+
+def _examine_counting(thread: Thread, *, is_still: bool) -> int:
+    """Finds a waiting loop whose state never repeats, because it counts. Only that count then depends on the real clock.
+
+    The first time, its memory must have stood still. Later, the same instructions are proof enough.
+    """
+    places, known = list[int](), thread.process.loops
+    for _ in range(2 * (LOOP_MAX if is_still else max(map(len, known)))):
+        if (status := _step(thread)) != STEPPED:
+            return status
+        places.append(thread.registers[RIP])
+    length = next((n for n in range(1, 1 + len(places) // 2) if places[n:] == places[:-n]), 0)
+    last = places[len(places) - length :]
+    loop, start = min((((*last[at:], *last[:at]), at) for at in range(length)), default=((), 0))
+    if not (loop and (is_still or loop in known)):
+        return UNDECIDED
+    known.add(loop)
+    if (status := walk(thread, 1 + start)) != PREEMPTED:
+        return status
+    return SPINNING if thread.registers[RIP] == loop[0] else UNDECIDED
+
+
+def _is_still(thread: Thread) -> bool:
+    """Whether a thread has hardly changed its memory since it was last examined, and another one could end its wait."""
+    tracer = thread.tracer
+    if tracer.computed_ns < STILL_NS or len(thread.node.threads) == 1:
+        return False
+    before, tracer.pages = tracer.pages, _hash_pages(thread)
+    return bool(before) and len(tracer.pages - before) <= STILL_PAGES_MAX
 
 
 def _step(thread: Thread) -> int:
@@ -85,9 +127,9 @@ def _read_state(thread: Thread) -> tuple[int, ...]:
     return tuple(registers)
 
 
-def _hash_memory(thread: Thread) -> int:
-    """Returns a hash of all pages that the thread can write, and that have ever been used."""
-    found, is_used = xxh3_64(), 3 << 62
+def _hash_pages(thread: Thread) -> set[int]:
+    """Returns a hash for each page that the thread can write, and that has ever been used."""
+    found, is_used = set[int](), 3 << 62
     with open(f"/proc/{thread.tid}/pagemap", "rb", buffering=0) as pages:
         for line in linux.read_proc(thread.tid, "maps").splitlines():
             span, rights, *_ = line.split()
@@ -95,5 +137,5 @@ def _hash_memory(thread: Thread) -> int:
             entries = os.pread(pages.fileno(), 8 * (end - first), 8 * first) if rights[1] == "w" else b""
             for page, (entry,) in enumerate(struct.iter_unpack("Q", entries), first):
                 if entry & is_used:
-                    found.update(thread.memory.read(page * PAGE_BYTES, PAGE_BYTES))
-    return found.intdigest()
+                    found.add(xxh3_64_intdigest(thread.memory.read(page * PAGE_BYTES, PAGE_BYTES), page))
+    return found

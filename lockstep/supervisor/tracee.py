@@ -71,6 +71,8 @@ class Tracer:
         """The thread that `tick` has interrupted, because it may be waiting in a loop."""
         self.computed_ns = 0
         """The CPU time that it has used since its last stop."""
+        self.pages = set[int]()
+        """The hashes of its memory when it was last examined (preemption.py)."""
         self.notice_invalid: Callable[[Tracee], bool] = lambda thread: False
         """Gets a thread that has met an invalid instruction, and returns whether it shall try again (coverage.py)."""
         self._early: dict[int, int] = {}
@@ -98,6 +100,7 @@ class Tracer:
 
     def forget_suspect(self) -> None:
         self.suspect = self._watched = 0
+        self.pages = set[int]()
 
     @contextmanager
     def watching(self) -> Generator[None]:

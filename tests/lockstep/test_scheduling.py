@@ -43,6 +43,18 @@ while True:
     os.write(there[1], b"."), os.read(back[0], 1)
 """
 
+COUNTING = """
+#include <pthread.h>
+#include <unistd.h>
+volatile long is_set, turns;
+void *set(void *_) { usleep(10000); is_set = 1; return 0; }
+int main() {
+  pthread_t thread;
+  pthread_create(&thread, 0, set, 0);
+  while (!is_set) turns++;
+}
+"""
+
 DICE = """
 package main
 
@@ -74,6 +86,13 @@ def test_a_flaky_test_fails_with_a_seed_with_which_its_mended_form_passes(
     found = python(*EXEC, "--seeds", "100", "./test", at=tmp_path)
     assert found.returncode == 1, found.stderr
     assert python("-m", *found.stderr.partition("repeat ")[2].split(), "mended", at=tmp_path).returncode == 0
+
+
+def test_a_thread_that_counts_while_it_waits_lets_others_run(tmp_path: Path) -> None:
+    build = ["cc", "-O1", "-pthread", "-xc", "-", "-o", tmp_path / "test"]
+    subprocess.run(build, input=COUNTING, text=True, check=True)
+    found = python(*EXEC, "--seed", "1", "./test", at=tmp_path)
+    assert found.returncode == 0, found.stderr
 
 
 def test_log_lines_change_neither_the_order_of_threads_nor_their_times(tmp_path: Path) -> None:
