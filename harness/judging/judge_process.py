@@ -152,7 +152,7 @@ class JudgeProcess:
             while advance() and not (request == "anomaly" and self._anomaly):
                 pass
             match request:
-                case "anomaly":
+                case "anomaly" | "any anomaly":
                     judge.judge_lasting_keys()
                     pipe.send(Findings(self._anomaly))
                 case "nodes":

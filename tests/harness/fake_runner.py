@@ -35,6 +35,7 @@ def run(
     *,
     folder: Path | None = None,
     progress: Callable[[Any], None] | None = None,
+    keeps_evidence: bool = False,
 ) -> Result:
     if schedule is not None:
         settings = msgspec.structs.replace(settings, seed=schedule.seed)
