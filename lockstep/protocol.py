@@ -101,6 +101,8 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
     machine: Machine
     """The run ends when its command does. Unless its name is CONTROLLER, it is an ordinary node, and the only one."""
     command: Command
+    has_checkpoint: bool = False
+    """Whether the command makes the request `checkpoint`. The seed then decides nothing before that."""
     dump: Dump | None = None
     watchlist: Watchlist | None = None
 

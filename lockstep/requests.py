@@ -37,7 +37,7 @@ class Supervisor(Protocol):
         """Lets later runs of the same command begin here, as long as the files that it has read stay the same.
 
         Call it before any other request, with one thread and no open file. It keeps only memory, so set the handlers of
-        signals again. The seed decides nothing before this call.
+        signals again. It needs `Start.has_checkpoint`.
         """
         ...
 

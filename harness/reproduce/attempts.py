@@ -106,7 +106,7 @@ class Original(msgspec.Struct, frozen=True):
         unproved = tuple(each.name for each in result.obligations if each.status is Status.OPEN)
         declared = result.history.header.guarantees
         broken = tuple(each.checker for each in result.checks if each.fails and declared.get(each.checker))
-        is_small = is_shrunk and len(result.schedule.faults) <= STEPS_MAX
+        is_small = is_shrunk and len(result.history.nemesis) <= STEPS_MAX
         return cls(failures, unproved, tuple(find_ineffective_faults(result)) if is_small else None, broken)
 
     def prepare(self, source: inputs.Input, settings: Settings, seconds_max: float | None = None) -> Maker:

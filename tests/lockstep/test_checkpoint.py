@@ -31,10 +31,12 @@ def test_a_later_run_begins_at_the_checkpoint_and_sees_the_same(
 
     def show_project(start: Start) -> Start:
         mounts = (*start.machine.mounts, Mount(str(project), (str(project),)))
-        return replace(start, machine=replace(start.machine, mounts=mounts))
+        return replace(start, machine=replace(start.machine, mounts=mounts), has_checkpoint=True)
 
     def run(seed: int) -> list[str]:
-        end = supervise(sys.executable, "-uc", CONTROLLER, str(project), seed=seed, change=show_project)
+        end = supervise(
+            sys.executable, "-Buc", CONTROLLER, str(project), seed=seed, change=show_project, HOME="/"
+        )
         assert end.status == 0 and str(project / "greeting.py") in {path for _, path, _ in end.inputs}
         return capfd.readouterr().err.splitlines()
 

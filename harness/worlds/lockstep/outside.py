@@ -252,4 +252,5 @@ def _plan_controller(test: Test, job: Job, shared: Path, folders: list[Path]) ->
             name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links, go_mode="serial"
         ),
         command=Command(words=(sys.executable, "-P", "-m", PROGRAM), environment=environment),
+        has_checkpoint=True,
     )
