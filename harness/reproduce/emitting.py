@@ -97,6 +97,8 @@ def write_test(
     facts = counts | {"ineffective": original.ineffective, "broken": original.broken}
     arguments: dict[str, Any] = {name: each for name, each in facts.items() if each}
     arguments |= {"unproved": original.unproved, "variations": variations.COUNT}
+    if original.ineffective is None:  # the default would demand an effect of every fault
+        arguments["ineffective"] = None
     reliability = ""
     if settings.world != Settings().world:
         arguments |= {"world": settings.world, "scheduling": find_world(settings.world).scheduling}

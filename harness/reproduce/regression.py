@@ -31,7 +31,7 @@ def replay_in_test(
     times: int = 0,
     void: int = 0,
     unproved: Collection[str] | None = None,
-    ineffective: Collection[int] = (),
+    ineffective: Collection[int] | None = (),
     broken: Collection[str] = (),
     plugins: Collection[str] = (),
     variations: int = COUNT,

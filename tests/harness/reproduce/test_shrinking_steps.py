@@ -30,7 +30,7 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import AnomalyKey, Result
 from sunder.harness.reproduce import emitting, inputs, races, shrinking
-from sunder.harness.reproduce.attempts import Attempt, Original
+from sunder.harness.reproduce.attempts import STEPS_MAX, Attempt, Original
 from sunder.harness.reproduce.conditions import find_conditions, list_faults
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
@@ -534,6 +534,15 @@ def test_a_test_for_real_nodes_states_its_failure_rate(tmp_path: Path, rate: Rat
     file.unlink()
     emitting.write_test(saved(), saved().settings, shrunk, file)
     assert "attempts" not in file.read_text()
+
+
+@pytest.mark.parametrize("steps", [STEPS_MAX, STEPS_MAX + 1])
+def test_only_the_test_of_a_small_run_needs_an_effect_of_each_fault(tmp_path: Path, steps: int) -> None:
+    history = parse('nemesis invoke settle {"fault":"settle"} heal=true\nnemesis ok settle\n' * steps)
+    found = msgspec.structs.replace(outcome(schedule(), WANTED), history=history)
+    shrunk = Shrunk(schedule=schedule(), attempts=9, result=found, failure=WANTED)
+    emitting.write_test(saved(), saved().settings, shrunk, file := tmp_path / "test_it.py")
+    assert ("ineffective=None" in file.read_text()) == (steps > STEPS_MAX)
 
 
 @pytest.mark.parametrize(
