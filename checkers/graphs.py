@@ -1,11 +1,11 @@
 """Offers the relations that checkers find in a history as networkx graphs (docs/guides/extending.md).
 
-Each function returns a new graph, which the caller may change. No checker uses this module.
+Each function returns a new graph, which the caller may change. Explanations use this module, but no checker does.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 import networkx
@@ -84,20 +84,37 @@ def version_graph(history: History) -> networkx.DiGraph[tuple[Any, Any]]:
         for old, later in each.following.items():
             if old == INITIAL or old in each.writers:
                 graph.add_edges_from(((each.key, _value(old)), (each.key, new)) for new in later)
-    for key, puts in history.by_key("put").items():
-        versions = Graph(key=key)
+    for key in history.once(_group_puts):
         try:
-            for put in puts:
-                versions.add(put)
-        except ReusedId as problem:
+            own = put_graph(history, key)
+        except ValueError as problem:
             undecided[key] = str(problem)
             continue
-        graph.add_nodes_from(
-            ((key, value), {"operation": versions.puts[value]}) for value in versions.contexts
-        )
-        for new, context in versions.contexts.items():
-            graph.add_edges_from(((key, old), (key, new)) for old in context if old in versions.contexts)
+        graph.add_nodes_from(((key, value), about) for value, about in own.nodes.items())
+        graph.add_edges_from(((key, old), (key, new)) for old, new in own.edges)
     return graph
+
+
+def put_graph(history: History, key: Any) -> networkx.DiGraph[Any]:
+    """Returns the part of `version_graph` for the puts of one key, with values as nodes.
+
+    Raises ValueError if two puts have the same value.
+    """
+    versions = Graph(key=key)
+    try:
+        for put in history.once(_group_puts).get(key, ()):
+            versions.add(put)
+    except ReusedId as problem:
+        raise ValueError(str(problem)) from None
+    graph: networkx.DiGraph[Any] = networkx.DiGraph()
+    graph.add_nodes_from((value, {"operation": versions.puts[value]}) for value in versions.contexts)
+    for new, context in versions.contexts.items():
+        graph.add_edges_from((old, new) for old in context if old in versions.contexts)
+    return graph
+
+
+def _group_puts(history: History) -> Mapping[Any, Sequence[Operation]]:
+    return history.by_key("put")
 
 
 def _infer(history: History) -> Inference:

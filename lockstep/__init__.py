@@ -49,7 +49,8 @@ Weak spots
 * Without a trap for `cpuid`, programs see the real processor. `rdrand` is then patched in memory, but not in
   generated code.
 * `cpuid` and `rdtsc` trap as SIGSEGV. That unblocks this signal in a program that has no handler for it.
-* A watchlist shows to a program that reads its own code. If a thread blocks SIGILL, it also resets that signal.
+* A watchlist or a breakpoint shows to a program that reads its own code. If a thread blocks SIGILL, it also resets
+  that signal.
 * Only SIGSTOP stops a process. SIGTSTP does not, and the parent gets no SIGCHLD for a stop.
 * The cookie of a rename in inotify, and the CPU times in a SIGCHLD, come from the real kernel.
 * O_DIRECT needs no alignment.
@@ -57,7 +58,16 @@ Weak spots
 """
 
 from sunder.lockstep.host import find_cache, mount_machine
-from sunder.lockstep.launch import KERNEL_MIN, Run, SupervisorDied, find_wrong_system, start_run, supervise
+from sunder.lockstep.launch import (
+    KERNEL_MIN,
+    Debugger,
+    Run,
+    SupervisorDied,
+    Visit,
+    find_wrong_system,
+    start_run,
+    supervise,
+)
 from sunder.lockstep.protocol import (
     BEGIN_NS,
     BYTECODE,
@@ -66,13 +76,15 @@ from sunder.lockstep.protocol import (
     SCHEDULING,
     TRACE,
     Command,
-    Dump,
     End,
     Gap,
     GoMode,
+    Inspection,
     Machine,
     Mount,
+    Program,
     Start,
+    Stop,
     Watchlist,
 )
 from sunder.lockstep.requests import Pieces, Supervisor
@@ -87,17 +99,21 @@ __all__ = [
     "SCHEDULING",
     "TRACE",
     "Command",
-    "Dump",
+    "Debugger",
     "End",
     "Gap",
     "GoMode",
+    "Inspection",
     "Machine",
     "Mount",
     "Pieces",
+    "Program",
     "Run",
     "Start",
+    "Stop",
     "Supervisor",
     "SupervisorDied",
+    "Visit",
     "Watchlist",
     "connect",
     "find_cache",

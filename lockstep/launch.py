@@ -4,21 +4,32 @@ from __future__ import annotations
 
 import os
 import platform
+import socket
 import subprocess
 import sys
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import chdir, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, NamedTuple
 
 import msgspec
 
 from sunder.lockstep import protocol
-from sunder.lockstep.protocol import End, Start
+from sunder.lockstep.protocol import End, Inspection, Start, Stop
 
 SUPERVISOR = "sunder.lockstep.supervisor"
 KERNEL_MIN = (5, 12)
+
+Debugger = Callable[[Stop], tuple[socket.socket, int] | None]
+"""Gets the `Stop` of an inspection. May return the connection of gdb or dlv, and the id of the process to debug."""
+
+
+class Visit(NamedTuple):
+    """Where a run stops, and who is called there."""
+
+    inspection: Inspection
+    debugger: Debugger
 
 
 class SupervisorDied(Exception):
@@ -33,13 +44,15 @@ def find_wrong_system() -> str:
     return f"Linux {platform.release()}" if release < KERNEL_MIN else ""
 
 
-def supervise(start: Start, folder: Path, hear: Callable[[bytes], bytes | None]) -> End:
+def supervise(
+    start: Start, folder: Path, hear: Callable[[bytes], bytes | None], debugger: Debugger | None = None
+) -> End:
     """Runs the controller until it exits. Raises SupervisorDied. Check `find_wrong_system` first.
 
     `folder` must be empty, and gets the file TRACE. `hear` gets each line of `Supervisor.tell`, and may return a
     line in reply. What the controller prints goes to the standard error of this process.
     """
-    return start_run(start, folder).wait(hear)
+    return start_run(start, folder).wait(hear, debugger)
 
 
 def start_run(start: Start, folder: Path, output: BinaryIO | None = None) -> Run:
@@ -76,13 +89,14 @@ class Run:
         self.child.kill()
         self.child.communicate()
 
-    def wait(self, hear: Callable[[bytes], bytes | None]) -> End:
+    def wait(self, hear: Callable[[bytes], bytes | None], debugger: Debugger | None = None) -> End:
         """Does the rest of `supervise`."""
         with self.child as child:
             assert child.stdin and child.stdout
             try:
                 for line in child.stdout:
-                    reply = hear(line) or b""
+                    is_stop = line.startswith(protocol.STOPPED)
+                    reply = (self._hand_over(line, debugger) if is_stop else hear(line)) or b""
                     with suppress(BrokenPipeError):  # the supervisor has died, which shows below
                         child.stdin.write(reply + b"\n")
                         child.stdin.flush()
@@ -98,3 +112,13 @@ class Run:
                 "that is a bug of sunder. Otherwise, the machine may lack memory."
             )
         return msgspec.msgpack.decode((self.folder / protocol.END).read_bytes(), type=End)
+
+    def _hand_over(self, line: bytes, debugger: Debugger | None) -> bytes:
+        """Passes a debugger's connection to the supervisor, which has no network. Returns the reply to its line."""
+        if not (attached := debugger and debugger(msgspec.json.decode(line[1:], type=Stop))):
+            return b""
+        link, pid = attached
+        with link, chdir(self.folder), socket.socket(socket.AF_UNIX) as supervisor:
+            supervisor.connect(protocol.DEBUGGER)
+            socket.send_fds(supervisor, [b"."], [link.fileno()])
+        return b"%d" % pid

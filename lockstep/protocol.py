@@ -22,6 +22,9 @@ BYTECODE = "/dev/.bytecode"
 START, END, TRACE = "start", "end", "lockstep-trace.gz"
 """The supervisor reads the first file, and writes the others."""
 
+STOPPED, DEBUGGER = b"\0", "debugger"
+"""The supervisor prints a `Stop` behind this prefix, and then takes a debugger's connection from this Unix socket."""
+
 GoMode = Literal["full", "lean", "serial"]
 """How programs in Go run. With `lean`, their monitor thread sleeps longer, and few calls on sockets can end a turn.
 With `serial`, they also see only one core. Both cost less CPU, and try fewer orders of threads."""
@@ -71,12 +74,40 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     group: int = 0
 
 
-class Dump(msgspec.Struct, frozen=True):
-    """Asks for core dumps of a node, when a true wall clock shows this time."""
+class Inspection(msgspec.Struct, frozen=True, kw_only=True):
+    """Asks the run to stand still at one moment, for a look at a node. It changes no run."""
 
     node: str
-    wall_ns: int
-    folder: str
+    zero_ns: int
+    at_ns: int
+    """The moment counts from `zero_ns`, which is a time of a true wall clock."""
+    output: bytes = b""
+    """If a thread of the node writes or sends these bytes at that moment, the run stops just before it does."""
+    files: str = ""
+    """A new folder for the node's files."""
+    cores: str = ""
+    """A folder in which each process of the node gets a folder with a core dump, named by its id."""
+
+
+class Program(NamedTuple):
+    """A process of an inspected node."""
+
+    pid: int
+    name: str
+    file: str
+    """A copy of its executable file, which lasts as long as the run."""
+    libraries: list[str]
+    """The names of all files whose code it has loaded."""
+
+
+class Stop(NamedTuple):
+    """The run stands at the moment of an `Inspection`."""
+
+    programs: list[Program]
+    """The node's server comes first. A node that is down has none."""
+    is_before_output: bool
+    problem: str
+    """Why the files or the core dumps could not be written."""
 
 
 class Watchlist(msgspec.Struct, frozen=True):
@@ -103,7 +134,7 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
     command: Command
     has_checkpoint: bool = False
     """Whether the command makes the request `checkpoint`. The seed then decides nothing before that."""
-    dump: Dump | None = None
+    inspection: Inspection | None = None
     watchlist: Watchlist | None = None
 
 

@@ -175,13 +175,18 @@ def _shared_keys(operations: Iterable[Operation]) -> set[Any]:
     return {key for key, count in uses.items() if count > 1}
 
 
+def select_shown(anomaly: Anomaly, witness: Iterable[Operation]) -> list[Operation]:
+    """Leaves out the faults that are only near the proof. They help shrinking, but would look like causes."""
+    return [op for op in witness if op.process != NEMESIS or op.index not in anomaly.context]
+
+
 class WitnessText:
     """Describes the operations of one witness. Ids that these operations wrote are always named. Other ids are named
     only if there are few."""
 
     def __init__(self, history: History, anomaly: Anomaly, source: Source | None = None) -> None:
         self.anomaly = anomaly
-        self.operations = history.at(anomaly.witness)
+        self.operations = select_shown(anomaly, history.at(anomaly.witness))
         self._source = source or Source(history)
         # If the witness adds, removes or reads elements, its values are elements of a set or cart, not ids of puts.
         self._composite = any(op.f in ("add", "remove", "read") for op in self.operations)

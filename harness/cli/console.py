@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import screen
 from sunder.harness.judging.result import Result
-from sunder.harness.results.report import explanation, facts
+from sunder.harness.results.report import facts
+from sunder.harness.results.report.why import explanation
 
 LINES_MAX, COLUMNS, LABEL_COLUMNS = 6, 100, 9
 """Without --verbose, so many lines of this width follow a witness. In a valid run, they include the verdict."""
@@ -34,7 +35,7 @@ def print_labelled(lines: Mapping[str, str]) -> None:
         screen.out(_label(label, text))
 
 
-def _print_within(listed: list[explanation.Fact], room: int) -> None:
+def _print_within(listed: list[facts.Fact], room: int) -> None:
     """Prints as many facts as possible in `room` lines. The first facts get the spare lines."""
     waiting = listed[:room]
     if left_out := dict.fromkeys(label for label, _ in listed[room:]):

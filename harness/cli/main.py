@@ -27,7 +27,20 @@ Exit codes: 0 valid, 1 invalid, 2 unknown, 130 interrupted,
 254 wrong usage, 255 sunder itself failed.
 """
 
-COMMON = ("init", "try", "run", "replay", "shrink", "fixed", "campaign", "bugs", "check", "docs")
+COMMON = (
+    "init",
+    "try",
+    "run",
+    "explain",
+    "debug",
+    "replay",
+    "shrink",
+    "fixed",
+    "campaign",
+    "bugs",
+    "check",
+    "docs",
+)
 """The commands that `--help` describes."""
 
 

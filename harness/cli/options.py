@@ -109,7 +109,7 @@ with_workers = count_option("--workers", "number of worker processes  [default: 
 
 
 def with_format(command: Callable[..., int]) -> Callable[..., int]:
-    """Adds the options that say how to read a history. The command gets them as `options`, a `FormatOptions`."""
+    """Adds the options that say how to read a history. The command gets them as `reading`, a `FormatOptions`."""
 
     @option("--format form", "tool that wrote the file  [default: guessed]", "NAME")
     @option("--model", "data type, such as register or set  [default: guessed]", "NAME")
@@ -144,7 +144,7 @@ def with_format(command: Callable[..., int]) -> Callable[..., int]:
 
         load_own_checkers()
         return command(
-            options=parse_options(
+            reading=parse_options(
                 form, model, initial, isolation, nil_reads, operations, value_field=value_field
             ),
             **rest,

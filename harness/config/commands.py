@@ -10,6 +10,7 @@ _PLACES = {
     "run": "run:run",
     "check": "check:check",
     "explain": "explain:explain",
+    "debug": "debug:debug",
     "replay": "replay:replay",
     "shrink": "shrink:shrink",
     "first-difference": "first_difference:first_difference",

@@ -146,7 +146,8 @@ class Result(Decision, frozen=True, kw_only=True, omit_defaults=True):
         return self.repeated or Schedule.from_history(self.history)
 
     def __str__(self) -> str:
-        from sunder.harness.results.report import explanation, facts
+        from sunder.harness.results.report import facts
+        from sunder.harness.results.report.why import explanation
 
         main = (f"{label}: {text}" for label, text in facts.list_main(self))
         return "\n    ".join([self.message, *explanation.describe_witness(self), *main])

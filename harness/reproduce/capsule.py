@@ -23,6 +23,8 @@ PARTS = (
     run_files.FAULTS,
     run_files.CAPTURE,
     run_files.UNUSUAL,
+    run_files.NEEDS,
+    run_files.WHY,
     samples.FILE,
 )
 _EARLIEST_ZIP_TIME = (1980, 1, 1, 0, 0, 0)

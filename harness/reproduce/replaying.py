@@ -69,7 +69,7 @@ def _try_nearby(source: Input, attempt: Callable[[int], Result]) -> Iterator[Res
         return
     if (history := source.read_history()) and (difference := find_first_difference(history, result.history)):
         screen.note(
-            f"the first difference: {printable(difference)}. `--core NODE@TIME` shows a node in a debugger"
+            f"the first difference: {printable(difference)}. `sunder debug` shows a node in a debugger"
         )
     for number in range(1, 1 + NEARBY_SEEDS):
         screen.note(
@@ -101,7 +101,7 @@ def prepare(
             if number == 0 and repeats_from_seed(source, settings):
                 result = _run(settings, None, saves=saves, watch=watch)
                 has_failpoints = any(isinstance(each.fault, AtFailpoint) for each in schedule.faults)
-                if not has_failpoints or _is_identical(result, source) or _has_same_anomaly(result, source):
+                if not has_failpoints or _is_identical(result, source) or has_same_anomaly(result, source):
                     return result
                 again = _run(settings, schedule, saves=saves, watch=watch)
                 return result if result.failures and not again.failures else again
@@ -168,7 +168,7 @@ def _is_identical(result: Result, source: Input) -> bool:
     return bool(result.recorded.trace) and result.recorded.trace == source.environment.get("trace")
 
 
-def _has_same_anomaly(result: Result, source: Input) -> bool:
+def has_same_anomaly(result: Result, source: Input) -> bool:
     """Whether an attempt shows the original failure on the same key or node."""
     return any(result.failures & {*source.list_anomalies(each)} for each in source.list_failures()[:1])
 

@@ -2,7 +2,7 @@
 
 import re
 import shlex
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -14,13 +14,14 @@ from sunder.harness.config.registry import WORLDS, find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.results import run_folder
+from sunder.harness.results.wording import clock
 
 REGRESSIONS = "tests/regressions"
 
 _PURPOSES = {
     "shrink": "Find the few operations and faults that cause it",
     "replay": "Repeat the same schedule",
-    "explain": "Explain the witness in the terminal",
+    "explain": "Find out by experiment what the failure needs",
     "confirm": "Try the same schedule on real nodes, to rule out the simulation as the cause",
     "capsule": "Pack the run into one file, to send it to a colleague",
 }
@@ -45,17 +46,29 @@ def after_failure(folder: object, settings: Settings, environment: Mapping[str, 
     return {name: Step(_PURPOSES[name], commands[name]) for name in (first, *_PURPOSES) if name in commands}
 
 
-def look_closer(folder: Path, settings: Settings, node: str, at_ns: int) -> list[Step]:
-    """Returns the commands that give the traffic of a red run, and the memory of a node at this time."""
+def look_closer(
+    folder: Path, settings: Settings, node: str, at_ns: int, losses: Sequence[tuple[str, int]]
+) -> list[Step]:
+    """Returns the commands that look at a node from this time on, at the first of the disks' losses, and at all traffic."""
     steps: list[Step] = []
+    if find_world(settings.world).has_debugger and node:
+        debug = dict(next_commands(folder, settings))["replay"].replace("sunder replay", "sunder debug", 1)
+
+        def moment(node: str, at_ns: int) -> str:
+            return shlex.quote(f"{node}@{clock(max(0, at_ns)).replace(' ', '')}")
+
+        steps.append(Step("Stop where the failure comes out", debug))
+        steps.append(
+            Step(f"Set breakpoints on {node} before it goes wrong", f"{debug} {moment(node, at_ns)}")
+        )
+        for place, lost_ns in losses[:1]:
+            for word, ns in (("before", lost_ns), ("after", lost_ns + 1_000)):
+                steps.append(
+                    Step(f"Copy the files of {place} {word} its loss", f"{debug} {moment(place, ns)} --files")
+                )
     if (folder / run_files.CAPTURE).is_file():
         command = f"sunder report {shlex.quote(str(folder))} --pcap traffic.pcap"
         steps.append(Step("Get all messages as a file for Wireshark", command))
-    if find_world(settings.world).dumps_cores:
-        replay, moment = dict(next_commands(folder, settings))["replay"], f"{node}@{at_ns / 1e9:.6f}s"
-        steps.append(
-            Step("Get a core dump of any node at any time", f"{replay} --core {shlex.quote(moment)}")
-        )
     return steps
 
 
@@ -77,7 +90,11 @@ def next_commands(folder: object, settings: Settings) -> Iterator[tuple[str, str
     # If the settings come from a file, the user must fill in each path and host.
     own += "".join(f" {flag}" for flag in configuration.placeholders(dict(settings.withheld)))
     variables = "".join(f"{each} " for each in run_folder.chosen_variables(settings))
-    yield "explain", f"sunder explain {place}{named}"
+    replays = find_world(settings.world).deterministic
+    yield (
+        "explain",
+        f"{variables}sunder explain {place}{named}{own}" if replays else f"sunder explain {place}{named}",
+    )
     yield "replay", f"{variables}sunder replay {place}{named}{own}"
     yield (
         "shrink",

@@ -33,10 +33,12 @@ from sunder.harness.results import environment as surroundings
 from sunder.harness.results import next_steps, output, run_folder, unusual
 from sunder.harness.results.report.charts import metrics
 from sunder.harness.results.report.page import render
-from sunder.harness.results.report.why.section import Clues
+from sunder.harness.results.report.why import explanation, needs
+from sunder.harness.results.wording import clock
 from sunder.history import capture
 from sunder.history.blocks import compress
 from sunder.history.history import History
+from sunder.history.limits import printable
 from sunder.history.stream import has_operations
 from sunder.nemeses import schedule as schedules
 
@@ -270,6 +272,9 @@ def write_report(
     folder, found = run.folder, run.result
     assert found is not None, run
     steps = next_steps.after_failure(folder, run.settings, run.environment)
+    evidence, texts = read_evidence(run), dict[str, str]()
+    if lines := explanation.list_lines(evidence.events):
+        texts[run_files.LOG] = _join(*(f"{clock(each.at_ns)} {each.node} {each.text}" for each in lines))
     page = render(
         history,
         found,
@@ -281,12 +286,34 @@ def write_report(
         if (folder / samples.FILE).is_file()
         else [],
         steps=[*steps.values()] if found.verdict is Valid.INVALID else [],
-        clues=Clues(
-            capture.read(folder / run_files.CAPTURE),
-            unusual.read(folder),
-            partial(next_steps.look_closer, folder, run.settings),
+        evidence=evidence,
+        keep=lambda explained: texts.update(
+            {run_files.WHY: _join(explained.message, *explanation.write_text(explained))}
         ),
     )
-    file = file or folder / run_files.REPORT
-    run_folder.write_file(file, page)
-    return file
+    run_folder.write_file(file or folder / run_files.REPORT, page)
+    run_folder.write_files(folder, {} if file else texts)
+    return file or folder / run_files.REPORT
+
+
+def renew_report(run: run_folder.SavedRun, history: History, file: Path | None = None) -> Path:
+    """Does what `write_report` does, for a run that was read from its folder."""
+    command = run_folder.repeating(run)
+    if run.environment.get("scheduled"):  # its seed would give another run
+        command = Recording(run.folder, run.settings, {}, is_replay=True).command
+    return write_report(run, history, run_folder.list_logs(run.folder), command=command, file=file)
+
+
+def read_evidence(run: run_folder.SavedRun) -> explanation.Evidence:
+    """Reads what a run folder has to explain its failure. A damaged file counts as missing."""
+    return explanation.Evidence(
+        capture.read(run.folder / run_files.CAPTURE),
+        unusual.read(run.folder),
+        needs.read(run.folder),
+        run.environment,
+        partial(next_steps.look_closer, run.folder, run.settings),
+    )
+
+
+def _join(*lines: str) -> str:
+    return "".join(f"{printable(each)}\n" for each in lines)

@@ -46,6 +46,10 @@ class Comparison(msgspec.Struct, frozen=True):
     green_runs: int = 0
     """With how many runs it was compared. If 0, it was compared with its own earlier rounds."""
 
+    @property
+    def title(self) -> str:
+        return "Only in red runs" if self.green_runs else "New log lines and errors"
+
 
 @lru_cache(maxsize=4_096)
 def make_template(text: str) -> str:

@@ -49,6 +49,15 @@ def seconds(ns: float) -> str:
     return f"{ns / 1e9:.3f} s"
 
 
+def clock(ns: int) -> str:
+    """Formats a time since the start of the run exactly. It rounds down, so a debugger stops before the event.
+
+    >>> clock(12_345_678_900)
+    '12.345678 s'
+    """
+    return f"{ns // 1_000 / 1e6:.6f} s"
+
+
 def duration(ns: float) -> str:
     """Formats a duration in a suitable unit.
 

@@ -100,7 +100,9 @@ class RegularFiles(OpenFile):
         if disk is None or inode is None:
             yield from self._scheduler.stall(self.draw_sync_ns(thread.node))
             return 0
-        if isinstance(inode, File) and disk.fails_sync(inode):
+        if isinstance(inode, File) and disk.fails_sync(
+            inode, name_file(descriptor) if descriptor else "a mapped file"
+        ):
             self._unreported |= {
                 (each, key, n) for each in thread.node.processes for n in _list_numbers(each, key)
             }

@@ -1,4 +1,4 @@
-"""Writes core dumps of a node, in the format of Linux. All threads stand still anyway, so the run does not notice."""
+"""Writes core dumps, in the format of Linux. All threads stand still anyway, so the run does not notice."""
 
 from __future__ import annotations
 
@@ -13,14 +13,12 @@ from typing import BinaryIO, NamedTuple
 
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.clock import PAGE_BYTES
-from sunder.lockstep.supervisor.processes import list_program
 from sunder.lockstep.supervisor.scheduler import Node, Process
-from sunder.lockstep.supervisor.tracee import GETREGS
+from sunder.lockstep.supervisor.tracee import GETFPREGS, GETREGS
 
 HEADER, SEGMENT = struct.Struct("<16sHHIQQQIHHH6x"), struct.Struct("<IIQQQQQQ")
 ET_CORE, X86_64, PT_LOAD, PT_NOTE = 4, 62, 1, 4
 NT_PRSTATUS, NT_FPREGSET, NT_PRPSINFO, NT_AUXV, NT_FILE = 1, 2, 3, 6, 0x46494C45
-GETFPREGS = 14
 PF_X, PF_W, PF_R = 1, 2, 4
 CHUNK_BYTES = 1 << 16
 
@@ -33,21 +31,19 @@ class Region(NamedTuple):
     path: str
 
 
-def dump(node: Node, folder: Path) -> None:
-    """Gives each process of a node's program a folder, with the files `core` and `program`, and with its libraries."""
-    for process in list_program(node):
-        (own := folder / f"{process.local_id}-{process.name.replace('/', '-')}").mkdir()
-        regions = [*_list_regions(process)]
-        program = Path(f"/proc/{process.pid}/exe")
-        for path in {each.path for each in regions if "x" in each.rights} - {"", os.readlink(program)}:
-            with suppress(OSError):  # the file may have been deleted
-                _copy_library(node, Path(path), own)
-        shutil.copy(program, own / "program")
-        with (own / "core").open("wb") as file:
-            _write_core(file, process, regions)
+def dump(process: Process, folder: Path) -> None:
+    """Makes a folder with the files `core` and `program`, and with the libraries of the process."""
+    folder.mkdir(parents=True)
+    regions, program = [*list_regions(process)], Path(f"/proc/{process.pid}/exe")
+    for path in {each.path for each in regions if "x" in each.rights} - {"", os.readlink(program)}:
+        with suppress(OSError):  # the file may have been deleted
+            _copy_library(process.node, Path(path), folder)
+    shutil.copy(program, folder / "program")
+    with (folder / "core").open("wb") as file:
+        _write_core(file, process, regions)
 
 
-def _list_regions(process: Process) -> Iterator[Region]:
+def list_regions(process: Process) -> Iterator[Region]:
     for line in Path(f"/proc/{process.pid}/maps").read_bytes().splitlines():
         span, rights, offset, _, inode, *name = os.fsdecode(line).split(maxsplit=5)
         start, end = (int(each, 16) for each in span.split("-"))

@@ -110,14 +110,16 @@ class Disk:
             for file in mapped:
                 self._shadows[file] = dict(list_blocks(file.fd))
 
-    def fails_sync(self, file: File) -> bool:
+    def fails_sync(self, file: File, path: str) -> bool:
         """Drops the unsynced writes of a file, if a fault lets the next sync fail."""
         faults = self.faults
         if not faults.fsyncs_to_fail or self.power_cut:
             return False
         faults.fsyncs_to_fail, faults.failed = faults.fsyncs_to_fail - 1, faults.failed + 1
         with self.changing(file):
-            file.fail_sync(file.last)
+            dropped = file.fail_sync(file.last)
+        text = f"the disk fails an fsync of {os.path.basename(path)}: a power loss will drop its last {dropped} unsynced writes"
+        self._scheduler.capture.note(self._scheduler.now_ns, self._node.name, text)
         return True
 
     def sync(

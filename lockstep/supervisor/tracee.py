@@ -15,7 +15,7 @@ from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.linux import ptrace
 from sunder.models.syscalls import Call
 
-CONT, SINGLESTEP, GETREGS, SETREGS, SYSCALL = 7, 9, 12, 13, 24
+CONT, SINGLESTEP, GETREGS, SETREGS, GETFPREGS, SYSCALL = 7, 9, 12, 13, 14, 24
 GETEVENTMSG, SEIZE, INTERRUPT, GETSIGMASK, SETSIGMASK = 0x4201, 0x4206, 0x4207, 0x420A, 0x420B
 OPTIONS = 0x10009F
 """Reports fork, vfork, clone, exec and seccomp, marks stops at system calls, and kills all threads if the tracer dies."""
@@ -75,6 +75,8 @@ class Tracer:
         """The hashes of its memory when it was last examined (preemption.py)."""
         self.notice_invalid: Callable[[Tracee], bool] = lambda thread: False
         """Gets a thread that has met an invalid instruction, and returns whether it shall try again (coverage.py)."""
+        self.intercept: Callable[[Tracee, int, int, int], int] | None = None
+        """Takes the place of `Tracee.resume`, while a debugger watches."""
         self._early: dict[int, int] = {}
         """The statuses that arrived while another thread was awaited."""
         self._awaited = 0
@@ -196,6 +198,12 @@ class Tracee:
 
     def resume(self, how: int = CONT, signal_number: int = 0, pid: int = 0) -> int:
         """Lets the thread run until its next stop, and returns its status. `pid` is as for `Tracer.wait`."""
+        if intercept := self.tracer.intercept:
+            return intercept(self, how, signal_number, pid)
+        return self.run(how, signal_number, pid)
+
+    def run(self, how: int, signal_number: int, pid: int) -> int:
+        """Does the same as `resume`, without a debugger."""
         while True:
             ptrace(how, self.tid, 0, signal_number)
             status = self.tracer.wait(self.tid, pid)

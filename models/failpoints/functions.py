@@ -55,10 +55,23 @@ def read_functions(path: str, name_go: NameGo | None = None) -> dict[int, Functi
             return {}
 
 
-def _read_elf(image: mmap.mmap, name_go: NameGo) -> dict[int, Function]:
+def list_sections(path: str) -> set[str]:
+    """Returns the names of a program's sections, such as `.debug_info`."""
+    with open(path, "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as image:
+        try:
+            return {name for name, _ in _read_sections(image)}
+        except (struct.error, IndexError):
+            return set()
+
+
+def _read_sections(image: mmap.mmap) -> list[tuple[str, tuple[int, ...]]]:
     (table,), (size, count, names) = struct.unpack_from("<Q", image, 40), struct.unpack_from("<3H", image, 58)
     headers = [struct.unpack_from("<IIQQQQI", image, table + i * size) for i in range(count)]
-    sections = {_read_text(image, headers[names][4] + each[0]): each for each in headers}
+    return [(_read_text(image, headers[names][4] + each[0]), each) for each in headers]
+
+
+def _read_elf(image: mmap.mmap, name_go: NameGo) -> dict[int, Function]:
+    sections = dict(listed := _read_sections(image))
     _, _, _, start, offset, length, _ = sections[".text"]
     go = next((each for name, each in sections.items() if name.endswith(".gopclntab")), None)
     symbols = sections.get(".symtab") or sections.get(".dynsym")
@@ -69,7 +82,7 @@ def _read_elf(image: mmap.mmap, name_go: NameGo) -> dict[int, Function]:
         named = []
     if not named and symbols:
         is_go = ".go.buildinfo" in sections
-        for address, symbol in _list_symbols(image, symbols[4], symbols[5], headers[symbols[6]][4]):
+        for address, symbol in _list_symbols(image, symbols[4], symbols[5], listed[symbols[6]][1][4]):
             name, publisher = name_go(symbol) if is_go else (demangle(symbol), "")
             named.append((address, name, publisher))
     found = (

@@ -49,7 +49,7 @@ def check(
     checkers: tuple[str, ...] | None,
     waive: tuple[str, ...] | None,
     partial: bool,
-    options: FormatOptions,
+    reading: FormatOptions,
     allowed: ResourceLimits,
     verbose: bool,
     as_json: bool,
@@ -76,14 +76,14 @@ def check(
                 result = check_file(
                     path,
                     checkers or (),
-                    options,
+                    reading,
                     waived=waive or (),
                     partial=partial,
                     allowed=allowed,
                     progress=progress_on,
                 )
                 note_remarks(path, result)
-                code = _show(path, result, options, allowed.spent, as_json=as_json, verbose=verbose)
+                code = _show(path, result, reading, allowed.spent, as_json=as_json, verbose=verbose)
         except (OverBudget, MemoryError) as problem:
             message = f"unknown: the history was not read: {allowed.too_little(problem)}"
             code = _show(path, Result(verdict=Valid.UNKNOWN, message=message), as_json=as_json)

@@ -1,35 +1,57 @@
-"""`sunder explain`: shows which operations prove an anomaly, and which faults were active at that time."""
+"""`sunder explain`: says on one page what broke, what the failure needs, what led to it, and where to look next."""
 
+from contextlib import nullcontext
 from pathlib import Path
+from typing import Any
 
 import click
+import msgspec
+from msgspec.structs import replace
 
-from sunder.checkers.verdict import Valid
+from sunder.checkers.registry import CHECKERS
+from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.cli.commands.check import note_remarks, progress_on
 from sunder.harness.cli.options import (
     FILE,
     option,
     with_checkers,
     with_format,
+    with_json,
     with_limits,
     with_partial,
     with_plugins,
 )
+from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
-from sunder.harness.common.errors import UsageError
-from sunder.harness.judging import run_files
+from sunder.harness.common.errors import UsageError, positive_seconds
+from sunder.harness.config import configuration
+from sunder.harness.config.registry import find_world
+from sunder.harness.core.logs import log_lines
+from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.histories import FormatOptions, check_file
 from sunder.harness.judging.resource_limits import ResourceLimits
-from sunder.harness.results.report.explanation import anomalies_in
+from sunder.harness.planted_bugs import apply
+from sunder.harness.results import recording, run_folder
+from sunder.harness.results.report.run_data import RunData
+from sunder.harness.results.report.why import explanation, needs
+from sunder.harness.results.run_folder import SavedRun
+from sunder.history.history import History
 
-MEASURED_MAX = 3
+OTHERS_MAX = 2
+BUDGET = "4m"
 
 
-@click.command()
+@click.command(cls=WithSettings, takes=is_users_choice)
 @click.argument("path", type=FILE, metavar="PATH")
 @with_plugins
 @with_checkers
 @option("--anomaly number", "number of the anomaly  [default: the worst]", "N", type=int)
+@option(
+    "--budget",
+    f"time for new experiments, or 0 for none  [default: {BUDGET}, once for each anomaly]",
+    "DURATION",
+)
+@with_json
 @with_partial
 @with_limits
 @with_format
@@ -37,48 +59,131 @@ def explain(
     path: Path,
     checkers: tuple[str, ...] | None,
     number: int | None,
+    budget: str | None,
+    as_json: bool,
     partial: bool,
     allowed: ResourceLimits,
-    options: FormatOptions,
+    reading: FormatOptions,
+    **own: Any,
 ) -> int:
-    """Explain an anomaly, operation by operation.
+    """Say why a run is red.
 
-    PATH is a saved run or history. Shows the few operations that contradict each other, why each of them is needed,
-    and which faults were active. The exit code is the same as that of `sunder check`.
+    PATH is a saved run or history. Shows the witness, what the failure needs, the events that lead to it, and the
+    commands that look closer. A run in simulated time is first repeated with changes, to find out which faults it needs.
+    Its folder and its report keep these results. A capsule runs only with --budget. The exit code is that of `sunder check`.
 
     \b
         sunder explain runs/latest
+        sunder explain runs/latest --budget 0 --json
         sunder explain runs/latest --checkers lost_writes --anomaly 2
     """
-    if checkers is None and (path if path.is_dir() else path.parent).joinpath(run_files.SETTINGS).is_file():
-        from sunder.harness.results import run_folder
-
-        checkers = run_folder.read_run(path).settings.checkers or None
+    seconds = 0 if budget in ("0", "0s") else positive_seconds("--budget", budget or BUDGET)
+    place = sources.open_source(path)
+    is_run = (place if place.is_dir() else place.parent).joinpath(run_files.SETTINGS).is_file()
+    saved = run_folder.read_run(place) if is_run else None
+    if saved:  # the commands that it prints need the user's paths too
+        saved = replace(saved, settings=configuration.override(saved.settings, configuration.read(own)))
+    checkers = checkers or (saved.settings.checkers if saved else None)
     with allowed.history():
         result = check_file(
-            path, checkers or (), options, partial=partial, allowed=allowed, progress=progress_on
+            place, checkers or (), reading, partial=partial, allowed=allowed, progress=progress_on
         )
-    note_remarks(path, result)
-    code = exits.OF[result.verdict]
-    found = anomalies_in([result])
+    found = sorted(((v, a) for v in result.checks for a in v.anomalies), key=lambda each: not each[0].judged)
     if not found:
+        note_remarks(path, result)
         why = "" if result.verdict is Valid.VALID else f" ({result.message})"
-        screen.prose(f"{path}: no anomaly was found{why}")
-        return code
+        screen.json({}) if as_json else screen.prose(f"{path}: no anomaly was found{why}")
+        return exits.OF[result.verdict]
     if number is not None and not 1 <= number <= len(found):
         raise UsageError(f"there is no anomaly {number}: {path} has anomalies 1 to {len(found)}")
+    verdict, anomaly = found[(number or 1) - 1]
+    if saved and seconds and verdict.fails and (budget or (place == path and _is_untested(saved, anomaly))):
+        if saved.settings.planted_bug is not None and apply.current() is None:
+            from sunder.harness.cli.commands.run import repeat_with_bug
+
+            return repeat_with_bug(saved.settings.planted_bug)
+        try:
+            _experiment(saved, (verdict, anomaly), result.history, own, seconds, allowed)
+        except UsageError as problem:
+            screen.note(f"no experiment could run, so all of this is only clues: {problem}")
+    note_remarks(path, result)
     with allowed.history(), allowed.step("explain"):
-        chosen = found[(number or 1) - 1]
-        lines = chosen.explain_steps()
-    screen.prose(f"{number or 1}  {chosen}")
-    for text in lines:
-        screen.prose(f"    {text}")
+        page = _explain(saved, verdict, anomaly, result.history)
+    if as_json:
+        screen.json({"checker": verdict.checker, "kind": anomaly.kind, **msgspec.to_builtins(page)})
+        return exits.OF[result.verdict]
+    screen.prose(f"{number or 1}  {_name(verdict, anomaly)}")
+    screen.lines("\n".join(explanation.write_text(page)))
     if number is None:
-        # The anomalies at the end of the list do not affect the verdict, so show only a few of them.
-        listed = min(len(found), max(1, sum(f.verdict.judged for f in found)) + MEASURED_MAX)
-        for i, other in enumerate(found[1:listed], 2):
-            screen.prose(f"{i}  {other}")
-        dropped = sum(verdict.more for verdict in result.checks)
-        if more := len(found) - listed + dropped:
+        for i, other in enumerate(found[1 : 1 + OTHERS_MAX], 2):
+            screen.prose(f"{i}  {_name(*other)}")
+        if more := len(found[1 + OTHERS_MAX :]) + sum(each.more for each in result.checks):
             screen.prose(f"and {more:,} more anomalies")
-    return code
+    return exits.OF[result.verdict]
+
+
+def _name(verdict: Verdict, anomaly: Anomaly) -> str:
+    return (
+        f"{verdict.checker}/{anomaly.kind}{'' if verdict.judged else ' (measured only)'}: {anomaly.message}"
+    )
+
+
+def _is_untested(saved: SavedRun, anomaly: Anomaly) -> bool:
+    is_exact = find_world(saved.settings.world).deterministic and not saved.environment.get("interrupted")
+    return is_exact and all(each.anomaly != anomaly.message for each in needs.read(saved.folder))
+
+
+def _experiment(
+    saved: SavedRun,
+    shown: tuple[Verdict, Anomaly],
+    history: History,
+    own: dict[str, Any],
+    seconds: float,
+    allowed: ResourceLimits,
+) -> None:
+    """Saves the results in the run's folder, and renews its report. Raises UsageError if the run cannot be repeated."""
+    from sunder.harness.reproduce import experiments, inputs
+    from sunder.harness.reproduce.changes import note_changes
+
+    source, (verdict, anomaly) = inputs.read(saved.folder, allowed), shown
+    world, key = find_world(source.settings.world), (verdict.checker, anomaly.kind, anomaly.key)
+    if not world.deterministic:
+        raise UsageError(f"runs {world.where} do not repeat exactly: use `sunder shrink`")
+    if source.anomaly(key) is None:
+        raise UsageError("the run itself was judged without this anomaly")
+    settings = inputs.settings_in(source, world.name, own)
+    note_changes(source)
+    screen.note(f"experimenting {world.where} for at most {seconds:.0f} s; Ctrl-C shows what is known so far")
+    with allowed.memory() if world.simulated else nullcontext():
+        new = experiments.find_needs(inputs.retune(source, own), settings, key, anomaly.message, seconds)
+    if new is None:
+        raise UsageError("the failure has not shown again: see what `sunder replay` says")
+    kept = [each for each in needs.read(saved.folder) if each.anomaly != new.anomaly]
+    try:
+        run_folder.write_file(saved.folder / run_files.NEEDS, msgspec.json.encode([*kept, new]))
+        recording.renew_report(saved, history)
+    except OSError as problem:
+        raise UsageError(
+            f"cannot write into {saved.folder}: {problem.strerror}: copy the run elsewhere"
+        ) from None
+
+
+def _explain(
+    saved: SavedRun | None, verdict: Verdict, anomaly: Anomaly, history: History
+) -> explanation.Explanation:
+    if not (
+        verdict.judged and anomaly.without
+    ):  # the checker has not yet found out which operations the proof needs
+        from sunder.checkers.witness.minimal_witness import Examination
+        from sunder.checkers.witness.subhistory import Source
+
+        anomaly = Examination(Source(history), CHECKERS[verdict.checker]()).of(anomaly)
+    run = RunData(history, [anomaly])
+    if saved is None:
+        return explanation.explain(run, anomaly, (), explanation.Evidence())
+    run_folder.refuse_links(saved.folder)
+    began = saved.environment.get("began_ns")
+    logs = log_lines.read(
+        run_folder.list_logs(saved.folder), began if isinstance(began, int) else None, run.witness_times_ns
+    )
+    return explanation.explain(run, anomaly, logs.lines, recording.read_evidence(saved))

@@ -28,7 +28,7 @@ from sunder.harness.judging import resource_limits, run_files
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
-from sunder.harness.reproduce import cores, inputs, replaying
+from sunder.harness.reproduce import inputs, replaying
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.results import output
 from sunder.harness.results.next_steps import next_commands
@@ -49,7 +49,6 @@ from sunder.nemeses.schedule import encode_schedule
     "continue from --until with this many other seeds, or with a range of seeds such as 21..40",
     "COUNT",
 )
-@option("--core", "lockstep: write a core dump of a node at a time of the run, such as n1@2.5s", "NODE@TIME")
 @option("--dry-run", "print the schedule as JSON, to edit and replay it, and run nothing")
 @with_memory_limit
 @with_verbose
@@ -61,7 +60,6 @@ def replay(
     time: str | None,
     until: str | None,
     branches: str | None,
-    core: str | None,
     dry_run: bool,
     verbose: bool,
     as_json: bool,
@@ -78,7 +76,7 @@ def replay(
         sunder replay runs/latest
         sunder replay runs/latest --world docker --times 5
     """
-    refuse_conflicts(times=times, time=time, until=until, branches=branches, core=core, as_json=as_json)
+    refuse_conflicts(times=times, time=time, until=until, branches=branches, as_json=as_json)
     source = inputs.read(path, allowed)
     replaying.check_finished(source)
     if dry_run:
@@ -89,10 +87,6 @@ def replay(
     if settings.planted_bug is not None and apply.current() is None:
         # A planted bug is a patch, so this whole command starts again with a patched copy of the store.
         return running.repeat_with_bug(settings.planted_bug)
-    if core is not None:
-        for command in cores.dump(source, settings, core):
-            screen.out(command)
-        return exits.VALID
     if until is not None and branches is not None:
         moment = positive_seconds("--until", until)
         seeds = seeds_of(int(branches) if branches.isdecimal() else branches, "--branches")
@@ -162,15 +156,13 @@ def run_branches(branches: Mapping[int, Settings], runs: str) -> int:
 
 
 def refuse_conflicts(
-    *, times: int, time: str | None, until: str | None, branches: str | None, core: str | None, as_json: bool
+    *, times: int, time: str | None, until: str | None, branches: str | None, as_json: bool
 ) -> None:
     """Raises UsageError if the options do not fit together."""
     if until is not None and (times > 1 or time is not None or as_json):
         raise UsageError(
             "--until does not repeat the whole run: leave out --times and --time, and also --json"
         )
-    if core is not None and (until or times > 1 or as_json):
-        raise UsageError("--core repeats the run once: leave out --until, --times and --json")
     if branches is not None and until is None:
         raise UsageError("--branches needs the time from which to continue: add --until")
     if until is not None and branches is None:

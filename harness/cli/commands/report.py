@@ -17,7 +17,7 @@ from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Result, build_result
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.results import run_folder
-from sunder.harness.results.recording import Recording, write_report
+from sunder.harness.results.recording import renew_report
 from sunder.history import capture
 from sunder.history.stream import find_windowed_header
 
@@ -39,7 +39,7 @@ def report(
     opens: bool,
     pcap: Path | None,
     allowed: ResourceLimits,
-    options: FormatOptions,
+    reading: FormatOptions,
 ) -> int:
     """Write the HTML report of a saved run or history.
 
@@ -62,7 +62,7 @@ def report(
         raise UsageError(f"--output names one file for {len(paths)} reports: give one path at a time")
     for path in paths:
         try:
-            file = _write(path, output, options, allowed)
+            file = _write(path, output, reading, allowed)
             screen.out(str(file))
             if opens and not webbrowser.open(file.resolve().as_uri()):
                 screen.note(f"could not start a browser: open {file} yourself")
@@ -121,11 +121,7 @@ def _of_run(path: Path, output: Path | None, judged: Result | None) -> Path:
         saved = replace(
             saved, result=judged or build_result(judge(history, saved.settings.checkers), history)
         )
-    logs = run_folder.list_logs(saved.folder)
-    command = run_folder.repeating(saved)
-    if saved.environment.get("scheduled"):  # its seed would give another run
-        command = Recording(saved.folder, saved.settings, {}, is_replay=True).command
-    return write_report(saved, history, logs, command=command, file=output)
+    return renew_report(saved, history, output)
 
 
 def _of_history(path: Path, output: Path | None, options: FormatOptions, allowed: ResourceLimits) -> Path:

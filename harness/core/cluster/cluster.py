@@ -50,6 +50,7 @@ OPERATOR = "operator"
 
 _open = ContextVar[list[Client]]("open", default=[])  # noqa: B039  only functions outside of `call` share the default
 """The clients that the current call of a user's function has opened. Several functions may run at the same time."""
+LEADERS_MAX = 5_000
 
 
 class RunningCluster(Cluster):
@@ -100,6 +101,8 @@ class RunningCluster(Cluster):
         self._changing = asyncio.Lock()
         self._named: dict[str, str] = {}
         """Maps each node to the leader that it names. The nodes whose answers changed most recently come last."""
+        self.leaders: list[tuple[int, str]] = []
+        """The times at which the nodes have named a new leader, for the report."""
         self._silent: set[str] = set()
         """The nodes that did not answer the last request."""
         self._late: set[str] = set()
@@ -305,6 +308,9 @@ class RunningCluster(Cluster):
             # Other threads may read the dict, so replace it instead of changing it.
             others = {node: named for node, named in self._named.items() if node != name}
             self._named = {**others, name: leader} if leader else others
+            is_new = leader and leader not in (known for _, known in self.leaders[-1:])
+            if is_new and len(self.leaders) < LEADERS_MAX:
+                self.leaders.append((self.world.now_ns(), leader))
 
     # What hooks can do
 

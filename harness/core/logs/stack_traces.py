@@ -148,9 +148,10 @@ def own_frames(report: Sequence[str], *, is_race: bool = False) -> list[Frame]:
 
 
 def _is_own(frame: Frame) -> bool:
-    return not (
-        _LIBRARY.match(frame.function) or _LIBRARY_FILE.search(frame.file) or _RAISES.search(frame.name)
-    )
+    is_library = _LIBRARY.match(frame.function) and not frame.file.endswith(
+        ".py"
+    )  # there, only the file tells
+    return not (is_library or _LIBRARY_FILE.search(frame.file) or _RAISES.search(frame.name))
 
 
 def _stacks(report: Sequence[str]) -> Iterator[list[Frame]]:

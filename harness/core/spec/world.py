@@ -69,8 +69,8 @@ class World:
     """How often shrinking may try a schedule. One is enough if removing an event leaves the others as they were."""
     confirmed_in: ClassVar[str] = ""
     """The world in which to try a failure again, because only this world's model may have caused it."""
-    dumps_cores: ClassVar[bool] = False
-    """Whether the world has `dump_core`."""
+    has_debugger: ClassVar[bool] = False
+    """Whether `sunder debug` can stop its nodes."""
     records_functions: ClassVar[bool] = False
     """Whether a run can say which functions of the database it has reached."""
     pins_choices: ClassVar[bool] = False
@@ -236,13 +236,6 @@ class World:
         """Deletes these files. Called if the run was not invalid, or if its seed is enough to repeat it."""
         for file in self.find_evidence(folder):
             file.unlink()
-
-    def dump_core(self, test: Test, node: str, wall_ns: int, folder: Path) -> Recorded:
-        """Runs the test, and dumps each process of a node at this time. Called only if the world `dumps_cores`.
-
-        Each process gets a folder in `folder`, with the files `core` and `program`, and with its libraries.
-        """
-        raise NotImplementedError
 
 
 class ClusterView(Protocol):

@@ -15,11 +15,12 @@ from sunder.checkers.health.gaps import describe_gaps
 from sunder.checkers.obligations import Status
 from sunder.checkers.verdict import Valid, Verdict, readable
 from sunder.harness.judging import run_files
+from sunder.harness.judging.file_system import describe_file_system
 from sunder.harness.judging.result import Result
 from sunder.harness.results import tally
-from sunder.harness.results.file_system import describe_file_system
 from sunder.harness.results.report import agreement, costs
-from sunder.harness.results.report.explanation import Fact, list_causes
+from sunder.harness.results.report.run_data import RunData
+from sunder.harness.results.report.why.explanation import list_clues
 from sunder.harness.results.wording import duration, names
 from sunder.history import capture
 from sunder.history.controls import list_controls
@@ -29,14 +30,20 @@ from sunder.history.op import OWN_SYSTEMS, SETTLE, SHARED_PROCESS
 
 ERROR_MAX = 100
 
+Fact = tuple[str, str]
+"""A short label, and a text."""
+
 
 def list_main(result: Result) -> list[Fact]:
     """Returns the few facts that every reader needs, the most important first."""
     data = "data", "; ".join(f"{name}: {value}" for name, value in measure_data(result).items())
     if result.verdict is Valid.INVALID:
         captured = capture.read(result.folder / run_files.CAPTURE) if result.folder else ()
-        causes = list_causes(result.anomalies[0], result.history, captured) if result.anomalies else ()
-        return _select([data, *causes])
+        worst = result.anomalies[:1] if result.history.harness_events else ()
+        clues = (
+            text for each in worst for text in list_clues(RunData(result.history, worst), each, captured)
+        )
+        return _select([data, *(("clue", text) for text in clues)])
     if result.verdict is Valid.VALID:
         return _select([data, *_list_scope(result)])
     return _select(_list_open(result))

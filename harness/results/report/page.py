@@ -1,7 +1,7 @@
 """Assembles the report: first the headline, the witness and the next step, then all that explains them."""
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -19,13 +19,12 @@ from sunder.harness.results.report import (
     agreement,
     client_operations,
     costs,
-    explanation,
     progress,
     sections,
     selection,
 )
 from sunder.harness.results.report.charts import fault_spans, metrics, nodes
-from sunder.harness.results.report.facts import list_details, list_main, measure_data
+from sunder.harness.results.report.facts import Fact, list_details, list_main, measure_data
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import (
     asset,
@@ -37,7 +36,9 @@ from sunder.harness.results.report.parts import (
     titled_section,
 )
 from sunder.harness.results.report.run_data import RunData
+from sunder.harness.results.report.why import explanation
 from sunder.harness.results.report.why import section as why
+from sunder.harness.results.report.why.explanation import Evidence
 from sunder.harness.results.wording import count, cut, duration, join_items, mapping, plain
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header
@@ -60,7 +61,8 @@ def render(
     environment: Mapping[str, Any] | None = None,
     samples: Sequence[Sample] = (),
     steps: Sequence[Step] = (),
-    clues: why.Clues | None = None,
+    evidence: Evidence | None = None,
+    keep: Callable[[explanation.Explanation], None] = lambda found: None,
 ) -> str:
     """Renders the report as one HTML file that needs no other files. The same input always gives the same file.
 
@@ -69,9 +71,10 @@ def render(
         command: The command that repeats the run.
         samples: The metrics of the nodes.
         steps: Further commands. In a red report, the first one is the next step.
-        clues: What else may explain a red run.
+        evidence: What else may explain a red run.
+        keep: Gets the explanation of a red run.
     """
-    environment, clues = environment or {}, clues or why.Clues()
+    environment, evidence = environment or {}, evidence or Evidence()
     result = replace(result, history=history)  # a saved result has none
     verdicts = order_checks(result.checks)
     shown = [(v, a) for v in verdicts for a in v.anomalies]
@@ -84,13 +87,22 @@ def render(
     if command and all(each.command != command for each in steps):
         commands.append(Step("Repeat the run", command))
     advice = _next_step(commands[0], history.header, environment) if commands else Markup()
-    if worst:
-        advice = join(_list_facts(explanation.list_causes(worst[1], history, clues.events)), advice)
+    explained = Markup()
+    if worst and not run.malformed:
+        keep(found := explanation.explain(run, worst[1], lines.lines, evidence))
+        first = [
+            *(("needs", text) for text in found.needs[:1]),
+            *(("clue", text) for text in found.clues[:1]),
+        ]
+        advice = join(_list_facts(first), advice)
+        if lines.lines or lines.untimed or evidence.events:
+            near = sections.logs_before(explanation.list_lines(evidence.events, lines.lines), found.end_ns)
+            explained = why.render(found, near, is_captured=bool(evidence.events))
     witness, measured = sections.witnesses(run, shown, advice if worst else Markup())
     parts = {
         "Witness": witness,
+        "Why": explained,
         "Summary": join(_summary(result, run, environment, commands[1:]), measured),
-        "Why": why.render(run, [a for v, a in shown if v.fails], lines, clues),
         "Timeline": _timeline(run, [a for _, a in shown], lines),
         "Faults": sections.faults(
             run.faults,
@@ -104,7 +116,7 @@ def render(
             run.shown_faults,
         ),
         **{title: titled_section(title, "", content) for title, content in own if content},
-        "Obligations": sections.obligations(result.obligations),
+        "Obligations": sections.obligations(result.obligations, is_folded=bool(worst)),
         "Evidence": sections.evidence(verdicts),
         "Setup": sections.setup(history.header, environment),
     }
@@ -136,7 +148,7 @@ def render(
         result.verdict,
         f"{result.verdict.replace('-', ' ')}: {title}",
         body,
-        _data(run, [a for _, a in shown], samples),
+        {**_data(run, [a for _, a in shown], samples), "leaders": _leaders(run, evidence)},
         styles=STYLES,
         scripts=SCRIPTS,
     )
@@ -200,7 +212,7 @@ def _summary(result: Result, run: RunData, environment: Mapping[str, Any], steps
     )
 
 
-def _list_facts(listed: Iterable[explanation.Fact]) -> Markup:
+def _list_facts(listed: Iterable[Fact]) -> Markup:
     rows = [join(el("dt", label), el("dd", format_message(text))) for label, text in listed if text]
     return el("dl", *rows, class_="labelled") if rows else Markup()
 
@@ -352,6 +364,10 @@ def _data(run: RunData, anomalies: Sequence[Anomaly], samples: Sequence[Sample])
             for a, key, (start_ns, end_ns) in zip(anomalies, keys, windows, strict=True)
         ],
     }
+
+
+def _leaders(run: RunData, evidence: Evidence) -> list[tuple[int, str]]:
+    return [(at_ns // 1_000, node) for at_ns, node in explanation.list_leaders(run, evidence)[:MARKS_MAX]]
 
 
 def _coarse(run: RunData) -> dict[str, Any] | None:

@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 
 from sunder.checkers.verdict import Anomaly
-from sunder.checkers.witness.explanation import WitnessText
+from sunder.checkers.witness.explanation import WitnessText, select_shown
 from sunder.checkers.witness.subhistory import Source
 from sunder.harness.results.report import client_operations, selection
 from sunder.harness.results.report.charts import fault_spans
@@ -133,7 +133,7 @@ class RunData:
 
     def witness(self, anomaly: Anomaly) -> list[Operation]:
         """Returns the operations of the witness, in order."""
-        return [self.by_line[i] for i in anomaly.witness if i in self.by_line]
+        return select_shown(anomaly, (self.by_line[i] for i in anomaly.witness if i in self.by_line))
 
     def proof(self, anomaly: Anomaly) -> list[Operation]:
         """Returns the operations that prove the anomaly, in order."""

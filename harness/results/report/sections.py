@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -14,7 +15,7 @@ from sunder.checkers.witness.explanation import EDGE_MEANING, WitnessText, clien
 from sunder.harness.common import yaml_text
 from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
-from sunder.harness.core.logs.log_lines import Logs
+from sunder.harness.core.logs.log_lines import Line, Logs
 from sunder.harness.results.report.charts import cycle_diagram, fault_spans, fault_text, witness_diagram
 from sunder.harness.results.report.charts.fault_spans import FaultSpan
 from sunder.harness.results.report.markup import Content, Markup, el, join
@@ -32,6 +33,7 @@ from sunder.harness.results.wording import count, cut, duration, seconds
 from sunder.history.history import Operation
 from sunder.history.op import BUILT_IN, NEMESIS, Header
 
+LOGS_NEAR = 100
 MEANWHILE_MAX = 40
 LOG_TEXT_MAX = 400
 FAULTS_SHOWN = 60
@@ -202,6 +204,19 @@ def outside_logs(run: RunData, anomaly: Anomaly, logs: Logs) -> Markup:
     return join(*_untimed(logs), *_meanwhile(logs, run.witness(anomaly), manager))
 
 
+def logs_before(lines: Sequence[Line], at_ns: int) -> Markup:
+    """Folds the last log lines of all nodes up to a time."""
+    end = bisect_right(lines, at_ns + 1_000_000, key=lambda each: each.at_ns)
+    near = [
+        _log_line(each.at_ns, each.node, log_lines.flatten(each.text)) for each in lines[:end][-LOGS_NEAR:]
+    ]
+    return (
+        el("details", el("summary", "The logs at that time"), _log_list(near), class_="more")
+        if near
+        else Markup()
+    )
+
+
 def _untimed(logs: Logs) -> list[Markup]:
     hint = "these lines have no readable timestamps, so they may not be from the time of the anomaly"
     lines = [_log_line(None, node, text) for node, text in logs.untimed]
@@ -304,7 +319,7 @@ TONES = {Status.BROKEN: "invalid", Status.OPEN: "unknown", Status.WAIVED: "measu
 """The icon and the colour for each status of an obligation, the most important first."""
 
 
-def obligations(found: Sequence[Obligation]) -> Markup:
+def obligations(found: Sequence[Obligation], *, is_folded: bool = False) -> Markup:
     """Shows all that the run had to prove, with the evidence."""
     if not found:
         return Markup()
@@ -327,7 +342,9 @@ def obligations(found: Sequence[Obligation]) -> Markup:
         }
         for each in sorted(found, key=lambda each: [*TONES].index(each.status))
     )
-    return titled_section("Obligations", lead, table(rows, most=FAULTS_SHOWN, row_heads=True))
+    shown = table(rows, most=FAULTS_SHOWN, row_heads=True)
+    folded = el("details", el("summary", count(len(found), "obligation")), shown, class_="more")
+    return titled_section("Obligations", lead, folded if is_folded else shown)
 
 
 def evidence(verdicts: Sequence[Verdict]) -> Markup:

@@ -19,7 +19,6 @@ from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_settings, strip_config
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.cluster.cluster import RunningCluster
-from sunder.harness.core.execution import start_judge
 from sunder.harness.core.spec.parts import Releases
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
@@ -42,12 +41,12 @@ from sunder.lockstep import (
     CONTROLLER_ADDRESS,
     TRACE,
     Command,
-    Dump,
     End,
     Machine,
     Mount,
     Start,
     SupervisorDied,
+    Visit,
     Watchlist,
     find_wrong_system,
     supervise,
@@ -63,7 +62,7 @@ def record(
     folder: Path | None,
     progress: Callable[[Progress], None] | None,
     judge: LiveJudge | None = None,
-    dump: Dump | None = None,
+    visit: Visit | None = None,
 ) -> Recorded:
     """Does what `World.record` does. Raises UsageError if a program does something that lockstep cannot model."""
 
@@ -87,7 +86,7 @@ def record(
 
     with scratch.folder("lockstep") as exchange:
         try:
-            answer, end, job = _ask(world, test, exchange, hear, has_judge=judge is not None, dump=dump)
+            answer, end, job = _ask(world, test, exchange, hear, has_judge=judge is not None, visit=visit)
         except BaseException:
             save_history()
             if folder is not None:
@@ -121,12 +120,6 @@ def record(
     )
 
 
-def dump_core(world: ContainerWorld, test: Test, dump: Dump) -> Recorded:
-    """Does what `World.dump_core` does. A run that had a live judge repeats only with one."""
-    with scratch.folder("run") as folder, start_judge(test, folder) as judge:
-        return record(world, test, folder, None, judge, dump)
-
-
 def _append_rest(source: Path, copy: Path) -> bool:
     """Updates the copy of a growing file, so that a killed run has its history. Returns whether the copy is complete."""
     try:
@@ -155,7 +148,7 @@ def _ask(
     *,
     only_tries: bool = False,
     has_judge: bool = False,
-    dump: Dump | None = None,
+    visit: Visit | None = None,
 ) -> tuple[Answer, End, Job]:
     if found := find_wrong_system():
         raise UsageError(f"{doctor.explain_system(found)}: {doctor.OTHER_WORLDS}")
@@ -179,10 +172,15 @@ def _ask(
     )
     (shared := exchange / "shared").mkdir()
     (shared / messages.JOB).write_bytes(msgspec.msgpack.encode(job))
-    start = msgspec.structs.replace(_plan_controller(test, job, shared, folders), dump=dump)
+    start = msgspec.structs.replace(
+        _plan_controller(test, job, shared, folders), inspection=visit and visit.inspection
+    )
     try:
         end = supervise(
-            start, exchange, lambda line: msgspec.json.encode(hear(msgspec.json.decode(line, type=Event)))
+            start,
+            exchange,
+            lambda line: msgspec.json.encode(hear(msgspec.json.decode(line, type=Event))),
+            visit and visit.debugger,
         )
     except SupervisorDied as problem:
         raise MachineProblem(str(problem)) from None

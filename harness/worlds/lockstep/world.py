@@ -17,7 +17,7 @@ from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.history.history import History
-from sunder.lockstep import SCHEDULING, TRACE, Dump
+from sunder.lockstep import SCHEDULING, TRACE, Visit
 from sunder.nemeses.schedule import Schedule, reseeded
 
 MEMORY_MB = 2_000
@@ -38,7 +38,7 @@ class Lockstep(ContainerWorld):
     about_times = "all times are simulated, and computing takes none"
     confirmed_in = "docker"
     compares_with = "first-difference"
-    dumps_cores = True
+    has_debugger = True
     records_functions = True
     pins_choices = True
     measures = ()
@@ -49,6 +49,8 @@ class Lockstep(ContainerWorld):
         0,
         metavar="N",
     )
+    visit: Visit | None = None
+    """Only `sunder debug` sets this. It changes no run."""
 
     def problems(self, test: Test) -> Iterator[str]:
         if test.limits.by_resource():
@@ -72,12 +74,7 @@ class Lockstep(ContainerWorld):
     ) -> Recorded:
         from sunder.harness.worlds.lockstep import outside
 
-        return outside.record(self, test, folder, progress, judge)
-
-    def dump_core(self, test: Test, node: str, wall_ns: int, folder: Path) -> Recorded:
-        from sunder.harness.worlds.lockstep import outside
-
-        return outside.dump_core(self, test, Dump(node, wall_ns, str(folder)))
+        return outside.record(self, test, folder, progress, judge, self.visit)
 
     def try_database(self, test: Test, tell: Tell, here: Callable[[], list[str]]) -> list[str]:
         from sunder.harness.worlds.lockstep import outside

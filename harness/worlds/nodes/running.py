@@ -192,7 +192,7 @@ class NodesWorld:
             for name, node in self._nodes.items()
             if node.program.port
         }
-        began_ns = time.time_ns() - self.now_ns()
+        began_ns = self.provider.read_wall_ns() - self.now_ns()
         if not self.provider.stays_reachable:
             return Summary(began_ns)
         return Summary(began_ns, addresses, run_id=self.provider.run_id)

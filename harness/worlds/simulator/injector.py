@@ -179,6 +179,12 @@ class FaultInjector:
                 written_back = request.written_back and platter.count_unsynced() > 1
                 machine.lost_at_death = platter.power_loss(now_ns, written_back=written_back)
                 machine.booted_ns = now_ns
+                if (capture := self._trace.capture) and machine.lost_at_death:
+                    capture.note(
+                        now_ns,
+                        node,
+                        f"the disk drops or tears {machine.lost_at_death} of its unsynced changes",
+                    )
                 return DiskAnswer(lost={"changes": machine.lost_at_death})
             case "snapshot":
                 machine.snapshot = platter.snapshot()

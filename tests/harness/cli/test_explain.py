@@ -1,13 +1,17 @@
 """Tests `sunder explain`, and the witness that `sunder check` prints."""
 
+import json
+import re
+import zipfile
 from pathlib import Path
 
 import pytest
-from commands import printed, refused
+from commands import printed, python, refused
 
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.cli.main import call
-from sunder.harness.results.report.explanation import list_causes
+from sunder.harness.results.report.run_data import RunData
+from sunder.harness.results.report.why.explanation import list_clues
 from sunder.history.journal import Journal
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -49,7 +53,7 @@ def test_explain_lists_a_few_measured_anomalies(tmp_path: Path) -> None:
     )
     path = str(lost(tmp_path, stale))
     told = printed(["explain", path], 1).out.splitlines()
-    assert [line.split()[0] for line in told if "(measured only): " in line] == ["2", "3", "4"]
+    assert [line.split()[0] for line in told if "(measured only): " in line] == ["2", "3"]
     assert told[-1].endswith(" more anomalies")
     said = printed(["explain", path, "--anomaly", "2"], 1).out
     assert "(measured only): " in said
@@ -73,7 +77,10 @@ def test_check_shows_the_witness_of_the_worst_anomaly(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("last", "told"),
     [
-        ("1 invoke get key=x final=true\n1 ok get [] key=x", "kill n2, 0.004 s to 0.007 s"),
+        (
+            "1 invoke get key=x final=true\n1 ok get [] key=x",
+            "Faults at that time: kill n2, 0.004 s to 0.007 s.",
+        ),
         ("", ""),
     ],
 )
@@ -90,10 +97,10 @@ def test_explain_shows_the_faults_between_a_write_and_its_loss(last: str, told: 
         nemesis ok restart {{"verified":true}}
         {last}
         """,
-        Header(nodes=("n1", "n2")),
+        Header(system="own", nodes=("n1", "n2")),
     )
     missed = Anomaly(kind="vanished", key="x", message="1 is lost", witness=(1, 8) if last else (1,))
-    assert dict(list_causes(missed, history)).get("faults", "") == told
+    assert "".join(list_clues(RunData(history, [missed]), missed, ())) == told
 
 
 def test_explain_shows_the_faults_of_a_jepsen_test(tmp_path: Path) -> None:
@@ -104,7 +111,7 @@ def test_explain_shows_the_faults_of_a_jepsen_test(tmp_path: Path) -> None:
     (tmp_path / "history.edn").write_text(
         "".join(f"{{:process {p} :type :{t} :f :{f} :value {v}}}\n" for p, t, f, v in steps)
     )
-    assert "faults: partition" in printed(["explain", str(tmp_path / "history.edn")], 1).out
+    assert "Faults at that time: partition" in printed(["explain", str(tmp_path / "history.edn")], 1).out
 
 
 def test_registers_that_guarantee_causality_are_judged_and_reported(tmp_path: Path) -> None:
@@ -125,3 +132,51 @@ def test_registers_that_guarantee_causality_are_judged_and_reported(tmp_path: Pa
     journal.close()
     assert call(["check", str(tmp_path / "history.jsonl")]) == 1
     assert call(["report", str(tmp_path / "history.jsonl")]) == 0
+
+
+TWO_FAULTS = """
+- {at: 0.1s, fault: pause, nodes: n1, for: 0.1s}
+- {at: 0.5s, fault: partition, between: [[n1], [n2, n3]], for: 1s}
+"""
+
+
+def test_experiments_tell_the_needed_fault_from_the_needless_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("faults.yaml").write_text(TWO_FAULTS)
+    words = "run --preset lww --nodes 3 --concurrency 3 --rate 10 --time 2s --seed 1 --faults faults.yaml"
+    printed([*words.split(), "--option", "r=1,w=1", "--checkers", "set_full"], 1)
+    assert not json.loads(printed(["explain", "runs/latest", "--budget", "0", "--json"], 1).out)["needs"]
+
+    told = printed(["explain", "runs/latest"], 1).out
+    assert "It needs partition (n1 is cut off" in told and "pause" not in told
+    again = printed(["explain", "runs/latest", "--json"], 1)
+    assert "experimenting" not in again.err
+    needs, needless = json.loads(again.out)["needs"]
+    assert needless == "It does not need 1 other fault." and needs in told
+    assert needs in Path("runs/latest/report.html").read_text()
+    printed(["capsule", "runs/latest", "-o", "bug.sunder"])
+    assert needs in zipfile.ZipFile("bug.sunder").read("why.txt").decode()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("bug", "clue"),
+    [
+        (
+            "exchange-overwrites",
+            r"Versions of k17: no put replaced 230.*n1 was the first to store k17 without 230",
+        ),
+        (
+            "no-dots",
+            r"Versions of k0: 33 replaced 1.*n5 was the first to store k0 with 1 and 33 side by side",
+        ),
+        ("merkle-keys-only", r"n3 lacks `put 194 to k16 .*never received it"),
+    ],
+)
+def test_the_built_in_store_gets_clues_from_the_versions_of_its_key(
+    bug: str, clue: str, tmp_path: Path
+) -> None:
+    python("-m", "sunder", "run", "--plant", bug, "--seed", "1", at=tmp_path)
+    assert re.search(clue, (tmp_path / "runs/latest/why.txt").read_text(), re.DOTALL)

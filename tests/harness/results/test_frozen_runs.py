@@ -45,7 +45,7 @@ def test_an_old_run_keeps_its_planted_bug(frozen: Path) -> None:
 
 def test_an_old_run_is_explained_and_gets_a_report(frozen: Path) -> None:
     code, words = {"valid": (0, "no anomaly"), "invalid": (1, "set_full/lost")}[frozen.name]
-    assert words in printed(["explain", str(frozen)], code).out
+    assert words in printed(["explain", str(frozen), "--budget", "0"], code).out
     printed(["report", str(frozen)])
     assert (frozen / "report.html").is_file()
 

@@ -44,6 +44,7 @@ def test_a_finished_run_leaves_these_files_and_no_others(fake: ModuleType) -> No
         "report.html",
         "results.json",
         "settings.json",
+        "why.txt",
     ]
     assert (folder / "nodes" / "n1.log").read_text() == "started\n"
 

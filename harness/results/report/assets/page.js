@@ -48,6 +48,7 @@ function timeline(root, run, onSelect) {
   const operations = operationsPanel(run);
   const panels = [overviewPanel(run), axisPanel(run)];
   if (run.anomalies.length) panels.push(witnessPanel(run));
+  if (run.leaders.length) panels.push(leaderPanel(run));
   if (run.faults.length || run.marks.length) panels.push(faultsPanel(run));
   if (run.count || !run.coarse) panels.push(operations, latencyPanel(run));
   panels.push(throughputPanel(run), ...run.charts.map((chart) => nodesPanel(run, chart)), ...run.metrics.map((chart) => metricPanel(run, chart)));

@@ -316,6 +316,30 @@ function faultsPanel(run) {
   };
 }
 
+// Who led. A bar begins when sunder has first seen this leader, which may be later than its election.
+function leaderPanel(run) {
+  const spans = run.leaders.map(([from, node], i) => ({ from, node, to: run.leaders[i + 1]?.[0] ?? run.span[1] }));
+  return {
+    name: "leader",
+    title: "Leader, as last seen",
+    summary: () => `${spans.length - 1} changes of the leader`,
+    height: () => 22,
+    draw(pen) {
+      pen.label("leader", 11, { color: pen.theme.ink });
+      pen.clipped(() => spans.forEach(({ from, to, node }) => {
+        const x = Math.max(pen.left, pen.x(from)), width = Math.min(pen.right, pen.x(to)) - x;
+        pen.g.fillStyle = pen.theme.read;
+        if (width > 0) pen.g.fillRect(x, 3, Math.max(1, width - 1), 16);
+        if (width > 22) pen.text(fitted(pen.g, node, width - 6), x + 4, 11.5, { weight: 600, halo: pen.theme.read });
+      }));
+    },
+    describe(pen, x) {
+      const span = spans.findLast(({ from }) => from <= pen.us(x));
+      return span ? { text: `${span.node} leads\nfirst seen at ${seconds(span.from, 1)} s` } : null;
+    },
+  };
+}
+
 // The operations that prove the chosen anomaly, one in each row. Those of the probes are only here.
 function witnessPanel(run) {
   // On a narrow screen, the text is below the bar.
@@ -372,7 +396,9 @@ function operationsPanel(run) {
       const high = panel.swimlaneHeight();
       const every = Math.ceil(12 / high);
       for (let row = 0; row < panel.rows; row++) {
-        const named = run.swimlanes[panel.swimlanes[row * panel.share]];
+        // A client gets a new number after each request without an answer. The witness decides which one its lane shows.
+        const lane = panel.swimlanes[row * panel.share], own = run.witness.find((mark) => run.swimlane[mark.position] === lane);
+        const named = own && Number.isInteger(+run.process(own.position)) ? `client ${run.process(own.position)}` : run.swimlanes[lane];
         if (row % every === 0) pen.label(panel.share > 1 ? `${named}, ${panel.share} a row` : named, row * high + high / 2);
         pen.g.fillStyle = pen.theme.line;
         if (high >= 9) pen.g.fillRect(pen.left, row * high + high - 0.5, pen.right - pen.left, 0.5);

@@ -68,6 +68,8 @@ class FaultSpan(msgspec.Struct, frozen=True, kw_only=True):
     fault: str
     label: str
     effects: dict[str, str] = {}
+    line: int = -1
+    """The history line of its request."""
     start: int
     end: int
     requested_ns: int
@@ -219,6 +221,7 @@ def _span(history: History, faults: list[Operation], position: int, doubts: Mapp
         fault=fault.f,
         label=label,
         effects=effects,
+        line=fault.index,
         start=start,
         end=end,
         requested_ns=fault.invoke.time,

@@ -27,6 +27,8 @@ _FRAMES = ("DATA", "HEADERS", "PRIORITY", "RST_STREAM", "SETTINGS", "PUSH", "PIN
 def describe(content: bytes, depth: int = 0) -> str:
     r"""Returns one line. Fields of Protocol Buffers appear as `{number:value}`, and unknown bytes as `<hex>`.
 
+    Frames of HTTP/2 without content are left out, so the line may be empty.
+
     >>> describe(b"\x01\0\0\0\x08\x08\x03\x12\x04\x0a\x02k7")
     '<01> {1:3 2:{1:"k7"}}'
     """
@@ -104,6 +106,7 @@ def _read_http2(content: bytes, depth: int) -> str:
     return " ".join(
         f"{name}({stream})" + (f" {describe(body, depth)}" if name == "DATA" else "")
         for name, stream, body in frames
+        if name in ("RST_STREAM", "GOAWAY") or (name == "DATA" and body)
     )
 
 

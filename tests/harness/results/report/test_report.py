@@ -137,7 +137,7 @@ def test_the_witness_names_the_faults_since_a_lost_write() -> None:
         1 invoke get key=x final=true
         1 ok get [] key=x
         """,
-        Header(nodes=("n1", "n2")),
+        Header(system="own", nodes=("n1", "n2")),
     )
     put, read = (o.index for o in history.client[1:])
     lost = Anomaly(
@@ -159,7 +159,7 @@ def test_the_witness_names_the_faults_since_a_lost_write() -> None:
         return rendered(history, sample_runs.results(*verdicts)).text.rpartition("Summary")[0]
 
     text = first_screen(lost)
-    assert "faults kill n2, " in text
+    assert "Faults at that time: kill n2, " in text
     assert "cause" not in text
     assert "1 other anomaly Lost hint: of y" in text
     # If only operations after the heal prove the anomaly, any earlier fault may be the cause.
@@ -189,7 +189,7 @@ def test_a_planted_bug_that_was_not_found_is_mentioned_with_the_verdict(
 def test_every_witness_is_described_and_drawn(run: History, red: str) -> None:
     text = Page(red).text
     for anomaly in (sample_runs.lost_write(run), sample_runs.lost_write(run, "k2", -4)):
-        assert anomaly.message in text
+        assert anomaly.message[1:] in text
         for why in anomaly.why:
             assert why in text
         for index in anomaly.witness:

@@ -1,10 +1,12 @@
-"""The section of a report that shows what the nodes did around an anomaly."""
+"""The explanation of an anomaly: its clues, its story, and the section of the report that draws it."""
 
 import gzip
 import html
 import re
 from collections.abc import Sequence
+from itertools import chain
 from pathlib import Path
+from typing import Any
 
 import dpkt
 import msgspec
@@ -19,10 +21,14 @@ from sunder.harness.config.configuration import screen_settings
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.results import unusual
-from sunder.harness.results.next_steps import Step, next_commands
+from sunder.harness.results.next_steps import next_commands
 from sunder.harness.results.report.page import render
+from sunder.harness.results.report.run_data import RunData
+from sunder.harness.results.report.why import explanation
+from sunder.harness.results.report.why.explanation import Evidence, Explanation
+from sunder.harness.results.report.why.needs import Needs, Trial
 from sunder.harness.results.report.why.payloads import describe
-from sunder.harness.results.report.why.section import Clues
+from sunder.harness.results.report.why.story import Row
 from sunder.history import capture as captures
 from sunder.history.capture import EVENT_BYTES, Capture, Event
 from sunder.history.history import History
@@ -30,7 +36,7 @@ from sunder.history.op import Header, Op
 
 MS = 1_000_000
 HISTORY = History(
-    Header(nodes=("n1", "n2")),
+    Header(system="own", nodes=("n1", "n2", "n3")),
     [
         Op(0, "invoke", "put", "k7", 41, node="n1", time=1_000 * MS),
         Op(0, "ok", "put", "k7", 41, node="n1", time=1_010 * MS),
@@ -43,67 +49,173 @@ HISTORY = History(
 LOST = Anomaly(kind="lost", key="k7", message="`put 41` is lost", witness=(0, 4), why=("", ""))
 
 
-def report(events: Sequence[Event] = (), **logs: str) -> str:
+def report(events: Sequence[Event] = (), history: History = HISTORY, **logs: str) -> str:
     result = sample_runs.results(*sample_runs.verdicts(LOST))
-    return render(HISTORY, result, logs, title="run", command="", clues=Clues(events))
+    return render(history, result, logs, title="run", command="", evidence=Evidence(events))
 
 
-def list_open_rows(page: str) -> list[str]:
-    rows = re.findall(
-        r'class="step is-.*?<span>(.*?)</span>', re.sub(r"<details><summary>.*?</details>", "", page)
-    )
+def list_rows(page: str) -> list[str]:
+    rows = re.findall(r'class="step is-.*?<span>(.*?)</span>', page)
     return [html.unescape(re.sub(r"<.*?>", "", row)).strip() for row in rows]
 
 
-def send(at_ms: int, content: bytes, arrives_ms: int | None) -> Event:
-    return Event(at_ms * MS, "tcp", "n1", "n2", content, arrives_ms and arrives_ms * MS)
+def explain(
+    events: Sequence[Event], anomaly: Anomaly = LOST, history: History = HISTORY, **more: Any
+) -> Explanation:
+    ordered = sorted(events, key=lambda each: each.at_ns)
+    return explanation.explain(RunData(history, [anomaly]), anomaly, (), Evidence(ordered, **more))
 
 
-def test_messages_syncs_log_lines_and_operations_have_one_order() -> None:
-    page = report(
-        [
-            send(1_001, b"copy k7 41", None),
-            Event(1_002 * MS, "log", "n2", "", b"2031-01-01 00:00:00 <script>"),
-            Event(1_003 * MS, "log", "n2", "", b" has a wrong clock\n"),
-            Event(1_004 * MS, "sync", "n1", "wal", b"", 1_020 * MS),
-        ]
-    )
-    assert list_open_rows(page)[1:6] == [
-        "n1 → n2 copy k7 41 never arrived",
-        "n2 <script> has a wrong clock",
-        "n1 begins to sync wal",
-        "n1 → clients (1) put 41 to k7 → ok",
-        "n1 has synced wal began at 1.004000",
+def send(at_ms: float, way: str, content: bytes, arrives_ms: float | None, port: int = 40_000) -> Event:
+    """`n1>n2` is a request, and `n1<n2` is its reply."""
+    one, other = re.split("[<>]", way)
+    route = ((one, port), (other, 7_000))
+    ends, route = ((one, other), route) if ">" in way else ((other, one), route[::-1])
+    return Event(round(at_ms * MS), "tcp", *ends, content, arrives_ms and round(arrives_ms * MS), route)
+
+
+def store(at_ms: int, node: str, synced_ms: int | None) -> list[Event]:
+    sync = Event(at_ms * MS, "sync", node, "wal", b"", synced_ms and synced_ms * MS)
+    return [Event(at_ms * MS, "write", node, "wal", b"set k7 41"), sync]
+
+
+def note(at_ms: int, node: str, text: bytes) -> Event:
+    return Event(at_ms * MS, "note", node, "", text)
+
+
+PUT = [send(1_000, "client>n1", b"put k7 41", 1_001), send(1_009, "client<n1", b"done", 1_010)]
+GET = [send(60_000, "client>n2", b"get k7", 60_000.2), send(60_000.8, "client<n2", b"none", 60_001)]
+COPIED = [
+    *PUT,
+    *store(1_001, "n1", 1_002),
+    send(1_002, "n1>n3", b"copy k7 41", 1_003),
+    *store(1_003, "n3", 1_004),
+]
+
+
+def test_a_write_that_was_acknowledged_too_early_accuses_the_node_that_did_so() -> None:
+    found = explain([*PUT, *store(1_001, "n1", 1_002), send(1_002, "n1>n3", b"copy k7 41", 1_020), *GET])
+    assert (found.node, found.at_ns) == ("n1", 1_009 * MS)
+    assert found.clues == [
+        "n1 acknowledged `put 41 to k7` at 1.009000 s. By then, n1 had synced it; n2, n3 had not got it."
     ]
+
+
+def test_a_node_that_only_passes_a_request_on_is_not_accused() -> None:
+    passed = [
+        send(1_001, "n1>n3", b"put k7 41", 1_002),
+        *store(1_002, "n3", 1_003),
+        send(1_008, "n1<n3", b"done", 1_009),
+    ]
+    assert explain([*PUT, *passed, *GET]).node == "n3"
+
+
+@pytest.mark.parametrize(("lost_ms", "accused"), [(1_500, "n3"), (1_005, "n1")])
+def test_a_lost_change_accuses_its_node_only_after_the_acknowledgement(lost_ms: int, accused: str) -> None:
+    loss = note(lost_ms, "n3", b"the disk drops 1 write to wal")
+    found = explain([*COPIED[:-2], *store(1_003, "n3", None), loss, *GET])
+    assert found.node == accused
+    assert (found.clues[0] == "At 1.500000 s, the disk of n3 drops 1 write to wal.") == (accused == "n3")
+
+
+def test_a_safe_write_accuses_the_reader_which_has_asked_nobody() -> None:
+    found = explain([*COPIED, send(59_000, "n1>n2", b"beat", 59_000.8), *GET])
+    assert found.clues == [
+        "n2 gave the answer `get of k7 -> nothing` at 60.000800 s. It had never received `put 41 to k7`.",
+        "It had heard from no other node for 1 s.",
+    ]
+
+
+def test_a_reply_to_an_older_question_is_named_and_shown_where_it_arrives() -> None:
+    old = [send(30_000, "n2>n1", b"may I read?", 30_001), send(30_001, "n2<n1", b"you may", 60_000.8)]
+    found = explain([*COPIED, *old, *GET])
+    assert (
+        found.clues[1]
+        == "It had just read a reply of n1 to a message from 30 s before the request: `you may`."
+    )
+    assert Row(60_000_800_000, "late", "n1", "you may", "n2", "arrives 30 s late") in found.story
+
+
+def test_the_story_follows_the_causes_of_the_answer_and_leaves_out_all_else() -> None:
+    asked = [send(60_000.2, "n2>n3", b"who leads?", 60_000.4), send(60_000.4, "n2<n3", b"you", 60_000.8)]
+    beats = [send(59_900 + n, "n1>n3", b"beat", 59_900.5 + n) for n in range(100)]
+    ping = send(60_000.5, "n1>n2", b"\0\0\x08\x06" + bytes(13), 60_000.8)
+    texts = [
+        row.text for row in explain([*COPIED, *asked, *beats, ping, *GET]).story if row.kind == "message"
+    ]
+    assert texts[-3:] == ["who leads?", "you", "none"] and texts.count("beat") <= 1 and "" not in texts
+
+
+def test_a_livelock_is_said_once() -> None:
+    ops = [Op(0, "invoke", "get", "k7", node="n1"), Op(0, "info", "get", "k7", node="n1", time=31_000 * MS)]
+    rounds = [
+        (send(ms, "n1>n2", b"take this snapshot", ms + 1), send(ms + 1, "n1<n2", b"no", ms + 2))
+        for ms in range(1, 30_002, 100)
+    ]
+    found = explain(
+        [*chain(*rounds)], Anomaly(kind="down", message="", witness=(0,)), History(HISTORY.header, ops)
+    )
+    assert found.clues == [
+        "n1 sent n2 the same message 301 times in 30 s: `take this snapshot`, and the reply was `no`."
+    ]
+
+
+def test_a_crash_is_explained_by_its_last_input_and_by_a_rare_message() -> None:
+    crash = Anomaly(
+        kind="crash", message="Crash: n2 exited at 50.002 s", witness=(2,), trace=("gap in the log",)
+    )
+    beats = [send(40_000 + n, "n1>n2", b"beat", 40_000.5 + n) for n in range(100)]
+    vote = [
+        send(49_000, "n1>n2", b"vote for me", 49_001, 40_001),
+        send(49_001, "n1<n2", b"yes", 49_002, 40_001),
+    ]
+    last = [send(50_000, "n1>n2", b"beat", 50_001), Event(50_001 * MS, "log", "n2", "", b"gap in the log\n")]
+    assert explain([*beats, *vote, *last], crash).clues == [
+        "n2 logged `gap in the log` at 50.001000 s.",
+        "Its last input came from n1: `beat`.",
+        "n1 sent n2 a rare message at 49.000000 s: `vote for me`, and the reply was `yes`.",
+    ]
+
+
+@pytest.mark.parametrize("synced_ms", [None, 1_002])
+def test_a_crash_names_a_node_that_has_replied_before_its_sync_and_lost_the_write(
+    synced_ms: int | None,
+) -> None:
+    crash = Anomaly(kind="crash", message="Crash: n2 exited at 50.002 s", witness=(2,))
+    copied = [
+        send(1_000, "n1>n3", b"copy k7 41", 1_001),
+        *store(1_001, "n3", synced_ms),
+        send(1_003, "n1<n3", b"ok", 1_004),
+    ]
+    clues = explain([*copied, note(1_500, "n3", b"the disk drops 1 write to wal")], crash).clues
+    promise = "n3 had replied `ok` to n1 at 1.003000 s, before it synced `set k7 41`."
+    assert clues == ([] if synced_ms else ["At 1.500000 s, the disk of n3 drops 1 write to wal.", promise])
+
+
+def test_the_page_has_at_most_60_lines() -> None:
+    lines = [Event((1_000 + n) * MS, "log", "n2", "", b"ERROR %c\n" % (65 + n % 26)) for n in range(500)]
+    long = msgspec.structs.replace(LOST, trace=("frame",) * 100)
+    assert len([*explanation.write_text(explain([*COPIED, *lines, *GET], long))]) <= 56
+
+
+def test_the_report_draws_the_story_and_marks_the_value() -> None:
+    wrong_clock = [
+        Event(60_000 * MS, "log", "n2", "", each) for each in (b"2031-01-01 00:00:00 <script>", b" is late\n")
+    ]
+    page = report(sorted([*COPIED, *wrong_clock, *GET], key=lambda each: each.at_ns))
+    assert {"n1 → n3 copy k7 41", "n3 writes wal: set k7 41 synced at 1.004000 s", "n2 <script> is late"} <= {
+        *list_rows(page)
+    }
     assert "copy <mark>k7</mark> <mark>41</mark>" in page
 
 
-def test_the_value_is_followed_far_from_the_witness() -> None:
-    page = report([send(29_000, b"copy k7 410", 29_001), send(30_000, b"copy k7 41", 30_001)])
-    assert [row for row in list_open_rows(page) if "copy" in row] == ["n1 → n2 copy k7 41 takes 1 ms"]
+def test_leaders_are_in_the_story() -> None:
+    seen = {"leaders": [[0, "n1"], [2_000 * MS, "n3"], [3_000 * MS, "n3"], [70_000 * MS, "n2"]]}
+    story = explain(GET, environment=seen).story
+    assert [(row.at_ns, row.node) for row in story if row.kind == "leader"] == [(0, "n1"), (2_000 * MS, "n3")]
 
 
-def test_an_old_message_is_shown_where_it_arrives() -> None:
-    rows = list_open_rows(report([send(30_000, b"you may read", 59_999)]))
-    assert rows[-3] == "n1 → n2 you may read arrives only now; sent at 30.000 s"
-
-
-def test_heartbeats_are_folded_but_another_type_of_message_is_not() -> None:
-    beats = [send(1_000 + n, bytes([8, 8, 16, n]), 1_001 + n) for n in range(1, 6)]
-    page = report([*beats, send(1_007, bytes([8, 5, 16, 1]), 1_008)])
-    assert list_open_rows(page)[1:3] == ["n1 → n2 {1:8 2:1} takes 1 ms", "n1 → n2 {1:5 2:1} takes 1 ms"]
-    assert "<summary>4 messages</summary>" in page
-
-
-def test_long_messages_about_other_keys_are_folded_unless_they_answer() -> None:
-    answer = Event(1_003 * MS, "tcp", "n2", "n1", b"stored " * 20, 1_004 * MS)
-    rows = list_open_rows(
-        report([send(1_001, b"copy k7 41", 1_002), send(1_002, b"gossip " * 20, 1_003), answer])
-    )
-    assert [row.split()[3] for row in rows if "takes" in row] == ["copy", "stored"]
-
-
-def report_members(events: Sequence[Event] = ()) -> str:
+def list_members() -> tuple[Anomaly, History]:
     """A thread of n2 is held from 1 s until it is killed at 1.2 s. Later, n2 differs from n1."""
     asked = {"nodes": ["n2"], "failpoint": "apply", "hold_ns": 200 * MS}
     seen = {"verified": True, "injected_ns": 1_000 * MS, "after": {"held_ns": 200 * MS}}
@@ -113,35 +225,22 @@ def report_members(events: Sequence[Event] = ()) -> str:
     ]
     for at_ms, node in ((9_000, "n1"), (9_100, "n2")):
         ops += [Op("probe", each, "member-digest", node=node, time=at_ms * MS) for each in ("invoke", "ok")]
-    differs = Anomaly(
-        kind="diverged", key="n2", message="Members differ", witness=(0, 2, 4), why=("", "", "")
+    differs = Anomaly(kind="diverged", key="n2", message="Members differ", witness=(0, 2, 4), context=(0,))
+    return differs, History(HISTORY.header, ops)
+
+
+def test_a_fault_that_is_only_near_is_a_clue_until_an_experiment_needs_it() -> None:
+    found = explain([], *list_members())
+    assert "failpoint" not in "".join(found.witness) and not found.needs
+    assert found.clues[0].startswith("Faults at that time: kill-at-failpoint n2")
+    tested = explain(
+        [], *list_members(), needs=[Needs(anomaly="Members differ", attempts=9, needed=[Trial(0, 4, 5)])]
     )
-    clues = Clues(events, list_steps=lambda node, at_ns: [Step("dump", f"--core {node}@{at_ns // MS}ms")])
-    result = sample_runs.results(*sample_runs.verdicts(differs))
-    return render(
-        History(Header(nodes=("n1", "n2", "n3")), ops), result, {}, title="run", command="", clues=clues
+    assert re.fullmatch(
+        "It needs kill-at-failpoint n2 .*: 4 of 5 attempts fail with it, none without.", tested.needs[0]
     )
-
-
-def test_a_member_that_differs_is_shown_at_its_fault_and_offered_for_a_dump() -> None:
-    other = Event(999 * MS, "tcp", "n1", "n3", b"entry", 1_000 * MS)
-    page = report_members([send(998, b"entry", 999), other, send(5_000, b"later entry", 5_001)])
-    assert [row for row in list_open_rows(page) if "entry" in row] == ["n1 → n2 entry takes 1 ms"]
-    assert "--core n2@9100ms" in page
-    assert "Last answer about n2" not in page
-
-
-def test_the_comparison_of_members_and_the_logs_of_other_members_open_nothing() -> None:
-    lines = [
-        Event(at_ms * MS, "log", node, "", b"tick\n")
-        for at_ms, node in ((999, "n1"), (999, "n2"), (9_099, "n2"))
-    ]
-    assert [row for row in list_open_rows(report_members(lines)) if "tick" in row] == ["n2 tick"]
-
-
-def test_a_value_that_reaches_many_similar_files_is_folded() -> None:
-    writes = [Event((9_000 + n) * MS, "write", "n1", f"snapshot.{n}", b"k7 41") for n in range(99)]
-    assert sum("snapshot" in row for row in list_open_rows(report(writes))) == 6
+    needless = explain([], *list_members(), needs=[Needs(anomaly="Members differ", attempts=2, needless=1)])
+    assert "kill" not in "".join(explanation.write_text(needless))
 
 
 def test_pages_that_change_during_a_hold_come_before_the_kill() -> None:
@@ -150,20 +249,16 @@ def test_pages_that_change_during_a_hold_come_before_the_kill() -> None:
 
     hold = Event(1_000 * MS, "hold", "n2", "", b"is held", 1_200 * MS)
     events = [write(500, "n2", 7), hold, write(1_140, "n1", 8), write(1_150, "n2", 9), write(1_500, "n2", 1)]
-    held, written, killed, asked, *_ = list_open_rows(report_members(events))
-    assert held == "n2 is held"
-    assert written.endswith("changed since 0.500000: byte 6 (after index) <07> → <09>")
-    assert "kill-at-failpoint" in killed and "member-digest" in asked
-
-
-def test_the_bar_of_a_fault_begins_when_it_is_injected() -> None:
-    assert "kill-at-failpoint by nemesis at 1.000 s" in report_members()
+    held, written, killed, *_ = explain(events, *list_members()).story
+    assert (held.text, killed.kind) == ("is held", "fault")
+    assert written.remark == "changed since 0.500000 s: byte 6 (after index) <07> → <09>"
 
 
 def test_without_an_earlier_fault_only_errors_stand_out() -> None:
-    page = report_members([Event(5_000 * MS, "log", "n1", "", b"WARN lost a peer\nERROR gap in the log\n")])
-    assert [row for row in list_open_rows(page) if re.search("peer|gap", row)] == ["n1 ERROR gap in the log"]
-    assert "no earlier fault shows" in page
+    found = explain(
+        [Event(5_000 * MS, "log", "n1", "", b"WARN lost a peer\nERROR gap in the log\n")], *list_members()
+    )
+    assert [each.example for each in found.unusual.kinds] == ["ERROR gap in the log"]
 
 
 def test_commands_name_the_option_that_a_saved_run_may_not_choose() -> None:
@@ -183,7 +278,7 @@ def test_without_a_capture_new_lines_are_counted_and_ordered_with_the_operations
     page = report(
         n2="-1.0 term 1 begins\n+29.0 term 2 begins\n+30.0 dropped 3 entries\n+31.0 dropped 12 entries\n"
     )
-    assert list_open_rows(page)[2:-2] == ["n2 dropped 3 entries"]
+    assert "n2 dropped 3 entries and 1 more time" in list_rows(page)
     counted = re.findall(r"<li><b>(\d+).</b><span>(\w+)</span><code>(.*?)<", page)
     assert counted == [("1", "clients", "no shard 8"), ("2", "n2", "dropped 3 entries")]
 
@@ -251,7 +346,7 @@ def test_a_campaign_shows_why_without_further_steps(tmp_path: Path, monkeypatch:
     index = (tmp_path / "runs/campaign/index.html").read_text()
     file = tmp_path / "runs/campaign" / re.findall(r'href="([^"]*report.html)"', index)[0]
     assert re.search(r"compared with 1 green run.*?<code>connection refused</code>", file.read_text())
-    assert any(re.match(r"n\d → n\d \[", row) for row in list_open_rows(file.read_text()))
+    assert any(re.match(r"n\d → n\d \[", row) for row in list_rows(file.read_text()))
 
     replay = re.findall(r'"command"><code>(.*?)<', index)[0]
     assert re.findall(r"<dt>Repeat the [a-z ]+</dt>.*?<code>(.*?)<", file.read_text()) == [replay]
@@ -260,7 +355,7 @@ def test_a_campaign_shows_why_without_further_steps(tmp_path: Path, monkeypatch:
     printed(words)
     with (tmp_path / "traffic.pcap").open("rb") as traffic:
         assert {dpkt.ip.IP(packet).src[-1] for _, packet in dpkt.pcap.Reader(traffic)} == {1, 2, 3}
-    assert "run in lockstep" in refused(["replay", str(file.parent), "--core", "n1@1s"])
+    assert "run in lockstep" in refused(["debug", str(file.parent), "n1@1s"])
 
     for name in (run_files.CAPTURE, run_files.UNUSUAL):
         (file.parent / name).write_bytes(gzip.compress(b"\x91" * 10_000))

@@ -120,7 +120,7 @@ def test_a_driver_repeats_although_it_keeps_objects_in_a_set(place: Path) -> Non
 def test_a_missing_fsync_is_found_and_run_twice(failure: tuple[Path, str]) -> None:
     place, printed = failure
     assert "Lost write" in printed
-    [after] = re.findall(r"(?s)\n(cause    perhaps the power loss of n1 .*the disk .*\nnext [^\n]*)", printed)
+    [after] = re.findall(r"(?s)\n(clue     At \S+ s, the disk of n1 drops .*\nnext [^\n]*)", printed)
     assert count_lines(after) <= 6
     assert json.loads((place / "runs/latest/environment.json").read_text())["again"] == "same"
     assert find_command(place, "--times").endswith("--plugin tiny_store.py --world docker --times 3")
@@ -135,8 +135,10 @@ def find_command(place: Path, option: str) -> str:
 def test_the_report_shows_the_write_before_the_power_loss_and_offers_the_traffic(failed: Path) -> None:
     page = (failed / "runs/latest/report.html").read_text()
     assert re.search(
-        r"writes \S*log: \[&quot;<mark>.*?loses power.*?the disk \w+ \d[^<]* to log.*?the store is ready",
-        page,
+        r"writes \S*log: \[&quot;<mark>.*?never synced.*?power-loss n1.*?the disk \w+ \d[^<]* to log", page
+    )
+    assert re.search(
+        r"(?m)^0\.9\d{5} s n1 the store is ready$", (failed / "runs/latest/nodes.log").read_text()
     )
     sunder(find_command(failed, "--pcap"), failed)
     with (failed / "traffic.pcap").open("rb") as file:
@@ -144,24 +146,67 @@ def test_the_report_shows_the_write_before_the_power_loss_and_offers_the_traffic
     assert (2, 1, 7000, b'["k') in {(p.src[-1], p.dst[-1], p.tcp.dport, p.tcp.data[:3]) for p in packets}
 
 
+DEBUG = "debug runs/latest --plugin tiny_store.py"
+GDB_SCRIPT = """
+break write if $rdi == 3 && $rdx > 1
+continue
+printf "before: %s\\n", (char *) $rsi
+stepi 20
+delete
+break fsync
+continue
+monitor time
+printf "after: descriptor %d\\n", $rdi
+set $rdi = 0
+"""
+
+
+@pytest.mark.slow
+def test_gdb_follows_a_node_through_a_restart_and_changes_nothing(failed: Path) -> None:
+    (failed / "script").write_text(GDB_SCRIPT)
+    printed = sunder(f"{DEBUG} n1@0.3s --debugger gdb --script script", failed, exits.USAGE)
+    assert re.search(
+        r'(?s)before: \["k.*python3\S* ends on n1.*starts on n1.*\n0\.9\d+ s\nafter: descriptor 4', printed
+    )
+    assert "Could not write register" in printed and "the same as the run, byte for byte" in printed
+
+
+@pytest.mark.slow
+def test_the_files_before_and_after_a_power_loss_differ_as_the_report_says(failed: Path) -> None:
+    text = (failed / "runs/latest/why.txt").read_text()
+    for command in re.findall(r"sunder (debug .* --files)", text):
+        sunder(command, failed)
+    before, after = (each.read_text() for each in sorted(failed.glob("runs/latest/debug/*/files/**/log")))
+    [(value, key)] = re.findall(r"acknowledged `put (\d+) to (\w+)`", text)
+    assert f'["{key}", {value}]' in before and f'["{key}", {value}]' not in after
+
+
 @pytest.mark.nightly
-def test_the_report_offers_a_core_dump_that_does_not_change_the_run(failed: Path) -> None:
-    printed = sunder(find_command(failed, "--core"), failed)
-    assert "the same as the run, byte for byte" in printed
-    [words] = [shlex.split(line) for line in printed.splitlines() if re.match("gdb .*python", line)]
-    assert b"the store is ready" in (failed / words[-1]).read_bytes()
-    if shutil.which("gdb"):
-        assert "Py_BytesMain" in subprocess.check_output(
-            [*words, "-batch", "-ex", "bt"], cwd=failed, text=True
-        )
-    for moment, problem in {
-        "n9@1s": "names none of",
-        "n1@1h": "outside the run",
-        "n1@0.8s": "no process",
-    }.items():
-        assert problem in sunder(
-            f"replay runs/latest --plugin tiny_store.py --core {moment}", failed, exits.USAGE
-        )
+def test_without_a_moment_the_stacks_show_the_thread_that_sends_the_wrong_answer(failed: Path) -> None:
+    printed = sunder(f"{DEBUG} --stacks --core", failed)
+    assert "just before it answers" in printed and re.search(
+        r"_SocketWriter.write .*\n.*Handler.handle", printed
+    )
+    [core] = failed.glob("runs/latest/debug/*/cores/*/core")
+    assert b"the store is ready" in core.read_bytes()
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("words", "problem"),
+    [
+        ("n9@1s", "names none of"),
+        ("n1@1h", "outside the run"),
+        ("n1@soon", "the time cannot be"),
+        ("n1@0.8s", "n1 is down at 0.800000 s"),
+        ("n1@0.1s", "runs Python"),
+        ("n1@0.1s --stacks --process other", "has no process other"),
+        ("--debugger gdb", "gdb is not installed"),
+    ],
+)
+def test_a_look_that_is_impossible_gets_one_sentence(failed: Path, words: str, problem: str) -> None:
+    path = {"PATH": "/nowhere"} if "gdb" in words else {}
+    assert problem in sunder(f"{DEBUG} {words}", failed, exits.USAGE, **path).splitlines()[-1]
 
 
 @pytest.mark.nightly
@@ -360,6 +405,42 @@ def test_fail_fast_lets_the_go_example_pass_and_stops_at_its_stale_read(tmp_path
     sunder("run --fail-fast --seed 1 --time 3m", place, 1)
     assert read_journal(place / "runs/latest/history.jsonl.gz").last_ns < 60 * SECOND
     assert "REPRODUCED" in sunder("replay runs/latest", place)
+
+
+DLV_SCRIPT = """
+break main.OpenDisk
+continue
+break keep main.(*Disk).Keep
+condition keep record.Key == "k1"
+continue
+next
+print record.Key
+"""
+
+
+@pytest.mark.nightly
+def test_dlv_follows_the_go_example_through_a_restart_and_changes_nothing(tmp_path: Path) -> None:
+    place = Path(shutil.copytree(ROOT / "examples/go-store", tmp_path / "kv"))
+    (place / "faults.yaml").write_text(POWER_LOSS)
+    (place / "script").write_text(DLV_SCRIPT)
+    sunder("run --seed 1 --time 3s --keys 2 --no-dense --faults faults.yaml", place)
+    printed = sunder("debug runs/latest n1@0.1s --script script", place)
+    assert re.search(r'(?s)kv starts on n1.*> \[Breakpoint 1\] main.OpenDisk.*\[keep\].*\n"k1"\n', printed)
+    assert "the same as the run, byte for byte" in printed
+
+
+@pytest.mark.nightly
+def test_a_failed_fsync_is_named_as_a_clue(place: Path) -> None:
+    server = place / "tiny_store.py"
+    server.write_text(
+        server.read_text().replace(
+            "except OSError:\n                    os._exit(3)", "except OSError:\n                    pass"
+        )
+    )
+    (place / "faults.yaml").write_text(
+        f"- {{at: 0.2s, fault: fail-fsync, nodes: n1, for: 0.3s}}\n{POWER_LOSS}"
+    )
+    assert "the disk of n1 fails an fsync of log" in sunder(f"{RUN} --time 1s --faults faults.yaml", place, 1)
 
 
 @pytest.mark.nightly

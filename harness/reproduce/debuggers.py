@@ -1,0 +1,203 @@
+"""Starts gdb or dlv for a stopped node, and prints the stacks of a core dump with the tool for its language."""
+
+import os
+import re
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Generator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Literal
+
+from sunder.harness.common import scratch, screen
+from sunder.harness.common.errors import UsageError
+from sunder.lockstep import Program
+from sunder.models.failpoints.functions import list_sections
+
+Language = Literal["Go", "Java", "Python", "native"]
+
+INSTALL = {
+    "gdb": "install the package gdb",
+    "dlv": "run `go install github.com/go-delve/delve/cmd/dlv@latest`",
+    "jhsdb": "install the JDK that the node runs",
+    "py-spy": "run `pip install py-spy`",
+}
+TOOLS: dict[Language, str] = {"Go": "dlv", "Java": "jhsdb", "Python": "py-spy", "native": "gdb"}
+"""What prints the stacks."""
+
+LLDB_SERVER = '#!/bin/sh\necho "$2" > "$0.new" && mv "$0.new" "$0.port"\nexec sleep 30\n'
+"""dlv talks only to a server that it has started itself. This one just tells sunder the port that dlv is going to call."""
+POLL_SECONDS = 0.05
+PLAIN = {"TERM": "dumb"}
+"""Keeps dlv from colouring what it prints."""
+
+
+def find_language(program: Program) -> Language:
+    if "libjvm.so" in program.libraries:
+        return "Java"
+    if any(re.match(r"(lib)?python\d", each) for each in program.libraries):
+        return "Python"
+    return "Go" if ".go.buildinfo" in list_sections(program.file) else "native"
+
+
+def find_tool(name: str) -> str:
+    """Raises UsageError if it is not installed."""
+    go = os.environ.get("GOBIN") or Path(os.environ.get("GOPATH") or Path.home() / "go", "bin")
+    folders = (os.environ.get("PATH", ""), os.path.dirname(sys.executable), str(go))
+    if found := shutil.which(name, path=os.pathsep.join(folders)):
+        return found
+    raise UsageError(f"{name} is not installed: {INSTALL[name]}")
+
+
+def check_symbols(program: Program, tool: str) -> None:
+    """dlv needs debug information, and raises UsageError here. gdb can do a little without it."""
+    if list_sections(program.file) & {".debug_info", ".zdebug_info"}:
+        return
+    if tool == "dlv":
+        raise UsageError(
+            f"{program.name} has no debug information: build it without the linker flags -s and -w, which changes no run"
+        )
+    screen.note(
+        f"{program.name} has no debug information, so gdb may know neither lines nor variables: build it with -g"
+    )
+
+
+def open_core(language: Language, folder: Path) -> list[str]:
+    """Returns the command that opens a core dump. For Java and Python, it prints the stacks."""
+    program, core = str(folder / "program"), str(folder / "core")
+    libraries = ["-iex", f"set sysroot {folder}", "-iex", f"set solib-search-path {folder}"]
+    return {
+        "Go": ["dlv", "core", program, core],
+        "Java": ["jhsdb", "jstack", "--exe", program, "--core", core],
+        "Python": ["py-spy", "dump", "--core", core],
+        "native": ["gdb", *libraries, program, core],
+    }[language]
+
+
+def print_stacks(program: Program, folder: Path) -> None:
+    """Prints the stacks of all threads in a core dump. Raises UsageError if the tool is missing, or fails."""
+    tool, *words = open_core(language := find_language(program), folder)
+    if language == "Go":
+        check_symbols(program, tool)
+    more = {
+        "dlv": ["--allow-non-terminal-interactive"],
+        "gdb": ["-q", "-batch", "-ex", "thread apply all backtrace"],
+    }
+    command = [find_tool(tool), *words, *more.get(tool, ())]
+    done = subprocess.run(
+        command,
+        input="goroutines -t\n",
+        capture_output=True,
+        text=True,
+        errors="replace",
+        check=False,
+        env=os.environ | PLAIN,
+    )
+    screen.lines(done.stdout.replace("(dlv) ", "").rstrip())
+    if done.returncode:
+        reason = (done.stderr.strip().splitlines() or ["no message"])[0]
+        raise UsageError(
+            f"{tool} could not read the stacks ({reason}): run `{shlex.join([tool, *words])}` to see why"
+        )
+
+
+@dataclass
+class Session:
+    """One gdb or dlv. With a `port`, an editor controls it. With a `script`, it needs no terminal."""
+
+    script: Path | None = None
+    port: int | None = None
+    _child: subprocess.Popen[bytes] | None = None
+    _stack: ExitStack = field(default_factory=ExitStack)
+
+    @contextmanager
+    def running(self) -> Generator[None]:
+        """Surrounds the replay. Ends when the user has left the debugger too."""
+        with self._stack:
+            try:
+                yield
+                if self._child:
+                    self._child.wait()
+            finally:
+                if self._child and self._child.poll() is None:
+                    self._child.terminate()
+
+    @property
+    def status(self) -> int:
+        return (self._child.returncode or 0) if self._child else 0
+
+    def connect(self, program: Program, tool: str) -> socket.socket:
+        """Starts a debugger, and returns its connection. Raises UsageError if it ends before that."""
+        folder = self._stack.enter_context(scratch.folder("debugger"))
+        with (
+            self._listen_for_dlv(program, folder)
+            if tool == "dlv"
+            else self._listen_for_gdb(folder) as listener
+        ):
+            listener.settimeout(POLL_SECONDS)
+            while True:
+                with suppress(TimeoutError):
+                    link = listener.accept()[0]
+                    break
+                self._check_child()
+        if link.family == socket.AF_INET:
+            link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return link
+
+    def _listen_for_gdb(self, folder: Path) -> socket.socket:
+        if self.port:
+            listener = _listen(self.port)
+            screen.note(f"waiting for gdb or an editor: `target remote 127.0.0.1:{self.port}`")
+            return listener
+        listener = socket.create_server(str(folder / "gdb"), family=socket.AF_UNIX)
+        quiet = ["-q", "-iex", "set print thread-events off", "-iex", "set remotetimeout 60"]
+        script = ["-batch", "-x", str(self.script)] if self.script else []
+        self._start([find_tool("gdb"), *quiet, "-ex", f"target remote {folder / 'gdb'}", *script])
+        return listener
+
+    def _listen_for_dlv(self, program: Program, folder: Path) -> socket.socket:
+        (server := folder / "lldb-server").write_text(LLDB_SERVER)
+        server.chmod(0o700)
+        words = [find_tool("dlv"), "exec", shutil.copy(program.file, folder / "program"), "--backend=lldb"]
+        if self.port:
+            _listen(self.port).close()
+            words += ["--headless", f"--listen=127.0.0.1:{self.port}"]
+        else:
+            words += ["--allow-non-terminal-interactive", *(["--init", self.script] if self.script else [])]
+        self._start([*map(str, words)], PATH=f"{folder}{os.pathsep}{os.environ.get('PATH', '')}")
+        while not (told := server.with_suffix(".port")).exists():
+            self._check_child(POLL_SECONDS)
+        return _listen(int(told.read_text().rpartition(":")[2]))
+
+    def _start(self, words: list[str], **variables: str) -> None:
+        def interrupt(number: int, frame: object) -> None:
+            if self.script or self.port or child.poll() is not None:  # otherwise, Ctrl-C is for the debugger
+                raise KeyboardInterrupt
+
+        sys.stdout.flush()
+        stdin = subprocess.DEVNULL if self.script else None
+        variables |= {} if sys.stdout.isatty() else PLAIN
+        self._child = child = subprocess.Popen(words, stdin=stdin, env=os.environ | variables)
+        self._stack.callback(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, interrupt))
+
+    def _check_child(self, seconds: float = 0) -> None:
+        if self._child:
+            with suppress(subprocess.TimeoutExpired):
+                status = self._child.wait(seconds)
+                raise UsageError(
+                    f"the debugger has ended with status {status} before it connected: see its output above"
+                )
+
+
+def _listen(port: int) -> socket.socket:
+    try:
+        return socket.create_server(("127.0.0.1", port))
+    except OSError as problem:
+        raise UsageError(
+            f"cannot listen on port {port}: {os.strerror(problem.errno or 0)}: choose another one"
+        ) from None

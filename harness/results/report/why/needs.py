@@ -1,0 +1,96 @@
+"""What experiments have shown about a failure. A run folder keeps that for each anomaly that was examined."""
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+
+from sunder.harness.judging import run_files
+from sunder.harness.results.report.charts.fault_spans import FaultSpan
+from sunder.harness.results.report.why.clues import Clues
+from sunder.harness.results.wording import clock, count, join_items
+from sunder.history import limits
+from sunder.history.capture import Time
+
+LISTED_MAX = 4
+
+
+class Trial(msgspec.Struct, frozen=True):
+    """A fault, and attempts with new random choices. Without the fault, none of as many attempts has failed."""
+
+    line: int
+    """The history line at which the fault was injected."""
+    failed: int
+    attempts: int
+    needs_loss: bool | None = None
+    """For a power loss: whether a kill in its place loses the failure too. None if that is unknown."""
+
+
+class Needs(msgspec.Struct, frozen=True, kw_only=True):
+    """The results for one anomaly. Faults are named by their history lines."""
+
+    anomaly: str
+    """Its message."""
+    attempts: int
+    needed: list[Trial] = []
+    unclear: list[int] = []
+    """Without one of these, the exact run passes. But no control has ruled out chance."""
+    untested: list[int] = []
+    needless: int = 0
+    """With so many faults fewer, a run has failed in the same way."""
+    certain_ns: Time | None = None
+    """From this time of the run on, new random choices keep the failure in each attempt."""
+    pins: Annotated[list[str], msgspec.Meta(max_length=10)] = []
+    """For a rare failure, the random choices that it needs."""
+    shows_on_ext4: bool | None = None
+    """Known only if a power loss has lost more than ext4 can."""
+
+    def select(self, faults: Sequence[FaultSpan]) -> list[FaultSpan]:
+        """Returns the faults that may matter. Those with the best evidence come last."""
+        spans = {each.line: each for each in faults}
+        lines = (*self.untested, *self.unclear, *(each.line for each in self.needed))
+        return [spans[line] for line in lines if line in spans]
+
+    def describe(self, clues: Clues) -> Iterator[str]:
+        spans = {each.line: each for each in clues.run.faults}
+        for each in [each for each in self.needed if each.line in spans][-LISTED_MAX:]:
+            fault, rate = (
+                spans[each.line],
+                f"{each.failed} of {each.attempts} attempts fail with it, none without",
+            )
+            kill = {True: " or with a kill instead", False: "; a kill is enough", None: ""}[each.needs_loss]
+            yield f"It needs {fault.label} at {clock(fault.start_ns)}: {rate}{kill}."
+            if each.needs_loss is not False:
+                yield from clues.describe_losses(clues.list_losses(fault))
+        if unclear := [spans[line] for line in reversed(self.unclear) if line in spans]:
+            listed = join_items([f"{each.label} at {clock(each.start_ns)}" for each in unclear], LISTED_MAX)
+            yield f"This exact run passes without one of these, which may be chance: {listed}."
+            yield from islice(
+                clues.describe_losses([at for each in unclear for at in clues.list_losses(each)]), 2
+            )
+        if self.untested:
+            yield f"There was no time to test {count(len(self.untested), 'fault')}."
+        if self.needless:
+            yield f"It does not need {count(self.needless, 'other fault' if self.needed or self.unclear else 'fault')}."
+        if self.certain_ns is not None:
+            yield f"From {clock(self.certain_ns)} on, it is certain: new random choices have kept it in each attempt."
+        if self.pins:
+            yield f"It is rare, and needs these random choices: {'; '.join(self.pins)}."
+        if self.shows_on_ext4 is not None:
+            yield (
+                "It also shows on ext4."
+                if self.shows_on_ext4
+                else "It needs a harsher file system than ext4."
+            )
+
+
+def read(folder: Path) -> list[Needs]:
+    """Returns nothing if the file is missing or damaged."""
+    try:
+        return msgspec.json.decode(
+            limits.read_stored_file(folder / run_files.NEEDS, 1 << 20), type=list[Needs]
+        )
+    except (OSError, ValueError, msgspec.MsgspecError, RecursionError):
+        return []
