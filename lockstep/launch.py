@@ -25,7 +25,7 @@ Debugger = Callable[[Stop], tuple[socket.socket, int] | None]
 """Gets the `Stop` of an inspection. May return the connection of gdb or dlv, and the id of the process to debug."""
 
 
-class Visit(NamedTuple):
+class InspectionHook(NamedTuple):
     """Where a run stops, and who is called there."""
 
     inspection: Inspection

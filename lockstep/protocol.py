@@ -106,6 +106,8 @@ class Stop(NamedTuple):
     programs: list[Program]
     """The node's server comes first. A node that is down has none."""
     is_before_output: bool
+    clock: tuple[int, int]
+    """The address at which each process has the time in nanoseconds, and its value at `Inspection.zero_ns`."""
     problem: str
     """Why the files or the core dumps could not be written."""
 

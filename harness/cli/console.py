@@ -8,7 +8,6 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.common import screen
 from sunder.harness.judging.result import Result
 from sunder.harness.results.report import facts
-from sunder.harness.results.report.why import explanation
 
 LINES_MAX, COLUMNS, LABEL_COLUMNS = 6, 100, 9
 """Without --verbose, so many lines of this width follow a witness. In a valid run, they include the verdict."""
@@ -17,7 +16,7 @@ LINES_MAX, COLUMNS, LABEL_COLUMNS = 6, 100, 9
 def print_result(result: Result, last: Mapping[str, str], *, verbose: bool) -> None:
     """`last` has paths and commands by their labels. These are never shortened, so the facts get the remaining lines."""
     screen.prose(screen.headline(result.verdict, result.message))
-    for text in explanation.describe_witness(result):
+    for text in facts.describe_witness(result):
         screen.prose(f"    {text}")
     if verbose:
         for label, text in (*facts.list_main(result), *facts.list_details(result)):

@@ -6,7 +6,8 @@ from msgspec.structs import replace
 
 from sunder.checkers.health.expected import disruptions
 from sunder.checkers.health.faults import seen_after
-from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.checkers.registry import find_checker
+from sunder.checkers.verdict import LOST, Anomaly, Valid, Verdict
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.op import SETTLE
 from sunder.models.disk.file_systems import BEYOND_EXT4, OLDER_NAMES, RENAMED_CONTENT
@@ -20,18 +21,24 @@ def list_harsh_losses(history: History) -> list[Operation]:
 
 
 def mark_harsh_losses(history: History, verdict: Verdict) -> Verdict:
-    """Says in the title of each anomaly if such a loss was in the rounds of its witness. All headlines have the title."""
+    """Says in the title of lost data, a crash or an outage if such a loss was in its rounds. All headlines have the title."""
     try:
         losses = list_harsh_losses(history) if verdict.anomalies and history.phases else []
     except Malformed:  # another verdict reports that
         return verdict
+
+    finds = find_checker(verdict.checker).finds
+    losses = [] if finds == "delivery" else losses
 
     def mark(anomaly: Anomaly) -> Anomaly:
         first, last = min(anomaly.proof, default=0), max(anomaly.proof, default=0)
         # A probe may see the harm only after the round of the last fault.
         first = min(first, max((op.index for op in disruptions(history) if op.index < last), default=0))
         begin = max((op.index for op in history.nemesis if op.f == SETTLE and op.index < first), default=0)
-        if HARSH in anomaly.message or not any(begin < op.index < last for op in losses):
+        is_damage = (
+            anomaly.kind in LOST or anomaly.newer_value == "gone" or finds in ("crash", "alarm", "outage")
+        )
+        if HARSH in anomaly.message or not is_damage or not any(begin < op.index < last for op in losses):
             return anomaly
         titled, found = re.subn(r"^([A-Z][\w -]{,40}): ", rf"\1 ({HARSH}): ", anomaly.message)
         return replace(anomaly, message=titled if found else f"({HARSH}) {anomaly.message}")

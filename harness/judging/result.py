@@ -147,10 +147,9 @@ class Result(Decision, frozen=True, kw_only=True, omit_defaults=True):
 
     def __str__(self) -> str:
         from sunder.harness.results.report import facts
-        from sunder.harness.results.report.why import explanation
 
         main = (f"{label}: {text}" for label, text in facts.list_main(self))
-        return "\n    ".join([self.message, *explanation.describe_witness(self), *main])
+        return "\n    ".join([self.message, *facts.describe_witness(self), *main])
 
     def __repr__(self) -> str:
         return f"<Result {self.verdict}: {self.message}>"

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
 
-from sunder.harness.common import scratch, screen
+from sunder.harness.common import processes, scratch, screen
 from sunder.harness.common.errors import UsageError
 from sunder.lockstep import Program
 from sunder.models.failpoints.functions import list_sections
@@ -176,14 +176,19 @@ class Session:
 
     def _start(self, words: list[str], **variables: str) -> None:
         def interrupt(number: int, frame: object) -> None:
-            if self.script or self.port or child.poll() is not None:  # otherwise, Ctrl-C is for the debugger
+            is_for_debugger = (
+                number == signal.SIGINT and not (self.script or self.port) and child.poll() is None
+            )
+            if not is_for_debugger:
                 raise KeyboardInterrupt
 
         sys.stdout.flush()
         stdin = subprocess.DEVNULL if self.script else None
         variables |= {} if sys.stdout.isatty() else PLAIN
         self._child = child = subprocess.Popen(words, stdin=stdin, env=os.environ | variables)
-        self._stack.callback(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, interrupt))
+        self._stack.enter_context(
+            processes.handling(dict.fromkeys((signal.SIGINT, signal.SIGTERM, signal.SIGHUP), interrupt))
+        )
 
     def _check_child(self, seconds: float = 0) -> None:
         if self._child:

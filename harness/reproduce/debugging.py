@@ -3,6 +3,7 @@
 import dataclasses
 import math
 
+from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import build_test
 from sunder.harness.config.settings import Settings
@@ -19,7 +20,7 @@ from sunder.harness.worlds.lockstep.world import Lockstep
 from sunder.history import capture
 from sunder.history.durations import duration_seconds
 from sunder.history.limits import printable
-from sunder.lockstep import Inspection, Visit
+from sunder.lockstep import Inspection, InspectionHook
 
 
 def prepare(source: Input, settings: Settings) -> Test:
@@ -73,18 +74,28 @@ def _read_time(text: str) -> int:
     return round(seconds * 1e9)
 
 
-def replay(test: Test, visit: Visit) -> Result:
-    """Runs the whole test, and stops on the way."""
-    return execution.run(dataclasses.replace(test, world=dataclasses.replace(test.world, visit=visit)))
+def replay(test: Test, hook: InspectionHook) -> Result:
+    """Runs the whole test, and stops on the way. Raises the UsageError of the hook's debugger."""
+    result = execution.run(dataclasses.replace(test, world=dataclasses.replace(test.world, hook=hook)))
+    if result.recorded.mistake:  # a run that is already invalid does not raise it
+        raise UsageError(result.recorded.mistake)
+    return result
 
 
-def compare(source: Input, result: Result) -> str:
-    """Says whether a replay was the same as the saved run."""
+def compare(source: Input, result: Result) -> bool:
+    """Prints whether a replay was the same as the saved run. Returns False if it has not even shown its failure."""
     if result.recorded.trace == source.environment.get("trace"):
-        return "the replay was the same as the run, byte for byte"
+        screen.note("the replay was the same as the run, byte for byte")
+        return True
     note_changed_inputs(source.environment, result)
     if replaying.has_same_anomaly(result, source):
-        return "the replay differed from the run in some bytes, but has shown the same failure"
-    difference = (history := source.read_history()) and find_first_difference(history, result.history)
-    where = f" The first difference: {printable(difference)}." if difference else ""
-    return f"the replay has gone another way, so you may have seen another state.{where} Try `sunder replay` first"
+        screen.note(
+            "the replay differed from the run, but has shown the same failure, perhaps at another time"
+        )
+        return True
+    screen.note(
+        "the replay has gone another way, so you may have seen another state: see what `sunder replay` says"
+    )
+    if (history := source.read_history()) and (difference := find_first_difference(history, result.history)):
+        screen.note(f"the first difference: {printable(difference)}")
+    return False

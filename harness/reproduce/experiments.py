@@ -23,15 +23,15 @@ from sunder.harness.reproduce.shrinking import edits, excerpts, passes
 from sunder.harness.reproduce.shrinking.oracle import BudgetSpent, Oracle
 from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
-from sunder.harness.results.report.why.needs import Needs, Trial
+from sunder.harness.results.report.why.needs import FAILURES_MIN, NeededFault, Needs
 from sunder.models.draws import MOMENT_BITS
 from sunder.nemeses import pacing
 from sunder.nemeses.pins import Pins
 from sunder.nemeses.schedule import Schedule, TimedFault
 
-FAILURES_MIN = 4
-"""A control must fail so often. If a fault makes no difference, chance then calls it needed less than once in 16 times."""
-ATTEMPTS_MAX, CHEAP_ATTEMPTS_MAX = 7, 40
+ATTEMPTS_MAX = 7
+CHEAP_FAILURES_MIN, CHEAP_ATTEMPTS_MAX = 8, 60
+"""The simulator can afford more evidence."""
 REDUCING = {
     passes.guess_later_start: 0.3,
     passes.cut_after_witness: 1,
@@ -69,14 +69,14 @@ def find_needs(
             experiments.run()
     needed = {each.line for each in experiments.needed}
     left = {experiments.lines[each[0].order]: each for each in groups}
-    others = [line for line in left if line not in needed]
+    others = [line for line in left if line not in (*needed, *experiments.needless)]
     return Needs(
         anomaly=message,
         attempts=oracle.count,
         needed=experiments.needed[::-1],
         unclear=[line for line in others if left[line] in fragile],
         untested=[line for line in others if left[line] not in fragile],
-        needless=len(excerpts.group_faults(whole)) - len(left),
+        needless=len(excerpts.group_faults(whole)) - len(left) + len(experiments.needless),
         certain_ns=experiments.certain_ns,
         pins=experiments.pins,
         shows_on_ext4=experiments.shows_on_ext4,
@@ -99,7 +99,8 @@ class Experiments:
     lines: dict[int, int]
     skipped_ns: int
     """How much of the original run's beginning the schedule lacks."""
-    needed: list[Trial] = field(default_factory=list[Trial])
+    needed: list[NeededFault] = field(default_factory=list[NeededFault])
+    needless: list[int] = field(default_factory=list[int])
     certain_ns: int | None = None
     pins: list[str] = field(default_factory=list[str])
     shows_on_ext4: bool | None = None
@@ -110,14 +111,12 @@ class Experiments:
         s, has_pins = self.s, self.s.oracle.world.pins_choices
         self._try_ext4()
         groups = excerpts.group_faults(s.best)
-        if (
-            has_pins
-        ):  # the run is the same up to the new choices, so the same kind of failure is evidence enough
-            s.oracle.only = None
+        # The run is the same up to the new choices, so the same kind of failure is evidence enough.
+        s.oracle.only = None if has_pins else s.oracle.only
         times = sorted({*(each[0].time for each in groups), *(each.time for each in s.best.ops[-1:])})
         begin_ns = self._find_control(times if has_pins else [0])
-        for group in reversed(groups) if begin_ns is not None else ():
-            if group[0].time >= begin_ns:
+        for group in reversed(groups):
+            if begin_ns is not None and group[0].time >= begin_ns:
                 self._test(group, begin_ns)
         if has_pins and not (self.needed or s.best.pins):
             with s.within(1):
@@ -125,6 +124,10 @@ class Experiments:
             if (pins := s.best.pins) and pins.choices != Pins().choices:
                 end_ns = pins.end_ns + self.skipped_ns if pins.end_ns < Pins().end_ns else pins.end_ns
                 self.pins = replace(pins, begin_ns=pins.begin_ns + self.skipped_ns, end_ns=end_ns).describe()
+
+    @property
+    def _failures_min(self) -> int:
+        return CHEAP_FAILURES_MIN if self.s.oracle.world.simulated else FAILURES_MIN
 
     def _try_ext4(self) -> None:
         s = self.s
@@ -147,14 +150,14 @@ class Experiments:
     def _control(self, begin_ns: int) -> bool:
         attempts_max = CHEAP_ATTEMPTS_MAX if self.s.oracle.world.simulated else ATTEMPTS_MAX
         self._controls[begin_ns] = failed = attempts = 0
-        while failed < FAILURES_MIN <= failed + attempts_max - attempts:
+        while failed < self._failures_min <= failed + attempts_max - attempts:
             attempts += 1
             failed += self._fails(self.s.best, begin_ns, attempts, "new random choices")
-        if failed == FAILURES_MIN:
+        if failed == self._failures_min:
             self._controls[begin_ns] = attempts
             if attempts == failed and self.s.oracle.world.pins_choices:
                 self.certain_ns = begin_ns + self.skipped_ns
-        return failed == FAILURES_MIN
+        return failed == self._failures_min
 
     def _test(self, group: Group, begin_ns: int) -> None:
         s, attempts, fault = self.s, self._controls[begin_ns], group[0]
@@ -163,8 +166,9 @@ class Experiments:
             return any(self._fails(schedule, begin_ns, n, what) for n in range(1, 1 + attempts))
 
         if fails(edits.without(s.best, group), f"without {name_fault(fault.fault)}"):
+            self.needless.append(self.lines[fault.order])
             return
-        self.needed.append(Trial(self.lines[fault.order], FAILURES_MIN, attempts))
+        self.needed.append(NeededFault(self.lines[fault.order], self._failures_min, attempts))
         if (name := name_fault(fault.fault)).startswith("power-loss"):
             [milder] = edits.replace_kind(
                 replace(s.best, faults=(fault,)), name, name.replace("power-loss", "kill")

@@ -12,7 +12,7 @@ import msgspec
 
 from sunder.lockstep import protocol
 from sunder.lockstep.protocol import BEGIN_NS, Inspection, Program, Stop
-from sunder.lockstep.supervisor import cores, linux
+from sunder.lockstep.supervisor import clock, cores, linux
 from sunder.lockstep.supervisor.kernel import Kernel
 from sunder.lockstep.supervisor.processes import list_program
 from sunder.lockstep.supervisor.sandbox import Sandbox
@@ -82,11 +82,15 @@ class Inspector:
                 self._copy_files(node, Path(wanted.files))
             for each in processes if wanted.cores else ():
                 cores.dump(each, Path(wanted.cores, str(each.local_id)))
+            for each in processes:
+                shutil.copy(f"/proc/{each.pid}/exe", self._folder / f"program-{each.local_id}")
         except OSError as error:
             problem = error.strerror or str(error)
-        for each in processes:
-            shutil.copy(f"/proc/{each.pid}/exe", self._folder / f"program-{each.local_id}")
-        link, pid = self._ask(Stop([*map(self._describe, processes)], writer is not None, problem))
+        link, pid = self._ask(
+            Stop(
+                [*map(self._describe, processes)], writer is not None, (clock.ADDRESS, self._zero_ns), problem
+            )
+        )
         if link:
             process = next(each for each in processes if each.local_id == pid)
             thread = writer if writer in process.threads else process.threads[0]

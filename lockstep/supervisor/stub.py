@@ -1,6 +1,6 @@
 """Answers gdb or dlv in the GDB Remote Serial Protocol. The debugger can read, step and set breakpoints, but not write.
 
-The whole run stands still while the debugger has the word. If the node restarts, the debugger follows its new process.
+The whole run stands still while the debugger has control. If the node restarts, the debugger follows its new process.
 """
 
 import ctypes
@@ -152,13 +152,13 @@ class Stub:
     def _serve(self) -> None:
         for packet in self._read_packets():
             if packet.startswith("vCont;"):
-                actions = packet.split(";")[1:]
+                actions = [*filter(None, packet.split(";")[1:])]
                 steps = [self._find(each.partition(":")[2]) for each in actions if each[0] in "sS"]
                 self._debuggee.plan(next(iter(steps), None), others_stop=len(steps) < len(actions))
                 return
             try:
                 self._send(self._answer(packet))
-            except (OSError, OverflowError, ValueError):
+            except (OSError, OverflowError, ValueError, IndexError):
                 self._send(REFUSED)
             if packet.startswith(("D", "k", "vKill")):  # the run goes on anyway
                 self._leave()

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import FILE, option, with_plugins
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
-from sunder.harness.common import exits, screen
+from sunder.harness.common import exits, scratch, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.planted_bugs import apply
@@ -21,7 +21,7 @@ from sunder.harness.reproduce import debuggers, debugging, inputs, replaying
 from sunder.harness.reproduce.changes import note_changes
 from sunder.harness.reproduce.debuggers import Session
 from sunder.harness.results.wording import clock
-from sunder.lockstep import Inspection, Program, Stop, Visit
+from sunder.lockstep import Inspection, InspectionHook, Program, Stop
 
 
 @click.command(
@@ -64,6 +64,7 @@ def debug(
     Repeats a run in lockstep up to a time of its report. Without a moment, it stops where the wrong answer is about to
     be sent. The debugger cannot write, and the whole cluster waits for it, so the run stays the same. Breakpoints last
     through restarts of the node. When you leave, the replay runs to its end, and says whether it was the same.
+    If it has gone another way, the exit code is 2.
 
     \b
         sunder debug runs/latest
@@ -85,20 +86,23 @@ def debug(
     assert source.folder is not None, source
     folder = source.folder / run_files.DEBUG / f"{wanted.node}@{clock(wanted.at_ns).replace(' ', '')}"
     wanted = replace(wanted, files=_clear(folder / "files") if files else "")
-    wanted = replace(wanted, cores=_clear(folder / "cores") if core or stacks else "")
+    cores = _clear(folder / "cores") if core else str(scratch.until_exit("cores")) if stacks else ""
+    wanted = replace(wanted, cores=cores)
     is_live = bool(script or listen or debugger) or not (files or core or stacks)
-    wishes = Wishes(wanted, folder, Session(script, listen), process, debugger, is_live, core, stacks)
+    request = Request(wanted, folder, Session(script, listen), process, debugger, is_live, core, stacks)
     screen.note(f"replaying up to {clock(wanted.at_ns)}")
-    with wishes.session.running():
-        result = debugging.replay(test, Visit(wanted, wishes.arrive))
-    screen.note(debugging.compare(source, result))
-    if not wishes.has_arrived:
+    with request.session.running():
+        result = debugging.replay(test, InspectionHook(wanted, request.arrive))
+    is_same = debugging.compare(source, result)
+    if not request.has_arrived:
         raise UsageError(f"the replay has ended before {clock(wanted.at_ns)}: choose an earlier time")
-    return exits.USAGE if wishes.session.status else exits.VALID
+    if request.session.status:
+        raise UsageError(f"the debugger has ended with status {request.session.status}: see its output above")
+    return exits.VALID if is_same else exits.UNKNOWN
 
 
 @dataclass
-class Wishes:
+class Request:
     """What the user wants to do when the replay stands still."""
 
     wanted: Inspection
@@ -124,22 +128,22 @@ class Wishes:
         program = self._choose_process(stop.programs)
         where = ", just before it answers or logs" if stop.is_before_output else ""
         screen.note(
-            f"{program.name} (process {program.pid}) on {wanted.node} stands at {clock(wanted.at_ns)}{where}"
+            f"{program.name} (process {program.pid}) on {wanted.node} is stopped at {clock(wanted.at_ns)}{where}"
         )
         for each in stop.programs if self.keeps_cores else ():
             screen.out(shlex.join(debuggers.open_core(debuggers.find_language(each), self._find_core(each))))
         if self.prints_stacks:
             debuggers.print_stacks(program, self._find_core(program))
-            if not self.keeps_cores:
-                shutil.rmtree(wanted.cores)
-        return (
-            (self.session.connect(program, self._choose_debugger(program)), program.pid)
-            if self.is_live
-            else None
-        )
+        if not self.is_live:
+            return None
+        if (tool := self._choose_debugger(program)) == "dlv":  # gdb has `monitor time`
+            screen.note(
+                "this prints the time of the run: print float64(*(*int64)({:#x})-{})/1e9".format(*stop.clock)
+            )
+        return self.session.connect(program, tool), program.pid
 
     def _find_core(self, program: Program) -> Path:
-        return self.folder / "cores" / str(program.pid)
+        return Path(self.wanted.cores, str(program.pid))
 
     def _choose_process(self, programs: list[Program]) -> Program:
         node, time = self.wanted.node, clock(self.wanted.at_ns)

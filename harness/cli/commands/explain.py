@@ -1,5 +1,6 @@
 """`sunder explain`: says on one page what broke, what the failure needs, what led to it, and where to look next."""
 
+import dataclasses
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
@@ -28,12 +29,14 @@ from sunder.harness.config import configuration
 from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
 from sunder.harness.judging import run_files, sources
+from sunder.harness.judging.archives import UNPACKED
 from sunder.harness.judging.histories import FormatOptions, check_file
-from sunder.harness.judging.resource_limits import ResourceLimits
+from sunder.harness.judging.resource_limits import ResourceLimits, TimeIsUp, at_most
 from sunder.harness.planted_bugs import apply
 from sunder.harness.results import recording, run_folder
 from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why import explanation, needs
+from sunder.harness.results.report.why import explanation
+from sunder.harness.results.report.why.needs import Needs
 from sunder.harness.results.run_folder import SavedRun
 from sunder.history.history import History
 
@@ -82,6 +85,7 @@ def explain(
     is_run = (place if place.is_dir() else place.parent).joinpath(run_files.SETTINGS).is_file()
     saved = run_folder.read_run(place) if is_run else None
     if saved:  # the commands that it prints need the user's paths too
+        run_folder.refuse_links(saved.folder)
         saved = replace(saved, settings=configuration.override(saved.settings, configuration.read(own)))
     checkers = checkers or (saved.settings.checkers if saved else None)
     with allowed.history():
@@ -97,18 +101,22 @@ def explain(
     if number is not None and not 1 <= number <= len(found):
         raise UsageError(f"there is no anomaly {number}: {path} has anomalies 1 to {len(found)}")
     verdict, anomaly = found[(number or 1) - 1]
-    if saved and seconds and verdict.fails and (budget or (place == path and _is_untested(saved, anomaly))):
+    evidence = explanation.Evidence() if saved is None else recording.read_evidence(saved)
+    if saved and seconds and verdict.fails and (budget or _is_due(saved, evidence, anomaly)):
         if saved.settings.planted_bug is not None and apply.current() is None:
             from sunder.harness.cli.commands.run import repeat_with_bug
 
             return repeat_with_bug(saved.settings.planted_bug)
         try:
-            _experiment(saved, (verdict, anomaly), result.history, own, seconds, allowed)
+            new = _experiment(saved, verdict, anomaly, own, seconds, allowed)
+            known = [*(each for each in evidence.needs if each.anomaly != new.anomaly), new]
+            evidence = dataclasses.replace(evidence, needs=known)
+            _save(saved, known, result.history)
         except UsageError as problem:
             screen.note(f"no experiment could run, so all of this is only clues: {problem}")
     note_remarks(path, result)
     with allowed.history(), allowed.step("explain"):
-        page = _explain(saved, verdict, anomaly, result.history)
+        page = _explain(saved, verdict, anomaly, result.history, evidence)
     if as_json:
         screen.json({"checker": verdict.checker, "kind": anomaly.kind, **msgspec.to_builtins(page)})
         return exits.OF[result.verdict]
@@ -117,7 +125,7 @@ def explain(
     if number is None:
         for i, other in enumerate(found[1 : 1 + OTHERS_MAX], 2):
             screen.prose(f"{i}  {_name(*other)}")
-        if more := len(found[1 + OTHERS_MAX :]) + sum(each.more for each in result.checks):
+        if more := len(found[1 + OTHERS_MAX :]):
             screen.prose(f"and {more:,} more anomalies")
     return exits.OF[result.verdict]
 
@@ -128,24 +136,26 @@ def _name(verdict: Verdict, anomaly: Anomaly) -> str:
     )
 
 
-def _is_untested(saved: SavedRun, anomaly: Anomaly) -> bool:
+def _is_due(saved: SavedRun, evidence: explanation.Evidence, anomaly: Anomaly) -> bool:
+    """Whether to experiment without being asked. A capsule may come from a stranger."""
     is_exact = find_world(saved.settings.world).deterministic and not saved.environment.get("interrupted")
-    return is_exact and all(each.anomaly != anomaly.message for each in needs.read(saved.folder))
+    is_capsule = saved.folder.resolve().is_relative_to(UNPACKED.resolve())
+    return is_exact and not is_capsule and all(each.anomaly != anomaly.message for each in evidence.needs)
 
 
 def _experiment(
     saved: SavedRun,
-    shown: tuple[Verdict, Anomaly],
-    history: History,
+    verdict: Verdict,
+    anomaly: Anomaly,
     own: dict[str, Any],
     seconds: float,
     allowed: ResourceLimits,
-) -> None:
-    """Saves the results in the run's folder, and renews its report. Raises UsageError if the run cannot be repeated."""
+) -> Needs:
+    """Raises UsageError if the run cannot be repeated."""
     from sunder.harness.reproduce import experiments, inputs
     from sunder.harness.reproduce.changes import note_changes
 
-    source, (verdict, anomaly) = inputs.read(saved.folder, allowed), shown
+    source = inputs.read(saved.folder, allowed)
     world, key = find_world(source.settings.world), (verdict.checker, anomaly.kind, anomaly.key)
     if not world.deterministic:
         raise UsageError(f"runs {world.where} do not repeat exactly: use `sunder shrink`")
@@ -154,36 +164,44 @@ def _experiment(
     settings = inputs.settings_in(source, world.name, own)
     note_changes(source)
     screen.note(f"experimenting {world.where} for at most {seconds:.0f} s; Ctrl-C shows what is known so far")
-    with allowed.memory() if world.simulated else nullcontext():
-        new = experiments.find_needs(inputs.retune(source, own), settings, key, anomaly.message, seconds)
-    if new is None:
-        raise UsageError("the failure has not shown again: see what `sunder replay` says")
-    kept = [each for each in needs.read(saved.folder) if each.anomaly != new.anomaly]
     try:
-        run_folder.write_file(saved.folder / run_files.NEEDS, msgspec.json.encode([*kept, new]))
+        # The simulator runs in this process, so a stranger's schedule must not take all its memory or time.
+        with (
+            allowed.memory() if world.simulated else nullcontext(),
+            at_most(2 * seconds if world.simulated else None),
+        ):
+            found = experiments.find_needs(
+                inputs.retune(source, own), settings, key, anomaly.message, seconds
+            )
+    except TimeIsUp:
+        raise UsageError("one attempt takes longer than the budget: raise --budget") from None
+    if found is None:
+        raise UsageError("the failure has not shown again: see what `sunder replay` says")
+    return found
+
+
+def _save(saved: SavedRun, known: list[Needs], history: History) -> None:
+    try:
+        run_folder.write_file(saved.folder / run_files.NEEDS, msgspec.json.encode(known))
         recording.renew_report(saved, history)
     except OSError as problem:
-        raise UsageError(
-            f"cannot write into {saved.folder}: {problem.strerror}: copy the run elsewhere"
-        ) from None
+        screen.note(f"{saved.folder} cannot keep these results: {problem.strerror}")
 
 
 def _explain(
-    saved: SavedRun | None, verdict: Verdict, anomaly: Anomaly, history: History
+    saved: SavedRun | None,
+    verdict: Verdict,
+    anomaly: Anomaly,
+    history: History,
+    evidence: explanation.Evidence,
 ) -> explanation.Explanation:
-    if not (
-        verdict.judged and anomaly.without
-    ):  # the checker has not yet found out which operations the proof needs
+    """First finds out which operations the proof needs, unless the checker has done that."""
+    if not (verdict.judged and anomaly.without):
         from sunder.checkers.witness.minimal_witness import Examination
         from sunder.checkers.witness.subhistory import Source
 
         anomaly = Examination(Source(history), CHECKERS[verdict.checker]()).of(anomaly)
-    run = RunData(history, [anomaly])
-    if saved is None:
-        return explanation.explain(run, anomaly, (), explanation.Evidence())
-    run_folder.refuse_links(saved.folder)
-    began = saved.environment.get("began_ns")
-    logs = log_lines.read(
-        run_folder.list_logs(saved.folder), began if isinstance(began, int) else None, run.witness_times_ns
-    )
-    return explanation.explain(run, anomaly, logs.lines, recording.read_evidence(saved))
+    run, began = RunData(history, [anomaly]), evidence.environment.get("began_ns")
+    texts = run_folder.list_logs(saved.folder) if saved else {}
+    logs = log_lines.read(texts, began if isinstance(began, int) else None, run.witness_times_ns)
+    return explanation.explain(run, anomaly, logs.lines, evidence)

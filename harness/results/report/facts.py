@@ -14,13 +14,14 @@ from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.health.gaps import describe_gaps
 from sunder.checkers.obligations import Status
 from sunder.checkers.verdict import Valid, Verdict, readable
+from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.judging import run_files
 from sunder.harness.judging.file_system import describe_file_system
 from sunder.harness.judging.result import Result
 from sunder.harness.results import tally
 from sunder.harness.results.report import agreement, costs
 from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why.explanation import list_clues
+from sunder.harness.results.report.why.clues import Clues
 from sunder.harness.results.wording import duration, names
 from sunder.history import capture
 from sunder.history.controls import list_controls
@@ -38,15 +39,31 @@ def list_main(result: Result) -> list[Fact]:
     """Returns the few facts that every reader needs, the most important first."""
     data = "data", "; ".join(f"{name}: {value}" for name, value in measure_data(result).items())
     if result.verdict is Valid.INVALID:
-        captured = capture.read(result.folder / run_files.CAPTURE) if result.folder else ()
-        worst = result.anomalies[:1] if result.history.harness_events else ()
-        clues = (
-            text for each in worst for text in list_clues(RunData(result.history, worst), each, captured)
-        )
-        return _select([data, *(("clue", text) for text in clues)])
+        return _select([data, *(("clue", text) for text in list_clues(result))])
     if result.verdict is Valid.VALID:
         return _select([data, *_list_scope(result)])
     return _select(_list_open(result))
+
+
+def describe_witness(result: Result) -> list[str]:
+    """Returns the lines that prove the worst anomaly. Does not repeat the message of the result."""
+    worst = next((each for each in result.anomalies if each.witness), None)
+    if worst is None:
+        return []
+    head = [] if worst.message in result.message else [worst.message]
+    return [*head, *witness_lines(worst, result.history, proof=False)]
+
+
+def list_clues(result: Result) -> list[str]:
+    """Returns the clues to the worst anomaly, the most telling first."""
+    if not (result.anomalies and result.history.harness_events):
+        return []
+    events = capture.read(result.folder / run_files.CAPTURE) if result.folder else ()
+    try:
+        clues = Clues(RunData(result.history, result.anomalies[:1]), result.anomalies[0], events)
+    except Malformed:  # the verdict reports that
+        return []
+    return [*clues.scene.facts, *clues.describe_faults()]
 
 
 def list_details(result: Result) -> list[Fact]:

@@ -42,11 +42,11 @@ from sunder.lockstep import (
     TRACE,
     Command,
     End,
+    InspectionHook,
     Machine,
     Mount,
     Start,
     SupervisorDied,
-    Visit,
     Watchlist,
     find_wrong_system,
     supervise,
@@ -62,7 +62,7 @@ def record(
     folder: Path | None,
     progress: Callable[[Progress], None] | None,
     judge: LiveJudge | None = None,
-    visit: Visit | None = None,
+    hook: InspectionHook | None = None,
 ) -> Recorded:
     """Does what `World.record` does. Raises UsageError if a program does something that lockstep cannot model."""
 
@@ -86,7 +86,7 @@ def record(
 
     with scratch.folder("lockstep") as exchange:
         try:
-            answer, end, job = _ask(world, test, exchange, hear, has_judge=judge is not None, visit=visit)
+            answer, end, job = _ask(world, test, exchange, hear, has_judge=judge is not None, hook=hook)
         except BaseException:
             save_history()
             if folder is not None:
@@ -148,7 +148,7 @@ def _ask(
     *,
     only_tries: bool = False,
     has_judge: bool = False,
-    visit: Visit | None = None,
+    hook: InspectionHook | None = None,
 ) -> tuple[Answer, End, Job]:
     if found := find_wrong_system():
         raise UsageError(f"{doctor.explain_system(found)}: {doctor.OTHER_WORLDS}")
@@ -173,14 +173,14 @@ def _ask(
     (shared := exchange / "shared").mkdir()
     (shared / messages.JOB).write_bytes(msgspec.msgpack.encode(job))
     start = msgspec.structs.replace(
-        _plan_controller(test, job, shared, folders), inspection=visit and visit.inspection
+        _plan_controller(test, job, shared, folders), inspection=hook and hook.inspection
     )
     try:
         end = supervise(
             start,
             exchange,
             lambda line: msgspec.json.encode(hear(msgspec.json.decode(line, type=Event))),
-            visit and visit.debugger,
+            hook and hook.debugger,
         )
     except SupervisorDied as problem:
         raise MachineProblem(str(problem)) from None

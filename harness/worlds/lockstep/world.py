@@ -17,7 +17,7 @@ from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.history.history import History
-from sunder.lockstep import SCHEDULING, TRACE, Visit
+from sunder.lockstep import SCHEDULING, TRACE, InspectionHook
 from sunder.nemeses.schedule import Schedule, reseeded
 
 MEMORY_MB = 2_000
@@ -49,7 +49,7 @@ class Lockstep(ContainerWorld):
         0,
         metavar="N",
     )
-    visit: Visit | None = None
+    hook: InspectionHook | None = None
     """Only `sunder debug` sets this. It changes no run."""
 
     def problems(self, test: Test) -> Iterator[str]:
@@ -74,7 +74,7 @@ class Lockstep(ContainerWorld):
     ) -> Recorded:
         from sunder.harness.worlds.lockstep import outside
 
-        return outside.record(self, test, folder, progress, judge, self.visit)
+        return outside.record(self, test, folder, progress, judge, self.hook)
 
     def try_database(self, test: Test, tell: Tell, here: Callable[[], list[str]]) -> list[str]:
         from sunder.harness.worlds.lockstep import outside

@@ -11,7 +11,7 @@ from commands import printed, python, refused
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.cli.main import call
 from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why.explanation import list_clues
+from sunder.harness.results.report.why.clues import Clues
 from sunder.history.journal import Journal
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -100,7 +100,7 @@ def test_explain_shows_the_faults_between_a_write_and_its_loss(last: str, told: 
         Header(system="own", nodes=("n1", "n2")),
     )
     missed = Anomaly(kind="vanished", key="x", message="1 is lost", witness=(1, 8) if last else (1,))
-    assert "".join(list_clues(RunData(history, [missed]), missed, ())) == told
+    assert "".join(Clues(RunData(history, [missed]), missed, ()).describe_faults()) == told
 
 
 def test_explain_shows_the_faults_of_a_jepsen_test(tmp_path: Path) -> None:
@@ -172,7 +172,7 @@ def test_experiments_tell_the_needed_fault_from_the_needless_one(
             "no-dots",
             r"Versions of k0: 33 replaced 1.*n5 was the first to store k0 with 1 and 33 side by side",
         ),
-        ("merkle-keys-only", r"n3 lacks `put 194 to k16 .*never received it"),
+        ("merkle-keys-only", r"n3 lacks `put 194 to k16 .*no copy was seen on n1, n3"),
     ],
 )
 def test_the_built_in_store_gets_clues_from_the_versions_of_its_key(

@@ -10,29 +10,41 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import combinations
+from itertools import combinations, islice, permutations
+from typing import Any
 
 from sunder.checkers.health.errors import READS
 from sunder.checkers.verdict import LOST, Anomaly
-from sunder.harness.core.logs import log_lines
 from sunder.harness.results.report.charts import fault_spans
 from sunder.harness.results.report.charts.fault_spans import FaultSpan
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why.traffic import REACTION_NS, Copy, Span, Traffic, shorten
-from sunder.harness.results.wording import clock, count, cut, duration, integer, items, mapping, plain
+from sunder.harness.results.wording import (
+    clock,
+    count,
+    cut,
+    duration,
+    integer,
+    items,
+    mapping,
+    plain,
+    seconds,
+    until,
+)
 from sunder.history.capture import Event
 from sunder.history.history import NEVER, Operation
 from sunder.history.op import NEMESIS, PROBE, SETTLE
 
 DISK, FAILED_SYNC = b"the disk ", b"fails an fsync"
-REPEATS_MIN, QUOTE_MAX, VERSIONS_MAX, LOSSES_MAX = 10, 200, 6, 20
+REPEATS_MIN, QUOTE_MAX, VERSIONS_MAX, LOSSES_MAX, FAULTS_MAX = 10, 200, 6, 20, 3
 STAGES = {
-    "synced": "synced it",
-    "written": "written it without a completed sync",
-    "lost": "lost it",
-    "received": "only received it",
-    "": "not got it",
+    "synced": "{} had synced it",
+    "written": "{} had written it without a completed sync",
+    "lost": "{} had lost it",
+    "received": "{} had only received it",
+    "": "no copy was seen on {}",
 }
+"""How far a write has come. A copy is seen only where its key and value are legible."""
 CRASH_NS = 1_000_000_000
 """The log lines of a crash are at most this much older than its exit."""
 
@@ -59,7 +71,7 @@ class Clues:
         self.run, self.anomaly, self._teller = run, anomaly, run.text(anomaly)
         header, self._events = run.history.header, events
         self.traffic = Traffic(
-            events, header.nodes, self._list_spans("pause"), has_siblings=header.has_quorums
+            events, header.nodes, self._list_spans("pause"), has_siblings=bool(header.has_quorums)
         )
         self.witness = run.witness(anomaly)
         self.keys = sorted({plain(o.key) for o in self.witness if o.key is not None})
@@ -92,6 +104,13 @@ class Clues:
             found = [each for each in own if each.injected and (each.healed_ns or NEVER) >= self.start_ns]
         return [each for each in found if each.start_ns <= self.end_ns]
 
+    def describe_faults(self) -> list[str]:
+        """Returns one sentence about the faults of `list_faults`, if there are any."""
+        faults = self.list_faults()[::-1]
+        texts = [f"{f.label}, {seconds(f.start_ns)} to {until(f.healed_ns)}" for f in faults[:FAULTS_MAX]]
+        more = f"; and {count(len(faults) - FAULTS_MAX, 'earlier one')}" if faults[FAULTS_MAX:] else ""
+        return [f"Faults at that time: {'; '.join(texts)}{more}."] if faults else []
+
     def list_losses(self, fault: FaultSpan) -> list[int]:
         """Returns the events in which the disks lose something to a fault."""
         if not (fault.fault.startswith("power-loss") or fault.family == "disk"):
@@ -102,12 +121,11 @@ class Clues:
         ]
 
     def describe_losses(self, losses: Sequence[int]) -> Iterator[str]:
-        for node, at_ns in dict.fromkeys((self._events[at].node, self._events[at].at_ns) for at in losses):
-            own = (self._events[at] for at in losses)
-            texts = [
-                each.content.removeprefix(DISK) for each in own if (each.node, each.at_ns) == (node, at_ns)
-            ]
-            yield f"At {clock(at_ns)}, the disk of {node} {b'; '.join(texts).decode(errors='replace')}."
+        texts: dict[tuple[str, int], list[bytes]] = {}
+        for each in (self._events[at] for at in losses[:LOSSES_MAX]):
+            texts.setdefault((each.node, each.at_ns), []).append(each.content.removeprefix(DISK))
+        for (node, at_ns), own in islice(texts.items(), FAULTS_MAX):
+            yield f"At {clock(at_ns)}, the disk of {node} {cut(b'; '.join(own).decode(errors='replace'), 2 * QUOTE_MAX)}."
 
     def _list_spans(self, kind: str) -> list[Span]:
         faults = (each for each in self.run.faults if each.fault.startswith(kind) and each.injected)
@@ -139,7 +157,13 @@ class Clues:
         if self.wrong and self.wrong.f == "put":
             return None
         shown = self.wrong and (items(self.wrong.value) or [self.wrong.value])
-        writes = (o for o in self.witness if o.type == "ok" and o.f not in READS and o.key is not None)
+        keys = [each for each in (self.anomaly.key, self.wrong and self.wrong.key) if each is not None]
+        seen_ns = max((o.end_ns for o in self.witness if o.type == "ok"), default=0)
+        writes = (
+            o
+            for o in self.witness
+            if o.type == "ok" and o.f not in READS and o.key in keys and o.end_ns < seen_ns
+        )
         missed = (
             o for o in writes if isinstance(o.invoke.value, int | str) and o.invoke.value not in (shown or ())
         )
@@ -163,25 +187,28 @@ class Clues:
         later = (
             own
             for own in map(self._find_losses, holders)
-            if own and self._events[own[-1]].at_ns >= scene.at_ns
+            if own
+            and self._events[own[-1]].at_ns >= scene.at_ns
+            and (is_weak or any(map(self._can_destroy, own)))
         )
-        losses = min(later, default=[])
+        losses = min(later, default=list[int]())
         if not (is_weak or losses):
             return None
-        stages: dict[str, list[str]] = {}
-        for node in self.traffic.nodes:
-            stages.setdefault(self._find_stage(node, scene.at_ns), []).append(node)
-        reached = "; ".join(
-            f"{', '.join(stages[each])} had {words}" for each, words in STAGES.items() if each in stages
-        )
-        scene.facts = [
-            f"{scene.node} acknowledged `{self._teller.request(write)}` at {clock(scene.at_ns)}. By then, {reached}."
-        ]
+        acknowledged = f"{scene.node} acknowledged `{self._teller.request(write)}` at {clock(scene.at_ns)}."
+        scene.facts = [f"{acknowledged} By then, {self._describe_stages(scene.at_ns)}."]
         if losses:
             first = self._events[losses[0]]
             scene.facts[:0] = self.describe_losses(losses)
             return Scene(first.node, first.at_ns, b"", scene.facts, [*scene.events, *losses], losses)
         return scene
+
+    def _describe_stages(self, at_ns: int) -> str:
+        stages: dict[str, list[str]] = {}
+        for node in self.traffic.nodes:
+            stages.setdefault(self._find_stage(node, at_ns), []).append(node)
+        return "; ".join(
+            words.format(", ".join(stages[each])) for each, words in STAGES.items() if each in stages
+        )
 
     def _find_stage(self, node: str, at_ns: int) -> str:
         """Says how far the missed write has come on a node by this time."""
@@ -189,7 +216,9 @@ class Clues:
         if copy.synced is not None and (events[copy.synced].done_ns or NEVER) <= at_ns:
             return "synced"
         if copy.written is not None and events[copy.written].at_ns <= at_ns:
-            is_lost = any(events[at].at_ns <= at_ns for at in self._find_losses(node)[-1:])
+            file = events[copy.written].target.rpartition("/")[2].encode(errors="replace")
+            drops = (events[at] for at in self._find_losses(node) if FAILED_SYNC not in events[at].content)
+            is_lost = any(each.at_ns <= at_ns and each.content.endswith(file) for each in drops)
             return "lost" if is_lost else "written"
         return (
             "received" if copy.received is not None and (events[copy.received].done_ns or 0) <= at_ns else ""
@@ -202,14 +231,19 @@ class Clues:
         events, notes = self._events, self.traffic.list_notes(node, 0, self.end_ns, DISK)
         drops = [events[at].at_ns for at in notes if FAILED_SYNC not in events[at].content]
         after = bisect_left(drops, events[written].at_ns)
-        return [
-            at
-            for at in notes
-            if drops[after:] and max(drops[:after], default=-1) < events[at].at_ns <= drops[after]
-        ]
+        since_ns, until_ns = drops[after - 1] if after else -1, drops[after] if drops[after:] else -1
+        return [at for at in notes if since_ns < events[at].at_ns <= until_ns]
+
+    def _can_destroy(self, loss: int) -> bool:
+        """Whether a loss can take the missed write, although it was synced. A lost write of other data cannot."""
+        assert self.write is not None
+        found = self.traffic.search(self.traffic.list_unsynced(loss), self.write.key, self.write.invoke.value)
+        return b" writes to " not in self._events[loss].content or next(found, None) is not None
 
     def _count_promised(self, write: Operation) -> int:
-        quorums = next((mapping(o.value) for o in self.run.history.select_observations("quorums")), {})
+        quorums = next(
+            (mapping(o.value) for o in self.run.history.select_observations("quorums")), dict[str, Any]()
+        )
         return integer(write.invoke.meta.get("w", quorums.get("w"))) or len(self.traffic.nodes) // 2 + 1
 
     # A store that keeps concurrent versions, and writes them all into one record
@@ -223,10 +257,8 @@ class Clues:
         replaces = any(each.name == "superseded" for each in self.anomaly.edges) and len(puts) > 1
         if not (puts and (replaces or self.anomaly.kind in LOST)):
             return None
-        writes = (
-            at for at in traffic.between(puts[0].invoke.time, self.end_ns) if events[at].kind == "write"
-        )
-        records = (at for at in writes if traffic.has(at, key))
+        during = traffic.between(puts[0].invoke.time, self.end_ns)
+        records = traffic.search((at for at in during if events[at].kind == "write"), key)
         if self.anomaly.kind in LOST and self.write:
             firsts = {node: copy.written for node, copy in self.copies.items() if copy.written is not None}
             values, words = [self.write.invoke.value], f"without {self.write.invoke.value}, which it had held"
@@ -252,21 +284,15 @@ class Clues:
         probe = next((o for o in self.witness if o.index in missed and o.process == PROBE and o.node), None)
         if not (probe and probe.node and self.write and self.copies):
             return None
-        holders = (
-            ", ".join(node for node in self.copies if self._find_stage(node, probe.end_ns) == "synced")
-            or "no node"
-        )
-        stage = self._find_stage(probe.node, probe.end_ns) or "never received"
-        fact = f"{probe.node} lacks `{self._teller.request(self.write)}` at {clock(probe.end_ns)}. It had {stage} it"
-        facts, events, write = [f"{fact}, and {holders} had synced it."], self._events, self.write
+        traffic, events, write = self.traffic, self._events, self.write
+        lack = f"{probe.node} lacks `{self._teller.request(write)}` at {clock(probe.end_ns)}."
+        facts = [f"{lack} By then, {self._describe_stages(probe.end_ns)}."]
         later = (
             at
-            for at in reversed(self.traffic.between(write.end_ns, probe.end_ns))
+            for at in reversed(traffic.between(write.end_ns, probe.end_ns))
             if events[at].target == probe.node
         )
-        if (
-            at := next((at for at in later if self.traffic.has(at, write.key, write.invoke.value)), None)
-        ) is None:
+        if (at := next(traffic.search(later, write.key, write.invoke.value), None)) is None:
             return Scene(probe.node, probe.end_ns, facts=facts)
         last = events[at]
         fate = "never arrived, and nobody sent it again" if last.done_ns is None else "arrived"
@@ -289,7 +315,7 @@ class Clues:
             graph = put_graph(self.run.history, key)
             versions = [*dict.fromkeys(each for each in values if each in graph)][:VERSIONS_MAX]
             order = networkx.DiGraph(
-                [(a, b) for a in versions for b in networkx.descendants(graph, a) if b in versions]
+                [(a, b) for a, b in permutations(versions, 2) if networkx.has_path(graph, a, b)]
             )
             parts = [f"{new} replaced {old}" for old, new in networkx.transitive_reduction(order).edges]
             parts += [
@@ -319,8 +345,8 @@ class Clues:
             f"{scene.node} gave the answer `{self._teller.describe(self.wrong)}` at {clock(scene.at_ns)}."
         )
         if self.write and len(self.copies) > 1:
-            stage = self._find_stage(scene.node, scene.at_ns) or "never received"
-            answer += f" It had {stage} `{self._teller.request(self.write)}`."
+            stage, write = self._find_stage(scene.node, scene.at_ns), self._teller.request(self.write)
+            answer += f" It had {stage} `{write}`." if stage else f" No copy of `{write}` was seen there."
         scene.facts = [answer, *self._describe_inputs(scene, self.wrong.invoke.time)]
         return scene
 
@@ -360,7 +386,7 @@ class Clues:
         named = (
             anomaly.key,
             anomaly.obligation.partition(":")[2],
-            *re.findall(r"[\w-]+", anomaly.message)[:3],
+            *re.findall(r"[\w-]+", anomaly.message.partition(": ")[2])[:3],
         )
         if self.wrong or not (node := next((each for each in named if each in traffic.nodes), "")):
             return None
@@ -377,10 +403,8 @@ class Clues:
         if own:
             first = events[next(at for at in own if events[at].at_ns >= events[own[-1]].at_ns - REACTION_NS)]
             scene = Scene(node, first.at_ns, first.content)
-            line = log_lines.strip_time(
-                node, first.content.decode(errors="replace").strip().partition("\n")[0]
-            )
-            logged = f"{node} logged `{cut(log_lines.flatten(line), QUOTE_MAX)}` at {clock(first.at_ns)}."
+            line = next(each for each in lines if each in first.content).decode(errors="replace")
+            logged = f"{node} logged `{cut(line, QUOTE_MAX)}` at {clock(first.at_ns)}."
             scene.facts = [logged, *self._describe_inputs(scene, 0)]
             peers = {node, *(events[at].node for at in scene.events)}
             earlier = reversed(traffic.between(self.start_ns, first.at_ns))

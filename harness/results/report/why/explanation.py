@@ -15,7 +15,6 @@ from sunder.checkers.verdict import Anomaly
 from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Line
-from sunder.harness.judging.result import Result
 from sunder.harness.results import unusual
 from sunder.harness.results.next_steps import Step
 from sunder.harness.results.report.charts.fault_spans import FaultSpan
@@ -25,12 +24,11 @@ from sunder.harness.results.report.why.needs import Needs
 from sunder.harness.results.report.why.story import Row, Story
 from sunder.harness.results.report.why.traffic import shorten
 from sunder.harness.results.unusual import CLIENTS, Comparison
-from sunder.harness.results.wording import clock, count, cut, join_items, seconds, until
+from sunder.harness.results.wording import clock, cut, join_items
 from sunder.history.alarms import CONTROL_LINE
 from sunder.history.capture import Event, Time
-from sunder.history.history import Malformed
 
-PAGE_LINES, WITNESS_LINES_MAX, KINDS_MAX, FAULTS_MAX, ROWS_MIN = 56, 18, 3, 3, 12
+PAGE_LINES, WITNESS_LINES_MAX, KINDS_MAX, ROWS_MIN = 56, 18, 3, 12
 ERRORS_MAX, LINES_MAX, LINE_BYTES_MAX = 100_000, 200_000, 16_384
 TEXT_MAX, BEGIN_NS_MAX = 120, 1_000_000_000
 
@@ -89,7 +87,10 @@ def explain(run: RunData, anomaly: Anomaly, lines: Sequence[Line], evidence: Evi
         node=clues.scene.node,
         at_ns=clues.scene.at_ns,
         end_ns=clues.end_ns,
-        clues=[*clues.scene.facts, *(() if needs else _describe_faults(clues))],
+        clues=[
+            *clues.scene.facts,
+            *(() if needs and (needs.needed or not needs.untested) else clues.describe_faults()),
+        ],
         needs=[*needs.describe(clues)] if needs else [],
         story=[],
         unusual=comparison,
@@ -129,23 +130,6 @@ def write_text(found: Explanation) -> Iterator[str]:
         yield from (f"    {each}" for each in lines)
 
 
-def describe_witness(result: Result) -> list[str]:
-    """Returns the lines that prove the worst anomaly. Does not repeat the message of the result."""
-    worst = next((each for each in result.anomalies if each.witness), None)
-    if worst is None:
-        return []
-    head = [] if worst.message in result.message else [worst.message]
-    return [*head, *witness_lines(worst, result.history, proof=False)]
-
-
-def list_clues(run: RunData, anomaly: Anomaly, events: Sequence[Event]) -> list[str]:
-    """Returns the clues of `explain`, the most telling first."""
-    with suppress(Malformed):  # the verdict reports that
-        clues = Clues(run, anomaly, events)
-        return [*clues.scene.facts, *_describe_faults(clues)]
-    return []
-
-
 def list_leaders(run: RunData, evidence: Evidence) -> list[tuple[int, str]]:
     """Returns each time at which sunder has seen another node lead."""
     seen = [(o.invoke.time, o.invoke.meta.get("leader")) for o in run.aside]
@@ -165,13 +149,8 @@ def list_lines(events: Sequence[Event], logged: Sequence[Line] = ()) -> list[Lin
 def _find_begin_ns(clues: Clues, faults: Sequence[FaultSpan]) -> int:
     """Returns a time shortly before the mistake: that of the request, of the last input, or of the last fault."""
     scene, events = clues.scene, clues.traffic.events
-    if (
-        asked := clues.wrong
-        if scene is clues.answer
-        else clues.write
-        if scene.losses or scene.output
-        else None
-    ):
+    asked = clues.wrong if scene is clues.answer else clues.write
+    if asked and (scene is clues.answer or scene.losses or scene.output):
         return max(asked.invoke.time, scene.at_ns - BEGIN_NS_MAX)
     if scene.events:
         return events[scene.events[0]].at_ns
@@ -204,15 +183,6 @@ def _list_errors(run: RunData) -> Iterator[Line]:
     for at in map(int, (run.clients.type * (run.clients.depth == 0)).nonzero()[0][:ERRORS_MAX]):
         if error := errors.names[int(errors.codes[at])]:
             yield Line(int(run.clients.answered_ns[at]), CLIENTS, str(error))
-
-
-def _describe_faults(clues: Clues) -> list[str]:
-    faults = clues.list_faults()[::-1]
-    texts = [
-        f"{each.label}, {seconds(each.start_ns)} to {until(each.healed_ns)}" for each in faults[:FAULTS_MAX]
-    ]
-    more = f"; and {count(len(faults) - FAULTS_MAX, 'earlier one')}" if faults[FAULTS_MAX:] else ""
-    return [f"Faults at that time: {'; '.join(texts)}{more}."] if faults else []
 
 
 def _shorten(lines: list[str]) -> list[str]:

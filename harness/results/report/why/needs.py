@@ -15,9 +15,11 @@ from sunder.history import limits
 from sunder.history.capture import Time
 
 LISTED_MAX = 4
+FAILURES_MIN = 4
+"""A control must fail so often. If a fault makes no difference, chance then calls it needed less than once in 16 times."""
 
 
-class Trial(msgspec.Struct, frozen=True):
+class NeededFault(msgspec.Struct, frozen=True):
     """A fault, and attempts with new random choices. Without the fault, none of as many attempts has failed."""
 
     line: int
@@ -34,7 +36,7 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
     anomaly: str
     """Its message."""
     attempts: int
-    needed: list[Trial] = []
+    needed: list[NeededFault] = []
     unclear: list[int] = []
     """Without one of these, the exact run passes. But no control has ruled out chance."""
     untested: list[int] = []
@@ -71,18 +73,19 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
                 clues.describe_losses([at for each in unclear for at in clues.list_losses(each)]), 2
             )
         if self.untested:
-            yield f"There was no time to test {count(len(self.untested), 'fault')}."
+            yield f"No experiment has decided on {count(len(self.untested), 'fault')}."
         if self.needless:
             yield f"It does not need {count(self.needless, 'other fault' if self.needed or self.unclear else 'fault')}."
         if self.certain_ns is not None:
-            yield f"From {clock(self.certain_ns)} on, it is certain: new random choices have kept it in each attempt."
+            yield f"From {clock(self.certain_ns)} on, it seems certain: all {FAILURES_MIN} attempts with new random choices have failed."
         if self.pins:
             yield f"It is rare, and needs these random choices: {'; '.join(self.pins)}."
-        if self.shows_on_ext4 is not None:
+        if self.shows_on_ext4:
+            yield "It also shows on ext4."
+        elif self.shows_on_ext4 is False:
+            is_proved = any(each.needs_loss for each in self.needed)
             yield (
-                "It also shows on ext4."
-                if self.shows_on_ext4
-                else "It needs a harsher file system than ext4."
+                "It needs a harsher file system than ext4." if is_proved else "This exact run passes on ext4."
             )
 
 

@@ -14,9 +14,9 @@ from functools import cache, cached_property
 from itertools import islice, takewhile
 
 from sunder.harness.results.report.why import payloads
-from sunder.harness.results.unusual import make_template
 from sunder.harness.results.wording import cut, plain
 from sunder.history.capture import Event
+from sunder.history.errors import generalize
 from sunder.history.history import NEVER, Operation
 
 SEARCHED_MAX, SAMPLE_MAX = 2_000, 5_000
@@ -47,8 +47,11 @@ class Traffic:
     ) -> None:
         self.events, self.nodes, self._pauses = events, nodes, pauses
         self._value_distance = payloads.BYTES_MAX if has_siblings else VALUE_DISTANCE
-        self.describe = cache(lambda at: payloads.describe(events[at].content))
+        self.describe = cache(self._describe)
         self.list_arrivals = cache(self._list_arrivals)
+
+    def _describe(self, at: int) -> str:
+        return payloads.describe(self.events[at].content)
 
     def between(self, start_ns: int, end_ns: int) -> range:
         def time(event: Event) -> int:
@@ -84,6 +87,12 @@ class Traffic:
             value is None or wanted.search(self.describe(at), end, end + self._value_distance) for end in ends
         )
 
+    def search(self, places: Iterable[int], key: object, value: object = None) -> Iterator[int]:
+        """Yields the events that have a key, and a value. It gives up after SEARCHED_MAX with that key."""
+        raw = plain(key).encode(errors="replace")
+        candidates = islice((at for at in places if raw in self.events[at].content), SEARCHED_MAX)
+        return (at for at in candidates if self.has(at, key, value))
+
     # Requests and replies
 
     def find_answer(self, op: Operation) -> int | None:
@@ -104,7 +113,16 @@ class Traffic:
             if events[at].node == op.node and (done_ns := events[at].done_ns or NEVER) <= op.end_ns
             if self.describe(at)
         ]
-        return max(answers)[2] if answers else None
+        if answers:
+            return max(answers)[2]
+        # A stream may have delivered it before the client looked.
+        earlier = reversed(self.between(-NEVER, op.invoke.time)[-SAMPLE_MAX:])
+        sent = (
+            at
+            for at in earlier
+            if events[at].node == op.node and events[at].is_message and events[at].done_ns
+        )
+        return next((at for at in sent if events[at].target not in self.nodes and self.has(at, op.key)), None)
 
     def find_reply(self, request: int) -> int | None:
         """Returns the next message that goes back on the same connection, if it follows soon after the arrival."""
@@ -212,8 +230,10 @@ class Traffic:
     def follow(self, write: Operation, end_ns: int, power_losses: Sequence[Span]) -> dict[str, Copy]:
         """Returns how far the value of a write has come on each node by this time. After a power loss, no sync counts."""
         copies, left = {node: Copy() for node in self.nodes}, SEARCHED_MAX
-        key = plain(write.key).encode(errors="replace")
-        for at in self.between(write.invoke.time, end_ns):
+        key, is_whole = plain(write.key).encode(errors="replace"), self.between(-NEVER, write.end_ns)
+        for at in (
+            self.between(write.invoke.time, end_ns) if is_whole else ()
+        ):  # a full capture loses its beginning
             each = self.events[at]
             if (copy := copies.get(each.target if each.is_message else each.node)) is None:
                 continue
@@ -230,14 +250,20 @@ class Traffic:
                     setattr(copy, "written" if each.kind == "write" else "received", at)
         return {node: each for node, each in copies.items() if each != Copy()}
 
-    def find_early_reply(self, loss: int) -> tuple[int, int] | None:
-        """Returns an unsynced write to the file of a disk's loss, and the reply to the message that had led to it."""
+    def list_unsynced(self, loss: int) -> list[int]:
+        """Returns the last writes to the file of a disk's loss, back to its last completed sync."""
         events, lost = self.events, self.events[loss]
         file = lost.content.rpartition(b" ")[2].decode(errors="replace")
         earlier = (at for at in range(loss)[::-1][:SEARCHED_MAX] if events[at].node == lost.node)
         own = (at for at in earlier if events[at].target == file or events[at].target.endswith(f"/{file}"))
-        unsynced = takewhile(lambda at: events[at].done_ns is None, own)
-        for write in islice((at for at in unsynced if events[at].kind == "write"), STEPS_MAX):
+        return [
+            at for at in takewhile(lambda at: events[at].done_ns is None, own) if events[at].kind == "write"
+        ]
+
+    def find_early_reply(self, loss: int) -> tuple[int, int] | None:
+        """Returns such a write, and the reply to the message that had led to it."""
+        events, lost = self.events, self.events[loss]
+        for write in self.list_unsynced(loss)[:STEPS_MAX]:
             # With several inputs at once, only the one with the written words tells.
             words, heard = {*self._list_words(write)}, self.list_heard(lost.node, events[write].at_ns)
             shared = {at: len(words.intersection(self._list_words(at))) for at in heard}
@@ -253,7 +279,7 @@ class Traffic:
         """Returns what all messages of one type have in common. A first number counts, because it is often the type."""
         text = self.describe(at)
         first = re.match(r"[\[{](?:\d+:)?\d+", text)
-        return first[0] if first else make_template(text)[:20]
+        return first[0] if first else generalize(text[:100])[:20]
 
     def list_rare(self, places: Iterable[int]) -> Iterator[int]:
         """Yields those of some messages between nodes whose type is rare in the run, such as votes. No reply counts."""
@@ -272,7 +298,7 @@ class Traffic:
             if each.done_ns is not None:
                 equal.setdefault((each.node, each.target, each.content), []).append(at)
         ranked = sorted(equal.items(), key=lambda pair: (1 - len(pair[1])) * len(pair[0][2]))
-        return next((places for _, places in ranked[:SEARCHED_MAX] if self.describe(places[0])), [])
+        return next((places for _, places in ranked[:SEARCHED_MAX] if self.describe(places[0])), list[int]())
 
 
 def match_words(words: Iterable[str]) -> re.Pattern[str]:
@@ -286,5 +312,5 @@ def shorten(text: str, keys: Iterable[str], values: Iterable[str], limit: int) -
     if key := match_words(keys).search(text):
         found = match_words(values).search(text, key.end()) or key
         if len(text) > limit and found.end() > limit * 3 // 4:
-            text = f"{text[: limit // 4]} … {text[found.start() - limit // 3 :]}"
+            text = f"{text[: limit // 4]} … {text[max(limit // 4, found.start() - limit // 3) :]}"
     return cut(text, limit)

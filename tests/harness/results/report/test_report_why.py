@@ -26,7 +26,7 @@ from sunder.harness.results.report.page import render
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import explanation
 from sunder.harness.results.report.why.explanation import Evidence, Explanation
-from sunder.harness.results.report.why.needs import Needs, Trial
+from sunder.harness.results.report.why.needs import NeededFault, Needs
 from sunder.harness.results.report.why.payloads import describe
 from sunder.harness.results.report.why.story import Row
 from sunder.history import capture as captures
@@ -97,7 +97,7 @@ def test_a_write_that_was_acknowledged_too_early_accuses_the_node_that_did_so() 
     found = explain([*PUT, *store(1_001, "n1", 1_002), send(1_002, "n1>n3", b"copy k7 41", 1_020), *GET])
     assert (found.node, found.at_ns) == ("n1", 1_009 * MS)
     assert found.clues == [
-        "n1 acknowledged `put 41 to k7` at 1.009000 s. By then, n1 had synced it; n2, n3 had not got it."
+        "n1 acknowledged `put 41 to k7` at 1.009000 s. By then, n1 had synced it; no copy was seen on n2, n3."
     ]
 
 
@@ -121,7 +121,7 @@ def test_a_lost_change_accuses_its_node_only_after_the_acknowledgement(lost_ms: 
 def test_a_safe_write_accuses_the_reader_which_has_asked_nobody() -> None:
     found = explain([*COPIED, send(59_000, "n1>n2", b"beat", 59_000.8), *GET])
     assert found.clues == [
-        "n2 gave the answer `get of k7 -> nothing` at 60.000800 s. It had never received `put 41 to k7`.",
+        "n2 gave the answer `get of k7 -> nothing` at 60.000800 s. No copy of `put 41 to k7` was seen there.",
         "It had heard from no other node for 1 s.",
     ]
 
@@ -234,7 +234,9 @@ def test_a_fault_that_is_only_near_is_a_clue_until_an_experiment_needs_it() -> N
     assert "failpoint" not in "".join(found.witness) and not found.needs
     assert found.clues[0].startswith("Faults at that time: kill-at-failpoint n2")
     tested = explain(
-        [], *list_members(), needs=[Needs(anomaly="Members differ", attempts=9, needed=[Trial(0, 4, 5)])]
+        [],
+        *list_members(),
+        needs=[Needs(anomaly="Members differ", attempts=9, needed=[NeededFault(0, 4, 5)])],
     )
     assert re.fullmatch(
         "It needs kill-at-failpoint n2 .*: 4 of 5 attempts fail with it, none without.", tested.needs[0]
