@@ -45,6 +45,16 @@ class Change:
         self.unlinked = {*self.old_inodes} - {new for _, _, new in self.names}
         """What has lost a name without getting another one."""
 
+    def describe(self) -> str:
+        gone, new = (
+            [name for _, name, inode in self.names if (inode is None) == is_gone] for is_gone in (True, False)
+        )
+        if gone and new:
+            return f"the rename of {gone[0]} to {new[0]}"
+        if gone or new:
+            return f"the {'removal' if gone else 'creation'} of {' and '.join(gone or new)}"
+        return "a change of attributes"
+
     @property
     def detaches_folder(self) -> bool:
         """Whether a folder was removed, replaced, or moved to another one."""

@@ -32,6 +32,7 @@ from sunder.models.disk.names import (
 NEW = ".sunder-new"
 """A temporary directory for rebuilding the tree after a power loss."""
 
+NAMED_MAX = 5
 CHANGES_MAX = 4096
 """The maximum number of unsynced name changes. If there are more, the oldest ones become durable."""
 
@@ -222,6 +223,11 @@ class Tree:
         lost = Lost()
         self._settle(self._draw_survivors(draws))
         lost.names = len(self.pending)
+        if self.pending:
+            more = f" and {lost.names - NAMED_MAX} more changes" if lost.names > NAMED_MAX else ""
+            lost.files.append(
+                f"undoes {', '.join(each.describe() for each in self.pending[-NAMED_MAX:])}{more}"
+            )
         if self._list_pending(self._kept_by_ext4):
             lost.beyond_ext4.add(OLDER_NAMES)
         for change in reversed(self.pending):

@@ -396,16 +396,22 @@ class Clues:
             Scene(node, at_ns),
             [each.encode(errors="replace") for each in anomaly.trace if each.strip()],
         )
-        logs = [at for at in traffic.between(at_ns - CRASH_NS, at_ns + 1_000_000) if events[at].kind == "log"]
-        own = [
-            at for at in logs if events[at].node == node and any(each in events[at].content for each in lines)
-        ]
-        if own:
+        near = traffic.between(at_ns - CRASH_NS, at_ns + 1_000_000) if lines else ()
+        logs = [at for at in near if (events[at].kind, events[at].node) == ("log", node)]
+        # A trace differs from its log if that has colours.
+        if own := [at for at in logs if any(each in events[at].content for each in lines)] or logs[-1:]:
             first = events[next(at for at in own if events[at].at_ns >= events[own[-1]].at_ns - REACTION_NS)]
             scene = Scene(node, first.at_ns, first.content)
-            line = next(each for each in lines if each in first.content).decode(errors="replace")
-            logged = f"{node} logged `{cut(line, QUOTE_MAX)}` at {clock(first.at_ns)}."
-            scene.facts = [logged, *self._describe_inputs(scene, 0)]
+            line = next((each.decode(errors="replace") for each in lines if each in first.content), "")
+            logged = f"logged `{cut(line, QUOTE_MAX)}`" if line else "wrote its last log lines"
+            scene.facts = [f"{node} {logged} at {clock(first.at_ns)}."]
+            starts = traffic.list_notes(node, first.at_ns - CRASH_NS, first.at_ns, b"the process ")[-1:]
+            if starts and not traffic.list_heard(node, first.at_ns):
+                scene.facts.append(
+                    f"It had started {duration(first.at_ns - events[starts[0]].at_ns)} before."
+                )
+            else:
+                scene.facts += self._describe_inputs(scene, 0)
             peers = {node, *(events[at].node for at in scene.events)}
             earlier = reversed(traffic.between(self.start_ns, first.at_ns))
             between = (at for at in earlier if {events[at].node, events[at].target} == peers)
