@@ -47,12 +47,13 @@ def after_failure(folder: object, settings: Settings, environment: Mapping[str, 
 
 
 def look_closer(
-    folder: Path, settings: Settings, node: str, at_ns: int, losses: Sequence[tuple[str, int]]
+    run: run_folder.SavedRun, node: str, at_ns: int, losses: Sequence[tuple[str, int]]
 ) -> list[Step]:
     """Returns the commands that look at a node from this time on, at the first of the disks' losses, and at all traffic."""
-    steps: list[Step] = []
+    folder, settings, steps = run.folder, run.settings, list[Step]()
     if find_world(settings.world).has_debugger and node:
         debug = dict(next_commands(folder, settings))["replay"].replace("sunder replay", "sunder debug", 1)
+        debug += loading(run.plugins)
 
         def moment(node: str, at_ns: int) -> str:
             return shlex.quote(f"{node}@{clock(max(0, at_ns)).replace(' ', '')}")

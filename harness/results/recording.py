@@ -88,7 +88,7 @@ class Recording:
         recording = cls(folder, settings, started, bool(repeats), variables)
         files = recording._description()
         files |= {f"{run_files.CLIENT}/{name}.txt": content for name, content in copies.items()}
-        if settings.faults is not None:
+        if settings.faults is not None and repeats != "small":  # a small run has fewer
             files[run_files.FAULTS] = f"{settings.faults}\n".encode()
         try:
             run_folder.write_files(folder, files)
@@ -311,7 +311,7 @@ def read_evidence(run: run_folder.SavedRun) -> explanation.Evidence:
         unusual.read(run.folder),
         needs.read(run.folder),
         run.environment,
-        partial(next_steps.look_closer, run.folder, run.settings),
+        partial(next_steps.look_closer, run),
     )
 
 

@@ -86,7 +86,11 @@ def explain(
     saved = run_folder.read_run(place) if is_run else None
     if saved:  # the commands that it prints need the user's paths too
         run_folder.refuse_links(saved.folder)
-        saved = replace(saved, settings=configuration.override(saved.settings, configuration.read(own)))
+        chosen = configuration.read(own)
+        withheld = tuple(each for each in saved.settings.withheld if each[0] not in chosen)
+        saved = replace(
+            saved, settings=replace(configuration.override(saved.settings, chosen), withheld=withheld)
+        )
     checkers = checkers or (saved.settings.checkers if saved else None)
     with allowed.history():
         result = check_file(

@@ -129,7 +129,9 @@ def conclude(
     if settings.nodes < source.settings.nodes:
         screen.prose(f"    on {count(settings.nodes, 'node')} instead of {source.settings.nodes}")
     if pins := shrunk.schedule.pins:
-        screen.prose("    new seeds often miss the failure, so attempts keep these choices of its seed:")
+        screen.prose(
+            "    new seeds have missed the failure twice, so attempts keep these choices of its seed:"
+        )
         for line in pins.describe():
             screen.prose(f"{'':8}{line}")
     saved = shrinking.save(source, settings, shrunk)

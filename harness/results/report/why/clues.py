@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import combinations, islice, permutations
+from itertools import chain, combinations, islice, permutations
 from typing import Any
 
 from sunder.checkers.health.errors import READS
@@ -45,6 +45,7 @@ STAGES = {
     "": "no copy was seen on {}",
 }
 """How far a write has come. A copy is seen only where its key and value are legible."""
+RECENT_MAX = 30
 CRASH_NS = 1_000_000_000
 """The log lines of a crash are at most this much older than its exit."""
 
@@ -178,7 +179,9 @@ class Clues:
         safe = [node for node in copies if self._find_stage(node, scene.at_ns) == "synced"]
         if not is_stored:
             safe = [node for node in copies if self._find_stage(node, scene.at_ns)]
-        is_weak = len(safe) < self._count_promised(write) and (is_stored or len(copies) > 1)
+        is_weak = len(safe) < self._count_promised(write) and self._are_copies_legible(
+            write, is_stored=is_stored
+        )
         unsafe = [
             node for node in copies if node not in safe and self._find_stage(node, scene.at_ns) == "written"
         ]
@@ -201,6 +204,19 @@ class Clues:
             scene.facts[:0] = self.describe_losses(losses)
             return Scene(first.node, first.at_ns, b"", scene.facts, [*scene.events, *losses], losses)
         return scene
+
+    def _are_copies_legible(self, write: Operation, *, is_stored: bool) -> bool:
+        """Whether this write or a recent one was seen on enough nodes. Otherwise, the format may hide the copies."""
+        clients = self.run.clients
+        end = bisect_left(clients.index, write.index)
+        recent = (clients.operation(row) for row in range(end - 1, max(-1, end - 10 * RECENT_MAX), -1))
+        similar = islice((o for o in recent if (o.f, o.type) == (write.f, "ok")), RECENT_MAX)
+        others = (self.traffic.follow(o, o.end_ns + REACTION_NS, ()) for o in similar)
+        counts = (
+            sum(not is_stored or c.written is not None for c in each.values())
+            for each in chain([self.copies], others)
+        )
+        return any(each >= self._count_promised(write) for each in counts)
 
     def _describe_stages(self, at_ns: int) -> str:
         stages: dict[str, list[str]] = {}
@@ -344,7 +360,7 @@ class Clues:
         answer = (
             f"{scene.node} gave the answer `{self._teller.describe(self.wrong)}` at {clock(scene.at_ns)}."
         )
-        if self.write and len(self.copies) > 1:
+        if self.write and self._are_copies_legible(self.write, is_stored=False):
             stage, write = self._find_stage(scene.node, scene.at_ns), self._teller.request(self.write)
             answer += f" It had {stage} `{write}`." if stage else f" No copy of `{write}` was seen there."
         scene.facts = [answer, *self._describe_inputs(scene, self.wrong.invoke.time)]

@@ -81,11 +81,12 @@ class Traffic:
         text, content = plain(key), self.events[at].content
         if key is None or not (text.encode(errors="replace") in content or b'="' in content):  # or base64
             return False
-        ends = [each.end() for each in match_words([text]).finditer(self.describe(at))]
+        if value is None:
+            return bool(match_words([text]).search(self.describe(at)))
+        # In a binary format, the byte after the key may look like a letter.
+        ends = (each.end() for each in re.finditer(re.escape(text), self.describe(at)))
         wanted = match_words([plain(value)])
-        return any(
-            value is None or wanted.search(self.describe(at), end, end + self._value_distance) for end in ends
-        )
+        return any(wanted.search(self.describe(at), end, end + self._value_distance) for end in ends)
 
     def search(self, places: Iterable[int], key: object, value: object = None) -> Iterator[int]:
         """Yields the events that have a key, and a value. It gives up after SEARCHED_MAX with that key."""

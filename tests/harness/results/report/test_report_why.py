@@ -93,8 +93,14 @@ COPIED = [
 ]
 
 
+def test_copies_that_cannot_be_read_accuse_nobody() -> None:
+    packed = [send(1_002, "n1>n3", b"\xff\xfe", 1_003), Event(1_003 * MS, "write", "n3", "wal", b"\xff\xfe")]
+    found = explain([*PUT, *store(1_001, "n1", 1_002), *packed, *GET])
+    assert found.clues == ["n2 gave the answer `get of k7 -> nothing` at 60.000800 s."]
+
+
 def test_a_write_that_was_acknowledged_too_early_accuses_the_node_that_did_so() -> None:
-    found = explain([*PUT, *store(1_001, "n1", 1_002), send(1_002, "n1>n3", b"copy k7 41", 1_020), *GET])
+    found = explain([*PUT, *store(1_001, "n1", 1_002), *store(1_020, "n3", 1_021), *GET])
     assert (found.node, found.at_ns) == ("n1", 1_009 * MS)
     assert found.clues == [
         "n1 acknowledged `put 41 to k7` at 1.009000 s. By then, n1 had synced it; no copy was seen on n2, n3."
@@ -107,7 +113,7 @@ def test_a_node_that_only_passes_a_request_on_is_not_accused() -> None:
         *store(1_002, "n3", 1_003),
         send(1_008, "n1<n3", b"done", 1_009),
     ]
-    assert explain([*PUT, *passed, *GET]).node == "n3"
+    assert explain([*PUT, *passed, *store(1_020, "n1", 1_021), *GET]).node == "n3"
 
 
 @pytest.mark.parametrize(("lost_ms", "accused"), [(1_500, "n3"), (1_005, "n1")])

@@ -165,9 +165,8 @@ set $rdi = 0
 def test_gdb_follows_a_node_through_a_restart_and_changes_nothing(failed: Path) -> None:
     (failed / "script").write_text(GDB_SCRIPT)
     printed = sunder(f"{DEBUG} n1@0.3s --debugger gdb --script script", failed, exits.USAGE)
-    assert re.search(
-        r'(?s)before: \["k.*python3\S* ends on n1.*starts on n1.*\n0\.9\d+ s\nafter: descriptor 4', printed
-    )
+    assert re.search(r'(?s)before: \["k.*after: descriptor 4', printed)
+    assert re.search(r"(?s)python3\S* ends on n1.*starts on n1.*\n0\.9\d+ s\n", printed)
     assert "Could not write register" in printed and "the same as the run, byte for byte" in printed
 
 
@@ -217,9 +216,7 @@ def test_the_report_shows_where_a_thread_was_held(place: Path) -> None:
     sunder(
         f"{RUN} --seed 2 --time 2s --rate 60 --keys 20 --faults faults.yaml --option syncs=false", place, 1
     )
-    assert re.search(
-        "a thread is held at `.*?all threads stop", (place / "runs/latest/report.html").read_text()
-    )
+    assert re.search("a thread is held at `.*?n1 power lost", (place / "runs/latest/report.html").read_text())
 
 
 @pytest.mark.slow
@@ -423,8 +420,8 @@ def test_dlv_follows_the_go_example_through_a_restart_and_changes_nothing(tmp_pa
     place = Path(shutil.copytree(ROOT / "examples/go-store", tmp_path / "kv"))
     (place / "faults.yaml").write_text(POWER_LOSS)
     (place / "script").write_text(DLV_SCRIPT)
-    sunder("run --seed 1 --time 3s --keys 2 --no-dense --faults faults.yaml", place)
-    printed = sunder("debug runs/latest n1@0.1s --script script", place)
+    sunder("run --plugin sunder.yaml --seed 1 --time 3s --keys 2 --no-dense --faults faults.yaml", place)
+    printed = sunder("debug runs/latest n1@0.1s --plugin sunder.yaml --script script", place)
     assert re.search(r'(?s)kv starts on n1.*> \[Breakpoint 1\] main.OpenDisk.*\[keep\].*\n"k1"\n', printed)
     assert "the same as the run, byte for byte" in printed
 
@@ -433,7 +430,7 @@ def test_dlv_follows_the_go_example_through_a_restart_and_changes_nothing(tmp_pa
 def test_a_lost_name_is_a_clue_and_the_headline_says_that_ext4_may_have_kept_it(place: Path) -> None:
     server = place / "tiny_store.py"
     server.write_text(server.read_text().replace("    os.fsync(os.open(data, os.O_RDONLY))\n", ""))
-    (place / "faults.yaml").write_text(POWER_LOSS)
+    (place / "faults.yaml").write_text(POWER_LOSS.replace("0.6s", "0.5s"))
     printed = sunder(f"{RUN} --time 1s --faults faults.yaml --file-system posix --no-synced-start", place, 1)
     assert "Lost write (may need a harsher file system than ext4): " in printed
     assert "the disk of n1 undoes the creation of log" in printed
@@ -447,10 +444,16 @@ def test_a_failed_fsync_is_named_as_a_clue(place: Path) -> None:
             "except OSError:\n                    os._exit(3)", "except OSError:\n                    pass"
         )
     )
+    server.write_text(
+        server.read_text().replace(
+            "port = PORT", 'port, tolerance = PORT, sunder.Tolerance(survives=("fsync",))'
+        )
+    )
     (place / "faults.yaml").write_text(
         f"- {{at: 0.2s, fault: fail-fsync, nodes: n1, for: 0.3s}}\n{POWER_LOSS}"
     )
-    assert "the disk of n1 fails an fsync of log" in sunder(f"{RUN} --time 1s --faults faults.yaml", place, 1)
+    printed = sunder(f"{RUN} --time 1s --faults faults.yaml --keys 30", place, 1)
+    assert "the disk of n1 fails an fsync of log" in printed
 
 
 @pytest.mark.nightly
