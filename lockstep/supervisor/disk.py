@@ -118,7 +118,7 @@ class Disk:
         faults.fsyncs_to_fail, faults.failed = faults.fsyncs_to_fail - 1, faults.failed + 1
         with self.changing(file):
             dropped = file.fail_sync(file.last)
-        text = f"the disk fails an fsync of {os.path.basename(path)}: a power loss will drop its last {dropped} unsynced writes"
+        text = f"the disk fails an fsync of {os.path.basename(path)}: a power loss will drop {dropped} of its writes"
         self._scheduler.capture.note(self._scheduler.now_ns, self._node.name, text)
         return True
 

@@ -134,7 +134,7 @@ _SIGN = re.compile(
 )
 """Matches the lower-case form of every line that a pattern above matches. This search is ten times as fast."""
 
-_COLOR = re.compile(r"\x1b\[[\d;]*m")
+COLOR = re.compile(r"\x1b\[[\d;]*m")
 _PREFIX = re.compile(
     r"(?:[\w.-]+ *\| ?|\[(?!D?PANIC]|FATAL])[^]]{0,60}]:? |<\d+\.\d+\.\d+>(?: |$)"
     r"|(?:\w{3} [ \d]\d [\d:]{8} )?(?:\S+ )?[\w.-]+\[\d+]:(?: |$)|std(?:out|err) [FP] )*"
@@ -274,7 +274,7 @@ class _Log:
         """Yields the lines that the user has declared as alarms, unless one of these reports begins there."""
         taken = {each.first for each in reports if each.kind not in ("exception", "disk")}
         for number, written in enumerate(self._lines if self._declared.alarms else ()):
-            forms = (_COLOR.sub("", written), *_unwrap_line(written))
+            forms = (COLOR.sub("", written), *_unwrap_line(written))
             if number not in taken and self._declared.forbids(*forms):
                 kind = "known" if self._declared.knows(*forms[:2]) else "declared"
                 yield _Report(kind, forms[1] or forms[0], [*forms[1:]], number, number + 1)
@@ -471,7 +471,7 @@ class _Log:
         start = max(0, end - REPORT_LINES_MAX)
         lines = [_unwrap_line(line)[0] for line in self._lines[start:end]]
         top = next((i for i in reversed(range(1, len(lines))) if _EXCEPTION.match(lines[i])), None)
-        if top is None or not _SEVERE.search(_COLOR.sub("", self._lines[start + top - 1])):
+        if top is None or not _SEVERE.search(COLOR.sub("", self._lines[start + top - 1])):
             return None
         if sum(not _JAVA_TRACE.match(line) for line in lines[top + 1 :]) > FAREWELL_LINES_MAX:
             return None
@@ -630,7 +630,7 @@ def _unwrap_line(line: str) -> list[str]:
     >>> _unwrap_line('db-1 | {"level": "panic", "msg": "no leader", "stacktrace": "main.f\\\\n\\\\tmain.go:3"}')
     ['no leader', 'main.f', '\\tmain.go:3']
     """
-    line = _COLOR.sub("", line).rstrip()
+    line = COLOR.sub("", line).rstrip()
     fields = _fields(line)
     message = ": ".join(str(fields[name]).rstrip() for name in _FIELDS if fields.get(name))
     if any(name in fields for name in _FIELDS):

@@ -29,7 +29,7 @@ from sunder.history.durations import duration_seconds
 from sunder.history.history import History, Malformed, Operation, TooLarge
 from sunder.history.op import OWN_SYSTEMS, SETTLE, SHARED_PROCESS
 
-ERROR_MAX = 100
+ERROR_MAX, CLUES_MAX = 100, 2
 
 Fact = tuple[str, str]
 """A short label, and a text."""
@@ -63,7 +63,7 @@ def list_clues(result: Result) -> list[str]:
         clues = Clues(RunData(result.history, result.anomalies[:1]), result.anomalies[0], events)
     except Malformed:  # the verdict reports that
         return []
-    return [*clues.scene.facts, *clues.describe_faults()]
+    return [*clues.scene.facts, *clues.describe_faults()][:CLUES_MAX]
 
 
 def list_details(result: Result) -> list[Fact]:

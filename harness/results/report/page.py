@@ -91,8 +91,8 @@ def render(
     if worst and not run.malformed:
         keep(found := explanation.explain(run, worst[1], lines.lines, evidence))
         first = [
-            *(("needs", text) for text in found.needs[:1]),
-            *(("clue", text) for text in found.clues[:1]),
+            *(("needs", text) for text in found.needs[:1] if text.startswith("It needs")),
+            *(("clue", text) for text in found.clues[:2]),
         ]
         advice = join(_list_facts(first), advice)
         if lines.lines or lines.untimed or evidence.events:

@@ -102,10 +102,9 @@ def _prove(number: int, anomaly: Anomaly, run: RunData, advice: Content = None) 
     yield advice
     if operations and not anomaly.table:
         teller, cycle = run.text(anomaly), cycle_diagram.draw_cycle(anomaly, run.by_line, name)
+        shown = {line: o for line, o in run.by_line.items() if o.process != NEMESIS or o in operations}
         diagrams = (
-            witness_diagram.draw_witness(
-                anomaly, run.by_line, run.shown_faults, name, teller.ids, compact=compact
-            )
+            witness_diagram.draw_witness(anomaly, shown, run.shown_faults, name, teller.ids, compact=compact)
             for compact in (False, True)
         )
         yield el(

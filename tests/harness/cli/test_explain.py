@@ -172,7 +172,7 @@ def test_experiments_tell_the_needed_fault_from_the_needless_one(
             "no-dots",
             r"Versions of k0: 33 replaced 1.*n5 was the first to store k0 with 1 and 33 side by side",
         ),
-        ("merkle-keys-only", r"n3 lacks `put 194 to k16 .*no copy was seen on n1, n3"),
+        ("merkle-keys-only", r"`put 194 to k16 .* is missing on n3 .*no copy was seen on n1, n3"),
     ],
 )
 def test_the_built_in_store_gets_clues_from_the_versions_of_its_key(

@@ -93,7 +93,6 @@ class Clues:
         """The moment at which the anomaly comes out: a wrong answer, or the last words of a node."""
         self.end_ns = self.answer.at_ns or self.end_ns
         self.scene = self._find_weak_write() or self._find_wrong_record() or self._find_gap() or self.answer
-        self.scene.facts[:0] = self._describe_versions()
 
     def list_faults(self) -> list[FaultSpan]:
         """Returns the faults that were active during the proof. A later one can't have reached the witness."""
@@ -297,27 +296,24 @@ class Clues:
     def _find_gap(self) -> Scene | None:
         """Finds the replica that a probe has seen without the missed write."""
         missed = {each.destination for each in self.anomaly.edges if each.name == "missed"}
-        probe = next((o for o in self.witness if o.index in missed and o.process == PROBE and o.node), None)
-        if not (probe and probe.node and self.write and self.copies):
+        probes = [o for o in self.witness if o.index in missed and o.process == PROBE and o.node]
+        if not (probes and self.write and self.copies):
             return None
-        traffic, events, write = self.traffic, self._events, self.write
-        lack = f"{probe.node} lacks `{self._teller.request(write)}` at {clock(probe.end_ns)}."
-        facts = [f"{lack} By then, {self._describe_stages(probe.end_ns)}."]
-        later = (
-            at
-            for at in reversed(traffic.between(write.end_ns, probe.end_ns))
-            if events[at].target == probe.node
-        )
+        traffic, events, write, end_ns = self.traffic, self._events, self.write, probes[0].end_ns
+        lacking = [*dict.fromkeys(str(o.node) for o in probes)]
+        lack = f"`{self._teller.request(write)}` is missing on {', '.join(lacking)} at {clock(end_ns)}."
+        facts = [f"{lack} By then, {self._describe_stages(end_ns)}."]
+        later = (at for at in reversed(traffic.between(write.end_ns, end_ns)) if events[at].target in lacking)
         if (at := next(traffic.search(later, write.key, write.invoke.value), None)) is None:
-            return Scene(probe.node, probe.end_ns, facts=facts)
+            return Scene(lacking[0], end_ns, facts=facts)
         last = events[at]
         fate = "never arrived, and nobody sent it again" if last.done_ns is None else "arrived"
         facts.append(
-            f"{last.node} was the last to send it there, at {clock(last.at_ns)}. That message {fate}: {self._quote(at)}."
+            f"{last.node} was the last to send it to {last.target}, at {clock(last.at_ns)}. That message {fate}: {self._quote(at)}."
         )
-        return Scene(last.node if last.done_ns is None else probe.node, last.at_ns, b"", facts, [at])
+        return Scene(last.node if last.done_ns is None else last.target, last.at_ns, b"", facts, [at])
 
-    def _describe_versions(self) -> list[str]:
+    def describe_versions(self) -> list[str]:
         """Says which of the witness's values has replaced which, in a store that keeps concurrent ones."""
         if not self.run.history.header.has_quorums or not isinstance(key := self.anomaly.key, str):
             return []
@@ -420,14 +416,14 @@ class Clues:
             scene = Scene(node, first.at_ns, first.content)
             line = next((each.decode(errors="replace") for each in lines if each in first.content), "")
             logged = f"logged `{cut(line, QUOTE_MAX)}`" if line else "wrote its last log lines"
-            scene.facts = [f"{node} {logged} at {clock(first.at_ns)}."]
+            logged = f"{node} {logged} at {clock(first.at_ns)}"
             starts = traffic.list_notes(node, first.at_ns - CRASH_NS, first.at_ns, b"the process ")[-1:]
             if starts and not traffic.list_heard(node, first.at_ns):
-                scene.facts.append(
-                    f"It had started {duration(first.at_ns - events[starts[0]].at_ns)} before."
-                )
+                scene.facts = [
+                    f"{logged}, {duration(first.at_ns - events[starts[0]].at_ns)} after its start."
+                ]
             else:
-                scene.facts += self._describe_inputs(scene, 0)
+                scene.facts = [f"{logged}.", *self._describe_inputs(scene, 0)]
             peers = {node, *(events[at].node for at in scene.events)}
             earlier = reversed(traffic.between(self.start_ns, first.at_ns))
             between = (at for at in earlier if {events[at].node, events[at].target} == peers)

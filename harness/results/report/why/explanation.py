@@ -14,6 +14,7 @@ import msgspec
 from sunder.checkers.verdict import Anomaly
 from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.core.logs import log_lines
+from sunder.harness.core.logs.alarms import COLOR
 from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.results import unusual
 from sunder.harness.results.next_steps import Step
@@ -77,7 +78,8 @@ def explain(run: RunData, anomaly: Anomaly, lines: Sequence[Line], evidence: Evi
     needs = next((each for each in evidence.needs if each.anomaly == anomaly.message), None)
     faults = needs.select(run.faults) if needs else clues.list_faults()
     comparison = evidence.comparison or _compare_with_earlier(clues, lines)
-    losses = [*clues.scene.losses, *(at for each in faults[::-1] if needs for at in clues.list_losses(each))]
+    tested = (each for each in faults[::-1] if needs and each.line not in needs.untested)
+    losses = [*clues.scene.losses, *(at for each in tested for at in clues.list_losses(each))]
     begin_ns = _find_begin_ns(clues, faults)
     found = Explanation(
         message=anomaly.message,
@@ -88,8 +90,9 @@ def explain(run: RunData, anomaly: Anomaly, lines: Sequence[Line], evidence: Evi
         at_ns=clues.scene.at_ns,
         end_ns=clues.end_ns,
         clues=[
+            *clues.describe_versions(),
             *clues.scene.facts,
-            *(() if needs and (needs.needed or not needs.untested) else clues.describe_faults()),
+            *(() if needs else clues.describe_faults()),
         ],
         needs=[*needs.describe(clues)] if needs else [],
         story=[],
@@ -164,7 +167,7 @@ def _read_lines(events: Sequence[Event]) -> Iterator[Line]:
             log = each.node, each.target
             *whole, rests[log] = (rests.get(log, b"")[:LINE_BYTES_MAX] + each.content).split(b"\n", LINES_MAX)
             for line in whole:
-                text = line[:LINE_BYTES_MAX].decode(errors="replace")
+                text = COLOR.sub("", line[:LINE_BYTES_MAX].decode(errors="replace"))
                 yield Line(each.at_ns, each.node, log_lines.strip_time(each.node, text))
 
 

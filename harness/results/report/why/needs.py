@@ -67,15 +67,14 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
             if each.needs_loss is not False:
                 yield from clues.describe_losses(clues.list_losses(fault))
         if unclear := [spans[line] for line in reversed(self.unclear) if line in spans]:
-            listed = join_items([f"{each.label} at {clock(each.start_ns)}" for each in unclear], LISTED_MAX)
-            yield f"This exact run passes without one of these, which may be chance: {listed}."
+            yield f"This exact run passes without one of these, which may be chance: {_name_faults(unclear)}."
             yield from islice(
                 clues.describe_losses([at for each in unclear for at in clues.list_losses(each)]), 2
             )
-        if self.untested:
-            yield f"No experiment has decided on {count(len(self.untested), 'fault')}."
+        if untested := [spans[line] for line in reversed(self.untested) if line in spans]:
+            yield f"No experiment has decided on {_name_faults(untested)}."
         if self.needless:
-            yield f"It does not need {count(self.needless, 'other fault' if self.needed or self.unclear else 'fault')}."
+            yield f"It does not need {count(self.needless, 'other fault' if self.needed or unclear or untested else 'fault')}."
         if self.certain_ns is not None:
             yield f"From {clock(self.certain_ns)} on, it seems certain: all {FAILURES_MIN} attempts with new random choices have failed."
         if self.pins:
@@ -87,6 +86,10 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
             yield (
                 "It needs a harsher file system than ext4." if is_proved else "This exact run passes on ext4."
             )
+
+
+def _name_faults(faults: Sequence[FaultSpan]) -> str:
+    return join_items([f"{each.label} at {clock(each.start_ns)}" for each in faults], LISTED_MAX)
 
 
 def read(folder: Path) -> list[Needs]:

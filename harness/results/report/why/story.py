@@ -19,7 +19,7 @@ from sunder.harness.results.report.why.traffic import REACTION_NS, shorten
 from sunder.harness.results.unusual import CLIENTS, make_template
 from sunder.harness.results.wording import clock, count, duration, integer, mapping, plain
 from sunder.history.capture import WRITE_BYTES_MAX, Event
-from sunder.history.op import NEMESIS
+from sunder.history.op import NEMESIS, PROBE
 
 LATE_NS = 20_000_000
 """A message that takes longer stands where it arrives."""
@@ -75,7 +75,7 @@ class Story:
         return [replace(row, text=shorten(row.text, clues.keys, clues.values, TEXT_MAX)) for row in rows]
 
     def _list_operations(self) -> Iterator[Row]:
-        own = [o for o in self._clues.witness if o.process != NEMESIS]
+        own = [o for o in self._clues.witness if o.process != NEMESIS and (o.node or o.process != PROBE)]
         del own[WITNESS_MAX // 2 : -WITNESS_MAX // 2]
         teller = self._clues.run.text(self._clues.anomaly)
         for o in own:
@@ -138,9 +138,9 @@ class Story:
         own = [
             each for each in earlier if each.node == scene.node and 0 <= scene.at_ns - each.at_ns <= RECENT_NS
         ]
-        for _, same in islice(groupby(reversed(own), lambda each: make_template(each.text)), LINES_MAX):
-            last = next(same)
-            yield Row(last.at_ns, "log", last.node, log_lines.flatten(last.text))
+        lasts = (next(same) for _, same in groupby(reversed(own), lambda each: make_template(each.text)))
+        for each in [*islice(lasts, LINES_MAX)][::-1]:
+            yield Row(each.at_ns, "log", each.node, log_lines.flatten(each.text))
 
     def _list_background(self) -> Iterator[int]:
         """Yields what other threads write while one is held at a failpoint, and the last rare messages of the node."""
