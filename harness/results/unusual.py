@@ -90,11 +90,20 @@ def add_marks(
 
 
 def compare_with_green(
-    history: History, logs: Mapping[str, log_lines.Text], usual: Container[str], green_runs: int
+    history: History,
+    logs: Mapping[str, log_lines.Text],
+    usual: Container[str],
+    green_runs: int,
+    calls: Iterable[str] = (),
 ) -> Comparison:
-    """Returns the lines of a run that no green run has. `usual` has the templates of these runs."""
+    """Returns the lines of a run that no green run has. `usual` has the templates of these runs.
+
+    `calls` name the functions that only this run has reached.
+    """
     lines = chain(_list_log_lines(logs), _list_errors(history))
-    return Comparison(_count(each for each in lines if make_template(each.text) not in usual), green_runs)
+    kinds = _count(each for each in lines if make_template(each.text) not in usual)
+    called = (Kind(each, each, [], 1) for each in calls)
+    return Comparison(sorted([*called, *kinds], key=_is_harmless)[:KINDS_MAX], green_runs)
 
 
 def compare_with_earlier(lines: Iterable[Line], start_ns: int, end_ns: int) -> Comparison:

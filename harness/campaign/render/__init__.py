@@ -96,9 +96,8 @@ def _annotate(entry: Entry, s: Summary, green: Green) -> None:
             run_folder.write_file(folder / run_files.ENVIRONMENT, run_folder.as_json(saved.environment))
         if green.jobs and saved.result and file.is_file() and not find_windowed_header(file):
             history, logs = read_journal(file), run_folder.list_logs(folder)
-            found = unusual.compare_with_green(history, logs, green.seen, green.jobs)
             calls = [each for clue, each in entry.example.clues.items() if clue.endswith("()")]
-            found.kinds.extend(unusual.Kind(each, each, [], 1) for each in calls[: unusual.KINDS_MAX])
+            found = unusual.compare_with_green(history, logs, green.seen, green.jobs, calls)
             run_folder.write_file(folder / run_files.UNUSUAL, json.encode(found))
             write_report(saved, history, logs, command=text.make_command(entry, s))
         (folder / exports.CAPSULE).unlink(missing_ok=True)

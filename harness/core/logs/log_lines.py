@@ -59,13 +59,11 @@ class Line(msgspec.Struct, frozen=True, order=True):
 class Logs(msgspec.Struct, frozen=True):
     """The lines of all logs, in order of time.
 
-    If `aligned` is True, the logs have wall-clock times, and the times within the run are estimates. Logs without any
-    times are not in `lines`. Instead, `untimed` has their last lines, as (node, line). If `is_cut` is True, most lines
-    of a long log are left out.
+    Logs without any times are not in `lines`. Instead, `untimed` has their last lines, as (node, line). If `is_cut` is
+    True, most lines of a long log are left out.
     """
 
     lines: tuple[Line, ...] = ()
-    aligned: bool = False
     untimed: tuple[tuple[str, str], ...] = ()
     is_cut: bool = False
 
@@ -104,7 +102,6 @@ def read(logs: Mapping[str, Text], began: int | None = None, times_ns: Sequence[
                 lines.append(Line(at_ns, node, rest.removeprefix(f"{node} ").rstrip()))
     return Logs(
         tuple(sorted(lines, key=lambda line: line.at_ns)),
-        aligned=began is not None,
         untimed=tuple(untimed),
         is_cut=any(len(log) > LONG for log in logs.values()),
     )

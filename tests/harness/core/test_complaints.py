@@ -63,6 +63,7 @@ FOUND = {
     "go-race": ("race", "main.main, main.main.func4"),
     "java-thread": ("thread", "A.apply"),
     "node-assert": ("assertion", "apply, Object.<anonymous>"),
+    "python-special-method": ("thread", "__setitem__, main"),
     "python-thread": ("thread", "apply"),
     "rust-backtrace": ("thread", "a.rs:1"),
     "rust-thread": ("thread", "a.rs:1"),

@@ -395,11 +395,12 @@ class Clues:
 
     def _find_alarm(self) -> Scene | None:
         anomaly, traffic, events = self.anomaly, self.traffic, self._events
-        named = (
-            anomaly.key,
-            anomaly.obligation.partition(":")[2],
-            *re.findall(r"[\w-]+", anomaly.message.partition(": ")[2])[:3],
+        first = (
+            re.findall(r"[\w-]+", anomaly.message.partition(": ")[2])[:3]
+            if anomaly.trace or " exited " in anomaly.message
+            else ()
         )
+        named = (anomaly.key, anomaly.obligation.partition(":")[2], *first)
         if self.wrong or not (node := next((each for each in named if each in traffic.nodes), "")):
             return None
         told = re.search(r" at (\d{1,9}\.\d+) s", anomaly.message)

@@ -18,6 +18,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.judging.result import Result
 from sunder.harness.results.next_steps import Step
 from sunder.harness.results.report.page import render
+from sunder.harness.results.report.why.explanation import Evidence
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 from sunder.history.text import parse
@@ -215,6 +216,18 @@ def test_the_timeline_shows_all_operations_of_the_chosen_anomaly(red: Path, page
     page.get_by_label("Anomaly", exact=True).select_option("2")
     witness.scroll_into_view_if_needed()
     page.wait_for_function("() => document.querySelector('.witness canvas').ariaLabel.includes('k2')")
+
+
+def test_the_timeline_has_a_lane_for_the_leader(folder: Path, page: Page) -> None:
+    run = sample_runs.history(seconds=6)
+    seen = Evidence(environment={"leaders": [[0, "n1"], [2 * 10**9, "n2"], [4 * 10**9, "n1"]]})
+    drawn(
+        page,
+        written(
+            folder / "leaders.html", short(run, sample_runs.results(*sample_runs.verdicts()), evidence=seen)
+        ),
+    )
+    assert page.locator("canvas[aria-label*='2 changes of the leader']").count() == 1
 
 
 def test_every_chart_has_a_description(red: Path, page: Page) -> None:

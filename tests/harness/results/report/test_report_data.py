@@ -244,7 +244,6 @@ def test_simulated_logs_have_times_since_the_start() -> None:
     logs = log_lines.read(
         {"n1": "-0.049177 serving: start 1\n+6.910997 n1 serving: start 2\n  a second line of it\n"}
     )
-    assert not logs.aligned
     assert [(line.at_ns, line.text) for line in logs.lines] == [
         (-49_177_000, "serving: start 1"),
         (6_910_997_000, "serving: start 2"),
@@ -260,7 +259,6 @@ def test_real_logs_are_aligned_with_the_start_of_the_last_node() -> None:
             "n2": "2026-01-01T00:00:11.000Z n2 listening: clients on 8000\n2026-13-41T99:00:00Z nonsense\n",
         }
     )
-    assert logs.aligned
     assert [(line.at_ns, line.node, line.text) for line in logs.lines] == [
         (-750_000_000, "n1", "listening: clients on 8000"),
         (0, "n2", "listening: clients on 8000"),

@@ -159,7 +159,9 @@ def test_a_livelock_is_said_once() -> None:
         for ms in range(1, 30_002, 100)
     ]
     found = explain(
-        [*chain(*rounds)], Anomaly(kind="down", message="", witness=(0,)), History(HISTORY.header, ops)
+        [*chain(*rounds)],
+        Anomaly(kind="down", message="Down: while only n3 was paused", witness=(0,)),
+        History(HISTORY.header, ops),
     )
     assert found.clues == [
         "n1 sent n2 the same message 301 times in 30 s: `take this snapshot`, and the reply was `no`."
@@ -295,8 +297,12 @@ def test_lines_that_a_green_run_has_with_other_numbers_are_usual() -> None:
     usual = unusual.list_errors(HISTORY)
     usual.update(unusual.list_templates({"n1": '{"ts": 1, "msg": "3ebc01 leads", "peer": "a"}'}))
     red = {"n2": '{"ts": 2, "msg": "ee274c leads", "peer": "b"}\nskipped 4\nskipped 5\nWARN gap'}
-    found = unusual.compare_with_green(HISTORY, red, usual, 1)
-    assert [(each.template, each.count) for each in found.kinds] == [("WARN gap", 1), ("skipped #", 2)]
+    found = unusual.compare_with_green(HISTORY, red, usual, 1, ["a call of repair"])
+    assert [(each.template, each.count) for each in found.kinds] == [
+        ("WARN gap", 1),
+        ("a call of repair", 1),
+        ("skipped #", 2),
+    ]
 
 
 @pytest.mark.parametrize(

@@ -170,6 +170,28 @@ def test_gdb_follows_a_node_through_a_restart_and_changes_nothing(failed: Path) 
     assert "Could not write register" in printed and "the same as the run, byte for byte" in printed
 
 
+@pytest.mark.nightly
+def test_an_editor_can_attach_to_a_port(failed: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    words = [
+        sys.executable,
+        "-m",
+        "sunder",
+        *DEBUG.split(),
+        "n1@0.3s",
+        "--debugger",
+        "gdb",
+        "--listen",
+        str(port),
+    ]
+    with subprocess.Popen(words, cwd=failed, env=environment(), stderr=subprocess.PIPE, text=True) as child:
+        assert child.stderr and any("waiting for gdb" in line for line in child.stderr)
+        editor = ["gdb", "-batch", "-ex", f"target remote 127.0.0.1:{port}", "-ex", "backtrace"]
+        assert "Py_BytesMain" in subprocess.check_output(editor, text=True)
+        assert "byte for byte" in child.stderr.read()
+
+
 @pytest.mark.slow
 def test_the_files_before_and_after_a_power_loss_differ_as_the_report_says(failed: Path) -> None:
     text = (failed / "runs/latest/why.txt").read_text()
