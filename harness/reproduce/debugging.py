@@ -16,7 +16,7 @@ from sunder.harness.reproduce.changes import find_first_difference, note_changed
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why.clues import Clues
-from sunder.harness.worlds.lockstep.world import Lockstep
+from sunder.harness.worlds.lockstep.world import InspectedLockstep, Lockstep
 from sunder.history import capture
 from sunder.history.durations import duration_seconds
 from sunder.history.limits import printable
@@ -76,7 +76,8 @@ def _read_time(text: str) -> int:
 
 def replay(test: Test, hook: InspectionHook) -> Result:
     """Runs the whole test, and stops on the way. Raises the UsageError of the hook's debugger."""
-    result = execution.run(dataclasses.replace(test, world=dataclasses.replace(test.world, hook=hook)))
+    fields = {each.name: getattr(test.world, each.name) for each in dataclasses.fields(test.world)}
+    result = execution.run(dataclasses.replace(test, world=InspectedLockstep(**fields, hook=hook)))
     if result.recorded.mistake:  # a run that is already invalid does not raise it
         raise UsageError(result.recorded.mistake)
     return result

@@ -49,8 +49,6 @@ class Lockstep(ContainerWorld):
         0,
         metavar="N",
     )
-    hook: InspectionHook | None = None
-    """Only `sunder debug` sets this. It changes no run."""
 
     def problems(self, test: Test) -> Iterator[str]:
         if test.limits.by_resource():
@@ -74,7 +72,10 @@ class Lockstep(ContainerWorld):
     ) -> Recorded:
         from sunder.harness.worlds.lockstep import outside
 
-        return outside.record(self, test, folder, progress, judge, self.hook)
+        return outside.record(self, test, folder, progress, judge, self.find_hook())
+
+    def find_hook(self) -> InspectionHook | None:
+        return None
 
     def try_database(self, test: Test, tell: Tell, here: Callable[[], list[str]]) -> list[str]:
         from sunder.harness.worlds.lockstep import outside
@@ -116,3 +117,13 @@ class Lockstep(ContainerWorld):
 
     def find_evidence(self, folder: Path) -> list[Path]:
         return [each for each in folder.glob(TRACE) if each.is_file() and not each.is_symlink()]
+
+
+@dataclass(frozen=True, kw_only=True)
+class InspectedLockstep(Lockstep):
+    """The same world, but `sunder debug` stops it at one moment. No saved run has this world."""
+
+    hook: InspectionHook
+
+    def find_hook(self) -> InspectionHook:
+        return self.hook
