@@ -178,7 +178,7 @@ class Clues:
         safe = [node for node in copies if self._find_stage(node, scene.at_ns) == "synced"]
         if not is_stored:
             safe = [node for node in copies if self._find_stage(node, scene.at_ns)]
-        is_weak = len(safe) < self._count_promised(write) and self._are_copies_legible(
+        is_weak = len(safe) < self._count_required(write) and self._are_copies_legible(
             write, is_stored=is_stored
         )
         unsafe = [
@@ -215,7 +215,7 @@ class Clues:
             sum(not is_stored or c.written is not None for c in each.values())
             for each in chain([self.copies], others)
         )
-        return any(each >= self._count_promised(write) for each in counts)
+        return any(each >= self._count_required(write) for each in counts)
 
     def _describe_stages(self, at_ns: int) -> str:
         stages: dict[str, list[str]] = {}
@@ -255,7 +255,7 @@ class Clues:
         found = self.traffic.search(self.traffic.list_unsynced(loss), self.write.key, self.write.invoke.value)
         return b" writes to " not in self._events[loss].content or next(found, None) is not None
 
-    def _count_promised(self, write: Operation) -> int:
+    def _count_required(self, write: Operation) -> int:
         quorums = next(
             (mapping(o.value) for o in self.run.history.select_observations("quorums")), dict[str, Any]()
         )
@@ -436,20 +436,20 @@ class Clues:
         scene.losses = [at for at in notes if events[at].at_ns == events[notes[-1]].at_ns]
         scene.facts += self.describe_losses(scene.losses)
         scene.events += scene.losses
-        self._add_broken_promise(scene)
+        self._add_early_reply(scene)
         return scene
 
-    def _add_broken_promise(self, scene: Scene) -> None:
+    def _add_early_reply(self, scene: Scene) -> None:
         """Adds the last loss of a write whose node had already replied to the message that brought it."""
         traffic, events = self.traffic, self._events
         losses = (at for node in traffic.nodes for at in traffic.list_notes(node, 0, scene.at_ns, DISK))
         for loss in sorted(losses, reverse=True)[:LOSSES_MAX]:
             if (found := traffic.find_early_reply(loss)) is not None:
                 write, reply = found
-                promise = f"{events[reply].node} had replied {self._quote(reply)} to {events[reply].target} at {clock(events[reply].at_ns)}"
+                replied = f"{events[reply].node} had replied {self._quote(reply)} to {events[reply].target} at {clock(events[reply].at_ns)}"
                 scene.facts += [
                     *self.describe_losses([loss]),
-                    f"{promise}, before it synced {self._quote(write)}.",
+                    f"{replied}, before it synced {self._quote(write)}.",
                 ]
                 scene.events += (write, reply, loss)
                 scene.losses.insert(0, loss)
