@@ -54,7 +54,9 @@ Weak spots
 * Only SIGSTOP stops a process. SIGTSTP does not, and the parent gets no SIGCHLD for a stop.
 * The cookie of a rename in inotify, and the CPU times in a SIGCHLD, come from the real kernel.
 * O_DIRECT needs no alignment.
-* An unreadable sector does not affect a mapped file, and no permissions are checked.
+* An unreadable sector does not affect a mapped file.
+* A machine has only one real user. So permissions are checked only without `Machine.has_root`, and only for that user.
+* A folder of the host gets a new inode when it is first renamed. A process that is inside stays in the old one.
 """
 
 from sunder.lockstep.host import find_cache, mount_machine
@@ -73,12 +75,14 @@ from sunder.lockstep.protocol import (
     BYTECODE,
     CONTROLLER,
     CONTROLLER_ADDRESS,
+    NAME_BYTES_MAX,
     SCHEDULING,
     TRACE,
     Command,
     End,
     Gap,
     GoMode,
+    Hang,
     Inspection,
     Machine,
     Mount,
@@ -96,6 +100,7 @@ __all__ = [
     "CONTROLLER",
     "CONTROLLER_ADDRESS",
     "KERNEL_MIN",
+    "NAME_BYTES_MAX",
     "SCHEDULING",
     "TRACE",
     "Command",
@@ -103,6 +108,7 @@ __all__ = [
     "End",
     "Gap",
     "GoMode",
+    "Hang",
     "Inspection",
     "InspectionHook",
     "Machine",

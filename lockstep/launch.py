@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import platform
+import re
 import socket
 import subprocess
 import sys
@@ -20,6 +21,8 @@ from sunder.lockstep.protocol import End, Inspection, Start, Stop
 
 SUPERVISOR = "sunder.lockstep.supervisor"
 KERNEL_MIN = (5, 12)
+FOR_COMMAND = re.compile("PYTHON(?!HOME|PYCACHEPREFIX|DONTWRITEBYTECODE)")
+"""Variables such as PYTHONWARNINGS are meant for the user's tests. They would make the supervisor print."""
 
 Debugger = Callable[[Stop], tuple[socket.socket, int] | None]
 """Gets the `Stop` of an inspection. May return the connection of gdb or dlv, and the id of the process to debug."""
@@ -60,7 +63,8 @@ def start_run(start: Start, folder: Path, output: BinaryIO | None = None) -> Run
     (folder / protocol.START).write_bytes(msgspec.msgpack.encode(start))
     command = [sys.executable, "-P", "-X", "faulthandler", "-m", SUPERVISOR, str(folder)]
     paths = os.pathsep.join(each for each in map(os.path.abspath, sys.path) if os.path.exists(each))
-    environment = {**os.environ, "PYTHONPATH": paths, "PYTHONHASHSEED": "0"}
+    environment = {name: value for name, value in os.environ.items() if not FOR_COMMAND.match(name)}
+    environment |= {"PYTHONPATH": paths, "PYTHONHASHSEED": "0"}
     child = subprocess.Popen(
         command,
         stdin=subprocess.PIPE,

@@ -10,7 +10,7 @@ REQUEST = 1000
 CONTROLLER, CONTROLLER_ADDRESS = "sunder-controller", "10.0.0.254"
 """The machine with this name is the controller's."""
 
-SCHEDULING = 2
+SCHEDULING = 3
 """Raise this number whenever the scheduler gives seeds other runs. Saved runs and emitted tests record it."""
 
 BEGIN_NS = 2_000 * 10**9
@@ -24,6 +24,11 @@ START, END, TRACE = "start", "end", "lockstep-trace.gz"
 
 STOPPED, DEBUGGER = b"\0", "debugger"
 """The supervisor prints a `Stop` behind this prefix, and then takes a debugger's connection from this Unix socket."""
+
+STDIN = b"stdin"
+
+NAME_BYTES_MAX = 15
+"""The kernel cuts the name of a process after this."""
 
 GoMode = Literal["full", "lean", "serial"]
 """How programs in Go run. With `lean`, their monitor thread sleeps longer, and few calls on sockets can end a turn.
@@ -62,6 +67,8 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     assertion_folders: tuple[str, ...] = ()
     """All files in these folders have assertions of the Antithesis SDK."""
     go_mode: GoMode = "full"
+    has_root: bool = True
+    """Whether its programs have root's rights, whatever their user. Otherwise, they have those of the caller."""
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True):
@@ -72,6 +79,10 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     folder: str = "/"
     user: int = 0
     group: int = 0
+    other_groups: tuple[int, ...] = ()
+    umask: int = 0o022
+    limits: dict[int, int] = {}
+    """Soft limits by their numbers in the module `resource`."""
 
 
 class Inspection(msgspec.Struct, frozen=True, kw_only=True):
@@ -79,8 +90,10 @@ class Inspection(msgspec.Struct, frozen=True, kw_only=True):
 
     node: str
     zero_ns: int
-    at_ns: int
-    """The moment counts from `zero_ns`, which is a time of a true wall clock."""
+    at_ns: int | None
+    """The moment counts from `zero_ns`, which is a time of a true wall clock. A run that hangs earlier stops there."""
+    program: str | None = None
+    """In place of a moment: the run stops when a program of this name starts. "" stands for the first one."""
     output: bytes = b""
     """If a thread of the node writes or sends these bytes at that moment, the run stops just before it does."""
     files: str = ""
@@ -136,6 +149,13 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
     command: Command
     has_checkpoint: bool = False
     """Whether the command makes the request `checkpoint`. The seed then decides nothing before that."""
+    stdin: bytes | None = None
+    """The command's standard input. If it is empty, the command's first read tells the line STDIN, and takes the reply
+    as the input, in hexadecimal."""
+    timeout_ns: int = 1 << 61
+    """A command that still runs after this simulated time hangs."""
+    files: str = ""
+    """If the command fails, this new folder gets the files that it has written."""
     inspection: Inspection | None = None
     watchlist: Watchlist | None = None
 
@@ -159,11 +179,25 @@ class Gap(NamedTuple):
         return f"{self.program} asked for {self.feature}, which lockstep lacks"
 
 
+class Hang(NamedTuple):
+    """A command does not end."""
+
+    after_ns: int
+    is_deadlock: bool
+    """Whether no thread can ever run again. Otherwise, the time is over."""
+    threads: list[tuple[str, str]]
+    """The program of each thread, and what the thread does, such as `waits in futex`."""
+
+
 class End(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a run. With a `refusal` or an `obstacle`, the other fields say nothing."""
+    """The result of a run. With a `refusal` or an `obstacle`, only `gaps` says more."""
 
     status: int = 0
     """The exit status of the controller."""
+    hang: Hang | None = None
+    """For the machine CONTROLLER, a hang is a `refusal` instead."""
+    problem: str = ""
+    """Why `Start.files` could not be written."""
     trace: str = ""
     """The hash of the trace."""
     capture: bytes = b""

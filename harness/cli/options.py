@@ -108,6 +108,20 @@ with_partial = option("--partial", "accept a history whose last line is incomple
 with_workers = count_option("--workers", "number of worker processes  [default: one for each processor]")
 
 
+def with_debugger(command: Callable[..., int]) -> Callable[..., int]:
+    """Adds `--script`, `--listen` and `--debugger`."""
+    file, tool = click.Path(exists=True, dir_okay=False, path_type=Path), click.Choice(["gdb", "dlv"])
+    for add in (
+        option("--debugger", "gdb or dlv  [default: dlv for Go, and otherwise gdb]", "NAME", type=tool),
+        option(
+            "--listen", "wait for an editor on this port of 127.0.0.1", "PORT", type=click.IntRange(1, 65_535)
+        ),
+        option("--script", "run these commands of gdb or dlv, and leave", "FILE", type=file),
+    ):
+        command = add(command)
+    return command
+
+
 def with_format(command: Callable[..., int]) -> Callable[..., int]:
     """Adds the options that say how to read a history. The command gets them as `reading`, a `FormatOptions`."""
 

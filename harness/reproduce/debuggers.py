@@ -16,7 +16,7 @@ from typing import Literal
 
 from sunder.harness.common import processes, scratch, screen
 from sunder.harness.common.errors import UsageError
-from sunder.lockstep import Program
+from sunder.lockstep import NAME_BYTES_MAX, Inspection, Program, Stop
 from sunder.models.failpoints.functions import list_sections
 
 Language = Literal["Go", "Java", "Python", "native"]
@@ -112,6 +112,8 @@ class Session:
 
     script: Path | None = None
     port: int | None = None
+    tool: str | None = None
+    """None if the language of the program decides."""
     _child: subprocess.Popen[bytes] | None = None
     _stack: ExitStack = field(default_factory=ExitStack)
 
@@ -127,9 +129,10 @@ class Session:
                 if self._child and self._child.poll() is None:
                     self._child.terminate()
 
-    @property
-    def status(self) -> int:
-        return (self._child.returncode or 0) if self._child else 0
+    def check_status(self) -> None:
+        """Raises UsageError if the debugger has failed."""
+        if self._child and (status := self._child.returncode):
+            raise UsageError(f"the debugger has ended with status {status}: see its output above")
 
     def connect(self, program: Program, tool: str) -> socket.socket:
         """Starts a debugger, and returns its connection. Raises UsageError if it ends before that."""
@@ -206,3 +209,85 @@ def _listen(port: int) -> socket.socket:
         raise UsageError(
             f"cannot listen on port {port}: {os.strerror(problem.errno or 0)}: choose another one"
         ) from None
+
+
+def plan_session(script: Path | None, port: int | None, tool: str | None) -> Session:
+    """Raises UsageError if the options contradict each other, or the tool is missing."""
+    if script and port:
+        raise UsageError("--script and --listen both control the debugger: leave out one of them")
+    if tool and not (port and tool == "gdb"):
+        find_tool(tool)
+    return Session(script, port, tool)
+
+
+@dataclass
+class Request:
+    """What the user wants to do when the run stands still."""
+
+    wanted: Inspection
+    moment: str
+    """Says when that is, such as `at 2.5 s`."""
+    folder: Path
+    session: Session
+    process: str | None
+    is_live: bool
+    keeps_cores: bool
+    prints_stacks: bool
+    has_arrived: bool = False
+
+    def arrive(self, stop: Stop) -> tuple[socket.socket, int] | None:
+        wanted, self.has_arrived = self.wanted, True
+        if stop.problem:
+            raise UsageError(
+                f"cannot write {self.folder}: {stop.problem}: free some space, or copy the run elsewhere"
+            )
+        if wanted.files:
+            screen.out(str(self.folder / "files"))
+        if not (self.is_live or wanted.cores):
+            return None
+        program = self._choose_process(stop.programs)
+        where = ", just before it answers or logs" if stop.is_before_output else ""
+        screen.note(
+            f"{program.name} (process {program.pid}) on {wanted.node} is stopped {self.moment}{where}"
+        )
+        for each in stop.programs if self.keeps_cores else ():
+            screen.out(shlex.join(open_core(find_language(each), self._find_core(each))))
+        if self.prints_stacks:
+            print_stacks(program, self._find_core(program))
+        if not self.is_live:
+            return None
+        if (tool := self._choose_debugger(program)) == "dlv":  # gdb has `monitor time`
+            screen.note(
+                "this prints the time of the run: print float64(*(*int64)({:#x})-{})/1e9".format(*stop.clock)
+            )
+        return self.session.connect(program, tool), program.pid
+
+    def _find_core(self, program: Program) -> Path:
+        return Path(self.wanted.cores, str(program.pid))
+
+    def _choose_process(self, programs: list[Program]) -> Program:
+        node, time = self.wanted.node, self.moment
+        if not programs:
+            raise UsageError(
+                f"{node} is down {time}, so it has only --files: choose a time at which it is up"
+            )
+        names = ", ".join(f"{each.name} ({each.pid})" for each in programs)
+        name = (self.process or "")[:NAME_BYTES_MAX]
+        chosen = next((each for each in programs if name in ("", each.name, str(each.pid))), None)
+        if chosen is None:
+            raise UsageError(f"{node} has no process {self.process} {time}: choose one of {names}")
+        if self.process is None and programs[1:]:
+            screen.note(f"--process chooses among {names}")
+        return chosen
+
+    def _choose_debugger(self, program: Program) -> str:
+        language = find_language(program)
+        if language in ("Java", "Python") and not self.session.tool:
+            raise UsageError(
+                f"{program.name} runs {language}, in which sunder cannot set breakpoints: add --stacks, "
+                "or --debugger gdb for its native code"
+            )
+        if self.session.tool == "dlv" and language != "Go":
+            raise UsageError(f"{program.name} is not written in Go: leave out --debugger dlv")
+        check_symbols(program, tool := self.session.tool or TOOLS[language])
+        return tool

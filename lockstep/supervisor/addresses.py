@@ -25,6 +25,7 @@ ANY, LOCALHOST = "0.0.0.0", "127.0.0.1"
 ANY_IPV6 = "::"
 """The address of a socket that takes only IPv6. Nothing can reach it."""
 MAPPED = bytes(10) + b"\xff\xff"
+PRIVILEGED_PORTS = range(1, 1024)
 OUTGOING_PORTS, FREE_PORTS = range(32768, 61000, 2), range(32769, 61000, 2)
 """As in Linux, connections take the even ports in turn, and `bind` takes an odd one at random."""
 

@@ -29,7 +29,7 @@ WALL_CLOCKS = (0, 5, 11)
 call. All other clocks show the monotonic time."""
 
 FILE = "/dev/.clock"
-ADDRESS, PAGE_BYTES = 0x7E00_0000_0000, 4096
+ADDRESS, PAGE_BYTES = 0x7F80_0000_0000, 4096
 VDSO = ADDRESS + PAGE_BYTES
 SCRATCH = ADDRESS + 1024
 """Memory for the arguments of system calls that the supervisor changes."""
@@ -60,7 +60,7 @@ _CODE = bytes.fromhex(
     "31c0 c3"  # return 0
     "e810000000 49034010 48f7f1"  # time: call read; add rax, [r8 + 16]; div rcx
     "4885ff 7403 488907 c3"  # if rdi: mov [rdi], rax; return rax
-    "49b800000000007e0000"  # read: mov r8, ADDRESS
+    "49b800000000807f0000"  # read: mov r8, ADDRESS
     "49ff4808 7f07 b8e9030000 0f05"  # if --[r8 + 8] <= 0: syscall SPIN
     "498b4018 490100 498b00"  # mov rax, [r8 + 24]; add [r8], rax; mov rax, [r8]
     "31d2 b900ca9a3b c3"  # xor edx, edx; mov ecx, SECOND; ret
@@ -72,7 +72,7 @@ RANDOM_63, RANDOM_64 = VDSO + _RANDOM_OFFSET, VDSO + _RANDOM_OFFSET + 9
 """Functions that return so many random bits, from the state RANDOM (go.py). The generator is Wang Yi's wyrand."""
 _RANDOM_CODE = bytes.fromhex(
     "e804000000 48d1e8 c3"  # 63 bits: call the next line; shr rax, 1; ret
-    "48b900000000007e0000"  # 64 bits: mov rcx, ADDRESS
+    "48b900000000807f0000"  # 64 bits: mov rcx, ADDRESS
     "48b82f64bd78641d76a0 480fc14120"  # mov rax, a constant; xadd [rcx + 32], rax
     "48badb28b4a0d17e03e7 4831c2"  # mov rdx, another one; xor rdx, rax
     "48f7e2 4831d0 c3"  # mul rdx; xor rax, rdx; ret

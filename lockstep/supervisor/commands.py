@@ -46,7 +46,7 @@ IOCTL_TYPES_OF_KERNEL = {
 # fmt: on
 SOCKET_OWNERS = range(0x8901, 0x8905)
 SEGMENT_REGISTERS = range(0x1001, 0x1005)
-CLONE_GAPS = 0x7E82_1000
+CLONE_GAPS, CLONE_UNTRACED = 0x7E82_1000, 0x80_0000
 """The flags for new namespaces, for a pidfd, and for a child that nobody traces."""
 IPC_STAT, IPC_OWNER_BYTES = 2, 48
 
@@ -99,9 +99,12 @@ class Commands:
     def personality(self, thread: Thread, flags: int) -> int:
         return thread.execute({RDI: flags | linux.ADDR_NO_RANDOMIZE})
 
-    def clone(self, thread: Thread, flags: Long) -> int:
+    def clone(self, thread: Thread, flags: Long) -> None:
         """The filter stops only a call with one of CLONE_GAPS."""
-        raise Missing(f"the flags {flags & CLONE_GAPS:#x} of clone", errno.EPERM)
+        if flags & CLONE_GAPS != CLONE_UNTRACED:
+            raise Missing(f"the flags {flags & CLONE_GAPS:#x} of clone", errno.EPERM)
+        thread.registers[RDI] &= ~CLONE_UNTRACED  # see leaks.py
+        thread.save_registers()
 
     # System V
 

@@ -32,12 +32,12 @@ from sunder.lockstep.supervisor.scheduler import (
     Process,
     Thread,
 )
-from sunder.lockstep.supervisor.tracee import NUMBER, RDI, RDX, RSI, Address, Long
+from sunder.lockstep.supervisor.tracee import NUMBER, R8, RDI, RDX, RSI, Address, Long
 from sunder.models.disk.journal import ALLOCATION_MODES, KEEP_SIZE, File, list_pages, punch_hole
 from sunder.models.disk.names import USER, Folder
 from sunder.models.syscalls import Call
 
-MS_SYNC, NO_FOLLOW, REMOVE_FOLDER = 4, 0x100, 0x200
+MS_SYNC, NO_FOLLOW, REMOVE_FOLDER, RENAME_EXCHANGE = 4, 0x100, 0x200, 2
 PATH_MAX, IDS = 4096, 1 << 32
 UTIME_NOW, UTIME_OMIT = (1 << 30) - 1, (1 << 30) - 2
 EXT4, BLOCKS = 0xEF53, 1 << 24
@@ -190,11 +190,31 @@ class Files:
         return self.renameat(thread, AT_FDCWD, old, AT_FDCWD, new)
 
     def renameat(self, thread: Thread, source: int, old: Address, target: int, new: Address) -> int:
-        path = self._resolve(thread, target, new)
-        if not (failed := self._change_names(thread, self._resolve(thread, source, old), path)):
+        origin, path = self._resolve(thread, source, old), self._resolve(thread, target, new)
+        failed = self._change_names(thread, origin, path)
+        if failed == -errno.EXDEV:
+            failed = self._rename_in_overlay(thread, origin, path)
+        if not failed:
             with suppress(OSError), _opening(thread.node, path, os.O_PATH | os.O_NOFOLLOW) as fd:
                 self._regular.outputs.notice_rename(thread, fd)
         return failed
+
+    def _rename_in_overlay(self, thread: Thread, old: str, new: str) -> int:
+        """An overlay refuses to rename a folder of the host. So this moves its content instead."""
+        (here, name), (there, new_name) = (os.path.split(each.rstrip("/")) for each in (old, new))
+        flags = thread.registers[R8] if thread.registers[NUMBER] == Call.renameat2 else 0
+        with (
+            _opening(thread.node, here, os.O_PATH) as source,
+            _opening(thread.node, there, os.O_PATH) as target,
+        ):
+            if linux.find_mount(source) != linux.find_mount(target):
+                if thread.node.is_controller or self._regular.outputs.machines[thread.node].data:
+                    return -errno.EXDEV  # as between the volumes of a container
+                raise Missing("a rename between two top folders", errno.EXDEV, "cross-device link")
+            _copy_up(source, name)
+            if flags & RENAME_EXCHANGE:
+                _copy_up(target, new_name)
+            return linux.call(Call.renameat2, source, name, target, new_name, flags)
 
     def link(self, thread: Thread, old: Address, new: Address) -> int:
         return self.linkat(thread, AT_FDCWD, old, AT_FDCWD, new)
@@ -344,6 +364,13 @@ class Files:
     def fchownat(self, thread: Thread, folder: int, name: Address, user: int, group: int, flags: int) -> int:
         if (key := self._find_key_at(thread, folder, name, flags)) is None:
             return 0 if thread.memory.read_text(name).startswith(("/dev/", "/proc/")) else -errno.ENOENT
+        is_own = user in (-1, thread.users[1]) and group in (
+            -1,
+            thread.groups[1],
+            *thread.supplementary_groups,
+        )
+        if not (is_own or thread.node.has_root):
+            return -errno.EPERM
         known = self._metadata.find(thread.node, key)
         known.user = known.user if user == -1 else user % IDS
         known.group = known.group if group == -1 else group % IDS
@@ -431,6 +458,22 @@ def _invent(thread: Thread, content: str) -> Address:
             file.write(os.fsencode(content))
     thread.memory.write(SCRATCH, f"{INVENTED}\0".encode())
     return SCRATCH
+
+
+def _copy_up(parent: int, name: str) -> None:
+    """Replaces a folder, and all below it, by new ones with the same content. Leaves any other file as it is."""
+    if not stat.S_ISDIR(mode := os.lstat(name, dir_fd=parent).st_mode):
+        return
+    os.mkdir(copy := ".lockstep-copy", dir_fd=parent)
+    os.chmod(copy, mode, dir_fd=parent)
+    folder = os.open(name, os.O_DIRECTORY, dir_fd=parent)
+    try:
+        for entry in os.listdir(folder):
+            _copy_up(folder, entry)
+            os.rename(entry, f"{copy}/{entry}", src_dir_fd=folder, dst_dir_fd=parent)
+    finally:
+        os.close(folder)
+    os.rename(copy, name, src_dir_fd=parent, dst_dir_fd=parent)
 
 
 def _read_times(thread: Thread, address: Address, unit_ns: int) -> Times:

@@ -162,7 +162,7 @@ def _identify(process: Process, address: Address, flags: int) -> Hashable:
         for start, end, offset, file in list_shared_mappings(process):
             if start <= address < end:
                 return f"{process.node.name} {file} {address - start + offset}"
-    return process.pid, address
+    return process.memory_of or process.pid, address
 
 
 def _change(thread: Thread, address: Address, code: int) -> bool:

@@ -3,7 +3,6 @@
 import os
 import shutil
 import socket
-import stat
 import sys
 from contextlib import chdir, suppress
 from pathlib import Path
@@ -11,7 +10,7 @@ from pathlib import Path
 import msgspec
 
 from sunder.lockstep import protocol
-from sunder.lockstep.protocol import BEGIN_NS, Inspection, Program, Stop
+from sunder.lockstep.protocol import BEGIN_NS, NAME_BYTES_MAX, Inspection, Program, Stop
 from sunder.lockstep.supervisor import clock, cores, linux
 from sunder.lockstep.supervisor.kernel import Kernel
 from sunder.lockstep.supervisor.processes import list_program
@@ -33,18 +32,27 @@ class Inspector:
 
     def start(self, epoch_ns: int) -> None:
         self._zero_ns = BEGIN_NS + self._wanted.zero_ns - epoch_ns
-        self._kernel.scheduler.call_at(self._zero_ns + self._wanted.at_ns, self._arrive)
+        if self._wanted.at_ns is not None:
+            self._kernel.scheduler.call_at(self._zero_ns + self._wanted.at_ns, self._arrive)
         self._kernel.processes.on_program.append(self._notice_program)
+
+    def notice_hang(self) -> None:
+        if self._stub:
+            self._stub.notice_hang()
+        self._stop(None)
 
     def close(self) -> None:
         if self._stub:
             self._stub.close()
 
     def _notice_program(self, process: Process) -> None:
-        if (
-            process.node.name == self._wanted.node and not process.is_fork
-        ):  # later, it may overwrite its arguments
-            self._commands[process] = linux.read_proc(process.pid, "cmdline")
+        if process.node.name != self._wanted.node or process.is_fork:
+            return
+        self._commands[process] = linux.read_proc(
+            process.pid, "cmdline"
+        )  # later, it may overwrite its arguments
+        if (name := self._wanted.program) is not None and name[:NAME_BYTES_MAX] in ("", process.name):
+            self._kernel.scheduler.call_at(self._kernel.scheduler.now_ns, lambda: self._stop(None))
 
     def _arrive(self) -> None:
         node = self._kernel.scheduler.nodes.get(self._wanted.node)
@@ -79,7 +87,7 @@ class Inspector:
         problem = ""
         try:
             if node and wanted.files:
-                self._copy_files(node, Path(wanted.files))
+                self._sandbox.copy_changes(self._kernel.outputs.machines[node], Path(wanted.files))
             for each in processes if wanted.cores else ():
                 cores.dump(each, Path(wanted.cores, str(each.local_id)))
             for each in processes:
@@ -123,28 +131,6 @@ class Inspector:
                 link = socket.socket(fileno=socket.recv_fds(caller, 1, 1)[1][0])
         link.setblocking(True)
         return link, int(pid)
-
-    def _copy_files(self, node: Node, folder: Path) -> None:
-        """Copies the data directory, and each other file that the node has written, to their paths below `folder`."""
-        folder.mkdir(parents=True)
-        outputs = self._kernel.outputs
-        if data := outputs.machines[node].data:
-            source = self._sandbox.find_data(node.name)
-            shutil.copytree(source, folder / data.lstrip("/"), symlinks=True, copy_function=_copy_regular)
-        for path in sorted({each.place for each in outputs.files.get(node, {}).values()}):
-            if not (data and Path(path).is_relative_to(data)):
-                with suppress(FileNotFoundError, NotADirectoryError):  # the node has deleted it
-                    fd = linux.open_in_root(node.root, path, os.O_PATH)
-                    try:
-                        (copy := folder / path.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
-                        _copy_regular(f"/proc/self/fd/{fd}", str(copy))
-                    finally:
-                        os.close(fd)
-
-
-def _copy_regular(source: str, copy: str) -> None:
-    if stat.S_ISREG(os.stat(source).st_mode):
-        shutil.copyfile(source, copy)
 
 
 def _read_first_buffer(thread: Thread, size_max: int) -> bytes:

@@ -10,7 +10,7 @@ from functools import cache
 
 from sunder.models.syscalls import Call
 
-CLONE_THREAD, CLONE_CHILD_CLEARTID = 0x10000, 0x200000
+CLONE_VM, CLONE_THREAD, CLONE_CHILD_CLEARTID = 0x100, 0x10000, 0x200000
 NEWNS, NEWUTS, NEWIPC, NEWUSER, NEWPID, NEWNET = (1 << bit for bit in (17, 26, 27, 28, 29, 30))
 MS_BIND, MS_REC, MS_PRIVATE = 0x1000, 0x4000, 0x40000
 AT_FDCWD = -100
@@ -122,6 +122,11 @@ def make_folders(root: int, path: str) -> int:
     finally:
         os.close(parent)
     return open_in_root(root, path, os.O_PATH | os.O_DIRECTORY)
+
+
+def find_mount(fd: int) -> str:
+    """Returns the id of the mount through which a file was opened."""
+    return read_proc(os.getpid(), f"fdinfo/{fd}").partition("mnt_id:")[2].split()[0]
 
 
 def read_path(link: str) -> str:

@@ -18,7 +18,8 @@ from typing import NamedTuple
 from sunder.lockstep.supervisor.clock import SECOND
 from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread
 from sunder.lockstep.supervisor.time import REALTIME
-from sunder.lockstep.supervisor.tracee import Address
+from sunder.lockstep.supervisor.tracee import NUMBER, Address
+from sunder.models.syscalls import Call
 
 Key = tuple[int, int]
 """The real device and inode of a file."""
@@ -27,6 +28,8 @@ STAT = struct.Struct("QQQIII4xQqqqqqqqqq")
 DEVICE = os.makedev(8, 0)
 BLOCK_BYTES = 4096
 PYCACHE = "__pycache__"
+TYPE_AT = 18
+"""The offset of the type in a `struct linux_dirent64`."""
 LISTINGS_KEPT = 1_000
 """Later listings are forgotten at their end, so `seekdir` cannot return to them."""
 
@@ -87,7 +90,7 @@ class Metadata:
         """Makes the current call, which writes a `struct stat` to this address. `changes` is as for `execute`."""
         if failed := thread.execute(changes):
             return failed
-        device, inode, links, mode, _, _, special, size, *_, seconds, rest_ns, _, _ = STAT.unpack(
+        device, inode, links, mode, owner, _, special, size, *_, seconds, rest_ns, _, _ = STAT.unpack(
             thread.memory.read(address, STAT.size)
         )
         known, first_ns = self.find(thread.node, (device, inode)), seconds * SECOND + rest_ns
@@ -97,6 +100,10 @@ class Metadata:
             size, links = BLOCK_BYTES, min(links, 1)  # 1 says that the number of subfolders is unknown
         user = thread.users[1] if known.user is None else known.user
         group = thread.groups[1] if known.group is None else known.group
+        if (
+            owner and not thread.node.has_root
+        ):  # only the caller's own files have a real owner here, which is 0
+            user = group = 0
         blocks, times = -(-size // BLOCK_BYTES) * 8, list[int]()
         for time_ns in (known.accessed_ns, known.modified_ns, known.changed_ns):
             times += divmod(first_ns if time_ns is None else time_ns, SECOND)
@@ -120,8 +127,10 @@ class Metadata:
         number = bisect(listings, position, key=lambda each: each.start) - 1
         start, _, entries = listings[number]
         index, content = position - start, bytearray()
+        is_old = thread.registers[NUMBER] == Call.getdents  # it puts the type last
         while index < len(entries) and len(content) + len(entries[index]) <= room:
-            content += entries[index]
+            entry = entries[index]
+            content += entry[:TYPE_AT] + entry[TYPE_AT + 1 :] + entry[TYPE_AT:][:1] if is_old else entry
             index += 1
         os.lseek(fd, start + index, os.SEEK_SET)
         if content:

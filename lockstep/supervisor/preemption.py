@@ -23,8 +23,9 @@ from sunder.lockstep.supervisor.tracee import (
 )
 
 STEPPED = signal.SIGTRAP << 8 | 0x7F
-PREEMPTED, SPINNING, UNDECIDED = -1, -2, -3
-"""What a walk returns, unless the thread stops for another reason. Then it returns that status."""
+PREEMPTED, SPINNING, CYCLING, UNDECIDED = -1, -2, -3, -4
+"""What a walk returns, unless the thread stops for another reason. Then it returns that status. A spinning thread seems
+to wait for another one. A cycling one is proved to."""
 
 CYCLE_MIN, SEARCH_SHARE = 100, 0.1
 """The search for a cycle takes this many steps, and goes on for this share of the time that the thread has computed."""
@@ -43,7 +44,7 @@ def walk(thread: Thread, instructions: int) -> int:
 
 
 def examine(thread: Thread) -> int:
-    """Finds out whether a thread that has not stopped for long is SPINNING.
+    """Finds out whether a thread that has not stopped for long is SPINNING or CYCLING.
 
     The real clock decides when this is called. So a spinning thread is left at a fixed place of its loop. Any other
     thread goes on unchanged, unless it computes for seconds in a tiny loop.
@@ -76,7 +77,7 @@ def _examine_cycle(thread: Thread) -> int:
     cycle, least = seen[:-1], min(seen)
     starts = [at for at, each in enumerate(cycle) if each == least]  # their memory may differ
     status = walk(thread, min(starts, key=lambda at: cycle[at:] + cycle[:at]))
-    return SPINNING if status == PREEMPTED else status
+    return CYCLING if status == PREEMPTED else status
 
 
 def _examine_counting(thread: Thread, *, is_still: bool) -> int:

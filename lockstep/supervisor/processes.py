@@ -9,6 +9,7 @@ import struct
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
+from sunder.lockstep.protocol import Command
 from sunder.lockstep.requests import ChildExit
 from sunder.lockstep.supervisor import clock, entropy, linux, processor
 from sunder.lockstep.supervisor.descriptors import Descriptors, draw_bytes, forget_all
@@ -65,11 +66,13 @@ class Processes:
 
     # Beginnings
 
-    def adopt(self, pid: int, job: Job, user: int, group: int) -> None:
+    def adopt(self, pid: int, job: Job, command: Command) -> None:
         """Follows the first process of a job, which has just called exec."""
         job.first = process = self._add_process(pid, job)
         thread = self._add_thread(pid, process)
+        user, group = command.user, command.group
         thread.users, thread.groups = (user, user, user), (group, group, group)
+        thread.supplementary_groups = command.other_groups
         self.notice_exec(thread)
         # Programs take seeds from the clock, so no two may begin at the same instant.
         random = self._scheduler.get_stream("starts", job.node.name)
@@ -89,6 +92,7 @@ class Processes:
         if process is not parent.process:
             process.next_mapping, parent.is_parent = parent.process.next_mapping, True
             process.name, process.parent_id = parent.process.name, parent.process.local_id
+            process.memory_of = parent.process.pid if flags & linux.CLONE_VM else 0
             process.segv_action = parent.process.segv_action
             process.auxiliary_vector = parent.process.auxiliary_vector
             self._announce(process)
@@ -110,7 +114,7 @@ class Processes:
         process.memory = thread.memory = Memory(process.pid)
         process.next_mapping, process.shared_mappings = FIRST_MAPPING, None
         process.name = linux.read_proc(process.pid, "comm").strip().encode(errors="replace").decode()
-        process.is_fork, process.segv_action = False, b""
+        process.is_fork, process.segv_action, process.memory_of = False, b"", 0
         process.is_lean, process.monitor, process.loops = False, None, set()
         thread.finish_call()
         self._map_clock(thread)

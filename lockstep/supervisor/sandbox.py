@@ -12,6 +12,7 @@ import resource
 import shutil
 import signal
 import socket
+import stat
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
@@ -32,6 +33,7 @@ from sunder.lockstep.supervisor.linux import (
 from sunder.lockstep.supervisor.procfs import FIXED
 from sunder.lockstep.supervisor.scheduler import Node
 from sunder.lockstep.supervisor.tracee import CONT, EXEC, OPTIONS, SEIZE, Tracer
+from sunder.models.disk.journal import list_blocks
 from sunder.models.syscalls import Call
 
 DEVICES = ("null", "zero", "full", "random", "urandom", "tty")
@@ -43,7 +45,11 @@ SYSFS = {
     f"/sys/devices/system/cpu/{name}": f"0-{processor.CORES - 1}\n".encode()
     for name in ("online", "possible", "present")
 }
-FOLDERS = ("/tmp", "/var/tmp", "/var/log", "/run/lock", "/root", "/dev/shm")
+FOLDERS = {"/var/log": 0o755, "/run/lock": 0o755, "/root": 0o755, "/proc": 0o755} | dict.fromkeys(
+    ("/tmp", "/var/tmp", "/dev/shm"), 0o1777
+)
+"""The folders that every node has, with their permissions."""
+MTAB, READ_ONLY = "/etc/mtab", 0o555
 
 LIMITS = {resource.RLIMIT_NOFILE: 16_384, resource.RLIMIT_STACK: 8 << 20, resource.RLIMIT_CORE: 0}
 KEPT_RIGHTS = (0, 1, 3, 4, 5, 6, 7, 8, 10)
@@ -101,6 +107,10 @@ class Sandbox:
         self._own = linux.open_process(os.getpid())
         self._numbers = count()
         self._shared: dict[str, str] = {}
+        self._changes: dict[str, dict[str, Path]] = {}
+        """For each node, the folders that get its changes, by the paths at which it sees them."""
+        self._machine: Machine
+        """The one that is being built."""
         self.filter: Sequence[int] = ()
 
     def find_data(self, name: str) -> Path:
@@ -111,6 +121,7 @@ class Sandbox:
         """Raises Obstacle if a step fails."""
         data = self.find_data(machine.name)
         data.mkdir(parents=True)
+        self._machine, self._changes[machine.name] = machine, {machine.data: data} if machine.data else {}
         linux.mount("tmpfs", str(data), "tmpfs", options=f"size={machine.data_mb}m,mode=755")
         devices = data.with_name("dev")
         devices.mkdir()
@@ -133,7 +144,19 @@ class Sandbox:
             own_clock,
             machine.name == CONTROLLER,
             machine.go_mode,
+            machine.has_root,
         )
+
+    def copy_changes(self, machine: Machine, folder: Path) -> None:
+        """Copies each regular file that a node has made or changed to its path below a new folder. Raises OSError."""
+        folder.mkdir(parents=True)
+        given = {*machine.files, *SYSFS, MTAB, *(each.target for each in machine.mounts)}
+        for target, changes in self._changes[machine.name].items():
+            for below, _, names in os.walk(changes):
+                for source in (Path(below, name) for name in names):
+                    path = os.path.join(target, source.relative_to(changes))
+                    if path not in given and stat.S_ISREG(source.lstat().st_mode):
+                        _copy_with_holes(source, folder / path.lstrip("/"))
 
     def start(self, node: Node, command: Command, streams: Mapping[int, int]) -> tuple[int, int | None]:
         """Returns the id of a new process that has just called exec. If it has ended instead, also returns its status.
@@ -188,6 +211,8 @@ class Sandbox:
         elif mount.sources:
             with needing(f"show {mount.sources[-1]} to the nodes"):
                 self._show_folder(mount, shown)
+        else:
+            self._changes[self._machine.name][mount.target] = shown
         if mount.shared_as:
             self._shared[mount.shared_as] = str(shown)
         return str(shown)
@@ -199,7 +224,10 @@ class Sandbox:
     def _show_folder(self, mount: Mount, shown: Path) -> None:
         """Prefers an overlay, because a bind mount would let nodes use the host's sockets and named pipes."""
         try:
-            _mount_overlay(mount.sources, shown, changes=self._make_folder(), work=self._make_folder())
+            _mount_overlay(
+                mount.sources, shown, changes=(changes := self._make_folder()), work=self._make_folder()
+            )
+            self._changes[self._machine.name][mount.target] = changes
         except OSError:
             if mount.target == "/etc":  # nodes replace some of its files
                 for source in reversed(mount.sources):
@@ -211,8 +239,11 @@ class Sandbox:
                         self._show_entry(mount, name, shown / name)
             elif len(mount.sources) == 1 and mount.target != "/":  # nor can some file systems, such as FAT
                 linux.bind_read_only(mount.sources[0], str(shown))
+                return
             else:
                 raise
+        if not (self._machine.has_root or os.access(mount.sources[-1], os.W_OK)):
+            shown.chmod(READ_ONLY)  # unlike its content, this folder belongs to the caller
 
     def _show_entry(self, parent: Mount, name: str, shown: Path) -> None:
         """Shows a link, a file or a folder, and nothing else."""
@@ -237,6 +268,16 @@ def _mount_overlay(layers: Sequence[str], target: Path, *, changes: Path, work: 
     linux.mount("overlay", str(target), "overlay", options=options)
 
 
+def _copy_with_holes(source: Path, target: Path) -> None:
+    """Tests make sparse files that no disk could hold."""
+    target.parent.mkdir(parents=True, exist_ok=True)
+    with source.open("rb") as old, target.open("wb") as new:
+        for at, block in list_blocks(old.fileno()):
+            new.seek(at)
+            new.write(block)
+        new.truncate(source.stat().st_size)
+
+
 def _has_mounts_below(folder: str) -> bool:
     escaped = re.sub(r"[ \t\n\\]", lambda found: f"\\{ord(found[0]):03o}", os.path.realpath(folder))
     mounts = linux.read_proc(os.getpid(), "mounts").splitlines()
@@ -254,10 +295,10 @@ def _become_machine(machine: Machine, binds: list[tuple[str, str]]) -> None:
     for source, target in others:
         _make_place(target, is_folder=os.path.isdir(source[1:]))
         linux.mount(source[1:], target, flags=MS_BIND | MS_REC)
-    for folder in (*FOLDERS, "/proc"):
+    for folder, mode in FOLDERS.items():
         if not os.path.exists(folder):
             os.makedirs(os.path.realpath(folder))
-            os.chmod(folder, 0o1777 if folder.endswith(("tmp", "shm")) else 0o755)
+            os.chmod(folder, mode if machine.has_root or mode & stat.S_IWOTH else READ_ONLY)
     linux.mount(
         "proc", "/proc", "proc", options="subset=pid"
     )  # all else is invented, or would reach the host
@@ -266,7 +307,7 @@ def _become_machine(machine: Machine, binds: list[tuple[str, str]]) -> None:
         linux.bind_read_only(f"dev/{name}", f"/dev/{name}")
     for path, content in {
         **SYSFS,
-        "/etc/mtab": FIXED["mounts"].encode(),
+        MTAB: FIXED["mounts"].encode(),
         **machine.files,
         **LINKS,
         **machine.links,
@@ -279,6 +320,8 @@ def _become_machine(machine: Machine, binds: list[tuple[str, str]]) -> None:
         else:
             Path(path).write_bytes(content)
             os.chmod(path, 0o755 if content.startswith(b"#!") else 0o644)
+    for folder in () if machine.has_root else ("/", "/run"):
+        os.chmod(folder, READ_ONLY)
     os.chroot(".")
     linux.change_root(root)
 
@@ -308,10 +351,13 @@ def _become_program(
         for kind, wanted in LIMITS.items():
             hard = resource.getrlimit(kind)[1]
             limit = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-            resource.setrlimit(kind, (limit, hard if kind == resource.RLIMIT_STACK else limit))
+            hard = hard if kind == resource.RLIMIT_STACK else limit
+            soft = command.limits.get(kind, limit)
+            resource.setrlimit(kind, (soft if hard == resource.RLIM_INFINITY else min(soft, hard), hard))
+        os.umask(command.umask)
         for right in range(64):
             with suppress(OSError):
-                if right not in KEPT_RIGHTS:
+                if not (node.has_root and right in KEPT_RIGHTS):
                     linux.prctl(linux.PR_CAPBSET_DROP, right)
         processor.trap_rdtsc()
         linux.install_filter(instructions)

@@ -43,7 +43,8 @@ from sunder.models.draws import MOMENT_BITS, Draws
 from sunder.models.failpoints.functions import Function
 from sunder.nemeses.pins import CLIENTS, Kind, Pins
 
-FIRST_MAPPING = 0x6000_0000_0000
+FIRST_MAPPING = 0x7E80_0000_0000
+"""All sanitizers leave the addresses from here on to the program."""
 READING = select.EPOLLIN | select.EPOLLRDNORM | select.EPOLLPRI | select.EPOLLRDHUP | select.EPOLLET
 WRITING = select.EPOLLOUT | select.EPOLLWRNORM
 ERRORS = select.EPOLLERR | select.EPOLLHUP
@@ -72,6 +73,7 @@ class Node:
     clock: Clock
     is_controller: bool
     go_mode: GoMode
+    has_root: bool
     weather_ns: Sequence[int] = ()
     """Equally likely delays of its syncs, and of its messages to other nodes that have weather."""
     processes: list[Process] = field(default_factory=list["Process"])
@@ -141,6 +143,10 @@ class Process:
     """Its exit status, as a shell reports it."""
     unreported: int = 0
     """SIGSTOP or SIGCONT, if another process has sent it, and the parent has not waited for that yet."""
+    memory_of: int = 0
+    """The pid of another process, if it runs in that one's memory."""
+    attached: int = 0
+    """A thread to which it has attached, until it has waited for its stop (leaks.py)."""
     auxiliary_vector: bytes = b""
     segv_action: bytes = b""
     """Its `struct sigaction` for SIGSEGV, if it has a handler (processor.py)."""
@@ -323,6 +329,12 @@ class Scheduler:
         self._serials = count()
         self._poller = select.epoll()
         self._watched: dict[int, tuple[int, Callable[[int], None]]] = {}
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether only the thread that has its turn could ever let another one run."""
+        self.notice_events()
+        return not (self._ready or self._deferred or any(each[2] for each in self._timers))
 
     @property
     def first_node(self) -> Node:

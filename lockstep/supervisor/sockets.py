@@ -15,6 +15,7 @@ from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.addresses import (
     ANY,
     ANY_IPV6,
+    PRIVILEGED_PORTS,
     Endpoint,
     InternetSocket,
     Ports,
@@ -92,7 +93,10 @@ class Sockets:
             return _accept_for_netlink(own)
         if own.local.port:
             return -errno.EINVAL
-        self._bind(descriptor, Endpoint.read(thread, name))
+        wanted = Endpoint.read(thread, name)
+        if wanted.port in PRIVILEGED_PORTS and not thread.node.has_root:
+            return -errno.EACCES
+        self._bind(descriptor, wanted)
         self._gaps.notice_fallback(thread.process, IPV6)
         return 0
 

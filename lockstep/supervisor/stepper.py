@@ -14,10 +14,11 @@ from types import GeneratorType
 from typing import Any
 
 from sunder.history.capture import Event
-from sunder.lockstep.protocol import Start
+from sunder.lockstep.protocol import BEGIN_NS, Hang, Start
 from sunder.lockstep.supervisor import go, preemption, processor
 from sunder.lockstep.supervisor.clock import (
     MS,
+    NEVER,
     RANDOM,
     READING_NS,
     READINGS_LEFT,
@@ -105,12 +106,13 @@ class Stepper:
         """How many instructions such as `rdtsc` have trapped since the last step."""
         self.current: Thread | None = None
 
-    def run(self, job: Job) -> None:
+    def run(self, job: Job, timeout_ns: int) -> Hang | None:
         """Runs all threads until a job ends. Raises Unmodelled if the `current` one does something that has no model."""
-        scheduler = self._scheduler
+        scheduler, end_ns = self._scheduler, BEGIN_NS + timeout_ns
         while job.status is None:
-            if (thread := scheduler.choose()) is None:
-                raise Unmodelled("waits for ever, as all other threads do")
+            if (thread := scheduler.choose()) is None or scheduler.now_ns > end_ns:
+                threads = [(each.process.name, self._describe(each)) for each in job.node.threads.values()]
+                return Hang(min(scheduler.now_ns, end_ns) - BEGIN_NS, thread is None, threads)
             self.current = thread
             node, now_ns = thread.node, scheduler.now_ns
             if node.instant_ns != now_ns:
@@ -125,6 +127,14 @@ class Stepper:
                 self._stall(thread, stall_ns)
             else:
                 self._take_turn(thread)
+        return None
+
+    def _describe(self, thread: Thread) -> str:
+        if thread.process.is_stopped:
+            return "stopped"
+        if thread.call and (number := thread.registers[NUMBER]) in self._table and number != SPIN:
+            return f"waiting in {self._table[number][0]}"
+        return "spinning" if thread.polls else "running"
 
     def _take_turn(self, thread: Thread) -> None:
         scheduler, node, registers = self._scheduler, thread.node, thread.registers
@@ -313,9 +323,10 @@ class Stepper:
                 spread(self._scheduler.get_stream("walks", thread.node.name), 50 * US, 6)
             )
             return "is preempted"
-        if status == preemption.SPINNING:
+        if status in (preemption.SPINNING, preemption.CYCLING):
             thread.polls = max(thread.polls, 10)
-            thread.call = self._scheduler.give_way(thread)
+            is_stuck = status == preemption.CYCLING and not thread.is_signalled and self._scheduler.is_idle
+            thread.call = self._scheduler.stall(NEVER) if is_stuck else self._scheduler.give_way(thread)
             return "spins"
         if not os.WIFSTOPPED(status):
             kernel.processes.notice_end(thread, status, is_alone=number == Call.exit)

@@ -86,6 +86,11 @@ class Stub:
         self._kernel.processes.on_end.append(self._notice_end)
         self._serve()
 
+    def notice_hang(self) -> None:
+        if not self._has_left and (threads := self._debuggee.process.threads):
+            self._print("the command hangs")
+            self._report(threads[0], signal.SIGINT)
+
     def close(self) -> None:
         """Tells the debugger that the run has ended."""
         self._print("the run has ended")

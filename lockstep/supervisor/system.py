@@ -1,7 +1,7 @@
 """The invented machine and its users.
 
 A user namespace without root has only one real user. So the supervisor remembers which ids a thread believes to have,
-and checks no permissions.
+and they decide nothing about files.
 """
 
 from __future__ import annotations
@@ -148,6 +148,8 @@ class System:
         return self.setresgid(thread, real, effective, KEEP if real == KEEP else effective)
 
     def setresgid(self, thread: Thread, real: int, effective: int, saved: int) -> int:
+        if not (thread.node.has_root or {real, effective, saved} <= {KEEP, *thread.groups}):
+            return -errno.EPERM
         thread.groups = _replace(thread.groups, (real, effective, saved))
         return 0
 
@@ -160,7 +162,9 @@ class System:
         return len(groups)
 
     def setgroups(self, thread: Thread, count: int, groups: Address) -> int:
-        """Works for any user, because `setpriv` keeps this right while it changes the user."""
+        """Does not ask for the user, because `setpriv` keeps this right while it changes the user."""
+        if not thread.node.has_root:
+            return -errno.EPERM
         if not 0 <= count <= GROUPS_MAX:
             return -errno.EINVAL
         thread.supplementary_groups = (*sorted(thread.memory.unpack(f"{count}I", groups)),) if count else ()

@@ -128,6 +128,9 @@ def _closes_cycle(wanted: Lock, waiting: list[Lock]) -> bool:
 
 def _take_stop(thread: Thread, pid: int, options: int) -> tuple[int, int] | None:
     """Returns a child that has stopped or continued, and its signal. `pid` selects children as for `wait4`."""
+    if pid == thread.process.attached > 0:
+        thread.process.attached = 0
+        return pid, signal.SIGSTOP
     for child in thread.node.processes:
         option = os.WSTOPPED if child.unreported == signal.SIGSTOP else os.WCONTINUED
         if not (child.unreported and options & option and child.parent_id == thread.process.local_id):

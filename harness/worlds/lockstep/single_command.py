@@ -1,12 +1,17 @@
-"""Runs one command on a single node, once for each seed. There is no controller."""
+"""Runs one command on a single node, as the user's shell would, once for each seed. There is no controller."""
 
 from __future__ import annotations
 
 import os
+import resource
 import select
 import shutil
+import stat
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,90 +20,177 @@ from msgspec.structs import replace
 from sunder.harness.common import scratch, screen
 from sunder.harness.common.dates import Date, to_epoch_ns
 from sunder.harness.common.errors import MachineProblem, UsageError
-from sunder.harness.worlds.lockstep import doctor, inputs, roots, stalls
+from sunder.harness.worlds.lockstep import doctor, roots, stalls
 from sunder.harness.worlds.lockstep.blueprint import RESOLVER
-from sunder.lockstep import Command, End, Machine, Run, Start, SupervisorDied, find_wrong_system, start_run
+from sunder.lockstep import (
+    BYTECODE,
+    Command,
+    Debugger,
+    End,
+    Machine,
+    Mount,
+    Run,
+    Start,
+    SupervisorDied,
+    find_wrong_system,
+    start_run,
+)
 
 NODE, ADDRESS = "n1", "10.0.0.1"
 NSSWITCH = "/etc/nsswitch.conf"
-OUTPUT = "output"
+OUTPUT, FILES = "output.txt", "files"
+
+OF_SHELL = ("_", "OLDPWD", "SHLVL", "SUNDER_PARENT")
+"""These variables change between two commands, although the user has not set them."""
 
 
-class Failure(NamedTuple):
+class Attempt(NamedTuple):
+    """The run of one seed."""
+
     seed: int
     end: End
-    output: bytes
-    """Empty if it has been printed already."""
+    folder: Path
+    """Has OUTPUT, unless that was printed at once. After a failure, it also has FILES."""
+
+    @property
+    def has_failed(self) -> bool:
+        return bool(self.end.status or self.end.hang)
 
 
-def find_failure(
-    words: Sequence[str], seeds: range, date: Date, workers: int, progress: Callable[[list[int]], None]
-) -> Failure | None:
-    """Returns the first failure. With a single seed, prints the output as it comes.
+@dataclass
+class Attempts:
+    """Runs a command with several seeds. With a single one, it prints the output as it comes."""
 
-    `progress` gets the seeds that are running. Raises UsageError or MachineProblem if the command cannot run.
-    """
-    start, waiting, running = _plan(words, date), seeds, dict[Run, int]()
-    with scratch.folder("lockstep") as folder:
+    start: Start
+    seeds: range
+    workers: int
+    debugger: Debugger | None = None
+
+    def run(self, progress: Callable[[list[int]], None]) -> Generator[Attempt]:
+        """Yields each attempt when it ends. Its folder lasts until the next one.
+
+        `progress` gets the seeds that are running. Raises MachineProblem if the command cannot run.
+        """
+        waiting, running = self.seeds, dict[Run, int]()
+        with scratch.folder("lockstep") as folder:
+            try:
+                while waiting or running:
+                    while waiting and len(running) < self.workers:
+                        seed, waiting = waiting[0], waiting[1:]
+                        running[self._launch(seed, folder / str(seed))] = seed
+                    if len(self.seeds) > 1:
+                        progress([*running.values()])
+                    for run in select.select(running, [], [], 1)[0]:
+                        yield self._finish(run, running.pop(run))
+                        shutil.rmtree(run.folder)
+            finally:
+                for run in running:
+                    run.kill()
+
+    @property
+    def has_input(self) -> bool:
+        """Whether the command has got any standard input."""
+        return bool(self.start.stdin or vars(self).get("_piped"))
+
+    @cached_property
+    def _piped(self) -> bytes:
+        """All seeds get the same."""
+        return sys.stdin.buffer.read()
+
+    def _launch(self, seed: int, folder: Path) -> Run:
+        start = replace(
+            self.start,
+            seed=seed,
+            stall_share=stalls.draw_stall_share(seed),
+            is_overloaded=stalls.is_overloaded(seed),
+            preemption_share=stalls.draw_preemption_share(seed),
+            files=str(folder / FILES),
+        )
+        folder.mkdir()
+        with (folder / OUTPUT).open("wb") as file:
+            return start_run(start, folder, sys.stdout.buffer if len(self.seeds) == 1 else file)
+
+    def _finish(self, run: Run, seed: int) -> Attempt:
         try:
-            while waiting or running:
-                while waiting and len(running) < workers:
-                    seed, waiting = waiting[0], waiting[1:]
-                    running[_launch(start, seed, folder / str(seed), is_live=len(seeds) == 1)] = seed
-                if len(seeds) > 1:
-                    progress([*running.values()])
-                for run in select.select(running, [], [], 1)[0]:
-                    if failure := _finish(run, running.pop(run)):
-                        return failure
-                    shutil.rmtree(run.folder)
-        finally:
-            for run in running:
-                run.kill()
-    return None
+            end = run.wait(lambda _: self._piped.hex().encode(), self.debugger)
+        except SupervisorDied as problem:
+            screen.lines((run.folder / OUTPUT).read_text(errors="replace"), sys.stderr)
+            raise MachineProblem(f"Seed {seed}: {problem}") from None
+        if end.obstacle:
+            raise MachineProblem(doctor.explain_obstacle(end.obstacle))
+        return Attempt(seed, end, run.folder)
 
 
-def _plan(words: Sequence[str], date: Date) -> Start:
+def plan(words: Sequence[str], date: Date, timeout_seconds: float) -> Start:
+    """Describes the run of a command, apart from its seed. Raises UsageError if it cannot run."""
     if found := find_wrong_system():
         raise UsageError(f"{doctor.explain_system(found)}: use another machine")
-    if not (program := shutil.which(words[0])):
+    if not shutil.which(words[0]):
         raise UsageError(f"{words[0]} is no program: check its name and your PATH")
-    mounts, links = roots.mount_with_tmp([Path.cwd(), Path(program).resolve().parent])
-    hosts = f"127.0.0.1 localhost\n{ADDRESS} {NODE}\n".encode()
-    files = roots.list_users([]) | RESOLVER | {"/etc/hosts": hosts}
-    files[NSSWITCH] = files[NSSWITCH].replace(
-        b"hosts: files", b"hosts: files dns"
-    )  # tests bring their own DNS servers
-    environment = inputs.list_variables()
-    del environment["PYTHONHASHSEED"]  # the order of sets makes tests flaky, so the seed chooses it
     return Start(
         seed=0,
         epoch_ns=to_epoch_ns(date),
-        machine=Machine(name=NODE, address=ADDRESS, mounts=(*mounts,), links=links, files=files),
-        command=Command(words=(*words,), environment=environment, folder=os.getcwd()),
+        machine=_describe_machine(),
+        command=_describe_command(words),
+        stdin=_read_input(),
+        timeout_ns=round(timeout_seconds * 1e9),
     )
 
 
-def _launch(start: Start, seed: int, folder: Path, *, is_live: bool) -> Run:
-    start = replace(
-        start,
-        seed=seed,
-        stall_share=stalls.draw_stall_share(seed),
-        is_overloaded=stalls.is_overloaded(seed),
-        preemption_share=stalls.draw_preemption_share(seed),
+def _describe_machine() -> Machine:
+    used = [
+        Path.cwd(),
+        *(Path(os.environ.get(name) or "/") for name in ("HOME", "TMPDIR", "XDG_RUNTIME_DIR")),
+    ]
+    mounts, links = roots.mount_with_tmp(used)
+    mounts = [each for each in mounts if not each.target.startswith("/var/")]
+    mounts += [
+        Mount(each, (each,)) for each in ("/var", *sorted({*filter(None, map(_find_own_folder, used))}))
+    ]
+    files = (
+        roots.list_users([]) | RESOLVER | {"/etc/hosts": f"127.0.0.1 localhost\n{ADDRESS} {NODE}\n".encode()}
     )
-    folder.mkdir()
-    with (folder / OUTPUT).open("wb") as file:
-        return start_run(start, folder, sys.stdout.buffer if is_live else file)
+    # Tests bring their own DNS servers.
+    files[NSSWITCH] = files[NSSWITCH].replace(b"hosts: files", b"hosts: files dns")
+    return Machine(
+        name=NODE, address=ADDRESS, mounts=(*mounts,), links=links, files=files, has_root=os.geteuid() == 0
+    )
 
 
-def _finish(run: Run, seed: int) -> Failure | None:
-    try:
-        end = run.wait(print)
-    except SupervisorDied as problem:
-        screen.lines((run.folder / OUTPUT).read_text(errors="replace"), sys.stderr)
-        raise MachineProblem(f"Seed {seed}: {problem}") from None
-    if end.obstacle:
-        raise MachineProblem(doctor.explain_obstacle(end.obstacle))
-    if not (end.status or end.refusal):
+def _find_own_folder(folder: Path) -> str:
+    """An overlay cannot change anything below a folder of another user. So the user's part of a path gets its own."""
+
+    def is_own(each: Path) -> bool:
+        return os.path.isdir(each) and (each.stat().st_uid, each.stat().st_gid) == (
+            os.geteuid(),
+            os.getegid(),
+        )
+
+    path = folder.resolve()
+    top = [path, *takewhile(is_own, (path, *path.parents))][-1]
+    return str(top) if len(top.parts) > 3 and os.path.isdir(top) else ""
+
+
+def _describe_command(words: Sequence[str]) -> Command:
+    # Tools such as pytest look at what earlier runs have left in /tmp, and Python at its `.pyc` files.
+    variables = {"TMPDIR": "/run/tmp", **os.environ, "PYTHONPYCACHEPREFIX": BYTECODE}
+    os.umask(umask := os.umask(0))
+    return Command(
+        words=(*words,),
+        environment={name: value for name, value in sorted(variables.items()) if name not in OF_SHELL},
+        folder=os.getcwd(),
+        user=os.geteuid(),
+        group=os.getegid(),
+        other_groups=(*sorted(os.getgroups()),),
+        umask=umask,
+        limits={
+            each: resource.getrlimit(each)[0] for each in (resource.RLIMIT_NOFILE, resource.RLIMIT_STACK)
+        },
+    )
+
+
+def _read_input() -> bytes | None:
+    """Returns `Start.stdin`. A terminal gives nothing, because nobody could type the same for each seed."""
+    if sys.stdin is None or stat.S_ISCHR((status := os.fstat(0)).st_mode):
         return None
-    return Failure(seed, end, (run.folder / OUTPUT).read_bytes())
+    return os.pread(0, status.st_size, os.lseek(0, 0, os.SEEK_CUR)) if stat.S_ISREG(status.st_mode) else b""

@@ -1,25 +1,36 @@
 """`sunder exec` finds a seed with which a command fails, and repeats it."""
 
 import shlex
+import shutil
 import signal
+import subprocess
 import sys
 import time
 from pathlib import Path
 
 import pytest
-from commands import a_year_later, python, refused
+from commands import a_year_later, environment, python, refused
 
 from sunder.harness.common import exits
 
 EXEC = ("-m", "sunder", "exec")
 RACE = "(echo a >>order) & (echo b >>order) & wait; date +%s%N >&2; cat order; [ $(head -1 order) = a ]"
+DEADLOCK = "import _thread; lock = _thread.allocate_lock(); lock.acquire(); lock.acquire()"
+
+
+def build(folder: Path, source: str, *flags: str) -> str:
+    subprocess.run(
+        ["cc", "-g", "-w", *flags, "-xc", "-", "-o", "test"], input=source.encode(), cwd=folder, check=True
+    )
+    return "./test"
 
 
 @pytest.mark.slow
 def test_a_race_is_found_and_the_printed_command_repeats_it(tmp_path: Path) -> None:
-    found = python(*EXEC, "--seeds", "100", "--", "sh", "-c", RACE, at=tmp_path)
+    found = python(*EXEC, "--seeds", "100", "--out", "kept", "--", "sh", "-c", RACE, at=tmp_path)
     assert found.returncode == exits.INVALID and found.stdout.split()[1:] == ["b", "a"], found.stderr
     repeat = found.stderr.splitlines()[-1].removeprefix("repeat")
+    shutil.rmtree(tmp_path / "kept")
     again = python("-m", *shlex.split(repeat), at=tmp_path, **a_year_later(tmp_path))
     assert (again.returncode, again.stdout) == (exits.INVALID, found.stdout)
     assert not (tmp_path / "order").exists()
@@ -27,15 +38,131 @@ def test_a_race_is_found_and_the_printed_command_repeats_it(tmp_path: Path) -> N
 
 @pytest.mark.slow
 def test_seeds_that_pass_print_nothing_and_do_not_wait(tmp_path: Path) -> None:
-    done = python(*EXEC, "--seed", "5", "--seeds", "2", "sh", "-c", "sleep 1d; echo awake", at=tmp_path)
+    done = python(*EXEC, "--seed", "5", "--seeds", "2", "sh", "-c", "sleep 9m; echo awake", at=tmp_path)
     assert (done.returncode, done.stdout) == (0, "") and done.stderr.endswith("PASSED  seeds 5 to 6\n")
 
 
 @pytest.mark.slow
-def test_a_deadlock_ends_with_its_seed(tmp_path: Path) -> None:
-    code = "import _thread; lock = _thread.allocate_lock(); lock.acquire(); lock.acquire()"
-    done = python(*EXEC, sys.executable, "-Sc", code, at=tmp_path)
-    assert done.returncode == exits.UNKNOWN and "waits for ever" in done.stderr and "--seed 1" in done.stderr
+def test_a_deadlock_is_a_failure(tmp_path: Path) -> None:
+    done = python(*EXEC, sys.executable, "-Sc", DEADLOCK, at=tmp_path)
+    assert done.returncode == exits.INVALID and "no thread can ever run again" in done.stderr
+    assert "has a thread waiting in futex" in done.stderr and "--seed 1" in done.stderr
+
+
+@pytest.mark.slow
+def test_an_endless_loop_is_a_deadlock_too(tmp_path: Path) -> None:
+    done = python(*EXEC, build(tmp_path, "int main() { for (;;); }"), at=tmp_path)
+    assert done.returncode == exits.INVALID and "test has a thread spinning" in done.stderr
+
+
+@pytest.mark.slow
+def test_a_command_that_polls_for_ever_ends_at_the_limit(tmp_path: Path) -> None:
+    done = python(*EXEC, "--timeout", "1m", "sh", "-c", "until [ -e ready ]; do sleep 9; done", at=tmp_path)
+    assert done.returncode == exits.INVALID and "still runs after 1m" in done.stderr
+    assert "--timeout 1m" in done.stderr.splitlines()[-1]
+
+
+@pytest.mark.slow
+def test_the_rate_counts_all_seeds_and_each_failure_keeps_its_files(tmp_path: Path) -> None:
+    done = python(*EXEC, "--seeds", "4", "--keep-going", "--out", "kept", "sh", "-c", RACE, at=tmp_path)
+    kept = sorted((tmp_path / "kept").iterdir())
+    assert done.returncode == exits.INVALID and 0 < len(kept) < 4
+    assert (
+        f"It fails in {len(kept)} of 4 attempts" in done.stderr
+        and f"FAILED  seed {kept[0].name[5:]}:" in done.stderr
+    )
+    for folder in kept:
+        files = [each for each in (folder / "files").rglob("*") if each.is_file()]
+        assert files == [folder / "files" / tmp_path.relative_to("/") / "order"]
+        assert files[0].read_text() == "b\na\n" and (folder / "output.txt").read_text().endswith("b\na\n")
+
+
+@pytest.mark.slow
+def test_the_command_has_the_variables_and_the_rights_of_an_ordinary_user(tmp_path: Path) -> None:
+    script = """
+        echo $PYTHONWARNINGS $XDG_CONFIG_HOME; id -u; umask; ulimit -n
+        mkdir closed; chmod 500 closed; touch mine
+        for command in "touch closed/file" "mkdir /new" "chown 0 mine"; do $command 2>&- || echo refused; done
+    """
+    user = ["unshare", "--user", "--map-user=1000", "--map-group=1000"]
+    words = [
+        *user,
+        "sh",
+        "-c",
+        'umask 27; ulimit -Sn 999; exec "$@"',
+        "-",
+        sys.executable,
+        *EXEC,
+        "sh",
+        "-c",
+        script,
+    ]
+    variables = environment(PYTHONWARNINGS="error", XDG_CONFIG_HOME="/own")
+    output = subprocess.check_output(words, cwd=tmp_path, env=variables, text=True)
+    assert output.split() == ["error", "/own", "1000", "0027", "999", "refused", "refused", "refused"]
+
+
+@pytest.mark.slow
+def test_all_seeds_get_the_standard_input_but_none_waits_for_it_in_vain(tmp_path: Path) -> None:
+    words = [sys.executable, *EXEC, "--seeds", "2", "sh", "-c"]
+    subprocess.run(
+        [*words, '[ "$(cat)" = text ]'], input=b"text", cwd=tmp_path, env=environment(), check=True
+    )
+    with subprocess.Popen([*words, "true"], stdin=subprocess.PIPE, cwd=tmp_path, env=environment()) as child:
+        assert child.wait() == exits.VALID
+
+
+@pytest.mark.slow
+def test_a_folder_that_existed_before_can_be_renamed(tmp_path: Path) -> None:
+    (tmp_path / "fixture" / "inner").mkdir(parents=True)
+    (tmp_path / "fixture" / "inner" / "file").write_text("content")
+    code = "import os; os.rename('fixture', 'aside'); print(*os.listdir(), open('aside/inner/file').read())"
+    assert python(*EXEC, sys.executable, "-Sc", code, at=tmp_path).stdout == "aside content\n"
+    assert (tmp_path / "fixture" / "inner" / "file").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("sanitizer", "mistake", "report"),
+    [("thread", "shared++", "data race"), ("address", "malloc(9)", "9 byte(s) leaked")],
+)
+def test_a_sanitizer_reports_only_real_mistakes(
+    tmp_path: Path, sanitizer: str, mistake: str, report: str
+) -> None:
+    source = f"""
+        #include <pthread.h>
+        #include <stdlib.h>
+        #include <unistd.h>
+        int shared;
+        void *wait(void *_) {{ void *volatile only_on_this_stack = malloc(5); pause(); }}
+        void *work(void *is_wrong) {{ if (is_wrong) {mistake}; return 0; }}
+        int main(int count, char **words) {{
+            pthread_t thread;
+            pthread_create(&thread, 0, wait, 0), pthread_create(&thread, 0, work, words[1]);
+            sleep(1), shared++;
+            return pthread_join(thread, 0);
+        }}
+    """
+    program = build(tmp_path, source, f"-fsanitize={sanitizer}")
+    right, wrong = (python(*EXEC, program, *words, at=tmp_path) for words in ([], ["wrong"]))
+    assert (right.returncode, right.stdout) == (exits.VALID, "")
+    assert wrong.returncode == exits.INVALID and report in wrong.stdout
+
+
+@pytest.mark.slow
+def test_gdb_stops_at_a_breakpoint_and_where_the_command_hangs(tmp_path: Path) -> None:
+    source = "int pause(); void step(int n) {} void stuck() { pause(); } int main() { step(42); stuck(); }"
+    (tmp_path / "script").write_text("break step\ncontinue\nprint n\ncontinue\nbacktrace\n")
+    wrapped = ("sh", "-c", f"{build(tmp_path, source)}; true")
+    done = python(*EXEC, "--process", "test", "--script", "script", *wrapped, at=tmp_path)
+    assert done.returncode == exits.INVALID and "$1 = 42" in done.stdout and " in stuck " in done.stdout, (
+        done.stderr
+    )
+    assert " in stuck " in python(*EXEC, "--stacks", *wrapped, at=tmp_path).stdout
+
+
+def test_a_debugger_needs_a_single_seed() -> None:
+    assert "give only --seed" in refused(["exec", "--seeds", "2", "--stacks", "true"])
 
 
 @pytest.mark.slow
@@ -56,6 +183,11 @@ def test_a_missing_program_is_no_failure_of_a_seed() -> None:
 @pytest.mark.slow
 def test_a_failure_names_the_gap_that_may_explain_it(tmp_path: Path) -> None:
     assert "cat asked for /proc/slabinfo" in python(*EXEC, "cat", "/proc/slabinfo", at=tmp_path).stderr
+    survivor = "import os, time\ntry: os.pidfd_open(1)\nexcept OSError: time.sleep(2)\nexit(1)"
+    assert (
+        "refused the system call pidfd_open"
+        in python(*EXEC, sys.executable, "-c", survivor, at=tmp_path).stderr
+    )
 
 
 @pytest.mark.slow
