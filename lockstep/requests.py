@@ -13,6 +13,7 @@ from sunder.models.links import Quality, Train
 from sunder.models.wallclock import Deviation
 from sunder.nemeses.base import Link
 from sunder.nemeses.network import Impair
+from sunder.nemeses.partition import Mode
 from sunder.nemeses.pins import Pins
 
 State = Literal["running", "paused", "dead"]
@@ -218,7 +219,14 @@ class Supervisor(Protocol):
         """Gives a node a new IPv4 address. Returns the names of all machines, whose files may still have the old one."""
         ...
 
-    def partition(self, links: Sequence[Link], *, rejects: bool = False) -> int:
+    def await_message(self, nodes: Sequence[str], count: int, limit_ns: int) -> Link | None:
+        """Blocks the calling thread until these nodes send each other their `count`-th message, and returns its link.
+
+        Returns None after `limit_ns`.
+        """
+        ...
+
+    def partition(self, links: Sequence[Link], mode: Mode = "drop") -> int:
         """Cuts these links, and heals all others. Returns how many packets the previous partition has stopped."""
         ...
 

@@ -11,8 +11,20 @@ from msgspec.structs import replace
 
 from sunder.history.generator import NEVER
 from sunder.nemeses import partition, series
+from sunder.nemeses.disk import HANGS, SlowFsync
 from sunder.nemeses.draw import Draw, choose, log_uniform, shuffle_items
-from sunder.nemeses.failpoint import HOLD_NS_MAX, WAIT_NS_MAX, AtFailpoint, FailpointFault, HoldAtFailpoint
+from sunder.nemeses.failpoint import (
+    ANY_MOMENT,
+    HOLD_NS_MAX,
+    STOP_HOLD_NS_MIN,
+    WAIT_NS_MAX,
+    AtFailpoint,
+    ErrorAtFailpoint,
+    FailpointFault,
+    HoldAtFailpoint,
+    StopAtFailpoint,
+    vary_error,
+)
 from sunder.nemeses.fault import Disruption, Partition, Pause, Settle, Wipe, undo
 from sunder.nemeses.plan import CRASHES, Injections, Scope
 from sunder.nemeses.rotation import HARD_CRASHES, Rotation
@@ -29,6 +41,7 @@ SHARES = {
     "membership": 3,
     "network": 2,
     "disk-full": 2,
+    "stop": 2,
 }
 """How likely each family is, if the others have the share 1. Partitions, crashes and new members set off the most code. A
 crash at a failpoint meets far more narrow windows than one at a random time."""
@@ -53,11 +66,17 @@ AIMS = (LEADER, LEADER, VICTIM, "")
 ROTATION_EVERY, QUIET_EVERY, RELAY_EVERY = 2, 4, 2
 """One round in so many is a rotation, and one of the others is quiet. One crash in so many is part of a relay."""
 
+HALF_ALIVE_EVERY = 4
+"""Once each state of a half-alive leader has had its round, one round in so many tests another."""
+
 SEPARATIONS = ("partition", "pause")
 """The families that let a node fall behind, while it keeps its memory and its clients."""
 
 AWAY = (*SEPARATIONS, *CRASHES)
 """The families that can take one node out of the cluster."""
+
+DISK_ERRORS = ("disk-full", "fsync")
+"""The families whose damage may stay hidden until a node reads its files again."""
 
 NEED_TRAFFIC = ("network", "disk-full", "slow-disk")
 """The families that have no effect unless the nodes write or send something meanwhile."""
@@ -81,6 +100,22 @@ def pair_families(order: Sequence[str]) -> list[str]:
     ]
 
 
+def plan_last_crash(
+    families: Collection[str], nodes: tuple[str, ...], after: TimedFault, draw: Draw
+) -> list[TimedFault]:
+    """Returns a round that follows the step `after`, and crashes all nodes, or nothing. The final reads then test the disks.
+
+    It exists for databases that ignore an error of their disk, and go on from memory. Half of the other runs end without
+    it, because a restart would also repair what is wrong only in memory.
+    """
+    family = next((each for each in ("power", "kill") if each in families), "")
+    if not (family and nodes) or ({*DISK_ERRORS}.isdisjoint(families) and draw("last-crash") % 2):
+        return []
+    crash, order = CRASHES[family](nodes), SERIES_MAX * (after.order // SERIES_MAX + 1)
+    steps = (crash, undo(crash), Settle())
+    return [TimedFault(after.time + 1 + at, each, order + at) for at, each in enumerate(steps)]
+
+
 class DenseInjections(Injections):
     """Chooses the injections of dense rounds.
 
@@ -98,6 +133,7 @@ class DenseInjections(Injections):
         self._delays_ns = election_ns // 20, 3 * election_ns
         self._lengths = choose(LENGTHS, draw, "lengths")
         self._is_quiet = self._is_in_hold = False
+        self._half_alive_tests = 0
         self._held_until_ns = 0
         """The end of the latest hold that spans other faults."""
 
@@ -122,9 +158,38 @@ class DenseInjections(Injections):
             self._rotate(at_ns)
         else:
             self._is_quiet = is_tested and not draw("quiet", self._burst) % QUIET_EVERY
+            at_ns = self._plan_half_alive_leader(at_ns)
             for _ in range(choose(INJECTIONS, draw, "injections", self._burst)):
                 at_ns = self._plan_after(at_ns, is_first=len(self._events) == known)
         return 1 + max(at_ns, self._held_until_ns, *(each.time for each in self._events[known:]))
+
+    def _plan_half_alive_leader(self, at_ns: int) -> int:
+        """Lets some rounds begin with a leader that is deaf, or whose disk hangs. Returns when it has recovered.
+
+        It exists for leaders that keep sending heartbeats, although they can serve nobody (Valkey #3861).
+        """
+        self.number += 1
+        scope = self._scope
+        hit = (
+            (LEADER,)
+            if scope.leader
+            else shuffle_items(scope.nodes, self._draw, "half-alive", self.number)[:1]
+        )
+        faults = {
+            "deaf": partition.deafen(scope.of("partition", self._part), hit),
+            "hung-disk": SlowFsync(hit, HANGS),
+        }
+        possible = [faults[each] for each in scope.half_alive_states if faults[each].family in self._allowed]
+        is_due = self._half_alive_tests < len(possible) or self._is("half-alive", HALF_ALIVE_EVERY)
+        if self._is_quiet or scope.protected or not (possible and is_due):
+            return at_ns
+        self._half_alive_tests += 1
+        fault = possible[-self._half_alive_tests % len(possible)]
+        self._uses[fault.family] += 1
+        self._add(
+            [TimedFault(0, fault), TimedFault(1, undo(fault), awaits_write_ns=self._failover_ns)], at_ns
+        )
+        return at_ns + 2
 
     @property
     def _patience_ns(self) -> int:
@@ -135,12 +200,10 @@ class DenseInjections(Injections):
         """Plans one injection, which overlaps the earlier ones if their locks allow that. Returns when it begins."""
         self.number += 1
         families = self._list_families()
-        name = choose(
-            [f for f in families if not self._uses[f]] or list_lots(families),
-            self._draw,
-            "family",
-            self.number,
-        )
+        # Rotations use few families, and use them often. So every second other injection goes to the one that is behind.
+        behind = min(families, key=lambda f: self._uses[f] / SHARES.get(f, 1))
+        lots = [behind] if self._is("behind", 2) else list_lots(families)
+        name = choose([f for f in families if not self._uses[f]] or lots, self._draw, "family", self.number)
         self._uses[name] += 1
         is_relay = name in CRASHES and name in self._list_away() and self._is("relay", RELAY_EVERY)
         is_cornered = name == "wipe" and "partition" in self._list_away() and self._is("corner", 2)
@@ -196,9 +259,24 @@ class DenseInjections(Injections):
             hold_ns = min(self._span(LASTING_HOLD, "hold"), HOLD_NS_MAX)
             self._held_until_ns = max(self._held_until_ns, at_ns + hold_ns)
             return [TimedFault(0, replace(fault, hold_ns=hold_ns, lasting=True))]
+        if not isinstance(fault, HoldAtFailpoint) and (other := self._vary_outcome(fault)):
+            return [TimedFault(0, other), *heals]
         if not isinstance(fault, HoldAtFailpoint) and self._is("flushes", 2):
             fault = replace(fault, hold_ns=min(self._span(FLUSH_HOLD, "hold"), HOLD_NS_MAX))
         return [TimedFault(0, fault), *heals]
+
+    def _vary_outcome(self, crash: FailpointFault) -> FailpointFault | None:
+        """Often replaces a crash by a file operation that fails once, or by SIGTERM. Either leads into code that rarely runs.
+
+        They exist for errors that are ignored or mistaken for the end of a file, and for shutdowns that overtake a thread.
+        """
+        nodes, wait_ns, during = crash.nodes, crash.wait_ns, crash.during
+        if self._scope.can_fail_calls and self._is("error", 3):
+            error = ErrorAtFailpoint(nodes, ANY_MOMENT, crash.hold_ns, wait_ns, during)
+            return vary_error(error, self._draw, self.number)
+        if "stop" not in self._scope.excluded and self._is("stops", 3):
+            return StopAtFailpoint(nodes, "", STOP_HOLD_NS_MIN + crash.hold_ns, wait_ns, during)
+        return None
 
     def _relay(self, crash: str, length_ns: int) -> list[TimedFault]:
         """One node misses some writes, and then nodes crash that have just acknowledged them.

@@ -11,6 +11,8 @@ from sunder.nemeses.draw import Draw, between, shuffle_items
 from sunder.nemeses.process import PowerLoss, Restart, some
 
 SLOWER_MIN, SLOWER_MAX = 5, 60
+HANGS = 1_000_000
+"""With this factor, an fsync lasts until the heal."""
 FLIPS_MAX = 100_000
 RANDOM_FLIPS_MAX = 4
 CREEP_FLIPS = 2_000
@@ -89,6 +91,10 @@ class SlowFsync(OfNodes, frozen=True, tag="slow-fsync"):
     family, heal, effect = "slow-disk", MendDisk, "disk slow"
 
     factor: int
+
+    @property
+    def hangs(self) -> bool:
+        return self.factor >= HANGS
 
     def problem(self) -> str:
         return "" if self.factor > 1 else "`factor` must be at least 2"

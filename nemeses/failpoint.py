@@ -1,7 +1,8 @@
 """Faults at a failpoint inside the database's program: a function, a file operation or a log line.
 
-One thread is held at the failpoint, while the others go on. Then the node is killed, loses power, or goes on too. The
-failpoints are known only when the program runs, so the plan leaves them open, and `Catalog` chooses them during the run.
+One thread is held at the failpoint, while the others go on. Then the node is killed, is stopped, loses power, or goes on
+too. Or the file operation at the failpoint fails. The failpoints are known only when the program runs, so the plan leaves
+them open, and `Catalog` chooses them during the run.
 
 The purposes of the random numbers begin with `point`. Other names would give other numbers, also in a replay.
 """
@@ -12,10 +13,10 @@ import re
 from collections import Counter
 from collections.abc import Collection, Mapping
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from sunder.nemeses.base import OfNodes, family
-from sunder.nemeses.draw import Draw, log_uniform, shuffle_items
+from sunder.nemeses.draw import Draw, choose, log_uniform, shuffle_items
 from sunder.nemeses.process import Restart
 
 HOLD_MS_MIN, HOLD_MS_MAX = 3, 300
@@ -43,6 +44,17 @@ MOMENTS = {
 }
 """The kinds of failpoints that most databases have, with their weights. A kind weighs more if data is gone or can be torn
 there, or if it shows a change of state. A fault at a random time often meets those of weight 1."""
+
+ERRORS = {"open": "EMFILE", "create": "EMFILE", "allocate": "ENOSPC", "mkdir": "ENOSPC"} | dict.fromkeys(
+    ("read", "write", "sync", "rename", "link", "truncate", "delete"), "EIO"
+)
+"""The file operations that can fail, each with its error. Only such a fault sees `open` and `read`."""
+ANY_OPERATION, USUAL_OPERATIONS = "before *", ("before write *", "before sync *")
+RECOVERY_OPERATIONS = (("before read *", 16), (ANY_OPERATION, 64))
+"""The operations of which one fails in a recovery, each with the most that are counted."""
+
+STOP_HOLD_NS_MIN = 50_000_000
+"""sunder needs up to this long to notice the held thread, and to send the signal."""
 
 ANY_MOMENT = "any moment"
 """As the name of a failpoint, this lets sunder choose among the MOMENTS. Unlike functions, they need no time for learning."""
@@ -100,7 +112,36 @@ class PowerLossAtFailpoint(CrashAtFailpoint, frozen=True, tag="power-loss-at-fai
     effect = "power lost"
 
 
-FailpointFault = HoldAtFailpoint | KillAtFailpoint | PowerLossAtFailpoint
+class StopAtFailpoint(CrashAtFailpoint, frozen=True, tag="stop-at-failpoint"):
+    """Holds one thread at a failpoint, and sends SIGTERM meanwhile. The other threads begin to shut down without it."""
+
+    effect = "stopped"
+
+    hold_ns: int = 2 * STOP_HOLD_NS_MIN
+
+    def problem(self) -> str:
+        return super().problem() or ("" if self.hold_ns >= STOP_HOLD_NS_MIN else "hold must be at least 50ms")
+
+
+class ErrorAtFailpoint(CrashAtFailpoint, frozen=True, tag="error-at-failpoint"):
+    """Lets one file operation fail without any effect, while later ones work. Kills the process `hold_ns` later.
+
+    The process may exit before that, if it logs the error. Lockstep only.
+    """
+
+    effect = "file error, then killed"
+
+    failpoint: str = ANY_MOMENT
+    skip: int = 0
+    """How many operations pass the failpoint before the one that fails."""
+
+    def problem(self) -> str:
+        if not (self.failpoint == ANY_MOMENT or self.failpoint.startswith("before ")):
+            return "only a file operation can fail: name a failpoint such as `before write *`"
+        return super().problem() or ("" if self.skip >= 0 else "skip cannot be negative")
+
+
+FailpointFault = HoldAtFailpoint | KillAtFailpoint | PowerLossAtFailpoint | StopAtFailpoint | ErrorAtFailpoint
 
 
 @family("processes", color="kill")
@@ -119,6 +160,15 @@ def add_power_loss(fault: KillAtFailpoint, draw: Draw, number: int) -> KillAtFai
     if draw("point-power", number) % 2:
         return fault
     return PowerLossAtFailpoint(**asdict(fault))
+
+
+def vary_error(fault: ErrorAtFailpoint, draw: Draw, number: int) -> ErrorAtFailpoint:
+    """In half of the cases, lets one of the first file operations of a recovery fail instead. Most reads happen there."""
+    if draw("point-recovery", number) % 2:
+        return fault
+    failpoint, most = choose(RECOVERY_OPERATIONS, draw, "point-operations", number)
+    skip = log_uniform(1, most, draw, "point-skip", number) - 1
+    return replace(fault, failpoint=failpoint, starting=True, skip=skip)
 
 
 def _draw_share(draw: Draw, *identity: object) -> float:
@@ -177,7 +227,21 @@ def describe_injection(fault: FailpointFault) -> str:
     place, hold = describe_place(fault.failpoint), f"{fault.hold_ns / 1e6:g} ms"
     if isinstance(fault, HoldAtFailpoint):
         return f"{fault.effect} {place}, for {hold}"
-    return f"{fault.effect} {place}{' while starting' if fault.starting else ''}, after {hold}"
+    start = " while starting" if fault.starting else ""
+    if isinstance(fault, ErrorAtFailpoint):
+        operation = fault.failpoint.removeprefix("before ")
+        return f"`{operation}` fails once with {find_error(fault.failpoint)}{start}; killed {hold} later"
+    if isinstance(fault, StopAtFailpoint):
+        return f"{fault.effect}{start}, with a thread held {place} for {hold}"
+    return f"{fault.effect} {place}{start}, after {hold}"
+
+
+def find_error(failpoint: str) -> str:
+    """
+    >>> find_error("before create snap/#.tmp"), find_error("before *")
+    ('EMFILE', 'an error')
+    """
+    return ERRORS.get(failpoint.removeprefix("before ").partition(" ")[0], "an error")
 
 
 def _name_package(failpoint: str) -> str:
@@ -226,6 +290,15 @@ class Catalog:
         return [
             kind for kind in DESTRUCTIVE if sum(self.hits[name] for name in names[kind]) < EXPLORING_HITS_MAX
         ]
+
+    def choose_operations(self, draw: Draw, number: int) -> list[str]:
+        """Returns the file operations to fail: one that has been seen and seldom hit, and the rare kinds that have not."""
+        known = fnmatch.filter(self.seen, ANY_OPERATION)
+        known.sort(
+            key=lambda name: -math.log(_draw_share(draw, "error", number, name)) * (1 + self.hits[name])
+        )
+        kinds = (f"before {verb} *" for verb in ERRORS)
+        return [*known[:1], *(k for k in kinds if k not in USUAL_OPERATIONS and not fnmatch.filter(known, k))]
 
     def choose(
         self, draw: Draw, number: int, usual: Collection[str] = (), preferred: Collection[str] = ()

@@ -21,7 +21,13 @@ from sunder.nemeses.disk import (
     Snapshot,
     Wipe,
 )
-from sunder.nemeses.failpoint import HoldAtFailpoint, KillAtFailpoint, PowerLossAtFailpoint
+from sunder.nemeses.failpoint import (
+    ErrorAtFailpoint,
+    HoldAtFailpoint,
+    KillAtFailpoint,
+    PowerLossAtFailpoint,
+    StopAtFailpoint,
+)
 from sunder.nemeses.membership import Join, Leave, Replace, SettleRing
 from sunder.nemeses.network import Impair, ResetConnections, RestoreLinks
 from sunder.nemeses.partition import HealPartition, Partition
@@ -78,6 +84,8 @@ Disruption = (
     | HoldAtFailpoint
     | KillAtFailpoint
     | PowerLossAtFailpoint
+    | StopAtFailpoint
+    | ErrorAtFailpoint
     | Custom
 )
 """All faults except heals. Each of them is healed later."""

@@ -6,6 +6,8 @@ from typing import Literal
 from sunder.nemeses.base import Base, Link, family, itself
 from sunder.nemeses.draw import Draw, shuffle_items
 
+Mode = Literal["drop", "reject", "hold"]
+
 
 class HealPartition(Base, frozen=True, tag="heal-partition"):
     """Removes the partition."""
@@ -17,14 +19,15 @@ class Partition(Base, frozen=True, tag="partition"):
     """Blocks these links between nodes, and unblocks all other links. Clients still reach every node.
 
     `shape` is only a description, such as `halves` or `one-way`. The mode `drop` discards packets silently, and
-    `reject` answers them with a reset.
+    `reject` answers them with a reset. `hold` delivers messages the moment the partition ends, but lets no new connection
+    begin. Only lockstep can do that. Other worlds drop them, and TCP sends them again a little later.
     """
 
     family, heal, effect = "partition", HealPartition, "cut off"
 
     shape: str
     blocked: tuple[Link, ...]
-    mode: Literal["drop", "reject"] = "drop"
+    mode: Mode = "drop"
 
     def problem(self) -> str:
         return itself(self.blocked) if self.blocked else "it cuts no link: name nodes on both sides"
@@ -73,6 +76,15 @@ def one_way(nodes: tuple[str, ...]) -> set[Link]:
     """Drops all packets from a minority of the nodes to the majority. Packets in the other direction still arrive."""
     middle = max(1, len(nodes) // 2)
     return {(a, b) for a in nodes[:middle] for b in nodes[middle:]}
+
+
+def deafen(nodes: tuple[str, ...], deaf: tuple[str, ...], mode: Mode = "drop") -> Partition:
+    """Lets some of the nodes send, but not receive.
+
+    >>> deafen(("a", "b", "c"), ("c",)).blocked
+    (('a', 'c'), ('b', 'c'))
+    """
+    return Partition("one-way", tuple((b, a) for a, b in block_links("one-way", nodes, deaf)), mode)
 
 
 def half_healed(cut: Partition, draw: Draw, number: int) -> Partition:

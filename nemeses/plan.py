@@ -12,7 +12,7 @@ from sunder.history.op import BACKUP
 from sunder.nemeses import client, disk, membership, partition, series
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
-from sunder.nemeses.failpoint import KillAtFailpoint, add_power_loss
+from sunder.nemeses.failpoint import ErrorAtFailpoint, KillAtFailpoint, add_power_loss
 from sunder.nemeses.fault import (
     DESTRUCTIVE,
     FAMILY,
@@ -31,6 +31,7 @@ from sunder.nemeses.fault import (
     Settle,
     SettleRing,
     Stop,
+    tag_of,
     undo,
 )
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
@@ -87,6 +88,17 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
     """Whether faults can be aimed at the leader."""
     protected: tuple[str, ...] = ()
     """Nodes whose links may fail, but which must not be stopped or damaged themselves."""
+    excluded: tuple[str, ...] = ()
+    """The families and faults after which the database guarantees nothing."""
+    sees_calls: bool = False
+    """Whether the world can let one system call fail, hold messages back, and count them."""
+    half_alive_states: tuple[str, ...] = ()
+    """The states of a leader in which the others must take over: `deaf` and `hung-disk`."""
+
+    @property
+    def can_fail_calls(self) -> bool:
+        """A database that does not survive a full disk survives no other error of a file either."""
+        return self.sees_calls and {"disk-full", tag_of(ErrorAtFailpoint)}.isdisjoint(self.excluded)
 
     def of(self, family: str, part: int) -> tuple[str, ...]:
         found = (*self.nodes, *self.spares, *(self.supporting if family in SUPPORT_FAMILIES else ()))

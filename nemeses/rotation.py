@@ -8,7 +8,8 @@ forgotten or got wrong becomes the state of the cluster, and clients can see it.
     n2       X |away--------|
     n3                    X             |away---      X: the pivot may crash, best at a failpoint
 
-A turn comes after the majority has acknowledged a write, or else amid its failover.
+A turn comes after the majority has acknowledged a write, or else amid its failover. In some rotations, each turn comes at
+a random message instead.
 """
 
 from collections.abc import Sequence
@@ -19,15 +20,25 @@ from sunder.nemeses.failpoint import (
     ANY_MOMENT,
     HOLD_NS_MAX,
     WAIT_NS_MAX,
+    ErrorAtFailpoint,
     HoldAtFailpoint,
     KillAtFailpoint,
     PowerLossAtFailpoint,
+    vary_error,
 )
 from sunder.nemeses.fault import Action, Disruption, Partition, Pause, undo
-from sunder.nemeses.partition import block_links
+from sunder.nemeses.partition import block_links, deafen
 from sunder.nemeses.plan import CRASHES, Scope
 from sunder.nemeses.schedule import TimedFault
-from sunder.nemeses.target import FOLLOWER, LEADER, MINORITY_WITH_LEADER, MINORITY_WITHOUT_LEADER, VICTIM
+from sunder.nemeses.target import (
+    FOLLOWER,
+    LEADER,
+    MINORITY_WITH_LEADER,
+    MINORITY_WITHOUT_LEADER,
+    RECEIVER,
+    SENDER,
+    VICTIM,
+)
 
 HARD_CRASHES = ("kill", "power")
 
@@ -46,6 +57,12 @@ ARRIVAL = 0.02
 
 HOLD = 0.15
 """A thread is held until the next fault has hit its node."""
+
+AFTER_ERROR = (0.005, 0.1)
+"""How long a pivot goes on after one of its file operations has failed."""
+
+COUNTED_EVERY, MESSAGES = 5, (1, 16)
+"""One rotation of three nodes in so many counts messages, and each of its turns comes at one between these limits."""
 
 Nodes = tuple[str, ...]
 
@@ -68,6 +85,8 @@ class Rotation:
         self._recovered: Nodes = ()
         """The pivot of the last turn, if it is to crash again."""
         self._order = [*shuffle_items(self.scope.nodes, self.draw, "order")]
+        if self.scope.sees_calls and len(self._order) == 3 and self._is("counted", COUNTED_EVERY):
+            return self._plan_counted()
         with_leader = self._is("leader", 2)
         first = self._pick_node(with_leader) if failover_ns else self._pick_minority(with_leader)
         self._add(away := self._take_away(first))
@@ -78,6 +97,23 @@ class Rotation:
             elif self._recovered or not (with_leader and self._is("amid-failover", 4)):
                 self._awaits_ns = self.patience_ns
             away, with_leader = self._plan_turn(away)
+        self._awaits_ns = self.patience_ns
+        self._add(undo(away))
+        return self._steps
+
+    def _plan_counted(self) -> list[TimedFault]:
+        """Each turn takes away the sender of a message. A cluster without a leader is silent, so most land in an election.
+
+        It exists for Raft's `vote-not-saved` and `commit-old-term`, which need several leaders that have only just won.
+        """
+        self._add(away := self._take_away(self._pick_node(is_leader=True)))
+        for _ in range(max(TURNS)):
+            self._turn += 1
+            earlier, count = away, log_uniform(*MESSAGES, self.draw, "messages", self._turn)
+            self._add(away := self._take_away((SENDER,)), awaits_messages=count)
+            crashes = [self._crash((RECEIVER,), "")] if self._crashes and self._is("crash", 2) else []
+            for each in (*crashes, *_list_heals(earlier, away), *map(undo, crashes)):
+                self._add(each)
         self._awaits_ns = self.patience_ns
         self._add(undo(away))
         return self._steps
@@ -118,9 +154,8 @@ class Rotation:
                 self._gap = self._span(AMID_RETURN)
             nodes = self._pick_minority(with_leader)
         self._add(away := self._take_away(nodes))
-        is_replaced = isinstance(earlier, Partition) and isinstance(away, Partition)
-        if not (returns_first or is_replaced):
-            self._add(undo(earlier))
+        for heal in () if returns_first else _list_heals(earlier, away):
+            self._add(heal)
         if crash:
             self._add(undo(crash))
         return away, with_leader or crash is not None or activity == FAILOVER
@@ -133,8 +168,9 @@ class Rotation:
         if (family := choose(families, self.draw, "family", self._turn)) != "partition":
             return CRASHES.get(family, Pause)(nodes)
         everyone = self.scope.of(family, 0)
-        if self._turn and self._is("deaf", 6):  # their last messages arrive, and the answers come late
-            return Partition("one-way", tuple((b, a) for a, b in block_links("one-way", everyone, nodes)))
+        # Their last messages arrive, and the answers come after the others have moved on (`late-answer-confirms`).
+        if self._turn and self._is("deaf", 4):
+            return deafen(everyone, nodes, "hold" if self.scope.sees_calls else "drop")
         return Partition(
             "isolate", block_links("isolate", everyone, nodes), "reject" if self._is("reject", 4) else "drop"
         )
@@ -143,6 +179,10 @@ class Rotation:
         """With an `activity`, the crash waits for one of its moments."""
         if not activity:
             return CRASHES[choose(self._crashes, self.draw, "crash-family", self._turn)](pivot)
+        if activity == WRITES and self.scope.can_fail_calls and self._is("error", 4):
+            after_ns = min(int(self._span(AFTER_ERROR) * self.election_ns), HOLD_NS_MAX)
+            error = ErrorAtFailpoint(pivot, ANY_MOMENT, after_ns, self._wait_ns(activity), activity)
+            return vary_error(error, self.draw, self._turn)
         kind = (
             PowerLossAtFailpoint if "power" in self._crashes and not self._is("kill", 4) else KillAtFailpoint
         )
@@ -169,10 +209,12 @@ class Rotation:
         self._order = rest + picked
         return tuple(sorted(picked))
 
-    def _add(self, fault: Action) -> None:
+    def _add(self, fault: Action, *, awaits_messages: int = 0) -> None:
         """Adds a step with the gap and the wait that were set for it."""
         at_ns = self._steps[-1].time + int(self._gap * self.election_ns) if self._steps else 0
-        self._steps.append(TimedFault(at_ns, fault, awaits_write_ns=self._awaits_ns))
+        self._steps.append(
+            TimedFault(at_ns, fault, awaits_write_ns=self._awaits_ns, awaits_messages=awaits_messages)
+        )
         self._gap, self._awaits_ns = AT_ONCE, 0
 
     def _wait_ns(self, activity: str) -> int:
@@ -184,3 +226,8 @@ class Rotation:
 
     def _is(self, purpose: str, every: int) -> bool:
         return self.draw(purpose, self._turn) % every == 0
+
+
+def _list_heals(earlier: Disruption, later: Disruption) -> list[Action]:
+    """Returns what ends the earlier fault. A partition replaces another one by itself."""
+    return [] if isinstance(earlier, Partition) and isinstance(later, Partition) else [undo(earlier)]

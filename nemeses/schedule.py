@@ -24,7 +24,7 @@ from sunder.history.generator import (
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.journal import UNDECODABLE, describe_decoding_error
 from sunder.history.op import NEMESIS
-from sunder.nemeses.failpoint import WAIT_NS_MAX, AtFailpoint, CrashAtFailpoint
+from sunder.nemeses.failpoint import WAIT_NS_MAX, AtFailpoint, CrashAtFailpoint, ErrorAtFailpoint
 from sunder.nemeses.fault import Action, Disruption, Heal, Restart, Settle, tag_of, takes_nodes, undo
 from sunder.nemeses.pins import Pins
 from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolve_targets
@@ -98,6 +98,8 @@ class TimedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     """Whether this step began before an earlier one was proved. A replay does not wait for that proof either."""
     awaits_write_ns: int = 0
     """In a dense plan, how long this step waits for an acknowledged write. It is injected right after that write."""
+    awaits_messages: int = 0
+    """Likewise, the step is injected as the nodes that are not away send each other so many messages."""
     leader: str = ""
     lookahead: Lookahead | None = None
     """The leader and the lookahead in the original run, if its world repeats exactly."""
@@ -228,6 +230,8 @@ def _pin_failpoint(o: Operation, fault: Action) -> Action:
     An exact schedule arms the failpoint at the original time, and turns a miss into a wait of the same length.
     """
     if not isinstance(fault, AtFailpoint) or o.complete is None or o.type != "ok":
+        return fault
+    if isinstance(fault, ErrorAtFailpoint) and fault.skip:  # the count needs its pattern
         return fault
     seen = msgspec.convert(o.complete.value, _FailpointEvidence).after
     if LOOKAHEAD in o.invoke.meta and seen.delay_ns is not None:

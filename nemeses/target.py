@@ -26,6 +26,9 @@ LAST = "last to answer"
 VICTIM = "last victim"
 """The target that stands for the node that the latest fault has hit."""
 
+SENDER, RECEIVER = "last sender", "last receiver"
+"""The targets for the two ends of the message that a step has waited for."""
+
 FOLLOWER = "follower"
 """The target that stands for a random node other than the leader."""
 
@@ -51,7 +54,7 @@ def primaries_of(key: str) -> str:
 def is_late(name: str) -> bool:
     """Whether this is a target and not a node. The nodes that a target stands for are known only when the fault is
     due."""
-    return name in (LEADER, LAST, VICTIM) or bool(group_of(name)) or bool(key_of(name))
+    return name in (LEADER, LAST, VICTIM, SENDER, RECEIVER) or bool(group_of(name)) or bool(key_of(name))
 
 
 def group_of(target: str) -> tuple[str, ...]:

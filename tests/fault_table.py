@@ -23,6 +23,8 @@ EXAMPLES: dict[str, str] = {
     "hold-at-failpoint": "nodes: n1, failpoint: 'log elected leader*', hold: 200ms",
     "kill-at-failpoint": "nodes: n1, failpoint: wal.WAL.sync, hold: 12ms",
     "power-loss-at-failpoint": "nodes: n1, failpoint: 'after rename *'",
+    "stop-at-failpoint": "nodes: n1, failpoint: 'after create *'",
+    "error-at-failpoint": "nodes: n1, failpoint: 'before read *', starting: true",
     "replace": "dead: n1, node: n5",
     "pause-clients": "clients: [0, 3]",
     "kill-clients": "clients: [0, 3]",

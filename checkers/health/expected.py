@@ -51,7 +51,7 @@ def windows(history: History, node: str) -> list[Window]:
             hit = nodes_hit(fault, history.header.nodes)
             has_killed = evidence(fault).get("verified") is True or description(fault).get("starting")
             is_crash = fault.f in CRASH_AT_FAILPOINT and has_killed
-            families = (family_of(fault), CRASH_AT_FAILPOINT[fault.f] if is_crash else None)
+            families = (family_of(fault), *((fault.f, CRASH_AT_FAILPOINT[fault.f]) if is_crash else ()))
             if fault.f == "new-address":
                 families += ("kill",)
             if expected.fault not in families or not (node in hit or expected.any_node):

@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 from itertools import pairwise
 
+from msgspec.structs import replace
+
 from sunder.checkers.health.errors import READS, is_answer
 from sunder.checkers.health.faults import description, evidence, family_of
 from sunder.checkers.health.outages import kind_of
@@ -20,6 +22,10 @@ AWAY = {
     "partition": "cut off",
 }
 
+HALF_ALIVE = {"deaf": "could send but not receive", "hung-disk": "had a disk that hung"}
+SYNC_SECONDS = 0.001
+"""The time that `slow-fsync` multiplies."""
+
 MAY_CHANGE_NOTHING = ("assign", "dequeue", "drain")
 """These operations are no reads, but their success does not show that the cluster accepts writes."""
 
@@ -29,7 +35,8 @@ WEAKENING = ("membership", "rot", "fsync")
 
 def find_missed_failovers(history: History) -> Iterator[Anomaly]:
     """Judges each fault that has hit one node of a settled cluster, until the next step of the nemesis."""
-    if not (seconds_max := get_guarantee_options(history, "availability").get("failover_seconds_max")):
+    declared = get_guarantee_options(history, "availability")
+    if not (seconds_max := declared.get("failover_seconds_max")):
         return
     steps = [op for op in history.nemesis if family_of(op) != MAINTENANCE and op.parent is None]
     crashed_ns = min((each.at_ns for each in list_exits(history) if not each.cause), default=float("inf"))
@@ -39,7 +46,10 @@ def find_missed_failovers(history: History) -> Iterator[Anomaly]:
         due_ns = fault.end_ns + seconds_max * 1e9
         is_settled = before is None or (before.f == SETTLE and evidence(before).get("verified"))
         is_alone = is_settled and evidence(fault).get("verified")
-        if not (is_alone and due_ns < after.invoke.time and (node := _find_absent_node(history, fault))):
+        node, state = _find_absent_node(history, fault, seconds_max)
+        if not (
+            is_alone and due_ns < after.invoke.time and state in (*AWAY, *declared.get("failover_if", ()))
+        ):
             continue
         # A write that has timed out has no `end`, because it may still take effect.
         ended = (op for op in history.client if op.complete and op.complete.index < after.index)
@@ -54,8 +64,9 @@ def find_missed_failovers(history: History) -> Iterator[Anomaly]:
             and refused[-1].end_ns > due_ns
             and {*asked, node} >= {*history.header.serving}
         ):
+            how = HALF_ALIVE.get(state) or f"was {AWAY[state]}"
             message = (
-                f"No failover: while only {node} was {AWAY[fault.f]}, the other nodes accepted none of {len(refused)} writes "
+                f"No failover: while only {node} {how}, the other nodes accepted none of {len(refused)} writes "
                 f"in {(refused[-1].end_ns - fault.end_ns) / 1e9:.0f} s ({refused[-1].error})"
             )
             witness = [
@@ -63,7 +74,12 @@ def find_missed_failovers(history: History) -> Iterator[Anomaly]:
                 (refused[0], "the first attempt"),
                 (refused[-1], "the last attempt"),
             ]
-            yield anomaly("no-failover", None, message, witness, obligation="availability")
+            if state in HALF_ALIVE:
+                message += (
+                    f". It declares `fails_over`; if that excludes this case, add `no_failover_if: [{state}]`"
+                )
+            found = anomaly("no-failover", None, message, witness, obligation="availability")
+            yield replace(found, origin=state) if state in HALF_ALIVE else found
 
 
 def _is_write(op: Operation) -> bool:
@@ -75,12 +91,17 @@ def _is_write(op: Operation) -> bool:
     )
 
 
-def _find_absent_node(history: History, fault: Operation) -> str:
-    """Returns the one node that a fault has taken away completely, or ""."""
+def _find_absent_node(history: History, fault: Operation, seconds_min: float) -> tuple[str, str]:
+    """Returns the one node that a fault has taken away, with a key of AWAY or of HALF_ALIVE. Otherwise, returns "" twice."""
     about, nodes = description(fault), history.header.nodes
     blocked = {(a, b) for a, b in about.get("blocked", ())}
-    for node in nodes if fault.f in AWAY else ():
-        own = {link for other in nodes if other != node for link in ((node, other), (other, node))}
-        if [*about.get("nodes", ())] == [node] or blocked == own:
-            return node
-    return ""
+    for node in nodes:
+        inward = {(other, node) for other in nodes if other != node}
+        is_named = [*about.get("nodes", ())] == [node]
+        if fault.f in AWAY and (is_named or blocked == inward | {(b, a) for a, b in inward}):
+            return node, fault.f
+        if fault.f == "partition" and blocked == inward:
+            return node, "deaf"
+        if fault.f == "slow-fsync" and is_named and about.get("factor", 0) * SYNC_SECONDS > seconds_min:
+            return node, "hung-disk"
+    return "", ""

@@ -57,7 +57,14 @@ INJECTION = "injection"
 WHOLE_DISK = ("power-loss", "power-loss-at-failpoint", "wipe", "rollback")
 """The faults that must reach all data of a node."""
 
-CRASH_AT_FAILPOINT = {"kill-at-failpoint": "kill", "power-loss-at-failpoint": "power"}
+FILE_ERROR = "error-at-failpoint"
+
+CRASH_AT_FAILPOINT = {
+    "kill-at-failpoint": "kill",
+    "power-loss-at-failpoint": "power",
+    "stop-at-failpoint": "stop",
+    FILE_ERROR: "kill",
+}
 """The faults at failpoints that end a process, each with the family whose faults end it in the same way."""
 
 HEAL_OF = {

@@ -32,6 +32,7 @@ from sunder.history.op import Header
 
 DISK_FAULTS = (
     "fail-fsync",
+    "error-at-failpoint",
     "fill-disk",
     "rot",
     "damage",

@@ -273,6 +273,7 @@ LOSES_DATA = frozenset(
         "rot",
         "damage",
         "fail-fsync",
+        "error-at-failpoint",
         "new-address",
         "power-loss",
         "power-loss-at-failpoint",

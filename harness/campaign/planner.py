@@ -25,6 +25,7 @@ from sunder.harness.config.variation import draw_settings, list_families
 from sunder.harness.core.spec.live_judging import is_long
 from sunder.harness.reproduce.determinism import SAME
 from sunder.models.draws import Draws
+from sunder.nemeses.dense import SHARES
 
 SEEDS_APART = 1_000_000
 """The distance between the first seeds of two configurations, if only the budget ends their jobs."""
@@ -38,8 +39,8 @@ ERRORS_MAX = 3
 If they come from several that differ only in their workloads and faults, all of that kind end.
 """
 
-FILLING_JOBS, FAMILIES_ADDED = range(4, 48), 2
-"""These jobs add so many families that have had no effect. Later ones do not, so that a useless fault cannot spoil them all."""
+FAMILIES_ADDED, TRIES_MAX = 2, 20
+"""A job gets so many families that have had no effect in fewer than so many jobs, or else the one that is furthest behind."""
 
 FAILPOINTS_MAX = 12
 """A job prefers this many of the failpoints that all campaigns have hit least."""
@@ -57,6 +58,8 @@ class Planner:
         """
         self.plan, self.configurations = plan, plan.labelled
         self._hits = {FAULT: Counter[str](), FAILPOINT: failpoints}
+        self._tries = Counter[str]()
+        """How many jobs have had each family."""
         self._recent = defaultdict[str, deque[Outcome]](lambda: deque(maxlen=RECENT_JOBS))
         self._symptoms = defaultdict[str, set[str]](set)
         self._reached = defaultdict[str, set[str]](set)
@@ -120,6 +123,7 @@ class Planner:
         self._ended[label] += 1
         self._seconds[label] += outcome.seconds
         self._recent[s.system].append(outcome)
+        self._tries.update(s.nemesis)
         for kind, hits in self._hits.items():
             hits.update(outcome.coverage.get(kind, {}))
         if outcome.verdict is Valid.INVALID:
@@ -168,7 +172,7 @@ class Planner:
         for seed in seeds:
             drawn = seeded = replace(asked, seed=seed)
             with suppress(UsageError, MachineProblem):  # the job meets it again, and ends with this error
-                drawn = draw_settings(self._add_missing_families(seeded))
+                drawn = draw_settings(self._add_lagging_families(seeded))
                 if (families := remedies.drop_families(drawn, suspects)) != drawn.nemesis:
                     drawn = draw_settings(replace(seeded, nemesis=families))
                 drawn = remedies.apply_mild_remedies(asked, self._prefer_new_failpoints(drawn), suspects)
@@ -193,14 +197,21 @@ class Planner:
             reached=frozenset(self._reached[drawn.system]) if world.records_functions else None,
         )
 
-    def _add_missing_families(self, s: Settings) -> Settings:
-        """Chance alone often leaves a family out of a short campaign, which is then unknown. The simulator has enough jobs."""
+    def _add_lagging_families(self, s: Settings) -> Settings:
+        """Adds the families with the fewest proved effects for their shares. The simulator has enough jobs without that.
+
+        Each job that has tried a family counts as an effect too, so that a useless one cannot spoil all jobs.
+        """
         is_free = s.vary and ALL in s.nemesis and not find_world(s.world).simulated
-        for _ in range(FAMILIES_ADDED if is_free and self._ended.total() in FILLING_JOBS else 0):
-            missing = [each for each in list_families(s) if self._hits[FAULT].get(each) == 0]
-            chosen = sorted({*missing} - {*s.nemesis}, key=Draws(s.seed or 0, "missing"))[:1]
-            s = replace(s, nemesis=(*chosen, *s.nemesis))
-        return s
+        if not is_free:
+            return s
+        hits, draw = self._hits[FAULT], Draws(s.seed or 0, "missing")
+        known = [each for each in list_families(s) if each in hits and each not in s.nemesis]
+        known.sort(key=lambda each: ((1 + hits[each] + self._tries[each]) / SHARES.get(each, 1), draw(each)))
+        missing = [each for each in known if not hits[each] and self._tries[each] < TRIES_MAX][
+            :FAMILIES_ADDED
+        ]
+        return replace(s, nemesis=(*(missing or known[:1]), *s.nemesis))
 
     def _prefer_new_failpoints(self, s: Settings) -> Settings:
         if FAILPOINT not in s.nemesis or s.failpoints or not self.plan.shares:

@@ -17,6 +17,8 @@ _KILLS = ("kill-at-failpoint", "power-loss", "wipe", "rollback", "new-address", 
 
 MILDER = {
     "power-loss-at-failpoint": ("kill", "power-loss", "kill-at-failpoint"),
+    "stop-at-failpoint": ("kill", "stop"),
+    "error-at-failpoint": ("kill",),
     **dict.fromkeys(_KILLS, ("kill",)),
 }
 """The faults that include others. For example, a bug that needs a kill also shows after a power loss."""

@@ -6,18 +6,15 @@ Each world provides two functions: one sets the faults of its links, and one mea
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from typing import Literal
 
 from sunder.harness.worlds import link_quality
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.network import Impair
-from sunder.nemeses.partition import Partition, PartitionFault
+from sunder.nemeses.partition import Mode, Partition, PartitionFault
 
 ATTEMPTS = 5
 """The maximum number of measurements to verify an impairment. On a busy machine, one may not be enough."""
-
-Mode = Literal["drop", "reject"]
 
 
 @dataclass(eq=False)

@@ -131,8 +131,11 @@ class Disk:
         """
         with self.changing(*inodes):
             syncs = [self.tree.begin_sync(each, pages, is_data_only=is_data_only) for each in inodes]
-        self.faults.late += bool(self.faults.slow_ns)
-        yield from self._scheduler.stall(duration_ns + self.faults.slow_ns)
+        faults, late_ns = self.faults, self._scheduler.now_ns + duration_ns + self.faults.slow_ns
+        faults.late += bool(faults.slow_ns)
+        yield from self._scheduler.stall(duration_ns)
+        while self.faults is faults and self._scheduler.now_ns < late_ns:  # a heal replaces the faults
+            yield Wait(late_ns, interrupted=None)
         while self.power_cut:
             yield Wait(interrupted=None)
         for complete in syncs:
@@ -149,7 +152,7 @@ class Disk:
         )
 
     def release(self) -> None:
-        """Lets the syncs continue that have waited because the power was cut."""
+        """Lets the syncs continue that a fault has held up."""
         self._scheduler.wake_all(self._node)
 
     def invalidate(self) -> None:

@@ -1,12 +1,15 @@
 """Holds a thread at a function, a file operation or a log line.
 
 The requests, and the names of the failpoints, are the same as on real nodes (models/failpoints). Lockstep also sees
-messages and unsynced data, so it has three more.
+messages and unsynced data, so it has three more. And it can let a file operation fail.
 """
 
 from __future__ import annotations
 
+import errno
+import os
 from collections.abc import Callable, Generator
+from contextlib import suppress
 from functools import partial
 
 from sunder.history.capture import Event
@@ -24,11 +27,27 @@ from sunder.lockstep.supervisor.scheduler import (
 )
 from sunder.lockstep.supervisor.tracee import ARGUMENTS, NUMBER, RIP
 from sunder.models.failpoints import functions
-from sunder.models.failpoints.calls import AFTER, ON_DESCRIPTOR, ON_PATH, match_any, name_call
+from sunder.models.failpoints.calls import (
+    AFTER,
+    BEFORE,
+    ON_DESCRIPTOR,
+    ON_PATH,
+    match_any,
+    name_call,
+    name_file,
+)
 from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
-from sunder.nemeses.failpoint import SEND_AFTER_SILENCE, SEND_UNSYNCED, WRITE_ACROSS_SECTORS, kind_of
+from sunder.models.syscalls import Call
+from sunder.nemeses.failpoint import (
+    SEND_AFTER_SILENCE,
+    SEND_UNSYNCED,
+    WRITE_ACROSS_SECTORS,
+    find_error,
+    kind_of,
+)
 
 CALLS = {*ON_DESCRIPTOR, *ON_PATH}
+READS = {Call.read, Call.pread64, Call.readv, Call.preadv, Call.preadv2}
 
 SILENCE_NS = 250_000_000
 """A link without a message for this long is silent, as that between two followers is until an election."""
@@ -49,6 +68,7 @@ class Failpoints:
         self._reached = ""
         self._reached_ns = self._hold_ns = self._held_ns = 0
         self._frozen: list[Process] = []
+        self._fails_after: int | None = None
         for process in list_program(node):
             self.notice_program(process)
 
@@ -57,6 +77,7 @@ class Failpoints:
             self._watch(["*"])
         elif request.do == "arm":
             self._is_armed, self._hold_ns, self._freezes = True, request.hold_ns, request.freeze
+            self._fails_after = request.fails_after
             self._watch(request.failpoints)
         elif request.do == "leave":
             self._leave()
@@ -93,14 +114,23 @@ class Failpoints:
 
     def watches_call(self, thread: Thread) -> bool:
         program = self._programs.get(thread.process)
-        return program is not None and program.has_failpoints and thread.registers[NUMBER] in CALLS
+        is_read = self._fails_after is not None and thread.registers[NUMBER] in READS
+        return (
+            program is not None and program.has_failpoints and (is_read or thread.registers[NUMBER] in CALLS)
+        )
 
     def watch_call(self, thread: Thread, start: Callable[[], Outcome]) -> Blocking:
         """Makes a system call, and passes the failpoints before and after it."""
         arguments = [thread.registers[each] for each in ARGUMENTS]
         read = self._programs[thread.process].code.read
-        before, after = name_call(thread.tid, thread.registers[NUMBER], arguments, read, self._directory)
-        if self._reach(before):
+        number = thread.registers[NUMBER]
+        before, after = (
+            ("", "") if number in READS else name_call(thread.tid, number, arguments, read, self._directory)
+        )
+        if self._fails_after is not None:
+            if error := self._fail(before or self._name_reading(thread, arguments)):
+                return -error
+        elif self._reach(before):
             yield from self._hold()
         outcome = start()
         result = outcome if outcome is None or isinstance(outcome, int) else (yield from outcome)
@@ -108,6 +138,37 @@ class Failpoints:
             result = thread.execute() if result is None else result
             yield from self._hold()
         return result
+
+    def _name_reading(self, thread: Thread, arguments: list[int]) -> str:
+        """Returns the failpoint before a call that opens or reads a file in the data directory, or ""."""
+        verb, path = "", ""
+        with suppress(OSError):
+            if thread.registers[NUMBER] in READS:
+                verb, path = "read", os.readlink(f"/proc/{thread.tid}/fd/{arguments[0]}")
+            elif thread.registers[NUMBER] == Call.openat:
+                verb, path = "open", thread.memory.read_text(arguments[1])
+        return (
+            f"{BEFORE}{verb} {name_file(path, self._directory)}"
+            if path.startswith(f"{self._directory}/")
+            else ""
+        )
+
+    def _fail(self, failpoint: str) -> int:
+        """Returns the errno for an operation, or 0. Files outside the data directory never fail."""
+        operation = failpoint.removeprefix(BEFORE)
+        if not failpoint or operation.partition(" ")[2].startswith("/"):
+            return 0
+        if self._fails_after and self._is_watched(failpoint):
+            self._fails_after -= 1
+            return 0
+        if not self._reach(failpoint):
+            return 0
+        error, self._held_ns = find_error(failpoint), 1
+        self._scheduler.capture.note(
+            self._scheduler.now_ns, self._node.name, f"`{operation}` fails with {error}"
+        )
+        self._leave()
+        return getattr(errno, error)
 
     def notice_message(self, target: Node, silence_ns: int) -> None:
         """Passes the failpoints after a message. Its sender has gone on, so only a crash can use them: all threads stop."""

@@ -1,28 +1,44 @@
 """The links between nodes: their delays, and the faults that cut or impair them."""
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from functools import partial
 from itertools import permutations
 
 from sunder.lockstep.supervisor.clock import MS, US
-from sunder.lockstep.supervisor.scheduler import Node, Scheduler, spread
+from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread, spread
 from sunder.models.links import Impairment, Quality, Train
 from sunder.models.weather import draw_clog_ns
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Impair
+from sunder.nemeses.partition import Mode
 
 LOOPBACK_NS = 10 * US
 OUTLIER_SHARE = 1 / 500
 """A healthy link takes 0.1 to 0.4 ms. This share of its packets takes 1 to 16 ms."""
 
 
+@dataclass
+class Countdown:
+    """Counts the messages between some nodes."""
+
+    nodes: Collection[str]
+    left: int
+    until_ns: int
+    last: Link | None = None
+    """The link of the message that has ended the count."""
+
+
 class Links:
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
         self.cut: frozenset[Link] = frozenset()
-        self.rejects = False
-        """Whether a cut link answers with an error, instead of dropping packets silently."""
+        self._mode: Mode = "drop"
+        self._held: dict[tuple[Node, Node], list[Callable[[], object]]] = {}
+        """For each link, the functions that try again to deliver what a partition holds back."""
+        self.countdowns: dict[Thread, Countdown] = {}
+        """Each wakes its thread at its end."""
         self.blocked: frozenset[Link] = frozenset()
         """Further links that carry nothing. They are no part of a partition."""
         self.unplugged: set[Node] = set()
@@ -33,19 +49,42 @@ class Links:
         self.on_message: Callable[[Node, Node, int], None] = lambda source, target, silence_ns: None
         self._sent_ns: dict[Link, int] = {}
 
+    def partition(self, cut: frozenset[Link], mode: Mode) -> int:
+        """Replaces the partition. Returns how many packets the previous one has stopped."""
+        stopped, held = self.stopped, self._held
+        self.cut, self._mode, self.stopped, self._held = cut, mode, 0, {}
+        for link, deliveries in held.items():
+            due_ns = self._scheduler.now_ns + self.draw_delay_ns(*link)
+            for deliver in deliveries:
+                self._scheduler.call_at(due_ns, deliver)
+        return stopped
+
+    def hold(self, source: Node, target: Node, deliver: Callable[[], object]) -> bool:
+        """Returns whether the partition holds back a packet that it has stopped. If so, it calls `deliver` at its end."""
+        if is_held := self._mode == "hold" and self._is_cut_either_way(source, target):
+            self._held.setdefault((source, target), []).append(deliver)
+        return is_held
+
+    def _is_cut_either_way(self, source: Node, target: Node) -> bool:
+        return (source.name, target.name) in self.cut or (target.name, source.name) in self.cut
+
     def carries(self, source: Node, target: Node) -> bool:
         link = source.name, target.name
         return link not in self.cut and link not in self.blocked and self._has_power(source, target)
 
     def is_rejecting(self, source: Node, target: Node) -> bool:
-        return self.rejects and (source.name, target.name) in self.cut and self._has_power(source, target)
+        return (
+            self._mode == "reject"
+            and (source.name, target.name) in self.cut
+            and self._has_power(source, target)
+        )
 
     def _has_power(self, source: Node, target: Node) -> bool:
         return source is target or self.unplugged.isdisjoint((source, target))
 
     def count_loss(self, source: Node, target: Node) -> None:
         """Counts a packet without an answer, if the partition is a reason for that."""
-        self.stopped += (source.name, target.name) in self.cut or (target.name, source.name) in self.cut
+        self.stopped += self._is_cut_either_way(source, target)
 
     def draw_delay_ns(self, source: Node, target: Node) -> int:
         """Returns the time that a packet needs on a healthy link."""
@@ -62,6 +101,11 @@ class Links:
         link, now_ns = (source.name, target.name), self._scheduler.now_ns
         self.on_message(source, target, now_ns - self._sent_ns.get(link, 0))
         self._sent_ns[link] = now_ns
+        for thread, countdown in self.countdowns.items():
+            countdown.left -= source.name in countdown.nodes and target.name in countdown.nodes
+            if not (countdown.left or countdown.last):
+                countdown.last = link
+                self._scheduler.wake(thread)
         if source.weather_ns and target.weather_ns:
             late_ns = self._scheduler.get_stream("weather", *link).choice(source.weather_ns)
             (one, other), then_ns = self._scheduler.find_roles(*link), now_ns + self._scheduler.skipped_ns

@@ -311,8 +311,14 @@ class End:
             self.abort(errno.ETIMEDOUT)
         else:
             self._schedule(min(now_ns + self._retransmit_ns, give_up_ns))
+            links.hold(self.node, there, self._resume)
             self._retransmit_ns = min(2 * self._retransmit_ns, RETRANSMIT_NS_MAX)
         return False
+
+    def _resume(self) -> None:
+        """Delivers at once, instead of at the next retransmission. That one then finds nothing to do."""
+        if not self.is_closed:
+            self._deliver()
 
     def _hand_over(self, segment: Segment, room: int) -> bool:
         """Gives the peer up to `room` bytes of the first segment. Returns False if no further one can follow now."""

@@ -6,6 +6,7 @@ import errno
 import socket
 import struct
 from collections import deque
+from functools import partial
 from socket import IPPROTO_IP, IPPROTO_IPV6
 
 from sunder.history.capture import Event
@@ -137,7 +138,8 @@ class Datagrams:
         links, here = self._links, sender.node
         if not links.carries(here, there):
             links.count_loss(here, there)
-            if not links.is_rejecting(here, there):
+            again = partial(self._arrive, sender, source, there, target, event)
+            if links.hold(here, there, again) or not links.is_rejecting(here, there):
                 return
         elif receivers := [each for each in self.ports.find(there, target) if each.remote in (None, source)]:
             receiver = max(

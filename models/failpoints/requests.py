@@ -28,6 +28,8 @@ class FailpointRequest:
     """`arm` holds a thread at one of the `failpoints` for this time."""
     freeze: bool = False
     """Whether all processes pause after the hold, so that sunder can kill them in this state."""
+    fails_after: int | None = None
+    """In place of a hold, the file operation at the failpoint fails, once so many have passed it. Lockstep only."""
 
 
 @dataclass

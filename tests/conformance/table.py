@@ -29,6 +29,8 @@ OTHERS = (
     "hold-at-failpoint",
     "kill-at-failpoint",
     "power-loss-at-failpoint",
+    "stop-at-failpoint",
+    "error-at-failpoint",
 )
 """Faults that the simulated world does not inject itself. They have tests in tests/harness/."""
 

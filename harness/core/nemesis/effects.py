@@ -3,7 +3,7 @@
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses import fault as faults
 from sunder.nemeses.custom import Custom, EndCustom
-from sunder.nemeses.disk import MendDisk
+from sunder.nemeses.disk import MendDisk, SlowFsync
 from sunder.nemeses.failpoint import AtFailpoint, CrashAtFailpoint
 from sunder.nemeses.fault import Action, Disruption, Evidence, Heal, Partition, Pause
 from sunder.nemeses.membership import SettleRing
@@ -28,10 +28,12 @@ class Effects:
         """The nodes that the faults of this round have hit. The latest one comes last."""
         self.last_victims: dict[str | None, str] = {}
         """The node that the latest fault of each family has hit most. The key None stands for any family."""
+        self.last_message = "", ""
+        """The sender and the receiver of the message that a dense round has last waited for."""
         self.hit_order: list[str] = []
         """The nodes that any fault has hit, each once. The latest one comes last."""
         self.absences: list[tuple[str, Disruption]] = []
-        """The nodes that are dead, paused, or on the small side of a partition, each with its fault."""
+        """The nodes that are dead, paused, stuck on their disks, or on the small side of a partition, each with its fault."""
         self.ended_ns = self.completed_ns = 0
         """When a fault last ended, and when the latest fault or heal completed."""
         self.failover_ns = 0
@@ -108,6 +110,8 @@ class Effects:
             is_away = 2 * len(hit) < len(self._nodes)
         elif isinstance(fault, AtFailpoint):
             is_away = isinstance(fault, CrashAtFailpoint) and evidence.verified
+        elif isinstance(fault, SlowFsync):
+            is_away = fault.hangs
         else:
             is_away = isinstance(fault, Pause) or fault.heal is Restart
         if is_away:

@@ -1,7 +1,7 @@
 """The generator of dense rounds. It sends the workload's operations when a `DenseRound` wants them, and where."""
 
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from typing import Literal, NamedTuple
 
 from msgspec.structs import replace
@@ -34,6 +34,9 @@ PAUSE_NS_MAX = 500 * MS
 USUAL_CLIENTS = 3
 """A request goes to one of a node's first so many free clients, because each further one costs a connection or a process."""
 
+KNOCK_GAP_NS, KNOCKS_AT_FULL_SPEED = MS, 16
+"""After so many knocks, each gap is that share of the time since the first one."""
+
 ANY_NODE = ""
 
 
@@ -43,6 +46,8 @@ class Request(NamedTuple):
     ask: Ask | None = None
     """By default, the workload's next operation."""
     mix: Mix = "all"
+    knocks_since_ns: int = NEVER
+    """The request is left out if its node has served one that began after this time."""
 
 
 class Bursts:
@@ -75,6 +80,20 @@ class Bursts:
         """Sends these requests beside the flow, each at its time."""
         self._requests = deque(sorted([*self._requests, *requests], key=lambda each: each.due_ns))
 
+    def knock(self, node: str, span_ns: int) -> None:
+        """Asks a node for the latest write every millisecond, and later less often, until it answers or the time is over."""
+        now_ns, times = self._now_ns(), [0]
+        while times[-1] < span_ns:
+            times.append(times[-1] + max(KNOCK_GAP_NS, times[-1] // KNOCKS_AT_FULL_SPEED))
+        for read in self.list_checks()[:1]:
+            self.burst(Request(now_ns + each, node, read, knocks_since_ns=now_ns) for each in times)
+
+    def end_knocks(self, node: str = ANY_NODE) -> None:
+        def goes_on(request: Request) -> bool:
+            return request.knocks_since_ns == NEVER or node not in (ANY_NODE, request.node)
+
+        self._requests = deque(filter(goes_on, self._requests))
+
     def list_checks(self) -> list[Ask]:
         """Returns reads of the keys of the latest acknowledged writes, the newest first. They are copies of the latest read."""
         read, keys = (
@@ -88,14 +107,19 @@ class Bursts:
     @property
     def has_requests(self) -> bool:
         """Whether a burst goes on."""
-        return bool(self._requests)
+        return any(each.knocks_since_ns == NEVER for each in self._requests)
 
     def op(self, ctx: Context) -> Step | None:
         """Called by the interpreter. Returns a request that is due, or else when to ask again. Bursts come first."""
         while self._requests and self._requests[0].due_ns <= ctx.time:
-            _, node, ask, mix = self._requests.popleft()
-            if found := self._send(
-                ctx, [node] if node else self._list_present(), ask, mix, keeps_one_free=ask is None
+            _, node, ask, mix, since_ns = self._requests.popleft()
+            if any(
+                op.node == node and op.time >= since_ns
+                for op in self._session.recorder.latest_served.values()
+            ):
+                self.end_knocks(node)
+            elif found := self._send(
+                ctx, [node] if node else self.list_present(), ask, mix, keeps_one_free=ask is None
             ):
                 return found, self
         if self._due_ns <= ctx.time:
@@ -147,7 +171,8 @@ class Bursts:
             self._last_read = ask
         return ask
 
-    def _list_present(self) -> Collection[str]:
+    def list_present(self) -> Sequence[str]:
+        """Returns the nodes that are not away, or else all."""
         nodes, away = self._session.world.nodes, self._session.nemesis.effects.list_away()
         return [node for node in nodes if node not in away] or nodes
 

@@ -11,7 +11,7 @@ from sunder.checkers.guarantees import (
     CrashGuarantee,
     ExpectedExit,
 )
-from sunder.checkers.health.faults import CRASH_AT_FAILPOINT
+from sunder.checkers.health.faults import CRASH_AT_FAILPOINT, FILE_ERROR
 from sunder.harness.core.spec.client import has_method, takes
 from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.parts import Diagnostics, Part, Replication, Tolerance
@@ -25,6 +25,17 @@ if TYPE_CHECKING:
 
 WHOLE_READS = ("get", "read", "txn", "balances")
 """The final reads that change nothing and return all data of a key. Only their answers can be compared."""
+
+FILE_ERRORS = (
+    "input/output error",
+    "i/o error",
+    ",eio",
+    "too many open files",
+    "emfile",
+    "no space left",
+    "enospc",
+)
+"""How programs name the errors of `error-at-failpoint`. Any database may give up at such an error, if it says so."""
 
 
 class Checks(Part):
@@ -57,7 +68,11 @@ def collect(database: Database, workload: Workload) -> dict[str, Any]:
         always["digests"] = {"seconds_max": max(test.recovery_time_seconds, lag or 0)}
     if test.tests_failover:
         load = cast("dict[str, Any]", own) if isinstance(own := declared.get("availability"), dict) else {}
-        declared = declared | {"availability": load | {"failover_seconds_max": test.recovery_time_seconds}}
+        failover = {
+            "failover_seconds_max": test.recovery_time_seconds,
+            "failover_if": [*test.half_alive_states],
+        }
+        declared = declared | {"availability": load | failover}
     return declared | {name: each for name, each in always.items() if not declared.get(name)}
 
 
@@ -128,7 +143,11 @@ def list_expected_exits(database: Database, families: Sequence[str]) -> tuple[Ex
     alike = {*families, *(CRASH_AT_FAILPOINT.values() if "failpoint" in families else ())}
     if "new-address" in families:
         alike.add("kill")
-    return tuple(each for each in Tolerance.of(database).expected_exits if each.fault in alike)
+    expected = Tolerance.of(database).expected_exits
+    if "failpoint" in families and database.test.world.sees_calls:
+        alike.add(FILE_ERROR)
+        expected += tuple(ExpectedExit(FILE_ERROR, text) for text in FILE_ERRORS)
+    return tuple(each for each in expected if each.fault in alike)
 
 
 def problem_of_exits(database: Database) -> str:

@@ -180,6 +180,8 @@ class Tolerance(Part):
     """The nodes that random faults must not stop or damage. Partitions and slow links still affect them."""
     fails_over: bool = False
     """Whether the others must accept writes while any one of three or more nodes is away. Dense rounds test this."""
+    no_failover_if: tuple[str, ...] = ()
+    """The exceptions to `fails_over`: a node that sends but does not receive (`deaf`), or whose fsync hangs (`hung-disk`)."""
 
 
 class Diagnostics(Part):

@@ -41,6 +41,9 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
     scope = Scope(
         nodes=names,
         protected=Tolerance.of(database).protected,
+        excluded=(*Tolerance.of(database).excluded_faults,),
+        sees_calls=test.world.sees_calls,
+        half_alive_states=test.half_alive_states,
         spares=spares,
         supporting=test.supporting_nodes,
         clients=test.concurrency,

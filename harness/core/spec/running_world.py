@@ -156,6 +156,21 @@ class RunningWorld(Protocol):
         ...
 
 
+class Tap(Protocol):
+    """What the running world can also do if its world `sees_calls`. The nodes notice neither."""
+
+    def listens(self, node: str) -> bool:
+        """Whether the node's port for clients is open."""
+        ...
+
+    async def await_message(self, nodes: Sequence[str], count: int, limit_ns: int) -> tuple[str, str] | None:
+        """Returns as these nodes send each other their `count`-th message, with its sender and its receiver.
+
+        Returns None if that takes longer than `limit_ns`.
+        """
+        ...
+
+
 class PoolOutput(NamedTuple):
     """Where a pool records what its clients do."""
 

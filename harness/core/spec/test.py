@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar, Protocol, cast
 
 from sunder.checkers.guarantees import ResourceGuarantee
+from sunder.checkers.health.failover import HALF_ALIVE
 from sunder.checkers.verdict import Checker
 from sunder.harness.common.dates import choose_date, read_date
 from sunder.harness.common.errors import UsageError
@@ -300,6 +301,12 @@ class Test:
     def tests_failover(self) -> bool:
         """Whether the others must serve within the recovery time while one node is away."""
         return self.dense and Tolerance.of(self.database).fails_over and len(self.nodes) > 2
+
+    @property
+    def half_alive_states(self) -> tuple[str, ...]:
+        """The states of a node in which the others must take over, although it still runs."""
+        excepted = Tolerance.of(self.database).no_failover_if
+        return tuple(each for each in HALF_ALIVE if self.tests_failover and each not in excepted)
 
     @property
     def recovery_ns(self) -> int:

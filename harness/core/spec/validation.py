@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 
 from sunder.checkers.health.errors import is_too_general
+from sunder.checkers.health.failover import HALF_ALIVE
+from sunder.checkers.health.faults import FILE_ERROR
 from sunder.checkers.health.resources import RESOURCES
 from sunder.checkers.registry import find_checker
 from sunder.harness.common.errors import refuse_unknown
@@ -67,9 +69,10 @@ def find_mistakes(test: Test) -> Iterator[str]:
         yield problem
     for kind, names, known in (
         ("workload", list_levels(database), WORKLOADS),
-        ("fault", Tolerance.of(database).excluded_faults, FAMILIES),
+        ("fault", Tolerance.of(database).excluded_faults, (*FAMILIES, FILE_ERROR)),
+        ("state", Tolerance.of(database).no_failover_if, HALF_ALIVE),
         ("fault", Tolerance.of(database).survives, DAMAGES),
-        ("fault", [each.fault for each in Tolerance.of(database).expected_exits], FAMILY),
+        ("fault", [each.fault for each in Tolerance.of(database).expected_exits], (*FAMILY, FILE_ERROR)),
     ):
         yield from (
             f"{name} names an {refuse_unknown(kind, each, known)}" for each in names if each not in known

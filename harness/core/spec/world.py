@@ -73,6 +73,8 @@ class World:
     """Whether `sunder debug` can stop its nodes."""
     records_functions: ClassVar[bool] = False
     """Whether a run can say which functions of the database it has reached."""
+    sees_calls: ClassVar[bool] = False
+    """Whether it sees each system call and message of a node. Then it can fail one call, and its running world is a `Tap`."""
     pins_choices: ClassVar[bool] = False
     """Whether it follows `Schedule.pins`."""
     compares_with: ClassVar[str] = ""

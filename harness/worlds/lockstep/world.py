@@ -40,6 +40,7 @@ class Lockstep(ContainerWorld):
     compares_with = "first-difference"
     has_debugger = True
     records_functions = True
+    sees_calls = True
     pins_choices = True
     measures = ()
     pacing = Pacing(stretch_max=1, readers_max=1, records_timing=True)

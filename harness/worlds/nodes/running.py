@@ -61,7 +61,7 @@ from sunder.models.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
 from sunder.models.disk.requests import DiskRequest
 from sunder.nemeses.client import ClientFault
 from sunder.nemeses.disk import MendDisk
-from sunder.nemeses.failpoint import FailpointFault, PowerLossAtFailpoint
+from sunder.nemeses.failpoint import FailpointFault, PowerLossAtFailpoint, StopAtFailpoint
 from sunder.nemeses.fault import SUPPORT_FAMILIES, Action, Evidence, Quiesce, Settle
 from sunder.nemeses.process import Kill, NewAddress, Pause, PowerLoss, ProcessFault, Restart, Resume, Stop
 from sunder.nemeses.target import nodes_in
@@ -700,6 +700,8 @@ class NodesWorld:
         assert isinstance(failpoints, Failpoints), failpoints
         if isinstance(fault, PowerLossAtFailpoint):
             crash = partial(self._mechanism("power").inject, PowerLoss(fault.nodes))
+        elif isinstance(fault, StopAtFailpoint):
+            crash = partial(self._stop_nodes, Stop(fault.nodes))
         else:
             crash = partial(self._processes.inject, Kill(fault.nodes))
         return await failpoints.inject_at(fault, crash, self._failpoints)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from sunder.harness.core.spec.running_world import FIXED_ADDRESSES, DatabaseFault, Unsupported, by_others
 from sunder.harness.worlds.clocks import ClockFaults, ClockReading, ClockReport
 from sunder.harness.worlds.disks import DiskFaults
-from sunder.harness.worlds.links import Impairments, Mode, PartitionFaults
+from sunder.harness.worlds.links import Impairments, PartitionFaults
 from sunder.harness.worlds.processes import Processes, mechanisms
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
@@ -29,6 +29,7 @@ from sunder.nemeses.client import ClientFault, ClientLinkFault
 from sunder.nemeses.clock import STROBE_NS_MAX, ClockFault
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.failpoint import FailpointFault
+from sunder.nemeses.partition import Mode
 from sunder.nemeses.process import ProcessFault
 from sunder.nemeses.target import nodes_in
 
@@ -154,7 +155,7 @@ class FaultInjector:
 
     async def _cut(self, blocked: frozenset[Link], mode: Mode) -> int:
         fired, self._network.hit = self._network.hit, 0
-        self._network.partition(blocked, mode)
+        self._network.partition(blocked, "reject" if mode == "reject" else "drop")
         return fired
 
     async def _impair(self, fault: faults.Impair | None) -> Counter[str]:

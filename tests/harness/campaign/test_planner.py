@@ -16,9 +16,9 @@ from sunder.harness.reproduce.executor import NoAnswer
 WORKLOADS = ["register", "set", "cart"]
 
 
-def search(answer: Callable[[Job], Outcome | NoAnswer], world: str = "sim") -> list[Job]:
+def search(answer: Callable[[Job], Outcome | NoAnswer], world: str = "sim", **defaults: str) -> list[Job]:
     """Returns the first jobs of a search in which each gets this answer."""
-    content = {"workloads": WORKLOADS, "worlds": world, "defaults": {"dense": True}}
+    content = {"workloads": WORKLOADS, "worlds": world, "defaults": {"dense": True, **defaults}}
     plan = config.plan(content, name="a", source="a.yaml")
     planner = Planner(replace(plan, shares={(world, each): 1 / 3 for each in WORKLOADS}), 1, [], Counter())
     jobs = list[Job]()
@@ -55,6 +55,13 @@ def test_jobs_end_at_a_known_failure_once_it_takes_most_of_the_time() -> None:
     jobs = search(lambda job: replace(passes(job), verdict=Valid.INVALID, failures=failures), "lockstep")
     assert [each.settings.go_on_after for each in jobs[:3]] == [None, ("cart/stale",), None]
     assert jobs[2].settings.fail_fast
+
+
+def test_later_jobs_get_the_family_that_has_had_the_fewest_effects() -> None:
+    effects = {"fault": {"partition": 900, "kill": 600, "pause": 300, "disk-full": 1}}
+    jobs = search(lambda job: replace(passes(job), coverage=effects), "lockstep", nemesis="all", vary="all")
+    has_it = ["disk-full" in each.settings.nemesis for each in jobs]
+    assert all(has_it[1:])
 
 
 def test_shrink_true_means_the_default() -> None:

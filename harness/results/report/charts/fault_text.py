@@ -64,9 +64,9 @@ def describe_fault(fault: faults.Action, nodes: Sequence[str]) -> tuple[dict[str
         case faults.Drift():
             words = {n: f"{ppm:+,} ppm" for n, ppm in fault.rates_ppm.items() if ppm}
             return {n: f"{fault.effect} {word}" for n, word in words.items()}, _join_nodes(name, words)
-        case faults.HoldAtFailpoint() | faults.KillAtFailpoint() | faults.PowerLossAtFailpoint() if (
-            fault.failpoint
-        ):
+        case faults.SlowFsync() if fault.hangs:
+            return dict.fromkeys(fault.nodes, "disk hangs"), f"the disk of {' '.join(fault.nodes)} hangs"
+        case _ if isinstance(fault, FailpointFault) and fault.failpoint:
             said = cut(describe_injection(fault), TEXT_MAX)
             return dict.fromkeys(fault.nodes, said), f"{' '.join(fault.nodes)} {said}"
         case faults.Custom() | faults.EndCustom():
@@ -173,8 +173,10 @@ def _partition(fault: faults.Partition, nodes: Sequence[str]) -> tuple[dict[str,
             *_describe_blocked_links(blocked - both, nodes, "cannot reach"),
         )
     )
-    refused = "; connections are refused" if fault.mode == "reject" else ""
-    return effects, f"{'' if both else 'one-way '}partition ({cut(said, TEXT_MAX)}{refused})"
+    mode = {"drop": "", "reject": "; connections are refused", "hold": "; messages arrive at its end"}[
+        fault.mode
+    ]
+    return effects, f"{'' if both else 'one-way '}partition ({cut(said, TEXT_MAX)}{mode})"
 
 
 def _describe_blocked_links(links: Collection[Link], nodes: Sequence[str], verb: str = "") -> Iterator[str]:

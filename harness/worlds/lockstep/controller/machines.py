@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Network
 from itertools import count
 from pathlib import Path, PurePosixPath
@@ -173,7 +173,7 @@ class Machines(Provider):
 
 
 class SimulatedNodes(NodesWorld):
-    """The running world. It differs from that of containers only in how it injects and observes faults."""
+    """The running world. It differs from that of containers only in how it injects and observes faults, and is a `Tap`."""
 
     schedule: Schedule | None = None
 
@@ -183,6 +183,13 @@ class SimulatedNodes(NodesWorld):
             supervisor.skip_draws(self.schedule.skipped_ticks, self.schedule.roles)
         if self.schedule and self.schedule.pins:
             supervisor.pin(self.schedule.pins)
+
+    def listens(self, node: str) -> bool:
+        ports, own = supervisor.list_ports(node), self._nodes[node].program.port
+        return own in ports if own else bool(ports)
+
+    async def await_message(self, nodes: Sequence[str], count: int, limit_ns: int) -> tuple[str, str] | None:
+        return await self.call_blocking(supervisor.await_message, nodes, count, limit_ns)
 
     def _select_mechanisms(self, families: tuple[str, ...]) -> list[type[Mechanism]]:
         possible = {each for each in families if self.provider.support(each).mechanism}

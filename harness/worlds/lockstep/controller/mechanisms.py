@@ -9,7 +9,7 @@ from itertools import count, permutations, product
 
 from sunder.harness.worlds.clocks import ClockFaults, ClockReading, ClockReport
 from sunder.harness.worlds.disks import DiskFaults
-from sunder.harness.worlds.links import Impairments, Mode, PartitionFaults
+from sunder.harness.worlds.links import Impairments, PartitionFaults
 from sunder.harness.worlds.lockstep.blueprint import CLIENTS
 from sunder.harness.worlds.lockstep.controller import supervisor
 from sunder.harness.worlds.lockstep.supports import HOW, SUPPORTS
@@ -28,6 +28,7 @@ from sunder.nemeses.base import Link
 from sunder.nemeses.clock import STROBE_NS_MAX, ClockFault, ResetClocks
 from sunder.nemeses.fault import Evidence, HealPartition, Partition
 from sunder.nemeses.network import Impair, ResetConnections, RestoreLinks
+from sunder.nemeses.partition import Mode
 from sunder.nemeses.target import nodes_in
 
 CLOCK_POLL_NS = 5_000_000
@@ -66,7 +67,7 @@ class SimulatedLinks(_Simulated):
                 )
 
     async def _cut(self, blocked: frozenset[Link], mode: Mode) -> int:
-        return supervisor.partition(sorted(blocked), rejects=mode == "reject")
+        return supervisor.partition(sorted(blocked), mode)
 
     async def _carrying(self, _expected_lost: Collection[Link]) -> dict[Link, bool]:
         return {
@@ -137,6 +138,8 @@ class SimulatedClientLinks(_Simulated, ClientLinks):
 
 
 class SimulatedFailpoints(_Simulated, Failpoints):
+    can_fail_calls = True
+
     async def _start_agent(self, node: RunningNode) -> None:
         """Does nothing, because the supervisor follows all threads anyway."""
 

@@ -23,11 +23,14 @@ from sunder.models.failpoints.calls import match_any
 from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
 from sunder.nemeses.failpoint import (
     ANY_MOMENT,
+    ANY_OPERATION,
     MOMENTS,
     Catalog,
     CrashAtFailpoint,
+    ErrorAtFailpoint,
     FailpointFault,
     HoldAtFailpoint,
+    StopAtFailpoint,
     describe_injection,
     describe_place,
 )
@@ -65,6 +68,7 @@ STARTING = "start"
 class Failpoints(Mechanism):
     families = ("failpoint",)
     capabilities = ("SYS_PTRACE",)
+    can_fail_calls = False
     probe = f"python3 -I -S -c {shlex.quote(TRY_TRACING)}"
 
     def __post_init__(self) -> None:
@@ -97,6 +101,8 @@ class Failpoints(Mechanism):
         """
         if problem := fault.problem():
             raise Unsupported(problem)
+        if isinstance(fault, ErrorAtFailpoint) and not self.can_fail_calls:
+            raise Unsupported("only lockstep can let a single file operation fail: add --world lockstep")
         node, began_ns = self.nodes[fault.nodes[0]], self.now_ns()
         before: dict[str, object] = {node.name: await node.state()}
         if before[node.name] != "running":
@@ -137,7 +143,10 @@ class Failpoints(Mechanism):
             await self._learn(node, catalog)
         failpoints = [fault.failpoint] if fault.failpoint else self._choose(catalog, preferred)
         if fault.failpoint == ANY_MOMENT:
-            stages, parts = self._choose_moments(catalog), MOMENT_STAGES
+            choose = self._choose_operations if isinstance(fault, ErrorAtFailpoint) else self._choose_moments
+            stages, parts = choose(catalog), MOMENT_STAGES
+        elif isinstance(fault, ErrorAtFailpoint):  # each stage would begin its count anew
+            stages, parts = [failpoints], 1
         else:
             # A recovery passes most failpoints only once, so its failpoints are armed together.
             counts = ARMED_COUNTS[2:3] if is_starting else ARMED_COUNTS
@@ -165,11 +174,13 @@ class Failpoints(Mechanism):
         after[INJECTION] = describe_injection(msgspec.structs.replace(fault, failpoint=seen.reached))
         if not isinstance(fault, CrashAtFailpoint):
             return Evidence(True, MECHANISM, injected_ns, self.now_ns(), {}, after)
+        if isinstance(fault, ErrorAtFailpoint):
+            await asyncio.sleep(fault.hold_ns / 1e9)
         crashed = await crash()
         after[node.name] = await node.state()
         after |= {key: crashed.after[key] for key in (UNCONFIRMED, BEYOND_EXT4) if key in crashed.after}
         # A power loss at a failpoint counts even if everything was synced there.
-        was_alive = "dead" not in str(crashed.before[node.name])
+        was_alive = isinstance(fault, ErrorAtFailpoint) or "dead" not in str(crashed.before[node.name])
         verified, mechanism = was_alive and after[node.name] == "dead", f"{MECHANISM}; {crashed.mechanism}"
         return Evidence(verified, mechanism, injected_ns, self.now_ns(), {}, after, crashed.fired)
 
@@ -202,6 +213,12 @@ class Failpoints(Mechanism):
         yield catalog.choose_moments(Draws(self.seed, "again"), self._number)
         yield [*MOMENTS]
 
+    def _choose_operations(self, catalog: Catalog) -> Iterator[list[str]]:
+        """Does the same for the file operations that can fail."""
+        for stage in range(MOMENT_STAGES - 1):
+            yield catalog.choose_operations(Draws(self.seed, stage), self._number)
+        yield [ANY_OPERATION]
+
     async def _learn(self, node: RunningNode, catalog: Catalog) -> None:
         if catalog.seen and catalog.samples >= SAMPLES_MIN and self._number % LEARNS_EVERY:
             return
@@ -231,13 +248,19 @@ class Failpoints(Mechanism):
 
         Returns the agent's last answer, and when the stage began that was reached, or else the present time.
         """
-        arm = FailpointRequest("arm", hold_ns=fault.hold_ns, freeze=isinstance(fault, CrashAtFailpoint))
+        goes_on = _is_lasting(fault) or isinstance(fault, StopAtFailpoint)
+        arm = FailpointRequest(
+            "arm",
+            hold_ns=fault.hold_ns,
+            freeze=isinstance(fault, CrashAtFailpoint) and not goes_on,
+            fails_after=fault.skip if isinstance(fault, ErrorAtFailpoint) else None,
+        )
         passed: dict[str, str] = {}
 
         async def ask(request: FailpointRequest) -> FailpointAnswer:
             answer = await self._ask(node, request)
             passed.update(answer.seen)
-            if answer.reached and answer.traced and _is_lasting(fault):
+            if answer.reached and answer.traced and goes_on:
                 answer.held_ns = max(1, answer.ago_ns)
             return answer
 

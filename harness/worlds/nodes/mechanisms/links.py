@@ -16,7 +16,7 @@ from typing import ClassVar, NamedTuple
 
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.spec.running_world import Support
-from sunder.harness.worlds.links import Mode, PartitionFaults
+from sunder.harness.worlds.links import PartitionFaults
 from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.agents.traffic import TRAIN_PORT
 from sunder.harness.worlds.nodes.mechanism import Mechanism, common
@@ -24,7 +24,7 @@ from sunder.harness.worlds.nodes.node import Peer, RunningNode
 from sunder.harness.worlds.nodes.observer import probe_links
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Evidence
-from sunder.nemeses.partition import PartitionFault
+from sunder.nemeses.partition import Mode, PartitionFault
 
 CHAIN = "SUNDER"
 MECHANISM = "iptables chain SUNDER in each receiver's INPUT"
@@ -215,7 +215,7 @@ def blocking_rules(sources: Iterable[Peer], mode: Mode) -> tuple[list[str], list
     def verdicts(icmp: str) -> list[str]:
         # The kernel itself sends ICMPv6 to find its neighbours. A rule of their own keeps these packets out of the count.
         of_kernel = [f"-p {icmp} -j DROP"] if icmp == "icmpv6" else []
-        if mode == "drop":
+        if mode != "reject":
             return [*of_kernel, "-j DROP"]
         # Accept the packets with which the other node refuses connections. Without them, connections would time out
         # instead of being refused if both directions are cut.

@@ -65,7 +65,8 @@ class Server:
             self.mistake == "crash-after-probe" or (self.mistake == "io-uring-later" and not has_io_uring())
         ):
             os.abort()
-        if self.mistake == "io-uring-for-requests" and self.requests in range(20, 40) and not has_io_uring():
+        # Errors before a client's first success need no cause, and the formation takes about 35 requests.
+        if self.mistake == "io-uring-for-requests" and self.requests in range(45, 60) and not has_io_uring():
             raise ValueError(key)
         if value and self.primary:
             return ask(self.primary, key, *value)

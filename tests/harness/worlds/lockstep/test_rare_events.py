@@ -1,0 +1,76 @@
+"""The events that hardly ever happen by chance: each takes effect, and is judged."""
+
+import json
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import pytest
+from commands import python
+
+from sunder.checkers.health.faults import seen_after
+from sunder.harness.common import exits
+from sunder.history.history import History
+from sunder.history.journal import read_journal
+
+pytestmark = pytest.mark.slow
+
+RUN = "run --client tiny_store.py --world lockstep --concurrency 3 --keys 1 --seed 1 --recovery-time 2s"
+MS = 1_000_000
+
+
+def run(place: Path, words: str, *faults: dict[str, Any], code: int = exits.VALID) -> tuple[History, str]:
+    (place / "tiny_store.py").write_text(Path(__file__).with_name("tiny_store.py").read_text())
+    plan = ("--faults", json.dumps(faults)) if faults else ()
+    done = python("-m", "sunder", *f"{RUN} {words}".split(), *plan, at=place, COLUMNS="500")
+    assert done.returncode == code, done.stdout + done.stderr
+    return read_journal((place / "runs/latest/history.jsonl.gz").read_bytes()), done.stdout
+
+
+def at_failpoint(outcome: str, at_s: float, failpoint: str, **more: Any) -> dict[str, Any]:
+    when = {"at": f"{at_s}s", "for": "0.01s"}
+    return {"fault": f"{outcome}-at-failpoint", "nodes": "n1", "failpoint": failpoint, **when, **more}
+
+
+def test_a_node_may_give_up_at_a_file_error_only_if_it_names_the_error(tmp_path: Path) -> None:
+    history, printed = run(
+        tmp_path,
+        "--nodes 1 --rate 30 --time 3s",
+        at_failpoint("stop", 0.2, "after write log"),
+        at_failpoint("error", 1, "before read *", starting=True, skip=1),  # Python prints this error
+        at_failpoint("error", 2, "before write *"),  # here the store exits without a word
+        code=exits.INVALID,
+    )
+    assert [seen_after(op)["injection"] for op in history.nemesis if op.f.endswith("failpoint")] == [
+        "stopped, with a thread held after `write log` for 100 ms",
+        "`read log` fails once with EIO while starting; killed 30 ms later",
+        "`write log` fails once with EIO; killed 30 ms later",
+    ]
+    assert "(exit status 3)" in printed and "more anomal" not in printed
+    assert "(exit status 1)" not in (tmp_path / "runs/latest/results.json").read_text()
+
+
+def test_held_messages_and_a_hung_sync_complete_at_their_heals(tmp_path: Path) -> None:
+    history, _ = run(
+        tmp_path,
+        "--nodes 2 --rate 100 --time 1s",
+        {"at": "0.3s", "fault": "slow-fsync", "nodes": "n1", "factor": 10**6, "for": "0.2s"},
+        {"at": "0.45s", "fault": "partition", "blocked": ["n1>n2"], "mode": "hold", "for": "0.15s"},
+    )
+    heals_ns = {op.f: op.invoke.time for op in history.nemesis}
+    slow = [op for op in history.client if op.type == "ok" and op.end_ns - op.invoke.time > 100 * MS]
+    for node, heal in (("n1", "mend-disk"), ("n2", "heal-partition")):
+        assert 0 < min(op.end_ns for op in slow if op.node == node) - heals_ns[heal] < 10 * MS
+
+
+def test_a_dense_run_knocks_counts_messages_and_ends_with_a_crash(tmp_path: Path) -> None:
+    words = "--nodes 3 --dense --nemesis kill,pause --nemesis-interval 0.5s --time 1s --seed 8"
+    history, _ = run(tmp_path, words)
+    assert any(op.invoke.meta.get("aim") == "last sender" for op in history.nemesis)
+    assert [(op.f, len(op.invoke.value.get("nodes", ()))) for op in history.nemesis[-3:]] == [
+        ("kill", 3),
+        ("restart", 3),
+        ("settle", 0),
+    ]
+    reads = [op for op in history.client if op.f == "get"]
+    assert any(a.node == b.node and b.invoke.time - a.invoke.time == MS for a, b in pairwise(reads))

@@ -1,0 +1,72 @@
+"""The plans of dense rounds have the rare events that a database and its world allow, and no others."""
+
+from collections import Counter
+from typing import Any
+
+from sunder.models.draws import Draws
+from sunder.nemeses.dense import DenseInjections, plan_last_crash
+from sunder.nemeses.disk import HANGS, SlowFsync
+from sunder.nemeses.fault import Disruption, Partition, PowerLoss, Settle, tag_of
+from sunder.nemeses.plan import Scope, plan_parts
+from sunder.nemeses.schedule import TimedFault, split_round
+
+SECOND = 10**9
+NODES = ("n1", "n2", "n3")
+FAMILIES = ("partition", "kill", "failpoint", "slow-disk", "disk-full")
+FAILOVER_NS = 37 * SECOND
+
+
+def plan(**scope: Any) -> list[TimedFault]:
+    own = Scope(nodes=NODES, leader=True, **scope)
+    injections = DenseInjections(FAMILIES, own, Draws(1), election_ns=SECOND, failover_ns=FAILOVER_NS)
+    return plan_parts(injections, [(0, 600 * SECOND)], SECOND)
+
+
+def list_rare(steps: list[TimedFault]) -> set[str]:
+    names = {tag_of(each.fault) for each in steps} | {getattr(each.fault, "mode", "") for each in steps}
+    counted = {"counted" for each in steps if each.awaits_messages}
+    return names & {"error-at-failpoint", "stop-at-failpoint", "hold"} | counted
+
+
+def list_failover_tests(steps: list[TimedFault]) -> list[Any]:
+    """Returns the faults that begin a round, and last until the others have taken over."""
+    found = []
+    while steps:
+        own, _ = split_round(steps)
+        found += [own[0].fault] if own[1:] and own[1].awaits_write_ns == FAILOVER_NS else []
+        steps = steps[len(own) + 1 :]
+    return found
+
+
+def test_only_a_world_that_sees_calls_fails_one_or_holds_and_counts_messages() -> None:
+    assert list_rare(plan()) == {"stop-at-failpoint"}
+    assert list_rare(plan(sees_calls=True)) == {"error-at-failpoint", "stop-at-failpoint", "hold", "counted"}
+
+
+def test_a_database_that_excludes_a_fault_does_not_get_it_at_a_failpoint() -> None:
+    assert list_rare(plan(sees_calls=True, excluded=("disk-full", "stop"))) == {"hold", "counted"}
+
+
+def test_a_leader_is_half_alive_only_in_the_declared_ways() -> None:
+    deaf, hung = (
+        Partition("one-way", tuple((each, "leader") for each in NODES)),
+        SlowFsync(("leader",), HANGS),
+    )
+    for states, expected in (((), []), (("deaf",), [deaf]), (("deaf", "hung-disk"), [deaf, hung])):
+        tested = list_failover_tests(plan(half_alive_states=states))
+        assert [each for each in (deaf, hung) if each in tested] == expected
+
+
+def test_the_families_that_rotations_do_not_use_catch_up() -> None:
+    counts = Counter(each.fault.family for each in plan() if isinstance(each.fault, Disruption))
+    assert counts["disk-full"] > 0.4 * counts["kill"]  # its share is half of that
+
+
+def test_after_errors_of_the_disk_every_run_ends_with_a_power_loss() -> None:
+    def count(*families: str) -> int:
+        rounds = (
+            plan_last_crash(families, NODES, TimedFault(0, Settle()), Draws(seed)) for seed in range(20)
+        )
+        return sum(each[0].fault == PowerLoss(NODES) for each in rounds if each)
+
+    assert count("disk-full") == 0 < count("power") < count("kill", "power", "disk-full") == 20
