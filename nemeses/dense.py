@@ -254,28 +254,29 @@ class DenseInjections(Injections):
         """Lets half of the holds last across the next faults and heals, and half of the crashes wait for a flush."""
         wait_ns = min(FAILPOINT_WAIT * self._election_ns, WAIT_NS_MAX)
         fault = replace(fault, wait_ns=wait_ns, during="" if is_first else "faults")
+        if other := self._vary_outcome(fault):
+            return [TimedFault(0, other), *heals]
         # On real nodes, faults on clocks use ptrace too, and a process can have only one tracer.
         if isinstance(fault, HoldAtFailpoint) and "clock" not in self._allowed and self._is("lasts", 2):
             hold_ns = min(self._span(LASTING_HOLD, "hold"), HOLD_NS_MAX)
             self._held_until_ns = max(self._held_until_ns, at_ns + hold_ns)
             return [TimedFault(0, replace(fault, hold_ns=hold_ns, lasting=True))]
-        if not isinstance(fault, HoldAtFailpoint) and (other := self._vary_outcome(fault)):
-            return [TimedFault(0, other), *heals]
         if not isinstance(fault, HoldAtFailpoint) and self._is("flushes", 2):
             fault = replace(fault, hold_ns=min(self._span(FLUSH_HOLD, "hold"), HOLD_NS_MAX))
         return [TimedFault(0, fault), *heals]
 
-    def _vary_outcome(self, crash: FailpointFault) -> FailpointFault | None:
-        """Often replaces a crash by a file operation that fails once, or by SIGTERM. Either leads into code that rarely runs.
+    def _vary_outcome(self, fault: FailpointFault) -> FailpointFault | None:
+        """Often replaces a fault by a file operation that fails once, or by SIGTERM. Either leads into code that rarely runs.
 
         They exist for errors that are ignored or mistaken for the end of a file, and for shutdowns that overtake a thread.
         """
-        nodes, wait_ns, during = crash.nodes, crash.wait_ns, crash.during
+        nodes, wait_ns, during = fault.nodes, fault.wait_ns, fault.during
+        hold_ns = STOP_HOLD_NS_MIN + fault.hold_ns
         if self._scope.can_fail_calls and self._is("error", 3):
-            error = ErrorAtFailpoint(nodes, ANY_MOMENT, crash.hold_ns, wait_ns, during)
+            error = ErrorAtFailpoint(nodes, ANY_MOMENT, hold_ns, wait_ns, during)
             return vary_error(error, self._draw, self.number)
-        if "stop" not in self._scope.excluded and self._is("stops", 3):
-            return StopAtFailpoint(nodes, "", STOP_HOLD_NS_MIN + crash.hold_ns, wait_ns, during)
+        if "stop" not in self._scope.excluded and self._is("stops", 4):
+            return StopAtFailpoint(nodes, "", hold_ns, wait_ns, during)
         return None
 
     def _relay(self, crash: str, length_ns: int) -> list[TimedFault]:

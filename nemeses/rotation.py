@@ -58,7 +58,7 @@ ARRIVAL = 0.02
 HOLD = 0.15
 """A thread is held until the next fault has hit its node."""
 
-AFTER_ERROR = (0.005, 0.1)
+AFTER_ERROR = (0.02, 0.1)
 """How long a pivot goes on after one of its file operations has failed."""
 
 COUNTED_EVERY, MESSAGES = 5, (1, 16)
@@ -179,7 +179,7 @@ class Rotation:
         """With an `activity`, the crash waits for one of its moments."""
         if not activity:
             return CRASHES[choose(self._crashes, self.draw, "crash-family", self._turn)](pivot)
-        if activity == WRITES and self.scope.can_fail_calls and self._is("error", 4):
+        if activity == WRITES and self.scope.can_fail_calls and self._is("error", 3):
             after_ns = min(int(self._span(AFTER_ERROR) * self.election_ns), HOLD_NS_MAX)
             error = ErrorAtFailpoint(pivot, ANY_MOMENT, after_ns, self._wait_ns(activity), activity)
             return vary_error(error, self.draw, self._turn)

@@ -24,7 +24,7 @@ from sunder.history.generator import (
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.journal import UNDECODABLE, describe_decoding_error
 from sunder.history.op import NEMESIS
-from sunder.nemeses.failpoint import WAIT_NS_MAX, AtFailpoint, CrashAtFailpoint, ErrorAtFailpoint
+from sunder.nemeses.failpoint import ANY_MOMENT, WAIT_NS_MAX, AtFailpoint, CrashAtFailpoint, ErrorAtFailpoint
 from sunder.nemeses.fault import Action, Disruption, Heal, Restart, Settle, tag_of, takes_nodes, undo
 from sunder.nemeses.pins import Pins
 from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolve_targets
@@ -238,7 +238,7 @@ def _pin_failpoint(o: Operation, fault: Action) -> Action:
         is_missed = not (seen.reached or (isinstance(fault, CrashAtFailpoint) and fault.starting))
         return msgspec.structs.replace(
             fault,
-            failpoint=seen.reached or seen.armed or fault.failpoint,
+            failpoint=seen.reached or seen.armed or fault.failpoint or ANY_MOMENT,  # it must not learn again
             delay_ns=seen.delay_ns,
             wait_ns=0 if is_missed and seen.delay_ns else fault.wait_ns,
         )
