@@ -26,6 +26,7 @@ DIGESTED_MAX = 1000
 SYNC_TICKS = 5
 """After this many ticks of silence, a leader and its follower give up on each other."""
 
+CLASSPATH = "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar"
 JAVA_OPTIONS = (
     "-Xmx128m -XX:-UsePerfData -XX:-UseDynamicNumberOfCompilerThreads -XX:CompileThresholdScaling=10 "
     "-Dzookeeper.skipACL=yes -Dzookeeper.nio.numWorkerThreads=0 "
@@ -73,6 +74,10 @@ class Zookeeper(sunder.Database):
     def command(self, node, nodes):
         server = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
         return f"echo {number(node)} >{self.data}/myid; exec java {JAVA_OPTIONS} {server} zoo.cfg"
+
+    def environment(self, node, nodes):
+        # Java opens every jar at its start. With all of /usr/share/java, that takes twice as long.
+        return {} if sunder.Releases.of(self).release else {"CLASSPATH": CLASSPATH}
 
     def files(self, node, nodes):
         limits = f"tickTime={self.tick_ms}\ninitLimit=20\nsyncLimit={SYNC_TICKS}\nmaxSessionTimeout=10000\n"

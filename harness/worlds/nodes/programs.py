@@ -145,6 +145,10 @@ class Programs:
     def _environment(self, own: Node, nodes: Sequence[Node]) -> dict[str, str]:
         database = self.database
         usual = {} if self.world.uses_images(database) else dict(JAVA)
+        if usual and database.packages and all(":" in each for each in database.packages):
+            usual["CLASSPATH"] = (
+                f"{FOLDER}:{JARS}/*"  # Java opens every jar at its start, and these need none of Debian
+            )
         usual[VERSION] = f"{Releases.of(database).release or getattr(database, 'version', '')}"
         if Releases.of(database).release in self._releases:
             place = f"{RELEASES}/{self._releases.index(Releases.of(database).release)}"
