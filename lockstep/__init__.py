@@ -38,7 +38,7 @@ Weak spots
 * Many readings put a wall clock up to a few milliseconds ahead. It then runs slow until it is right again.
 * Timeouts end up to a millisecond late, as in a kernel without high-resolution timers.
 * A thread that waits in a loop without system calls costs real time. If it counts its turns, the count differs between
-  runs. A tiny loop that computes for seconds looks the same.
+  runs. A loop that computes for seconds in little memory looks the same.
 * A race between two plain instructions is found only within some thousand instructions after a system call.
 * A seed belongs to one version of all files that the run reads. The run folder has their hashes.
 * Python still reads existing `.pyc` files in an image, and if it ignores its environment, as with `-I`.

@@ -25,8 +25,6 @@ START, END, TRACE = "start", "end", "lockstep-trace.gz"
 STOPPED, DEBUGGER = b"\0", "debugger"
 """The supervisor prints a `Stop` behind this prefix, and then takes a debugger's connection from this Unix socket."""
 
-STDIN = b"stdin"
-
 NAME_BYTES_MAX = 15
 """The kernel cuts the name of a process after this."""
 
@@ -150,8 +148,8 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
     has_checkpoint: bool = False
     """Whether the command makes the request `checkpoint`. The seed then decides nothing before that."""
     stdin: bytes | None = None
-    """The command's standard input. If it is empty, the command's first read tells the line STDIN, and takes the reply
-    as the input, in hexadecimal."""
+    is_piped: bool = False
+    """The command's standard input, and whether it comes through a pipe. More than fits into one comes as a file."""
     timeout_ns: int = 1 << 61
     """A command that still runs after this simulated time hangs."""
     files: str = ""

@@ -176,15 +176,19 @@ class DenseInjections(Injections):
             else shuffle_items(scope.nodes, self._draw, "half-alive", self.number)[:1]
         )
         faults = {
+            "hung-disk": SlowFsync(hit, HANGS),  # it comes first, because fewer runs have its family
             "deaf": partition.deafen(scope.of("partition", self._part), hit),
-            "hung-disk": SlowFsync(hit, HANGS),
         }
-        possible = [faults[each] for each in scope.half_alive_states if faults[each].family in self._allowed]
+        possible = [
+            each
+            for state, each in faults.items()
+            if state in scope.half_alive_states and each.family in self._allowed
+        ]
         is_due = self._half_alive_tests < len(possible) or self._is("half-alive", HALF_ALIVE_EVERY)
         if self._is_quiet or scope.protected or not (possible and is_due):
             return at_ns
+        fault = possible[self._half_alive_tests % len(possible)]
         self._half_alive_tests += 1
-        fault = possible[-self._half_alive_tests % len(possible)]
         self._uses[fault.family] += 1
         self._add(
             [TimedFault(0, fault), TimedFault(1, undo(fault), awaits_write_ns=self._failover_ns)], at_ns

@@ -12,7 +12,7 @@ from sunder.nemeses.process import PowerLoss, Restart, some
 
 SLOWER_MIN, SLOWER_MAX = 5, 60
 HANGS = 1_000_000
-"""With this factor, an fsync lasts until the heal."""
+"""With this factor, an fsync hangs. Except in the simulator, the heal ends it."""
 FLIPS_MAX = 100_000
 RANDOM_FLIPS_MAX = 4
 CREEP_FLIPS = 2_000

@@ -229,19 +229,21 @@ def describe_injection(fault: FailpointFault) -> str:
         return f"{fault.effect} {place}, for {hold}"
     start = " while starting" if fault.starting else ""
     if isinstance(fault, ErrorAtFailpoint):
-        operation = fault.failpoint.removeprefix("before ")
-        return f"`{operation}` fails once with {find_error(fault.failpoint)}{start}; killed {hold} later"
+        error, operation = find_error(fault.failpoint), fault.failpoint.removeprefix("before ")
+        what = f"`{operation}` fails once with {error}" if error else "a file operation fails once"
+        return f"{what}{start}; killed {hold} later"
     if isinstance(fault, StopAtFailpoint):
         return f"{fault.effect}{start}, with a thread held {place} for {hold}"
     return f"{fault.effect} {place}{start}, after {hold}"
 
 
 def find_error(failpoint: str) -> str:
-    """
+    """Returns the name of the error with which an operation fails, or "" if the failpoint names no single kind.
+
     >>> find_error("before create snap/#.tmp"), find_error("before *")
-    ('EMFILE', 'an error')
+    ('EMFILE', '')
     """
-    return ERRORS.get(failpoint.removeprefix("before ").partition(" ")[0], "an error")
+    return ERRORS.get(failpoint.removeprefix("before ").partition(" ")[0], "")
 
 
 def _name_package(failpoint: str) -> str:

@@ -61,7 +61,9 @@ def add_maintenance(
     events = [*_in_background(planned, operations, nodes, window_ns, draw, unit_ns)]
     earlier_ns = window_ns[0]
     for event in planned:
-        if event.awaits_write_ns:  # a wait takes no time in the plan, so the background leaves it out
+        if event.awaits_messages:  # its nodes are not known before its message
+            is_aimed = False
+        elif event.awaits_write_ns:  # a wait takes no time in the plan, so the background leaves it out
             is_aimed = (
                 isinstance(event.fault, (*STOPPING, AtFailpoint, Partition))
                 and not draw("aimed", event.order) % 3

@@ -149,7 +149,7 @@ class Availability(Checker):
             [_unavailable(tries[0].key, tries, worked, why) for tries in unavailable] if worked else []
         )
         silent = [node for node in _silent(final) if nodes[node]["ok"] and node not in late]
-        not_judged = _list_unjudged(history, absent, silent)
+        not_judged = [*_list_unjudged(history, absent, silent), *failover.list_untested_states(history)]
         evidence: dict[str, Any] = {
             "ok": sum(each["ok"] for each in by_phase.values()),
             "sent": phases["safety"].total(),

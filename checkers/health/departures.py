@@ -56,7 +56,11 @@ def list_doubts(history: History) -> Iterator[Doubt]:
                 for fault, _ in last_fault(history, each.at_ns)
             )
             # An operation that has begun during the stop may get its answer after the kill.
-            stops = [op.index for op in history.nemesis if op.f == "stop" and op.index < probe.index]
+            stops = [
+                op.index
+                for op in history.nemesis
+                if op.f in ("stop", "stop-at-failpoint") and op.index < probe.index
+            ]
             yield Doubt(departure, stops[-1] if stops and departure.has_killed else NEVER, faults)
 
 

@@ -6,12 +6,13 @@ from itertools import pairwise
 from msgspec.structs import replace
 
 from sunder.checkers.health.errors import READS, is_answer
+from sunder.checkers.health.expected import starts
 from sunder.checkers.health.faults import description, evidence, family_of
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.health.recovery import ATTEMPTS_MIN
 from sunder.checkers.observations import list_exits
 from sunder.checkers.verdict import Anomaly, anomaly, get_guarantee_options
-from sunder.history.history import History, Operation
+from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import MAINTENANCE, SETTLE
 
 AWAY = {
@@ -39,10 +40,12 @@ def find_missed_failovers(history: History) -> Iterator[Anomaly]:
     if not (seconds_max := declared.get("failover_seconds_max")):
         return
     steps = [op for op in history.nemesis if family_of(op) != MAINTENANCE and op.parent is None]
-    crashed_ns = min((each.at_ns for each in list_exits(history) if not each.cause), default=float("inf"))
+    downtimes = [*_list_downtimes(history)]
     for before, (fault, after) in zip([None, *steps], pairwise(steps), strict=False):
-        if family_of(fault) in WEAKENING or crashed_ns < after.invoke.time:
-            return  # a second node may be missing
+        if family_of(fault) in WEAKENING:
+            return  # a second node may be missing from now on
+        if any(down_ns < after.invoke.time and fault.invoke.time < up_ns for down_ns, up_ns in downtimes):
+            continue
         due_ns = fault.end_ns + seconds_max * 1e9
         is_settled = before is None or (before.f == SETTLE and evidence(before).get("verified"))
         is_alone = is_settled and evidence(fault).get("verified")
@@ -82,6 +85,27 @@ def find_missed_failovers(history: History) -> Iterator[Anomaly]:
             yield replace(found, origin=state) if state in HALF_ALIVE else found
 
 
+def list_untested_states(history: History) -> list[str]:
+    """Says which declared states of a half-alive node no fault has caused."""
+    declared = get_guarantee_options(history, "availability")
+    faults = (op for op in history.nemesis if evidence(op).get("verified"))
+    tested = {_find_absent_node(history, op, declared.get("failover_seconds_max") or 0)[1] for op in faults}
+    missing = [each for each in declared.get("failover_if", ()) if each not in tested]
+    return (
+        [f"the failover from a half-alive node ({', '.join(missing)}), because no fault caused that"]
+        if missing
+        else []
+    )
+
+
+def _list_downtimes(history: History) -> Iterator[tuple[int, int]]:
+    """Yields when each node has exited by itself, and when sunder had started it again."""
+    for ended in list_exits(history):
+        if not ended.cause:
+            later = (op for op in starts(history, ended.node) if op.invoke.time >= ended.running_ns)
+            yield ended.at_ns, next((op.end_ns for op in later if evidence(op).get("verified")), NEVER)
+
+
 def _is_write(op: Operation) -> bool:
     # The absent node's client may hold a lock.
     return (
@@ -91,7 +115,7 @@ def _is_write(op: Operation) -> bool:
     )
 
 
-def _find_absent_node(history: History, fault: Operation, seconds_min: float) -> tuple[str, str]:
+def _find_absent_node(history: History, fault: Operation, seconds_max: float) -> tuple[str, str]:
     """Returns the one node that a fault has taken away, with a key of AWAY or of HALF_ALIVE. Otherwise, returns "" twice."""
     about, nodes = description(fault), history.header.nodes
     blocked = {(a, b) for a, b in about.get("blocked", ())}
@@ -102,6 +126,6 @@ def _find_absent_node(history: History, fault: Operation, seconds_min: float) ->
             return node, fault.f
         if fault.f == "partition" and blocked == inward:
             return node, "deaf"
-        if fault.f == "slow-fsync" and is_named and about.get("factor", 0) * SYNC_SECONDS > seconds_min:
+        if fault.f == "slow-fsync" and is_named and about.get("factor", 0) * SYNC_SECONDS > seconds_max:
             return node, "hung-disk"
     return "", ""

@@ -172,7 +172,7 @@ class Planner:
         for seed in seeds:
             drawn = seeded = replace(asked, seed=seed)
             with suppress(UsageError, MachineProblem):  # the job meets it again, and ends with this error
-                drawn = draw_settings(self._add_lagging_families(seeded))
+                drawn = draw_settings(self._add_lagging_families(seeded, suspects))
                 if (families := remedies.drop_families(drawn, suspects)) != drawn.nemesis:
                     drawn = draw_settings(replace(seeded, nemesis=families))
                 drawn = remedies.apply_mild_remedies(asked, self._prefer_new_failpoints(drawn), suspects)
@@ -197,7 +197,7 @@ class Planner:
             reached=frozenset(self._reached[drawn.system]) if world.records_functions else None,
         )
 
-    def _add_lagging_families(self, s: Settings) -> Settings:
+    def _add_lagging_families(self, s: Settings, suspects: Collection[str]) -> Settings:
         """Adds the families with the fewest proved effects for their shares. The simulator has enough jobs without that.
 
         Each job that has tried a family counts as an effect too, so that a useless one cannot spoil all jobs.
@@ -206,7 +206,7 @@ class Planner:
         if not is_free:
             return s
         hits, draw = self._hits[FAULT], Draws(s.seed or 0, "missing")
-        known = [each for each in list_families(s) if each in hits and each not in s.nemesis]
+        known = [each for each in list_families(s) if each in hits and each not in (*s.nemesis, *suspects)]
         known.sort(key=lambda each: ((1 + hits[each] + self._tries[each]) / SHARES.get(each, 1), draw(each)))
         missing = [each for each in known if not hits[each] and self._tries[each] < TRIES_MAX][
             :FAMILIES_ADDED

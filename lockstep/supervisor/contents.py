@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from collections.abc import Callable
 
 from sunder.history.capture import Event
 from sunder.lockstep.supervisor.clock import US
@@ -30,8 +29,6 @@ class RegularFiles(OpenFile):
         self._scheduler, self._metadata, self.outputs = scheduler, metadata, outputs
         self.disks: dict[int, Disk] = {}
         """The journaled data directories, by their real devices."""
-        self.unfilled: dict[Key, Callable[[], object]] = {}
-        """The files that get their content at the first read."""
         self._unreported: set[tuple[Process, Key, int]] = set()
         """The descriptors whose next sync fails, because a sync through another one has."""
 
@@ -41,8 +38,6 @@ class RegularFiles(OpenFile):
         return (disk, inode) if disk and inode else (None, None)
 
     def read(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> int | None:
-        if fill := self.unfilled.pop(descriptor.key, None):
-            fill()
         _, file = self.find_journal(descriptor.key)
         if isinstance(file, File) and file.unreadable:  # this raises EIO for a damaged sector
             file.read(

@@ -501,9 +501,10 @@ class Descriptors:
         if not target.flags & os.O_ACCMODE:
             return -errno.EBADF
         at = thread.memory.unpack("q", offset)[0] if offset else os.lseek(source.fd, 0, os.SEEK_CUR)
-        size = min(size, COPY_BYTES_MAX)
-        source.file.read(thread, source, Transfer([(0, size)], at))  # this raises EIO for a damaged sector
-        content = os.pread(source.fd, size, at)
+        content = os.pread(source.fd, min(size, COPY_BYTES_MAX), at)
+        source.file.read(
+            thread, source, Transfer([(0, len(content))], at)
+        )  # this raises EIO for a damaged sector
         there = thread.memory.unpack("q", to)[0] if to else -1
         if target.key == source.key and thread.registers[NUMBER] == Call.copy_file_range:
             distance = at - (there if to else os.lseek(target.fd, 0, os.SEEK_CUR))

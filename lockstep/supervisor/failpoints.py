@@ -9,12 +9,12 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Generator
-from contextlib import suppress
 from functools import partial
 
 from sunder.history.capture import Event
 from sunder.lockstep.supervisor.coverage import keep_watching
 from sunder.lockstep.supervisor.disk import Disk
+from sunder.lockstep.supervisor.linux import AT_FDCWD
 from sunder.lockstep.supervisor.processes import list_program
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
@@ -123,14 +123,13 @@ class Failpoints:
         """Makes a system call, and passes the failpoints before and after it."""
         arguments = [thread.registers[each] for each in ARGUMENTS]
         read = self._programs[thread.process].code.read
-        number = thread.registers[NUMBER]
-        before, after = (
-            ("", "") if number in READS else name_call(thread.tid, number, arguments, read, self._directory)
-        )
+        before = after = ""
         if self._fails_after is not None:
-            if error := self._fail(before or self._name_reading(thread, arguments)):
+            if error := self._fail(self._name_operation(thread, arguments)):
                 return -error
-        elif self._reach(before):
+        else:
+            before, after = name_call(thread.tid, thread.registers[NUMBER], arguments, read, self._directory)
+        if self._reach(before):
             yield from self._hold()
         outcome = start()
         result = outcome if outcome is None or isinstance(outcome, int) else (yield from outcome)
@@ -139,33 +138,33 @@ class Failpoints:
             yield from self._hold()
         return result
 
-    def _name_reading(self, thread: Thread, arguments: list[int]) -> str:
-        """Returns the failpoint before a call that opens or reads a file in the data directory, or ""."""
-        verb, path = "", ""
-        with suppress(OSError):
-            if thread.registers[NUMBER] in READS:
-                verb, path = "read", os.readlink(f"/proc/{thread.tid}/fd/{arguments[0]}")
-            elif thread.registers[NUMBER] == Call.openat:
-                verb, path = "open", thread.memory.read_text(arguments[1])
-        return (
-            f"{BEFORE}{verb} {name_file(path, self._directory)}"
-            if path.startswith(f"{self._directory}/")
-            else ""
-        )
+    def _name_operation(self, thread: Thread, arguments: list[int]) -> str:
+        """Returns the failpoint before a call that can fail. It is "" for all files outside the data directory."""
+        number, name = thread.registers[NUMBER], ""
+        try:
+            if number in ON_PATH:
+                verb, position = ON_PATH[number]
+                verb = "open" if number == Call.openat and not arguments[2] & os.O_CREAT else verb
+                folder, name = arguments[0] & 0xFFFFFFFF, thread.memory.read_text(arguments[position])
+                link = f"fd/{folder}" if position and folder != AT_FDCWD & 0xFFFFFFFF else "cwd"
+            else:
+                verb, link = ON_DESCRIPTOR.get(number, "read"), f"fd/{arguments[0]}"
+            path = os.path.normpath(os.path.join(os.readlink(f"/proc/{thread.tid}/{link}"), name))
+        except OSError:
+            return ""
+        is_data = f"{path}/".startswith(f"{self._directory}/")
+        return f"{BEFORE}{verb} {name_file(path, self._directory)}" if is_data else ""
 
     def _fail(self, failpoint: str) -> int:
-        """Returns the errno for an operation, or 0. Files outside the data directory never fail."""
-        operation = failpoint.removeprefix(BEFORE)
-        if not failpoint or operation.partition(" ")[2].startswith("/"):
-            return 0
-        if self._fails_after and self._is_watched(failpoint):
+        """Returns the errno for the operation at a failpoint, or 0."""
+        if self._fails_after and failpoint and self._is_watched(failpoint):
             self._fails_after -= 1
             return 0
         if not self._reach(failpoint):
             return 0
         error, self._held_ns = find_error(failpoint), 1
         self._scheduler.capture.note(
-            self._scheduler.now_ns, self._node.name, f"`{operation}` fails with {error}"
+            self._scheduler.now_ns, self._node.name, f"`{failpoint.removeprefix(BEFORE)}` fails with {error}"
         )
         self._leave()
         return getattr(errno, error)

@@ -48,9 +48,8 @@ class Inspector:
     def _notice_program(self, process: Process) -> None:
         if process.node.name != self._wanted.node or process.is_fork:
             return
-        self._commands[process] = linux.read_proc(
-            process.pid, "cmdline"
-        )  # later, it may overwrite its arguments
+        # Later, it may overwrite its arguments.
+        self._commands[process] = linux.read_proc(process.pid, "cmdline")
         if (name := self._wanted.program) is not None and name[:NAME_BYTES_MAX] in ("", process.name):
             self._kernel.scheduler.call_at(self._kernel.scheduler.now_ns, lambda: self._stop(None))
 

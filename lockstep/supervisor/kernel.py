@@ -37,7 +37,7 @@ class Kernel:
         self.futexes = Futexes(scheduler, self.time)
         self.metadata = Metadata(scheduler, began_ns)
         self.outputs = Outputs(scheduler)
-        self.regular = regular = RegularFiles(scheduler, self.metadata, self.outputs)
+        regular = RegularFiles(scheduler, self.metadata, self.outputs)
         self.descriptors = Descriptors(scheduler, regular)
         self.sockets = Sockets(scheduler, self.descriptors, self.gaps)
         self.proc = ProcFiles(scheduler, self.sockets.ports, self.metadata)

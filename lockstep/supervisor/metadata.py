@@ -100,9 +100,8 @@ class Metadata:
             size, links = BLOCK_BYTES, min(links, 1)  # 1 says that the number of subfolders is unknown
         user = thread.users[1] if known.user is None else known.user
         group = thread.groups[1] if known.group is None else known.group
-        if (
-            owner and not thread.node.has_root
-        ):  # only the caller's own files have a real owner here, which is 0
+        # Only the caller's own files have a real owner here, which is 0.
+        if owner and not thread.node.has_root:
             user = group = 0
         blocks, times = -(-size // BLOCK_BYTES) * 8, list[int]()
         for time_ns in (known.accessed_ns, known.modified_ns, known.changed_ns):

@@ -31,6 +31,8 @@ CYCLE_MIN, SEARCH_SHARE = 100, 0.1
 """The search for a cycle takes this many steps, and goes on for this share of the time that the thread has computed."""
 STILL_NS, STILL_PAGES_MAX, LOOP_MAX = 400_000_000, 8, 1_000
 """A loop that counts also waits, if it changes only so many pages after this CPU time, and has so many instructions."""
+MAZE_NS, MAZE_NEW_SHARE = 5_000_000_000, 0.2
+"""Any such loop waits after this CPU time. It is recognized later if at most this share of its instructions is new."""
 REVEALING = (b"\x0f\x05", b"\x9c", b"\xcc")
 """`syscall` and `pushf` would show the program that it is stepped, and a breakpoint would look like a step."""
 
@@ -54,9 +56,15 @@ def examine(thread: Thread) -> int:
         return status
     if any(thread.registers[RIP] in loop for loop in thread.process.loops):
         status = _examine_counting(thread, is_still=False)
+    if status == UNDECIDED and thread.process.mazes:
+        status = _examine_maze(thread, is_still=False)
     if status == UNDECIDED:
         status = _examine_cycle(thread)
-    return _examine_counting(thread, is_still=True) if status == UNDECIDED and _is_still(thread) else status
+    if status == UNDECIDED and _is_still(thread):
+        status = _examine_counting(thread, is_still=True)
+        if status == UNDECIDED and thread.tracer.computed_ns > MAZE_NS:
+            status = _examine_maze(thread, is_still=True)
+    return status
 
 
 def _examine_cycle(thread: Thread) -> int:
@@ -99,6 +107,22 @@ def _examine_counting(thread: Thread, *, is_still: bool) -> int:
     if (status := walk(thread, 1 + start)) != PREEMPTED:
         return status
     return SPINNING if thread.registers[RIP] == loop[0] else UNDECIDED
+
+
+def _examine_maze(thread: Thread, *, is_still: bool) -> int:
+    """Finds a waiting loop that takes a random way in each turn, as Go's `select` does. It is left anywhere.
+
+    The first time, its memory must have stood still for long. Later, nearly the same instructions are proof enough.
+    """
+    places, known = set[int](), thread.process.mazes
+    for _ in range(2 * LOOP_MAX):
+        if (status := _step(thread)) != STEPPED:
+            return status
+        places.add(thread.registers[RIP])
+    if not is_still and len(places - known) > len(places) * MAZE_NEW_SHARE:
+        return UNDECIDED
+    known |= places
+    return SPINNING
 
 
 def _is_still(thread: Thread) -> bool:

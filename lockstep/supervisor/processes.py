@@ -115,7 +115,7 @@ class Processes:
         process.next_mapping, process.shared_mappings = FIRST_MAPPING, None
         process.name = linux.read_proc(process.pid, "comm").strip().encode(errors="replace").decode()
         process.is_fork, process.segv_action, process.memory_of = False, b"", 0
-        process.is_lean, process.monitor, process.loops = False, None, set()
+        process.is_lean, process.monitor, process.loops, process.mazes = False, None, set(), set()
         thread.finish_call()
         self._map_clock(thread)
         if self.hides_processor:

@@ -154,6 +154,8 @@ class Process:
     """The functions that had not run yet when its program started (coverage.py)."""
     loops: set[tuple[Address, ...]] = field(default_factory=set[tuple[Address, ...]])
     """The instructions of each loop in which a thread has waited, and counted (preemption.py)."""
+    mazes: set[Address] = field(default_factory=set[Address])
+    """Likewise for all loops whose turns differ."""
     is_lean: bool = False
     """Whether it is written in Go, and may save stops (go.py)."""
     monitor: Monitor | None = None

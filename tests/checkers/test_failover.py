@@ -1,10 +1,13 @@
 """The others must accept writes while one node is away, or half alive, if the database declares that."""
 
+from collections.abc import Sequence
 from typing import Any
 
+import msgspec
 import pytest
 
-from sunder.checkers.health.failover import find_missed_failovers
+from sunder.checkers.health.failover import find_missed_failovers, list_untested_states
+from sunder.history.alarms import Exit, Processes
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 
@@ -17,19 +20,28 @@ SLOW = "slow-fsync", {"nodes": ["n1"], "factor": 60}
 DEAD = "kill", {"nodes": ["n1"]}
 
 
-def judge(fault: tuple[str, Any], declared: list[str], last: Any = "fail") -> list[str]:
+def record(
+    fault: tuple[str, Any], declared: list[str], last: Any = "fail", before: Sequence[Op] = ()
+) -> History:
     """Clients write through all nodes for 12 s after the fault. Only the `last` write may succeed."""
     guarantees = {"availability": {"failover_seconds_max": 10, "failover_if": declared}}
     events = [
-        Op("nemesis", "invoke", fault[0], value=fault[1]),
-        Op("nemesis", "ok", fault[0], value={"verified": True}),
+        Op("nemesis", "invoke", fault[0], value=fault[1], time=10),
+        Op("nemesis", "ok", fault[0], value={"verified": True}, time=10),
     ]
     for at in range(1, 13):
         where = {"node": f"n{1 + at % 3}", "time": at * SECOND}
         events += [Op(0, each, "put", "k", at, **where) for each in ("invoke", last if at == 12 else "fail")]
     events += [Op("nemesis", each, "heal", time=13 * SECOND) for each in ("invoke", "ok")]
-    history = History(Header(nodes=("n1", "n2", "n3"), guarantees=guarantees), events)
-    return [each.message for each in find_missed_failovers(history)]
+    return History(Header(nodes=("n1", "n2", "n3"), guarantees=guarantees), [*before, *events])
+
+
+def judge(*words: Any, **more: Any) -> list[str]:
+    return [each.message for each in find_missed_failovers(record(*words, **more))]
+
+
+def pair(process: str, f: str, value: Any, time: int) -> list[Op]:
+    return [Op(process, each, f, value=value, time=time) for each in ("invoke", "ok")]
 
 
 @pytest.mark.parametrize(("fault", "state"), [(DEAF, "deaf"), (HUNG, "hung-disk")])
@@ -49,3 +61,18 @@ def test_a_dead_node_needs_no_further_declaration() -> None:
 @pytest.mark.parametrize("fault", [MUTE, SLOW])
 def test_other_faults_need_no_failover(fault: Any) -> None:
     assert judge(fault, BOTH) == []
+
+
+def test_an_exit_excuses_a_missed_failover_only_until_its_node_is_back() -> None:
+    ended = Exit(node="n2", how="exit status 1", running_ns=1, at_ns=1)
+    seen = pair("probe", "processes", msgspec.to_builtins(Processes(exits=(ended,))), 1)
+    restart = pair("nemesis", "restart", {"verified": True, "before": {"n2": "dead"}}, 2)
+    settle = pair("nemesis", "settle", {"verified": True}, 3)
+    assert not judge(DEAF, BOTH, before=[*seen, *settle]) and judge(
+        DEAF, BOTH, before=[*seen, *restart, *settle]
+    )
+
+
+def test_a_declared_state_that_no_fault_has_caused_is_named() -> None:
+    [untested] = list_untested_states(record(DEAF, BOTH))
+    assert "(hung-disk)" in untested and not list_untested_states(record(HUNG, ["hung-disk"]))

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
+from itertools import count
 from pathlib import Path
 
 import click
@@ -169,7 +170,7 @@ class Report:
 
     def _describe_repeat(self, seed: int) -> str:
         command = f"repeat  sunder exec --seed {seed} {self.arguments}"
-        return f"{command}  # with the same standard input" if self.attempts.has_input else command
+        return f"{command}  # with the same standard input" if self.attempts.start.stdin else command
 
     def _keep(self, attempt: Attempt) -> list[str]:
         """Returns the lines that say where the files are. In the current folder, they would change the next run."""
@@ -179,12 +180,20 @@ class Report:
         if not (files or self.out):
             return []
         self.out = self.out or Path(tempfile.mkdtemp(prefix="sunder-exec-"))
-        with writing(folder := self.out / f"seed-{attempt.seed}"):
-            shutil.rmtree(folder / FILES, ignore_errors=True)
-            folder.mkdir(parents=True, exist_ok=True)
+        names = (f"seed-{attempt.seed}" + (f"-{number}" if number > 1 else "") for number in count(1))
+        with writing(folder := next(self.out / each for each in names if not (self.out / each).exists())):
+            folder.mkdir(parents=True)
             for name in (FILES, OUTPUT) if self.attempts.seeds[1:] else (FILES,):
                 shutil.move(attempt.folder / name, folder / name)
-        return [f"files   {folder / FILES} has the files that it has written ({files})."] if files else []
+        is_seen = folder.resolve().is_relative_to(Path.cwd())
+        warning = (
+            " The command can see that folder, so move it away before you repeat the seed." if is_seen else ""
+        )
+        return (
+            [f"files   {folder / FILES} has the files that it has written ({files}).{warning}"]
+            if files
+            else []
+        )
 
 
 def _describe(attempt: Attempt, output: bytes) -> Iterator[str]:
@@ -206,8 +215,8 @@ def _describe_hang(seed: int, hang: Hang) -> Iterator[str]:
     else:
         time = screen.duration(hang.after_ns / 1e9)
         yield f"FAILED  seed {seed}: it still runs after {time} of simulated time. If it needs longer, raise --timeout."
-    for (program, activity), count in Counter(hang.threads).items():
-        yield f"hang    {program} has {f'{count} threads' if count > 1 else 'a thread'} {activity}."
+    for (program, activity), threads in Counter(hang.threads).items():
+        yield f"hang    {program} has {f'{threads} threads' if threads > 1 else 'a thread'} {activity}."
     yield "        Add --stacks or --debug to see where."
 
 

@@ -27,13 +27,9 @@ WHOLE_READS = ("get", "read", "txn", "balances")
 """The final reads that change nothing and return all data of a key. Only their answers can be compared."""
 
 FILE_ERRORS = (
-    "input/output error",
-    "i/o error",
-    ",eio",
-    "too many open files",
-    "emfile",
-    "no space left",
-    "enospc",
+    *("input/output error", "i/o error", "inputoutput", ",eio", ":eio"),
+    *("too many open files", "no file descriptors", "emfile"),
+    *("no space left", "disk is full", "enospc"),
 )
 """How programs name the errors of `error-at-failpoint`. Any database may give up at such an error, if it says so."""
 
@@ -146,7 +142,10 @@ def list_expected_exits(database: Database, families: Sequence[str]) -> tuple[Ex
     expected = Tolerance.of(database).expected_exits
     if "failpoint" in families and database.test.world.sees_calls:
         alike.add(FILE_ERROR)
-        expected += tuple(ExpectedExit(FILE_ERROR, text) for text in FILE_ERRORS)
+        own = (each.log for each in expected if each.fault in ("disk-full", "fsync"))
+        expected += tuple(
+            ExpectedExit(FILE_ERROR, text) for text in dict.fromkeys((*FILE_ERRORS, *map(str.lower, own)))
+        )
     return tuple(each for each in expected if each.fault in alike)
 
 

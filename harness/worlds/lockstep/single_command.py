@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import resource
 import select
 import shutil
@@ -10,7 +11,6 @@ import stat
 import sys
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
-from functools import cached_property
 from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
@@ -40,6 +40,10 @@ NODE, ADDRESS = "n1", "10.0.0.1"
 NSSWITCH = "/etc/nsswitch.conf"
 OUTPUT, FILES = "output.txt", "files"
 
+SILENCE_SECONDS, INPUT_BYTES_MAX = 2, 1 << 28
+"""A pipe that is silent for so long has ended. Many callers leave one open, and never write to it."""
+
+NO_TEXT = re.compile("[\udc80-\udcff]")
 OF_SHELL = ("_", "OLDPWD", "SHLVL", "SUNDER_PARENT")
 """These variables change between two commands, although the user has not set them."""
 
@@ -87,16 +91,6 @@ class Attempts:
                 for run in running:
                     run.kill()
 
-    @property
-    def has_input(self) -> bool:
-        """Whether the command has got any standard input."""
-        return bool(self.start.stdin or vars(self).get("_piped"))
-
-    @cached_property
-    def _piped(self) -> bytes:
-        """All seeds get the same."""
-        return sys.stdin.buffer.read()
-
     def _launch(self, seed: int, folder: Path) -> Run:
         start = replace(
             self.start,
@@ -112,7 +106,7 @@ class Attempts:
 
     def _finish(self, run: Run, seed: int) -> Attempt:
         try:
-            end = run.wait(lambda _: self._piped.hex().encode(), self.debugger)
+            end = run.wait(print, self.debugger)
         except SupervisorDied as problem:
             screen.lines((run.folder / OUTPUT).read_text(errors="replace"), sys.stderr)
             raise MachineProblem(f"Seed {seed}: {problem}") from None
@@ -133,6 +127,7 @@ def plan(words: Sequence[str], date: Date, timeout_seconds: float) -> Start:
         machine=_describe_machine(),
         command=_describe_command(words),
         stdin=_read_input(),
+        is_piped=sys.stdin is not None and not os.path.isfile("/dev/stdin"),
         timeout_ns=round(timeout_seconds * 1e9),
     )
 
@@ -174,6 +169,11 @@ def _find_own_folder(folder: Path) -> str:
 def _describe_command(words: Sequence[str]) -> Command:
     # Tools such as pytest look at what earlier runs have left in /tmp, and Python at its `.pyc` files.
     variables = {"TMPDIR": "/run/tmp", **os.environ, "PYTHONPYCACHEPREFIX": BYTECODE}
+    for name in [name for name, value in variables.items() if NO_TEXT.search(name + value)]:
+        screen.note(
+            f"gap     The command does not get the variable {name!a}, because that is no valid UTF-8."
+        )
+        del variables[name]
     os.umask(umask := os.umask(0))
     return Command(
         words=(*words,),
@@ -190,7 +190,22 @@ def _describe_command(words: Sequence[str]) -> Command:
 
 
 def _read_input() -> bytes | None:
-    """Returns `Start.stdin`. A terminal gives nothing, because nobody could type the same for each seed."""
+    """Reads all input in advance, so that each seed gets the same. A terminal gives none. Raises UsageError for too much."""
     if sys.stdin is None or stat.S_ISCHR((status := os.fstat(0)).st_mode):
         return None
-    return os.pread(0, status.st_size, os.lseek(0, 0, os.SEEK_CUR)) if stat.S_ISREG(status.st_mode) else b""
+    if stat.S_ISREG(status.st_mode):
+        return os.pread(0, status.st_size, os.lseek(0, 0, os.SEEK_CUR))
+    content = bytearray()
+    while select.select([0], [], [], SILENCE_SECONDS)[0]:
+        if not (piece := os.read(0, 1 << 20)):
+            return bytes(content)
+        content += piece
+        if len(content) > INPUT_BYTES_MAX:
+            raise UsageError(
+                "the standard input does not end: write it to a file first, or let the command make it"
+            )
+    screen.note(
+        f"input   The standard input is silent, but still open. The command gets the {len(content)} bytes so far. "
+        "If it needs more, write them to a file first. If it needs none, add </dev/null."
+    )
+    return bytes(content)

@@ -146,9 +146,8 @@ class Programs:
         database = self.database
         usual = {} if self.world.uses_images(database) else dict(JAVA)
         if usual and database.packages and all(":" in each for each in database.packages):
-            usual["CLASSPATH"] = (
-                f"{FOLDER}:{JARS}/*"  # Java opens every jar at its start, and these need none of Debian
-            )
+            # Java opens every jar at its start, and Maven has brought all that this database needs.
+            usual["CLASSPATH"] = f"{FOLDER}:{JARS}/*"
         usual[VERSION] = f"{Releases.of(database).release or getattr(database, 'version', '')}"
         if Releases.of(database).release in self._releases:
             place = f"{RELEASES}/{self._releases.index(Releases.of(database).release)}"

@@ -106,7 +106,11 @@ def test_the_command_has_the_variables_and_the_rights_of_an_ordinary_user(tmp_pa
 def test_all_seeds_get_the_standard_input_but_none_waits_for_it_in_vain(tmp_path: Path) -> None:
     words = [sys.executable, *EXEC, "--seeds", "2", "sh", "-c"]
     subprocess.run(
-        [*words, '[ "$(cat)" = text ]'], input=b"text", cwd=tmp_path, env=environment(), check=True
+        [*words, '[ -p /dev/stdin -a "$(cat)" = text ]'],
+        input=b"text",
+        cwd=tmp_path,
+        env=environment(),
+        check=True,
     )
     with subprocess.Popen([*words, "true"], stdin=subprocess.PIPE, cwd=tmp_path, env=environment()) as child:
         assert child.wait() == exits.VALID

@@ -893,6 +893,13 @@ def test_the_jars_of_a_release_replace_the_installed_ones_unless_it_is_a_java(
     assert program_of(database, "n1", {"n1": "10.0.0.1"}).environment["CLASSPATH"].endswith(jars)
 
 
+def test_a_database_from_maven_opens_no_jar_of_debian() -> None:
+    class FromMaven(etcd.Etcd):
+        packages = ("org.example:db:1.0",)
+
+    assert "/usr/share" not in program_of(FromMaven(), "n1", {"n1": "10.0.0.1"}).environment["CLASSPATH"]
+
+
 @pytest.mark.parametrize("is_used", [True, False])
 def test_a_release_is_refused_unless_a_node_has_opened_one_of_its_jars(tmp_path: Path, is_used: bool) -> None:
     (tmp_path / "db.jar").touch()

@@ -10,7 +10,7 @@ from dataclasses import asdict, replace
 
 import msgspec
 
-from sunder.checkers.health.faults import CANDIDATES, INJECTION, UNCONFIRMED
+from sunder.checkers.health.faults import CANDIDATES, INJECTION, KILLED_LATE, UNCONFIRMED
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.spec.running_world import Support, Unsupported
@@ -178,6 +178,8 @@ class Failpoints(Mechanism):
             await asyncio.sleep(fault.hold_ns / 1e9)
         crashed = await crash()
         after[node.name] = await node.state()
+        if KILLED_LATE in str(crashed.after.get(node.name)):
+            after[INJECTION] = f"{after[INJECTION]}; {KILLED_LATE}"
         after |= {key: crashed.after[key] for key in (UNCONFIRMED, BEYOND_EXT4) if key in crashed.after}
         # A power loss at a failpoint counts even if everything was synced there.
         was_alive = isinstance(fault, ErrorAtFailpoint) or "dead" not in str(crashed.before[node.name])
