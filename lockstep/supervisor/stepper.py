@@ -53,6 +53,9 @@ from sunder.models.syscalls import Call
 
 STEP_NS, REAL_READING_NS = 2 * US, 200
 """The CPU time that a program sees for a step, and for a reading of the clock. No other clock counts it."""
+ERLANG_READING_NS = 25
+"""A reading usually moves the clock by 1 ns, so that log lines move nothing. But Erlang corrects its time in steps of up to
+20 ns, and aborts if one of them leads backwards. No real machine reads its clock that fast."""
 
 SWITCH_SHARE = 1 / 8
 """The share of the system calls before which a turn ends, although the thread could continue."""
@@ -169,7 +172,8 @@ class Stepper:
         scheduler, registers, page = self._scheduler, thread.registers, thread.node.clock.page
         page[READINGS_LEFT], shortcuts = readings, SHORTCUTS_MAX if thread.process.is_lean else 0
         if not thread.node.is_controller:
-            page[READING_NS] = REAL_READING_NS if thread.is_timing else 1
+            usual_ns = ERLANG_READING_NS if thread.process.name.startswith("beam") else 1
+            page[READING_NS] = REAL_READING_NS if thread.is_timing else usual_ns
         self._emulated = 0
         while not thread.process.is_stopped:  # its own call may stop it
             number = registers[NUMBER] if thread.is_before_call else -1

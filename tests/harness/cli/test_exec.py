@@ -210,3 +210,14 @@ def test_the_command_inherits_no_ignored_signal(tmp_path: Path) -> None:
     finally:
         signal.signal(signal.SIGUSR2, before)
     assert done.stdout.split() == ["SigIgn:", "0" * 16]
+
+
+@pytest.mark.slow
+def test_two_readings_of_the_clock_in_erlang_are_further_apart_than_its_corrections(tmp_path: Path) -> None:
+    source = """
+        #include <time.h>
+        struct timespec a, b;
+        int main() { clock_gettime(1, &a), clock_gettime(1, &b); return b.tv_nsec - a.tv_nsec <= 20; }
+    """
+    (tmp_path / build(tmp_path, source)).rename(tmp_path / "beam.smp")
+    assert python(*EXEC, "./beam.smp", at=tmp_path).returncode == exits.VALID
