@@ -126,7 +126,7 @@ class StopAtFailpoint(CrashAtFailpoint, frozen=True, tag="stop-at-failpoint"):
 class ErrorAtFailpoint(CrashAtFailpoint, frozen=True, tag="error-at-failpoint"):
     """Lets one file operation fail without any effect, while later ones work. Kills the process `hold_ns` later.
 
-    The process may exit before that, if it logs the error. Lockstep only.
+    The process may give up before that. Lockstep only.
     """
 
     effect = "file error, then killed"

@@ -1,11 +1,13 @@
 """Decides whether a system has declared an exit or an alarm as expected (docs/reference/checkers.md)."""
 
+import re
 from collections.abc import Iterator
 from typing import Any, NamedTuple, cast
 
 from sunder.checkers.guarantees import CrashGuarantee, ExpectedExit, guarantee_of
 from sunder.checkers.health.faults import (
     CRASH_AT_FAILPOINT,
+    FILE_ERROR,
     description,
     evidence,
     family_of,
@@ -25,9 +27,14 @@ HEALED_AS = {
 STARTS = ("restart", "mend-disk")
 """The heals that start dead processes, and wait until they serve clients."""
 
+_BLUNDER = re.compile(
+    r"runtime error|out of (?:range|bounds)|OutOfBounds|NullPointer|NoneType|SIGSEGV|Sanitizer|DATA RACE"
+)
+"""Matches the crashes of a program that has gone on after an error, instead of giving up."""
+
 
 class Window(NamedTuple):
-    """A time in which an exit of one node is expected, if its log has the declared text."""
+    """A time in which an exit of one node is expected, if its log has the declared text. Only a file error needs none."""
 
     expected: ExpectedExit
     begin_ns: int
@@ -37,21 +44,35 @@ class Window(NamedTuple):
         return earliest_ns <= self.end_ns and self.begin_ns <= latest_ns
 
     def is_named_in(self, *texts: str) -> bool:
+        if not self.expected.log:
+            return not any(map(_BLUNDER.search, texts))
         return any(self.expected.log.lower() in text.lower() for text in texts)
 
     def __str__(self) -> str:
+        if not self.expected.log:
+            return "right after one of its file operations had failed"
         return f'expected under {self.expected.fault} with "{self.expected.log}"'
 
 
 def windows(history: History, node: str) -> list[Window]:
-    """Returns the times in which a node may exit: each declared fault until its end, and the node's next start."""
-    found: list[Window] = []
+    """Returns the times in which a node may exit: each declared fault until its end, and the node's next start.
+
+    Any program may also give up at a file error that sunder has injected, until sunder kills it. Many do not name the error.
+    """
+    found = [
+        Window(ExpectedExit(FILE_ERROR, ""), moment[1], fault.end_ns)
+        for fault in history.nemesis
+        if fault.f == FILE_ERROR
+        and node in description(fault).get("nodes", ())
+        and seen_after(fault).get("reached")
+        if (moment := find_injection(history, fault))
+    ]
     for expected in guarantee_of(history, "crashes", CrashGuarantee).expected:
         for fault in disruptions(history):
             hit = nodes_hit(fault, history.header.nodes)
             has_killed = evidence(fault).get("verified") is True or description(fault).get("starting")
             is_crash = fault.f in CRASH_AT_FAILPOINT and has_killed
-            families = (family_of(fault), *((fault.f, CRASH_AT_FAILPOINT[fault.f]) if is_crash else ()))
+            families = (family_of(fault), CRASH_AT_FAILPOINT[fault.f] if is_crash else None)
             if fault.f == "new-address":
                 families += ("kill",)
             if expected.fault not in families or not (node in hit or expected.any_node):

@@ -129,6 +129,24 @@ def test_an_exit_that_is_expected_after_a_kill_is_expected_at_a_failpoint_only_a
     assert crashes.valid is (Valid.VALID if is_expected else Valid.INVALID)
 
 
+@pytest.mark.parametrize(
+    ("second", "text", "is_expected"),
+    [
+        (2.6, "panic: cannot open database (invalid database)", True),
+        (2.6, "panic: runtime error: invalid memory address", False),
+        (2.4, "panic: cannot open database (invalid database)", False),
+        (10.5, "panic: cannot open database (invalid database)", False),
+    ],
+)
+def test_a_node_may_give_up_between_a_file_error_and_its_kill(
+    second: float, text: str, is_expected: bool
+) -> None:
+    seen = {"injected_ns": 5 * SECOND // 2, "after": {"reached": "before read db"}}
+    faults: list[Fault] = [(2, "error-at-failpoint", "failpoint", seen), *RESTARTS]
+    for verdict in verdicts(run([ended(second)], [logged(second, text)], faults)):
+        assert verdict.valid is (Valid.VALID if is_expected else Valid.INVALID)
+
+
 ROT: list[Fault] = [(2, "rot", "rot", {}), (4, "mend-disk", "disk-full", {})]
 
 

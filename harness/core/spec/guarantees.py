@@ -11,7 +11,7 @@ from sunder.checkers.guarantees import (
     CrashGuarantee,
     ExpectedExit,
 )
-from sunder.checkers.health.faults import CRASH_AT_FAILPOINT, FILE_ERROR
+from sunder.checkers.health.faults import CRASH_AT_FAILPOINT
 from sunder.harness.core.spec.client import has_method, takes
 from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.parts import Diagnostics, Part, Replication, Tolerance
@@ -25,13 +25,6 @@ if TYPE_CHECKING:
 
 WHOLE_READS = ("get", "read", "txn", "balances")
 """The final reads that change nothing and return all data of a key. Only their answers can be compared."""
-
-FILE_ERRORS = (
-    *("input/output error", "i/o error", "inputoutput", ",eio", ":eio"),
-    *("too many open files", "no file descriptors", "emfile"),
-    *("no space left", "disk is full", "enospc"),
-)
-"""How programs name the errors of `error-at-failpoint`. Any database may give up at such an error, if it says so."""
 
 
 class Checks(Part):
@@ -139,14 +132,7 @@ def list_expected_exits(database: Database, families: Sequence[str]) -> tuple[Ex
     alike = {*families, *(CRASH_AT_FAILPOINT.values() if "failpoint" in families else ())}
     if "new-address" in families:
         alike.add("kill")
-    expected = Tolerance.of(database).expected_exits
-    if "failpoint" in families and database.test.world.sees_calls:
-        alike.add(FILE_ERROR)
-        own = (each.log for each in expected if each.fault in ("disk-full", "fsync"))
-        expected += tuple(
-            ExpectedExit(FILE_ERROR, text) for text in dict.fromkeys((*FILE_ERRORS, *map(str.lower, own)))
-        )
-    return tuple(each for each in expected if each.fault in alike)
+    return tuple(each for each in Tolerance.of(database).expected_exits if each.fault in alike)
 
 
 def problem_of_exits(database: Database) -> str:

@@ -72,7 +72,7 @@ def find_mistakes(test: Test) -> Iterator[str]:
         ("fault", Tolerance.of(database).excluded_faults, (*FAMILIES, FILE_ERROR)),
         ("state", Tolerance.of(database).no_failover_if, HALF_ALIVE),
         ("fault", Tolerance.of(database).survives, DAMAGES),
-        ("fault", [each.fault for each in Tolerance.of(database).expected_exits], (*FAMILY, FILE_ERROR)),
+        ("fault", [each.fault for each in Tolerance.of(database).expected_exits], FAMILY),
     ):
         yield from (
             f"{name} names an {refuse_unknown(kind, each, known)}" for each in names if each not in known

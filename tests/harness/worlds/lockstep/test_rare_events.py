@@ -19,11 +19,11 @@ RUN = "run --client tiny_store.py --world lockstep --concurrency 3 --keys 1 --se
 MS = 1_000_000
 
 
-def run(place: Path, words: str, *faults: dict[str, Any], code: int = exits.VALID) -> tuple[History, str]:
+def run(place: Path, words: str, *faults: dict[str, Any]) -> tuple[History, str]:
     (place / "tiny_store.py").write_text(Path(__file__).with_name("tiny_store.py").read_text())
     plan = ("--faults", json.dumps(faults)) if faults else ()
     done = python("-m", "sunder", *f"{RUN} {words}".split(), *plan, at=place, COLUMNS="500")
-    assert done.returncode == code, done.stdout + done.stderr
+    assert done.returncode == exits.VALID, done.stdout + done.stderr
     return read_journal((place / "runs/latest/history.jsonl.gz").read_bytes()), done.stdout
 
 
@@ -32,22 +32,20 @@ def at_failpoint(outcome: str, at_s: float, failpoint: str, **more: Any) -> dict
     return {"fault": f"{outcome}-at-failpoint", "nodes": "n1", "failpoint": failpoint, **when, **more}
 
 
-def test_a_node_may_give_up_at_a_file_error_only_if_it_names_the_error(tmp_path: Path) -> None:
+def test_a_node_may_give_up_at_a_file_error_and_is_stopped_at_a_failpoint(tmp_path: Path) -> None:
     history, printed = run(
         tmp_path,
         "--nodes 1 --rate 30 --time 3s",
         at_failpoint("stop", 0.2, "after write log"),
-        at_failpoint("error", 1, "before read *", starting=True, skip=1),  # Python prints this error
-        at_failpoint("error", 2, "before write *"),  # here the store exits without a word
-        code=exits.INVALID,
+        at_failpoint("error", 1, "before read *", starting=True, skip=1),
+        at_failpoint("error", 2, "before write *"),
     )
     assert [seen_after(op)["injection"] for op in history.nemesis if op.f.endswith("failpoint")] == [
         "stopped, with a thread held after `write log` for 100 ms",
         "`read log` fails once with EIO while starting; killed 30 ms later",
         "`write log` fails once with EIO; killed 30 ms later",
     ]
-    assert "(exit status 3)" in printed and "more anomal" not in printed
-    assert "(exit status 1)" not in (tmp_path / "runs/latest/results.json").read_text()
+    assert "an exit of n1, right after one of its file operations had failed" in printed
 
 
 def test_held_messages_and_a_hung_sync_complete_at_their_heals(tmp_path: Path) -> None:
