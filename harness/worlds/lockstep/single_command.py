@@ -139,9 +139,8 @@ def _describe_machine() -> Machine:
     ]
     mounts, links = roots.mount_with_tmp(used)
     mounts = [each for each in mounts if not each.target.startswith("/var/")]
-    mounts += [
-        Mount(each, (each,)) for each in ("/var", *sorted({*filter(None, map(_find_own_folder, used))}))
-    ]
+    own = {folder for each in used if (folder := _find_own_folder(each))}
+    mounts += [Mount(each, (each,)) for each in ["/var", *sorted(own)]]
     files = (
         roots.list_users([]) | RESOLVER | {"/etc/hosts": f"127.0.0.1 localhost\n{ADDRESS} {NODE}\n".encode()}
     )

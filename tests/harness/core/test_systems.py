@@ -895,7 +895,7 @@ def test_the_jars_of_a_release_replace_the_installed_ones_unless_it_is_a_java(
 
 def test_a_database_from_maven_opens_no_jar_of_debian() -> None:
     class FromMaven(etcd.Etcd):
-        packages = ("org.example:db:1.0",)
+        packages, client = ("org.example:db:1.0",), etcd.Etcd.client
 
     assert "/usr/share" not in program_of(FromMaven(), "n1", {"n1": "10.0.0.1"}).environment["CLASSPATH"]
 
