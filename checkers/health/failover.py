@@ -88,9 +88,11 @@ def find_missed_failovers(history: History) -> Iterator[Anomaly]:
 def list_untested_states(history: History) -> list[str]:
     """Says which declared states of a half-alive node no fault has caused."""
     declared = get_guarantee_options(history, "availability")
+    if not declared.get("failover_if"):
+        return []
     faults = (op for op in history.nemesis if evidence(op).get("verified"))
     tested = {_find_absent_node(history, op, declared.get("failover_seconds_max") or 0)[1] for op in faults}
-    missing = [each for each in declared.get("failover_if", ()) if each not in tested]
+    missing = [each for each in declared["failover_if"] if each not in tested]
     return (
         [f"the failover from a half-alive node ({', '.join(missing)}), because no fault caused that"]
         if missing

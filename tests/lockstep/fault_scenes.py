@@ -57,7 +57,7 @@ def connecting_times_out(ask):
 
 @scene
 def connecting_is_refused(ask):
-    ask("partition", links=BOTH_WAYS, rejects=True)
+    ask("partition", links=BOTH_WAYS, mode="reject")
     return time_call(socket.socket().connect, ECHO)
 
 
@@ -81,7 +81,7 @@ def sending_times_out(ask):
 @scene
 def sending_is_reset(ask):
     client = connect()
-    ask("partition", links=BOTH_WAYS, rejects=True)
+    ask("partition", links=BOTH_WAYS, mode="reject")
     client.send(b"x")
     return time_call(client.recv, 1)
 
@@ -144,7 +144,7 @@ def data_outside_the_data_directory_is_noticed_however_it_is_written(ask):
 @scene
 def keepalive_finds_a_half_open_connection(ask):
     client = connect(TCP_KEEPIDLE=10)
-    ask("partition", links=[["b", "a"]], rejects=True)
+    ask("partition", links=[["b", "a"]], mode="reject")
     client.send(b"x")  # the answer is rejected, so only the other end is reset
     heal_after(ask, 1)
     return time_call(client.recv, 1)

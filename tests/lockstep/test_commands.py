@@ -20,7 +20,7 @@ GAPS = {
     "libc.ioctl(file, 0x80086601, room)": (-1, "the request 0x80086601 of ioctl"),
     "libc.fcntl(file, fcntl.F_SETLEASE, 0)": (-1, "the command 1024 of fcntl"),
     "libc.prctl(26, 1)": (-1, "the option 26 of prctl"),
-    "libc.syscall(56, 0x800011, 0, 0, 0, 0)": (-1, "the flags 0x800000 of clone"),
+    "libc.syscall(56, 0x1011, 0, 0, 0, 0)": (-1, "the flags 0x1000 of clone"),
     "libc.setsockopt(libc.socket(1, 2, 0), 1, 29, room, 4)": (-1, "timestamps of messages"),
     "libc.recv(tcp.fileno(), None, 1, socket.MSG_TRUNC)": (-1, "a read that discards bytes"),
     "libc.ioctl(tcp.fileno(), termios.TIOCOUTQ, room)": (0, "the number of unacknowledged bytes"),

@@ -28,7 +28,7 @@ class Effects:
         """The nodes that the faults of this round have hit. The latest one comes last."""
         self.last_victims: dict[str | None, str] = {}
         """The node that the latest fault of each family has hit most. The key None stands for any family."""
-        self.last_message = "", ""
+        self.last_message: tuple[str, str] = "", ""
         """The sender and the receiver of the message that a dense round has last waited for."""
         self.hit_order: list[str] = []
         """The nodes that any fault has hit, each once. The latest one comes last."""

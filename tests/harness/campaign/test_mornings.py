@@ -85,14 +85,16 @@ def test_a_known_failure_first_gets_a_kinder_file_system_and_keeps_its_fault(tmp
     defaults = {"nemesis": ["power"], "time": "2s", "synced_start": True}
     project = Project(tmp_path, "tiny_c", "-DRENAMES=1", {"defaults": defaults, "shrink": False})
 
-    def list_ended() -> list[tuple[str, str]]:
-        """Returns the file system and the verdict of each job, but not of the last one that has begun."""
+    def list_ended(*, has_stopped: bool = False) -> list[tuple[str, str]]:
+        """Returns the file system and the verdict of each job, but not of one that may still be writing them."""
+        runs = sorted(project.results.glob("*/*Z-*"), key=lambda each: each.name)
         return [
             (
                 json.loads((run / "settings.json").read_text())["file_system"],
                 json.loads((run / "results.json").read_text())["verdict"],
             )
-            for run in sorted(project.results.glob("*/*Z-*"), key=lambda each: each.name)[:-1]
+            for run in (runs if has_stopped else runs[:-1])
+            if (run / "results.json").exists()
         ]
 
     # A job may also pass by chance, so only one with the remedy counts.
@@ -100,7 +102,7 @@ def test_a_known_failure_first_gets_a_kinder_file_system_and_keeps_its_fault(tmp
     search(
         project, lambda: remedied in list_ended() or list_ended().count(blocked) > 5, "--world", "lockstep"
     )
-    assert remedied in list_ended()
+    assert remedied in list_ended(has_stopped=True)
     counts = project.summary["counts"]
     assert "avoided: power" not in counts
     assert counts["avoided: file systems harsher than ext4"] > 0

@@ -60,7 +60,8 @@ def test_a_search_does_not_wait_for_a_stuck_node_after_its_proof() -> None:
                 runtime.call_later(SECOND, runtime.log, "panic: the index is out of range")
             return super().simulate(node, nodes, runtime)
 
-    result = search(Stuck(defect="stuck-for-a-minute"), faults=[KILL])
+    # With this seed, the first round restarts a node exactly once. Only then is it stuck.
+    result = search(Stuck(defect="stuck-for-a-minute"), faults=[KILL], seed=6)
     settle = next(op for op in result.history.nemesis if op.f == "settle")
     assert result.verdict == "invalid" and result.history.last_ns < settle.invoke.time + 5 * SECOND
     assert settle.complete is None
