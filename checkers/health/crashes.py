@@ -348,8 +348,10 @@ def _may_be_between(match: Match, begin_ns: int, end_ns: int) -> bool:
 def _is_expected(ended: Exit, window: Window, said: list[Match]) -> bool:
     if FATAL_SIGNALS.get(ended.how, "SIGABRT") != "SIGABRT":  # no program gives up with a segmentation fault
         return False
-    texts = [each.text for each in said if _may_be_between(each, window.begin_ns, ended.at_ns)]
-    return window.overlaps(ended.running_ns, ended.at_ns) and window.is_named_in(*texts)
+    lines = [each for each in said if _may_be_between(each, window.begin_ns, ended.at_ns)]
+    return window.overlaps(ended.running_ns, ended.at_ns) and window.explains(
+        [each.text for each in lines], [each.kind for each in lines]
+    )
 
 
 def _alarm_before(ended: Exit, said: list[Match]) -> Match | None:

@@ -1,7 +1,7 @@
 """Decides whether a system has declared an exit or an alarm as expected (docs/reference/checkers.md)."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, cast
 
 from sunder.checkers.guarantees import CrashGuarantee, ExpectedExit, guarantee_of
@@ -32,6 +32,14 @@ _BLUNDER = re.compile(
 )
 """Matches the crashes of a program that has gone on after an error, instead of giving up."""
 
+_CLAIMS = frozenset(("assertion", "declared"))
+"""The alarms by which a program or its user says that something impossible has happened."""
+
+_INJECTED = re.compile(
+    r"input/output error|\bi/?o error|no space left|too many open files|\bE(?:IO|NOSPC|MFILE)\b",
+    re.IGNORECASE,
+)
+
 
 class Window(NamedTuple):
     """A time in which an exit of one node is expected, if its log has the declared text. Only a file error needs none."""
@@ -43,10 +51,13 @@ class Window(NamedTuple):
     def overlaps(self, earliest_ns: int, latest_ns: int) -> bool:
         return earliest_ns <= self.end_ns and self.begin_ns <= latest_ns
 
-    def is_named_in(self, *texts: str) -> bool:
-        if not self.expected.log:
-            return not any(map(_BLUNDER.search, texts))
-        return any(self.expected.log.lower() in text.lower() for text in texts)
+    def explains(self, texts: Sequence[str], kinds: Iterable[str]) -> bool:
+        """Whether this is the cause of some lines of the log. `kinds` are those of the alarms among them."""
+        if self.expected.log:
+            return any(self.expected.log.lower() in text.lower() for text in texts)
+        if any(map(_BLUNDER.search, texts)):
+            return False
+        return _CLAIMS.isdisjoint(kinds) or any(map(_INJECTED.search, texts))
 
     def __str__(self) -> str:
         if not self.expected.log:
@@ -57,7 +68,8 @@ class Window(NamedTuple):
 def windows(history: History, node: str) -> list[Window]:
     """Returns the times in which a node may exit: each declared fault until its end, and the node's next start.
 
-    Any program may also give up at a file error that sunder has injected, until sunder kills it. Many do not name the error.
+    Any program may also give up at a file error that sunder has injected, until sunder kills it. Many do not name the error,
+    but a failed assertion or a declared alarm must.
     """
     found = [
         Window(ExpectedExit(FILE_ERROR, ""), moment[1], fault.end_ns)

@@ -206,7 +206,8 @@ def _sorted_out(
             (
                 each
                 for each in windows
-                if each.overlaps(*between_ns) and (each.is_named_in(*texts) or _is_end_of(each, alarm, said))
+                if each.overlaps(*between_ns)
+                and (each.explains(texts, [alarm.kind]) or _is_end_of(each, alarm, said))
             ),
             None,
         )
@@ -226,7 +227,8 @@ def _sorted_out(
 def _is_end_of(window: expected.Window, alarm: Match, said: list[Match]) -> bool:
     """Whether an alarm is only a shell's notice that a program has aborted, after the program logged an expected text."""
     return bool(re.search(SHELL_NOTICE, alarm.text)) and any(
-        window.is_named_in(each.text) and window.overlaps(*(each.between_ns or (0, NEVER))) for each in said
+        window.explains([each.text], [each.kind]) and window.overlaps(*(each.between_ns or (0, NEVER)))
+        for each in said
     )
 
 

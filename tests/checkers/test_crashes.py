@@ -147,6 +147,19 @@ def test_a_node_may_give_up_between_a_file_error_and_its_kill(
         assert verdict.valid is (Valid.VALID if is_expected else Valid.INVALID)
 
 
+@pytest.mark.parametrize("kind", ["assertion", "declared"])
+@pytest.mark.parametrize(
+    ("text", "is_expected"), [("commit <= last", False), ("sync(log) == 0: Input/output error", True)]
+)
+def test_a_file_error_explains_only_an_assertion_that_names_it(
+    kind: str, text: str, is_expected: bool
+) -> None:
+    seen = {"injected_ns": 5 * SECOND // 2, "after": {"reached": "before sync log"}}
+    faults: list[Fault] = [(2, "error-at-failpoint", "failpoint", seen), *RESTARTS]
+    for verdict in verdicts(run([ended(2.6)], [logged(2.6, text, kind)], faults)):
+        assert verdict.valid is (Valid.VALID if is_expected else Valid.INVALID)
+
+
 ROT: list[Fault] = [(2, "rot", "rot", {}), (4, "mend-disk", "disk-full", {})]
 
 
