@@ -10,7 +10,7 @@ REQUEST = 1000
 CONTROLLER, CONTROLLER_ADDRESS = "sunder-controller", "10.0.0.254"
 """The machine with this name is the controller's."""
 
-SCHEDULING = 3
+SCHEDULING = 4
 """Raise this number whenever the scheduler gives seeds other runs. Saved runs and emitted tests record it."""
 
 BEGIN_NS = 2_000 * 10**9

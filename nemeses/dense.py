@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from sunder.history.generator import NEVER
 from sunder.nemeses import partition, series
-from sunder.nemeses.disk import HANGS, SlowFsync
+from sunder.nemeses.disk import HANGS, FillDisk, SlowFsync
 from sunder.nemeses.draw import Draw, choose, log_uniform, shuffle_items
 from sunder.nemeses.failpoint import (
     ANY_MOMENT,
@@ -101,19 +101,23 @@ def pair_families(order: Sequence[str]) -> list[str]:
 
 
 def plan_last_crash(
-    families: Collection[str], nodes: tuple[str, ...], after: TimedFault, draw: Draw
+    families: Collection[str], nodes: tuple[str, ...], after: TimedFault, draw: Draw, election_ns: int
 ) -> list[TimedFault]:
     """Returns a round that follows the step `after`, and crashes all nodes, or nothing. The final reads then test the disks.
 
-    It exists for databases that ignore an error of their disk, and go on from memory. Half of the other runs end without
-    it, because a restart would also repair what is wrong only in memory.
+    It exists for databases that ignore an error of their disk, and go on from memory. Other crashes would let the nodes
+    repair each other, so all disks fill up right before this one. Half of the other runs end without it, because a restart
+    would also repair what is wrong only in memory.
     """
     family = next((each for each in ("power", "kill") if each in families), "")
     if not (family and nodes) or ({*DISK_ERRORS}.isdisjoint(families) and draw("last-crash") % 2):
         return []
     crash, order = CRASHES[family](nodes), SERIES_MAX * (after.order // SERIES_MAX + 1)
-    steps = (crash, undo(crash), Settle())
-    return [TimedFault(after.time + 1 + at, each, order + at) for at, each in enumerate(steps)]
+    steps = [TimedFault(0, each) for each in (crash, undo(crash), Settle())]
+    if "disk-full" in families:
+        fill = FillDisk(nodes)
+        steps[:0] = TimedFault(0, fill), TimedFault(0, undo(fill), awaits_write_ns=election_ns)
+    return [replace(each, time=after.time + 1 + at, order=order + at) for at, each in enumerate(steps)]
 
 
 class DenseInjections(Injections):

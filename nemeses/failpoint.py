@@ -53,8 +53,8 @@ ANY_OPERATION, USUAL_OPERATIONS = "before *", ("before write *", "before sync *"
 RECOVERY_OPERATIONS = (("before read *", 16), (ANY_OPERATION, 64))
 """The operations of which one fails in a recovery, each with the most that are counted."""
 
-STOP_HOLD_NS_MIN = 50_000_000
-"""sunder needs up to this long to notice the held thread, and to send the signal."""
+STOP_HOLD_NS_MIN, STOP_HOLD_NS = 50_000_000, 100_000_000
+"""The shortest and the usual hold before a stop. sunder needs some time to notice the held thread, and to send the signal."""
 
 ANY_MOMENT = "any moment"
 """As the name of a failpoint, this lets sunder choose among the MOMENTS. Unlike functions, they need no time for learning."""
@@ -117,7 +117,7 @@ class StopAtFailpoint(CrashAtFailpoint, frozen=True, tag="stop-at-failpoint"):
 
     effect = "stopped"
 
-    hold_ns: int = 2 * STOP_HOLD_NS_MIN
+    hold_ns: int = STOP_HOLD_NS
 
     def problem(self) -> str:
         return super().problem() or ("" if self.hold_ns >= STOP_HOLD_NS_MIN else "hold must be at least 50ms")

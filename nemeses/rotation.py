@@ -19,14 +19,16 @@ from sunder.nemeses.draw import Draw, between, choose, log_uniform, shuffle_item
 from sunder.nemeses.failpoint import (
     ANY_MOMENT,
     HOLD_NS_MAX,
+    STOP_HOLD_NS,
     WAIT_NS_MAX,
     ErrorAtFailpoint,
     HoldAtFailpoint,
     KillAtFailpoint,
     PowerLossAtFailpoint,
+    StopAtFailpoint,
     vary_error,
 )
-from sunder.nemeses.fault import Action, Disruption, Partition, Pause, undo
+from sunder.nemeses.fault import Action, Disruption, Kill, Partition, Pause, undo
 from sunder.nemeses.partition import block_links, deafen
 from sunder.nemeses.plan import CRASHES, Scope
 from sunder.nemeses.schedule import TimedFault
@@ -61,7 +63,7 @@ HOLD = 0.15
 AFTER_ERROR = (0.02, 0.1)
 """How long a pivot goes on after one of its file operations has failed."""
 
-COUNTED_EVERY, MESSAGES = 5, (1, 16)
+COUNTED_EVERY, MESSAGES = 4, (1, 16)
 """One rotation of three nodes in so many counts messages, and each of its turns comes at one between these limits."""
 
 Nodes = tuple[str, ...]
@@ -111,7 +113,8 @@ class Rotation:
             self._turn += 1
             earlier, count = away, log_uniform(*MESSAGES, self.draw, "messages", self._turn)
             self._add(away := self._take_away((SENDER,)), awaits_messages=count)
-            crashes = [self._crash((RECEIVER,), "")] if self._crashes and self._is("crash", 2) else []
+            # A power loss would wait for a write, and miss the message.
+            crashes = [Kill((RECEIVER,))] if "kill" in self.families and self._is("crash", 2) else []
             for each in (*crashes, *_list_heals(earlier, away), *map(undo, crashes)):
                 self._add(each)
         self._awaits_ns = self.patience_ns
@@ -183,6 +186,8 @@ class Rotation:
             after_ns = min(int(self._span(AFTER_ERROR) * self.election_ns), HOLD_NS_MAX)
             error = ErrorAtFailpoint(pivot, ANY_MOMENT, after_ns, self._wait_ns(activity), activity)
             return vary_error(error, self.draw, self._turn)
+        if activity == WRITES and "stop" not in self.scope.excluded and self._is("stops", 4):
+            return StopAtFailpoint(pivot, ANY_MOMENT, STOP_HOLD_NS, self._wait_ns(activity), activity)
         kind = (
             PowerLossAtFailpoint if "power" in self._crashes and not self._is("kill", 4) else KillAtFailpoint
         )

@@ -49,15 +49,47 @@ func main() {
 }
 """
 
+POLLING = """
+package main
+
+import "time"
+
+func main() {
+	done, never := make(chan bool, 1), make(chan bool)
+	time.AfterFunc(time.Millisecond, func() { done <- true })
+	for {
+		select { // each turn tries the channels in a random order
+		case <-done:
+			return
+		case <-never:
+		default:
+		}
+	}
+}
+"""
+
+
+def build(tmp_path: Path, source: str) -> Path:
+    (place := tmp_path / "program").mkdir()
+    (place / "main.go").write_text(source)
+    subprocess.run(["env", "CGO_ENABLED=0", "go", "build", "main.go"], cwd=place, check=True)
+    return place
+
+
+@pytest.mark.nightly
+def test_a_loop_around_select_lets_other_threads_run(tmp_path: Path) -> None:
+    mounts, links = mount_machine([place := build(tmp_path, POLLING)])
+    machine = Machine(name="n1", address="10.0.0.1", mounts=(*mounts,), links=links)
+    (folder := tmp_path / "run").mkdir()
+    end = supervise(Start(seed=1, machine=machine, command=Command(words=(f"{place}/main",))), folder, print)
+    assert (end.refusal, end.status) == ("", 0)
+
 
 @pytest.mark.nightly
 def test_each_mode_needs_fewer_steps_and_gives_the_same_answers(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    (place := tmp_path / "program").mkdir()
-    (place / "main.go").write_text(PROGRAM)
-    subprocess.run(["env", "CGO_ENABLED=0", "go", "build", "main.go"], cwd=place, check=True)
-    mounts, links = mount_machine([place])
+    mounts, links = mount_machine([place := build(tmp_path, PROGRAM)])
 
     def count_steps(mode: GoMode, cores: int) -> int:
         (folder := tmp_path / mode).mkdir()

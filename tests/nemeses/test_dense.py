@@ -6,9 +6,11 @@ from typing import Any
 from sunder.models.draws import Draws
 from sunder.nemeses.dense import DenseInjections, plan_last_crash
 from sunder.nemeses.disk import HANGS, SlowFsync
-from sunder.nemeses.fault import Disruption, Partition, PowerLoss, Settle, tag_of
+from sunder.nemeses.failpoint import StopAtFailpoint
+from sunder.nemeses.fault import Disruption, Kill, Partition, Settle, tag_of
 from sunder.nemeses.plan import Scope, plan_parts
 from sunder.nemeses.schedule import TimedFault, split_round
+from sunder.nemeses.target import RECEIVER, nodes_in
 
 SECOND = 10**9
 NODES = ("n1", "n2", "n3")
@@ -16,9 +18,11 @@ FAMILIES = ("partition", "kill", "failpoint", "slow-disk", "disk-full")
 FAILOVER_NS = 37 * SECOND
 
 
-def plan(**scope: Any) -> list[TimedFault]:
+def plan(*more: str, **scope: Any) -> list[TimedFault]:
     own = Scope(nodes=NODES, leader=True, **scope)
-    injections = DenseInjections(FAMILIES, own, Draws(1), election_ns=SECOND, failover_ns=FAILOVER_NS)
+    injections = DenseInjections(
+        (*FAMILIES, *more), own, Draws(1), election_ns=SECOND, failover_ns=FAILOVER_NS
+    )
     return plan_parts(injections, [(0, 600 * SECOND)], SECOND)
 
 
@@ -62,11 +66,25 @@ def test_the_families_that_rotations_do_not_use_catch_up() -> None:
     assert counts["disk-full"] > 0.4 * counts["kill"]  # its share is half of that
 
 
-def test_after_errors_of_the_disk_every_run_ends_with_a_power_loss() -> None:
-    def count(*families: str) -> int:
-        rounds = (
-            plan_last_crash(families, NODES, TimedFault(0, Settle()), Draws(seed)) for seed in range(20)
-        )
-        return sum(each[0].fault == PowerLoss(NODES) for each in rounds if each)
+def test_a_rotation_stops_its_pivot_amid_writes_and_kills_it_at_a_message() -> None:
+    steps = plan("power", sees_calls=True)
+    assert any(isinstance(each.fault, StopAtFailpoint) and each.fault.during == "writes" for each in steps)
+    crashes = {
+        each.fault
+        for each in steps
+        if isinstance(each.fault, Disruption) and RECEIVER in nodes_in(each.fault)
+    }
+    assert crashes == {Kill((RECEIVER,))}
 
-    assert count("disk-full") == 0 < count("power") < count("kill", "power", "disk-full") == 20
+
+def test_after_errors_of_the_disk_every_run_ends_with_a_power_loss() -> None:
+    def list_endings(*families: str) -> set[tuple[str, ...]]:
+        last = TimedFault(0, Settle())
+        rounds = (plan_last_crash(families, NODES, last, Draws(seed), SECOND) for seed in range(20))
+        return {tuple(tag_of(step.fault) for step in each) for each in rounds}
+
+    crash = ("power-loss", "restart", "settle")
+    assert list_endings("disk-full") == {()}
+    assert list_endings("power") == {(), crash}
+    assert list_endings("kill", "power", "fsync") == {crash}
+    assert list_endings("power", "disk-full") == {("fill-disk", "mend-disk", *crash)}

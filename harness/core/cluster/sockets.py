@@ -6,6 +6,7 @@ about them. A client that answers from its own memory is noticed with every driv
 
 from __future__ import annotations
 
+import os
 import socket
 import sys
 import threading
@@ -14,7 +15,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
-from pathlib import Path
 from typing import Any, NamedTuple, cast
 
 from sunder.checkers.health.formation import Connections
@@ -127,11 +127,20 @@ def _count_packets() -> int:
     """Returns how many IP packets this machine has sent, or 0 if this is unknown."""
     count = 0
     with suppress(OSError, ValueError):
-        names, numbers = map(str.split, Path("/proc/net/snmp").read_text().splitlines()[:2])
+        names, numbers = map(str.split, _read_counters("snmp").splitlines()[:2])
         count = int(numbers[names.index("OutRequests")])
-        words = Path("/proc/net/snmp6").read_text().split()
+        words = _read_counters("snmp6").split()
         count += int(words[words.index("Ip6OutRequests") + 1])
     return count
+
+
+def _read_counters(name: str) -> str:
+    """Makes three system calls, and `open` would make nine. In lockstep, each is a stop."""
+    fd = os.open(f"/proc/net/{name}", os.O_RDONLY)
+    try:
+        return os.read(fd, 1 << 16).decode()
+    finally:
+        os.close(fd)
 
 
 def summarize() -> Connections:

@@ -13,6 +13,9 @@ from typing import Any
 
 from sunder.history.generator import SECOND
 
+SKIPS_MAX = 16
+"""While callbacks are ready, the loop skips so many polls in a row. Each would be a stop, and no time passes anyway."""
+
 _ppoll = ctypes.CDLL(None).ppoll
 
 
@@ -44,8 +47,14 @@ class _Time(float):
 
 
 class _Selector(selectors.EpollSelector):
+    _skipped = 0
+
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         """Waits with `ppoll`, whose timeout the supervisor does not round."""
+        if timeout == 0 and self._skipped < SKIPS_MAX:
+            self._skipped += 1
+            return []
+        self._skipped = 0
         if not timeout:
             return super().select(timeout)
         entry = ctypes.create_string_buffer(struct.pack("ihh", self.fileno(), select.POLLIN, 0))
