@@ -71,8 +71,8 @@ class LoadGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     operations: tuple[str, ...] = ()
     """The operations that clients must send before the heal. They are set if the client has its own `load`."""
-    failover_seconds_max: Annotated[float, msgspec.Meta(gt=0, le=1e9)] | None = None
-    """The maximum time until the others accept writes while one node is away."""
+    failover_seconds_max: Annotated[float, msgspec.Meta(ge=0, le=1e9)] | None = None
+    """The maximum time until the others accept writes while one node is away. 0 if the run cannot test that."""
     failover_if: tuple[str, ...] = ()
     """The states of a node that is half alive, in which it counts as away: `deaf` and `hung-disk`."""
 

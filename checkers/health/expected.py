@@ -28,15 +28,20 @@ STARTS = ("restart", "mend-disk")
 """The heals that start dead processes, and wait until they serve clients."""
 
 _BLUNDER = re.compile(
-    r"runtime error|out of (?:range|bounds)|OutOfBounds|NullPointer|NoneType|SIGSEGV|Sanitizer|DATA RACE"
+    r"out of (?:range|bounds)|SIGSEGV|Sanitizer|DATA RACE"
+    r"|double free|(?:free|malloc|realloc|munmap_chunk)\(\): |corrupted (?:size|double)|(?:stack smashing|overflow) detected"
+    r"|runtime error|(?:closed|nil) channel|nil map|concurrent map|of unlocked|negative WaitGroup"
+    r"|OutOfBounds|NullPointer|ClassCast|ConcurrentModification"
+    r"|NoneType|\b(?:UnboundLocal|Name|Attribute|Type|Index|Key|Reference)Error\b|on a `None` value"
 )
-"""Matches the crashes of a program that has gone on after an error, instead of giving up."""
+"""Matches the crashes of a program that has gone on after an error, instead of giving up. The lines are for all languages, C,
+Go, Java, and the others."""
 
 _CLAIMS = frozenset(("assertion", "declared"))
 """The alarms by which a program or its user says that something impossible has happened."""
 
 _INJECTED = re.compile(
-    r"input/output error|\bi/?o error|no space left|too many open files|\bE(?:IO|NOSPC|MFILE)\b",
+    r"input/output error|\bi/?o error|no space left|too many open files|no file descriptors|\bE(?:IO|NOSPC|MFILE)\b",
     re.IGNORECASE,
 )
 

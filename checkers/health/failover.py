@@ -57,11 +57,14 @@ def find_missed_failovers(history: History) -> Iterator[Anomaly]:
         # A write that has timed out has no `end`, because it may still take effect.
         ended = (op for op in history.client if op.complete and op.complete.index < after.index)
         writes = [op for op in ended if fault.end < op.index and _is_write(op)]
-        if any(op.type == "ok" or is_answer(op) for op in writes):
+        late_ns = (fault.end_ns + due_ns) / 2
+        # The absent node may finish some writes before it notices the fault. With a hung disk, they show that it needs none.
+        telling = (op for op in writes if op.node != node or op.invoke.time > late_ns or state == "hung-disk")
+        if any(op.type == "ok" or is_answer(op) for op in telling):
             continue
         refused = [op for op in writes if op.node != node]
         # Perhaps only the new leader accepts writes, so each node must have been asked.
-        asked = {op.node for op in refused if op.invoke.time > (fault.end_ns + due_ns) / 2}
+        asked = {op.node for op in refused if op.invoke.time > late_ns}
         if (
             len(refused) >= ATTEMPTS_MIN
             and refused[-1].end_ns > due_ns
@@ -86,8 +89,10 @@ def find_missed_failovers(history: History) -> Iterator[Anomaly]:
 
 
 def list_untested_states(history: History) -> list[str]:
-    """Says which declared states of a half-alive node no fault has caused."""
+    """Says which parts of a declared failover the run has not tested."""
     declared = get_guarantee_options(history, "availability")
+    if declared.get("failover_seconds_max") == 0:
+        return ["the failover, because only a run with --dense and three nodes tests it"]
     if not declared.get("failover_if"):
         return []
     faults = (op for op in history.nemesis if evidence(op).get("verified"))
@@ -109,9 +114,10 @@ def _list_downtimes(history: History) -> Iterator[tuple[int, int]]:
 
 
 def _is_write(op: Operation) -> bool:
-    # The absent node's client may hold a lock.
+    # The absent node's client may hold a lock. A `cas` that finds another value has only read.
     return (
         op.parent is None
+        and op.error_class != "unchanged"
         and op.f not in ("acquire", "release", *MAY_CHANGE_NOTHING)
         and kind_of(op) not in READS
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
+from contextlib import suppress
 
 from sunder.history.capture import Event
 from sunder.lockstep.supervisor.clock import US
@@ -55,9 +56,9 @@ class RegularFiles(OpenFile):
             return None
         content = transfer.gather(thread)
         self._scheduler.trace.add_bytes(self._scheduler.now_ns, node.name, "writes", content)
-        self.outputs.notice_write(thread, descriptor, content)
         disk, file = self.find_journal(descriptor.key)
         if disk is None or not isinstance(file, File) or not content:
+            self.outputs.notice_write(thread, descriptor, content)
             if not flags & os.O_DSYNC:
                 return None
             fd, at = descriptor.fd, transfer.offset
@@ -66,13 +67,32 @@ class RegularFiles(OpenFile):
             )
         at = os.lseek(descriptor.fd, 0, os.SEEK_CUR) if transfer.offset < 0 else transfer.offset
         at = file.size if flags & os.O_APPEND else at
+        if not (fitting := self._fit(thread, descriptor, disk, content, file.size - at)):
+            return -errno.ENOSPC
         with disk.changing(file):
-            done = file.write(at, disk.faults.fit(content, file.size - at))
+            done = file.write(at, fitting)
             if file.journal_bytes > JOURNAL_BYTES_MAX:
                 file.write_back()
         if transfer.offset < 0:
             os.lseek(descriptor.fd, at + done, os.SEEK_SET)
         return self._write_synced(thread, descriptor, flags, done, at) if flags & os.O_DSYNC else done
+
+    def _fit(
+        self, thread: Thread, descriptor: Descriptor, disk: Disk, content: bytes, old_bytes: int
+    ) -> bytes:
+        """Returns the part of a write that the disk takes, and records it. A log is recorded whole, because it may say why."""
+        fitting = b""
+        with suppress(OSError):
+            fitting = disk.faults.fit(content, old_bytes)
+        if self.outputs.is_log(thread.node, descriptor):
+            self.outputs.notice_write(thread, descriptor, content)
+            return fitting
+        if fitting:
+            self.outputs.notice_write(thread, descriptor, fitting)
+        if len(fitting) < len(content):
+            text = f"the full disk takes {len(fitting)} of {len(content)} bytes for {name_file(descriptor)}"
+            self._scheduler.capture.note(self._scheduler.now_ns, thread.node.name, text)
+        return fitting
 
     def sync(
         self,

@@ -134,6 +134,9 @@ def test_an_exit_that_is_expected_after_a_kill_is_expected_at_a_failpoint_only_a
     [
         (2.6, "panic: cannot open database (invalid database)", True),
         (2.6, "panic: runtime error: invalid memory address", False),
+        (2.6, "free(): double free detected in tcache 2", False),
+        (2.6, "UnboundLocalError: cannot access local variable 'size'", False),
+        (2.6, "panic: close of closed channel", False),
         (2.4, "panic: cannot open database (invalid database)", False),
         (10.5, "panic: cannot open database (invalid database)", False),
     ],

@@ -7,7 +7,11 @@ import msgspec
 import pytest
 
 from sunder.checkers.health.failover import find_missed_failovers, list_untested_states
+from sunder.harness.config.objects import make_test
+from sunder.harness.config.settings import Settings
+from sunder.harness.core.spec.guarantees import collect
 from sunder.history.alarms import Exit, Processes
+from sunder.history.errors import UNCHANGED
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 
@@ -21,13 +25,18 @@ DEAD = "kill", {"nodes": ["n1"]}
 
 
 def record(
-    fault: tuple[str, Any], declared: list[str], last: Any = "fail", before: Sequence[Op] = ()
+    fault: tuple[str, Any],
+    declared: list[str],
+    last: Any = "fail",
+    before: Sequence[Op] = (),
+    first: Sequence[Op] = (),
 ) -> History:
     """Clients write through all nodes for 12 s after the fault. Only the `last` write may succeed."""
     guarantees = {"availability": {"failover_seconds_max": 10, "failover_if": declared}}
     events = [
         Op("nemesis", "invoke", fault[0], value=fault[1], time=10),
         Op("nemesis", "ok", fault[0], value={"verified": True}, time=10),
+        *first,
     ]
     for at in range(1, 13):
         where = {"node": f"n{1 + at % 3}", "time": at * SECOND}
@@ -53,6 +62,18 @@ def test_a_half_alive_node_counts_as_away_and_the_message_says_how_to_declare_le
     assert judge(fault, [each for each in BOTH if each != state]) == judge(fault, BOTH, last="ok") == []
 
 
+def test_an_early_write_through_the_absent_node_is_no_failover_unless_only_its_disk_hangs() -> None:
+    first = [Op(1, each, "put", "k", 0, node="n1", time=20) for each in ("invoke", "ok")]
+    assert judge(DEAF, BOTH, first=first) and not judge(HUNG, BOTH, first=first)
+
+
+def test_a_cas_that_finds_another_value_is_no_failover() -> None:
+    asked = Op(1, "invoke", "cas", "k", [1, 2], node="n2", time=20)
+    assert judge(
+        HUNG, BOTH, first=[asked, asked.complete_as("fail", error=UNCHANGED, error_class="unchanged")]
+    )
+
+
 def test_a_dead_node_needs_no_further_declaration() -> None:
     [message] = judge(DEAD, [])
     assert message.startswith("No failover: while only n1 was dead") and "no_failover_if" not in message
@@ -76,3 +97,14 @@ def test_an_exit_excuses_a_missed_failover_only_until_its_node_is_back() -> None
 def test_a_declared_state_that_no_fault_has_caused_is_named() -> None:
     [untested] = list_untested_states(record(DEAF, BOTH))
     assert "(hung-disk)" in untested and not list_untested_states(record(HUNG, ["hung-disk"]))
+
+
+def test_a_run_that_cannot_test_a_declared_failover_says_so() -> None:
+    def list_untested(*, dense: bool) -> list[str]:
+        settings = Settings(
+            system="etcd", world="lockstep", workload="register", nodes=3, nemesis=("kill",), dense=dense
+        )
+        test = make_test(settings)
+        return list_untested_states(History(Header(guarantees=collect(test.database, test.workload)), []))
+
+    assert "--dense" in list_untested(dense=False)[0] and "--dense" not in "".join(list_untested(dense=True))

@@ -55,10 +55,10 @@ def collect(database: Database, workload: Workload) -> dict[str, Any]:
             cast("dict[str, Any]", convergence).get("seconds_max") if isinstance(convergence, dict) else None
         )
         always["digests"] = {"seconds_max": max(test.recovery_time_seconds, lag or 0)}
-    if test.tests_failover:
+    if Tolerance.of(database).fails_over and (test.tests_failover or test.possible_families):
         load = cast("dict[str, Any]", own) if isinstance(own := declared.get("availability"), dict) else {}
         failover = {
-            "failover_seconds_max": test.recovery_time_seconds,
+            "failover_seconds_max": test.recovery_time_seconds if test.tests_failover else 0,
             "failover_if": [*test.half_alive_states],
         }
         declared = declared | {"availability": load | failover}

@@ -10,6 +10,7 @@ import shutil
 import stat
 import sys
 from collections.abc import Callable, Generator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
@@ -42,6 +43,9 @@ OUTPUT, FILES = "output.txt", "files"
 
 SILENCE_SECONDS, INPUT_BYTES_MAX = 2, 1 << 28
 """A pipe that is silent for so long has ended. Many callers leave one open, and never write to it."""
+
+INHERITED = re.compile(r"/(dev|proc/self)/fd/([3-9]|\d\d+)")
+"""Matches what a shell makes of `<(...)`."""
 
 NO_TEXT = re.compile("[\udc80-\udcff]")
 OF_SHELL = ("_", "OLDPWD", "SHLVL", "SUNDER_PARENT")
@@ -119,8 +123,15 @@ def plan(words: Sequence[str], date: Date, timeout_seconds: float) -> Start:
     """Describes the run of a command, apart from its seed. Raises UsageError if it cannot run."""
     if found := find_wrong_system():
         raise UsageError(f"{doctor.explain_system(found)}: use another machine")
-    if not shutil.which(words[0]):
+    if not (program := shutil.which(words[0])):
         raise UsageError(f"{words[0]} is no program: check its name and your PATH")
+    if inherited := next(filter(INHERITED.fullmatch, words), None):
+        raise UsageError(
+            f"the command cannot read {inherited} from your shell: write its content to a file first"
+        )
+    with suppress(OSError), open(program, "rb") as file:
+        if not file.read(4).startswith((b"#!", b"\x7fELF")):  # a shell runs such a script itself
+            words = ("/bin/sh", program, *words[1:])
     return Start(
         seed=0,
         epoch_ns=to_epoch_ns(date),
@@ -190,7 +201,7 @@ def _describe_command(words: Sequence[str]) -> Command:
 
 def _read_input() -> bytes | None:
     """Reads all input in advance, so that each seed gets the same. A terminal gives none. Raises UsageError for too much."""
-    if sys.stdin is None or stat.S_ISCHR((status := os.fstat(0)).st_mode):
+    if sys.stdin is None or os.isatty(0) or os.path.samestat(status := os.fstat(0), os.stat(os.devnull)):
         return None
     if stat.S_ISREG(status.st_mode):
         return os.pread(0, status.st_size, os.lseek(0, 0, os.SEEK_CUR))

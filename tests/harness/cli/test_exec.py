@@ -43,6 +43,14 @@ def test_seeds_that_pass_print_nothing_and_do_not_wait(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_a_script_needs_no_first_line(tmp_path: Path) -> None:
+    (script := tmp_path / "test").write_text('echo "$1"')
+    script.chmod(0o755)
+    done = python(*EXEC, "./test", "ran", at=tmp_path)
+    assert (done.returncode, done.stdout) == (0, "ran\n")
+
+
+@pytest.mark.slow
 def test_a_deadlock_is_a_failure(tmp_path: Path) -> None:
     done = python(*EXEC, sys.executable, "-Sc", DEADLOCK, at=tmp_path)
     assert done.returncode == exits.INVALID and "no thread can ever run again" in done.stderr
@@ -173,6 +181,10 @@ def test_a_debugger_needs_a_single_seed() -> None:
 def test_a_certificate_that_is_valid_for_a_day_from_now_works(tmp_path: Path) -> None:
     made = time.time()
     assert made < int(python(*EXEC, "date", "+%s", at=tmp_path).stdout) <= time.time() + 86_400
+
+
+def test_a_file_that_only_the_shell_has_open_is_refused() -> None:
+    assert "to a file first" in refused(["exec", "cat", "/dev/fd/63"])
 
 
 def test_a_wrong_date_is_refused() -> None:

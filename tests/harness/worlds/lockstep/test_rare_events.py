@@ -10,6 +10,7 @@ from commands import python
 
 from sunder.checkers.health.faults import seen_after
 from sunder.harness.common import exits
+from sunder.history import capture
 from sunder.history.history import History
 from sunder.history.journal import read_journal
 
@@ -19,11 +20,11 @@ RUN = "run --client tiny_store.py --world lockstep --concurrency 3 --keys 1 --se
 MS = 1_000_000
 
 
-def run(place: Path, words: str, *faults: dict[str, Any]) -> tuple[History, str]:
+def run(place: Path, words: str, *faults: dict[str, Any], verdict: int = exits.VALID) -> tuple[History, str]:
     (place / "tiny_store.py").write_text(Path(__file__).with_name("tiny_store.py").read_text())
     plan = ("--faults", json.dumps(faults)) if faults else ()
     done = python("-m", "sunder", *f"{RUN} {words}".split(), *plan, at=place, COLUMNS="500")
-    assert done.returncode == exits.VALID, done.stdout + done.stderr
+    assert done.returncode == verdict, done.stdout + done.stderr
     return read_journal((place / "runs/latest/history.jsonl.gz").read_bytes()), done.stdout
 
 
@@ -46,6 +47,13 @@ def test_a_node_may_give_up_at_a_file_error_and_is_stopped_at_a_failpoint(tmp_pa
         "`write log` fails once with EIO; killed 30 ms later",
     ]
     assert "an exit of n1, right after one of its file operations had failed" in printed
+
+
+def test_the_capture_shows_the_write_that_a_full_disk_has_cut(tmp_path: Path) -> None:
+    fill = {"at": "0.1s", "fault": "fill-disk", "nodes": "n1", "for": "0.1s"}
+    run(tmp_path, "--nodes 1 --rate 1000 --time 0.5s", fill, verdict=exits.INVALID)
+    events = capture.read(tmp_path / "runs/latest/capture.msgpack.gz")
+    assert any(each.content.startswith(b"the full disk takes ") for each in events)
 
 
 def test_held_messages_and_a_hung_sync_complete_at_their_heals(tmp_path: Path) -> None:
