@@ -186,7 +186,9 @@ class Rotation:
             after_ns = min(int(self._span(AFTER_ERROR) * self.election_ns), HOLD_NS_MAX)
             error = ErrorAtFailpoint(pivot, ANY_MOMENT, after_ns, self._wait_ns(activity), activity)
             return vary_error(error, self.draw, self._turn)
-        if activity == WRITES and "stop" not in self.scope.excluded and self._is("stops", 4):
+        # In real time, a stop could wait too long for the nodes that are away.
+        may_stop = self.scope.sees_calls and "stop" not in self.scope.excluded
+        if activity == WRITES and may_stop and self._is("stops", 4):
             return StopAtFailpoint(pivot, ANY_MOMENT, STOP_HOLD_NS, self._wait_ns(activity), activity)
         kind = (
             PowerLossAtFailpoint if "power" in self._crashes and not self._is("kill", 4) else KillAtFailpoint

@@ -349,9 +349,7 @@ def _is_expected(ended: Exit, window: Window, said: list[Match]) -> bool:
     if FATAL_SIGNALS.get(ended.how, "SIGABRT") != "SIGABRT":  # no program gives up with a segmentation fault
         return False
     lines = [each for each in said if _may_be_between(each, window.begin_ns, ended.at_ns)]
-    return window.overlaps(ended.running_ns, ended.at_ns) and window.explains(
-        [each.text for each in lines], [each.kind for each in lines]
-    )
+    return window.overlaps(ended.running_ns, ended.at_ns) and window.explains(lines)
 
 
 def _alarm_before(ended: Exit, said: list[Match]) -> Match | None:

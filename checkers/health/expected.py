@@ -1,7 +1,7 @@
 """Decides whether a system has declared an exit or an alarm as expected (docs/reference/checkers.md)."""
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple, cast
 
 from sunder.checkers.guarantees import CrashGuarantee, ExpectedExit, guarantee_of
@@ -14,6 +14,7 @@ from sunder.checkers.health.faults import (
     find_injection,
     seen_after,
 )
+from sunder.history.alarms import Match
 from sunder.history.cluster_state import STARTING, read_state
 from sunder.history.history import NEVER, History, Operation
 
@@ -30,20 +31,18 @@ STARTS = ("restart", "mend-disk")
 _BLUNDER = re.compile(
     r"out of (?:range|bounds)|SIGSEGV|Sanitizer|DATA RACE"
     r"|double free|(?:free|malloc|realloc|munmap_chunk)\(\): |corrupted (?:size|double)|(?:stack smashing|overflow) detected"
-    r"|runtime error|(?:closed|nil) channel|nil map|concurrent map|of unlocked|negative WaitGroup"
+    r"|runtime error|(?:close of|send on) (?:closed|nil) channel|nil map|concurrent map|of unlocked|negative WaitGroup"
     r"|OutOfBounds|NullPointer|ClassCast|ConcurrentModification"
     r"|NoneType|\b(?:UnboundLocal|Name|Attribute|Type|Index|Key|Reference)Error\b|on a `None` value"
 )
-"""Matches the crashes of a program that has gone on after an error, instead of giving up. The lines are for all languages, C,
-Go, Java, and the others."""
-
-_CLAIMS = frozenset(("assertion", "declared"))
-"""The alarms by which a program or its user says that something impossible has happened."""
+"""Matches the crashes of a program that has gone on after an error, instead of giving up. The lines of the pattern cover
+any language, C, Go, Java, and the rest."""
 
 _INJECTED = re.compile(
     r"input/output error|\bi/?o error|no space left|too many open files|no file descriptors|\bE(?:IO|NOSPC|MFILE)\b",
     re.IGNORECASE,
 )
+"""Matches the names and texts of the file errors that sunder injects."""
 
 
 class Window(NamedTuple):
@@ -56,18 +55,29 @@ class Window(NamedTuple):
     def overlaps(self, earliest_ns: int, latest_ns: int) -> bool:
         return earliest_ns <= self.end_ns and self.begin_ns <= latest_ns
 
-    def explains(self, texts: Sequence[str], kinds: Iterable[str]) -> bool:
-        """Whether this is the cause of some lines of the log. `kinds` are those of the alarms among them."""
+    def explains(self, lines: Sequence[Match], more: Sequence[str] = ()) -> bool:
+        """Whether this is the cause of some lines of the log. `more` has further texts that belong to them."""
+        texts = [*(each.text for each in lines), *more]
         if self.expected.log:
             return any(self.expected.log.lower() in text.lower() for text in texts)
         if any(map(_BLUNDER.search, texts)):
             return False
-        return _CLAIMS.isdisjoint(kinds) or any(map(_INJECTED.search, texts))
+        return not any(map(_is_claim, lines)) or any(map(_may_name_error, lines))
 
     def __str__(self) -> str:
         if not self.expected.log:
             return "right after one of its file operations had failed"
         return f'expected under {self.expected.fault} with "{self.expected.log}"'
+
+
+def _is_claim(line: Match) -> bool:
+    """Whether a program or its user says that something impossible has happened."""
+    return line.kind in ("assertion", "declared") or (line.is_alarm and "AssertionError" in line.text)
+
+
+def _may_name_error(line: Match) -> bool:
+    """A long line is cut, so the error may be in its missing end."""
+    return line.text.endswith("…") or any(map(_INJECTED.search, (line.text, *line.trace)))
 
 
 def windows(history: History, node: str) -> list[Window]:

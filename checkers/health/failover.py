@@ -58,9 +58,10 @@ def find_missed_failovers(history: History) -> Iterator[Anomaly]:
         ended = (op for op in history.client if op.complete and op.complete.index < after.index)
         writes = [op for op in ended if fault.end < op.index and _is_write(op)]
         late_ns = (fault.end_ns + due_ns) / 2
-        # The absent node may finish some writes before it notices the fault. With a hung disk, they show that it needs none.
-        telling = (op for op in writes if op.node != node or op.invoke.time > late_ns or state == "hung-disk")
-        if any(op.type == "ok" or is_answer(op) for op in telling):
+        # The absent node may finish some writes before it notices the fault. But if only its disk hangs, such a write
+        # shows that it can serve without the disk.
+        counted = (op for op in writes if op.node != node or op.invoke.time > late_ns or state == "hung-disk")
+        if any(op.type == "ok" or is_answer(op) for op in counted):
             continue
         refused = [op for op in writes if op.node != node]
         # Perhaps only the new leader accepts writes, so each node must have been asked.
@@ -92,7 +93,7 @@ def list_untested_states(history: History) -> list[str]:
     """Says which parts of a declared failover the run has not tested."""
     declared = get_guarantee_options(history, "availability")
     if declared.get("failover_seconds_max") == 0:
-        return ["the failover, because only a run with --dense and three nodes tests it"]
+        return ["the failover, because only a run with --dense and at least three nodes tests it"]
     if not declared.get("failover_if"):
         return []
     faults = (op for op in history.nemesis if evidence(op).get("verified"))

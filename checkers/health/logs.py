@@ -197,7 +197,7 @@ def _sorted_out(
     for alarm in alarms:
         between_ns = alarm.between_ns or (0, NEVER)
         # Only the first lines count. The rest of a report may quote anything, such as earlier lines of the log.
-        texts = [alarm.text, *alarm.trace[:2]]
+        texts = [*alarm.trace[:2]]
         if alarm.text.endswith("…"):  # the reason may be at the end of a long message
             texts += [
                 m.text for m in said if (m.kind, m.file, m.line) == ("expected", alarm.file, alarm.line)
@@ -207,7 +207,7 @@ def _sorted_out(
                 each
                 for each in windows
                 if each.overlaps(*between_ns)
-                and (each.explains(texts, [alarm.kind]) or _is_end_of(each, alarm, said))
+                and (each.explains([alarm], texts) or _is_end_of(each, alarm, said))
             ),
             None,
         )
@@ -227,8 +227,7 @@ def _sorted_out(
 def _is_end_of(window: expected.Window, alarm: Match, said: list[Match]) -> bool:
     """Whether an alarm is only a shell's notice that a program has aborted, after the program logged an expected text."""
     return bool(re.search(SHELL_NOTICE, alarm.text)) and any(
-        window.explains([each.text], [each.kind]) and window.overlaps(*(each.between_ns or (0, NEVER)))
-        for each in said
+        window.explains([each]) and window.overlaps(*(each.between_ns or (0, NEVER))) for each in said
     )
 
 

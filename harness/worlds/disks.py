@@ -177,7 +177,10 @@ class DiskFaults:
         return before, after, changed and all(places), sum(map(len, places))
 
     async def _disturb(self, nodes: tuple[str, ...], counter: Measure, request: DiskRequest) -> Seen:
-        """Begins a fault, and waits until it has affected an operation on every node."""
+        """Begins a fault, and waits until it has affected an operation on every node.
+
+        Of full disks, one is proof enough: a leader that refuses a write may give the others nothing to write.
+        """
         before = await self._probe(nodes, counter)
         await self._ask_all(nodes, request)
         deadline_ns = self.now_ns() + self.effect_ns_max
@@ -185,7 +188,8 @@ class DiskFaults:
         while not _all_differ(before, after, counter) and self.now_ns() < deadline_ns:
             await asyncio.sleep(POLL_NS / 1e9)
             after = await self._probe(nodes, counter)
-        return before, after, _all_differ(before, after, counter), None
+        hit = [before[node][counter] != after[node][counter] for node in nodes]
+        return before, after, any(hit) if counter == "refused" else all(hit), None
 
     def _get_nodes(self, nodes: tuple[str, ...]) -> list[Controlled]:
         return [self.nodes[name] for name in nodes]

@@ -80,14 +80,13 @@ class RegularFiles(OpenFile):
     def _fit(
         self, thread: Thread, descriptor: Descriptor, disk: Disk, content: bytes, old_bytes: int
     ) -> bytes:
-        """Returns the part of a write that the disk takes, and records it. A log is recorded whole, because it may say why."""
+        """Returns the part of a write that the disk takes, and records it. A log is recorded whole, because it may name the error."""
         fitting = b""
         with suppress(OSError):
             fitting = disk.faults.fit(content, old_bytes)
-        if self.outputs.is_log(thread.node, descriptor):
+        if self.outputs.may_be_log(thread.node, descriptor):
             self.outputs.notice_write(thread, descriptor, content)
-            return fitting
-        if fitting:
+        elif fitting:
             self.outputs.notice_write(thread, descriptor, fitting)
         if len(fitting) < len(content):
             text = f"the full disk takes {len(fitting)} of {len(content)} bytes for {name_file(descriptor)}"

@@ -77,6 +77,11 @@ class Outputs:
         file = self.files.get(node, {}).get(descriptor.key)
         return file.is_log if file else descriptor.key in self._log_pipes
 
+    def may_be_log(self, node: Node, descriptor: Descriptor) -> bool:
+        """Whether a file has a log or assertions, or is still too new to tell."""
+        file = self._find(node, descriptor)
+        return file.is_log or file.has_assertions or not file.size
+
     def notice_write(self, thread: Thread, descriptor: Descriptor, content: bytes) -> None:
         is_stderr = thread.process.descriptors.get(2) is descriptor and thread.process.job.is_program
         self._keep(thread.node, descriptor, content, is_stderr=is_stderr)

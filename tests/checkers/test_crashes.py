@@ -150,9 +150,10 @@ def test_a_node_may_give_up_between_a_file_error_and_its_kill(
         assert verdict.valid is (Valid.VALID if is_expected else Valid.INVALID)
 
 
-@pytest.mark.parametrize("kind", ["assertion", "declared"])
+@pytest.mark.parametrize("kind", ["assertion", "declared", "thread"])
 @pytest.mark.parametrize(
-    ("text", "is_expected"), [("commit <= last", False), ("sync(log) == 0: Input/output error", True)]
+    ("text", "is_expected"),
+    [("AssertionError: commit <= last", False), ("AssertionError: sync: Input/output error", True)],
 )
 def test_a_file_error_explains_only_an_assertion_that_names_it(
     kind: str, text: str, is_expected: bool

@@ -19,9 +19,9 @@ KNOCKS_EVERY = 3
 
 
 class Taps:
-    """In other worlds, it never knocks. `wake` tells the interpreter that its generator has news.
+    """Knocks at nodes, and counts messages. Without a `Tap`, it never knocks.
 
-    The `step` of a method identifies its random numbers.
+    `wake` tells the interpreter that its generator has news. The `step` of a method identifies its random numbers.
     """
 
     def __init__(self, session: Session, wake: Callable[[], None]) -> None:

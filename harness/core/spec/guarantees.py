@@ -61,7 +61,7 @@ def collect(database: Database, workload: Workload) -> dict[str, Any]:
             "failover_seconds_max": test.recovery_time_seconds if test.tests_failover else 0,
             "failover_if": [*test.half_alive_states],
         }
-        declared = declared | {"availability": load | failover}
+        declared = declared | {"availability": load | failover if test.tests_failover else failover | load}
     return declared | {name: each for name, each in always.items() if not declared.get(name)}
 
 

@@ -14,7 +14,7 @@ from typing import Any
 from sunder.history.generator import SECOND
 
 SKIPS_MAX = 16
-"""While callbacks are ready, the loop skips so many polls in a row. Each would be a stop, and no time passes anyway."""
+"""While callbacks are ready, the loop skips so many polls in a row. Each would cost a ptrace stop, and no time passes."""
 
 _ppoll = ctypes.CDLL(None).ppoll
 
