@@ -67,7 +67,7 @@ class RegularFiles(OpenFile):
             )
         at = os.lseek(descriptor.fd, 0, os.SEEK_CUR) if transfer.offset < 0 else transfer.offset
         at = file.size if flags & os.O_APPEND else at
-        if not (fitting := self._fit(thread, descriptor, disk, content, file.size - at)):
+        if not (fitting := self._fit(thread, descriptor, disk, content, file.count_allocated(at))):
             return -errno.ENOSPC
         with disk.changing(file):
             done = file.write(at, fitting)

@@ -19,7 +19,7 @@ class Faults:
         return self.failed + self.late + self.refused
 
     def fit(self, content: bytes, old_bytes: int) -> bytes:
-        """Returns the part of a write that fits. The file has `old_bytes` after its offset. Raises OSError (ENOSPC) if none does."""
+        """Returns the part of a write that fits. The first `old_bytes` need no new space. Raises OSError (ENOSPC) if none does."""
         if self.room is None:
             return content
         inside = max(0, min(len(content), old_bytes))

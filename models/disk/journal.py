@@ -135,6 +135,8 @@ class File(Inode):
         """The number of writes when the file last replaced another one."""
         self.journal_bytes = 0
         self.unreadable: set[int] = set()
+        self._hole = range(0)
+        """The bytes that a write beyond the end has skipped, and that no later write has reached."""
 
     @property
     def last(self) -> int:
@@ -148,6 +150,10 @@ class File(Inode):
     @property
     def unsynced(self) -> int:
         return len(self.unsynced_writes)
+
+    def count_allocated(self, offset: int) -> int:
+        """Returns how many bytes can be written here without new space. A hole has none, although it makes the file longer."""
+        return (self._hole.start if self._hole and offset < self._hole.stop else self.size) - offset
 
     def read(self, size: int, offset: int) -> bytes:
         """Reads from the real file. Raises OSError (EIO) if a sector is unreadable."""
@@ -163,6 +169,10 @@ class File(Inode):
             old = os.pread(self.fd, min(len(new), self.size - offset), offset)
         done = os.pwrite(self.fd, new, offset)
         self._add(Write(offset, new[:done], old[:done], self.size))
+        if offset > self.size:
+            self._hole = range(self._hole.start if self._hole else self.size, offset)
+        elif offset < self._hole.stop:
+            self._hole = range(max(self._hole.start, offset + done), self._hole.stop)
         self.size = max(self.size, offset + done)
         if self.unreadable:
             # On real disks, a damaged sector becomes readable once all of it has been overwritten.
@@ -181,7 +191,7 @@ class File(Inode):
         elif size > self.size:
             os.ftruncate(self.fd, size)
             self._add(Write(size, b"", b"", self.size))
-        self.size = size
+        self.size, self._hole = size, range(0)
 
     def zero(self, offset: int, size: int) -> None:
         """Turns a range into a hole, without changing the size of the file."""

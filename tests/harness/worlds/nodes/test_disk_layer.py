@@ -284,6 +284,18 @@ print(short)
     layer.run('fd = os.open("log", os.O_RDWR | os.O_APPEND); assert os.write(fd, b"w" * 5000) == 5000')
 
 
+def test_a_full_disk_rejects_writes_into_a_hole(layer: Mounted) -> None:
+    layer.run('os.pwrite(make("log", b"header"), b"\\0", 65535)')
+    layer.ask("fill", seed=[1])
+    layer.run("""
+fd = os.open("log", os.O_RDWR)
+short = os.pwrite(fd, b"w" * 5000, 6)
+assert 0 < short < 4096, short
+assert fails(os.pwrite, fd, b"w", 6 + short) == "ENOSPC"
+assert os.pwrite(fd, b"HEADER", 0) == 6
+""")
+
+
 def test_rot_affects_files_that_are_open(layer: Mounted) -> None:
     running = layer.inside("""
 fd = make("log", b"v" * 4096)

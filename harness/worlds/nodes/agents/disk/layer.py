@@ -337,7 +337,7 @@ class Layer:
         handle, offset, size, *_ = fuse.WRITE_IN.unpack_from(body)
         file = self._find(File, node, handle)
         content = bytes(body[fuse.WRITE_IN.size : fuse.WRITE_IN.size + size])
-        done = file.write(offset, self.faults.fit(content, file.size - offset))
+        done = file.write(offset, self.faults.fit(content, file.count_allocated(offset)))
         if file.journal_bytes > JOURNAL_BYTES_MAX:
             file.write_back()
         return struct.pack("<II", done, 0)
