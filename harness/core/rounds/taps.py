@@ -30,7 +30,8 @@ class Taps:
 
     def count_messages(self, nodes: Sequence[str], count: int, limit_ns: int) -> asyncio.Task[Link | None]:
         """Returns a task for `Tap.await_message`."""
-        task = self._session.world.spawn(self._tap.await_message(nodes, count, limit_ns), name="messages")
+        awaited = self._tap.await_message(nodes, count, limit_ns)
+        task: asyncio.Task[Link | None] = self._session.world.spawn(awaited, name="messages")
         task.add_done_callback(lambda _: self._wake())
         return task
 
