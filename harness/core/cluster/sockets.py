@@ -135,7 +135,7 @@ def _count_packets() -> int:
 
 
 def _read_counters(name: str) -> str:
-    """Makes three system calls, and `open` would make nine. In lockstep, each costs a ptrace stop."""
+    """Makes fewer system calls than `open`. In lockstep, each costs a ptrace stop."""
     fd = os.open(f"/proc/net/{name}", os.O_RDONLY)
     try:
         return os.read(fd, 1 << 16).decode()
