@@ -1,5 +1,6 @@
 """Describes the exits of the nodes' processes, and the alarms in their logs."""
 
+import re
 from typing import Literal, get_args
 
 import msgspec
@@ -34,6 +35,12 @@ SHELL_NOTICE = (
     r"(?: \(core dumped\)|$|  )|\(terminated by SIG(?:ABRT|BUS|ILL|FPE|SEGV)\b"
 )
 """Matches what a shell or a supervisor prints when its child has died of a fatal signal."""
+
+FILE_ERROR_TEXT = re.compile(
+    r"input/output error|\bi/?o error|no space left|too many open files|no file descriptors|\bE(?:IO|NOSPC|MFILE)\b",
+    re.IGNORECASE,
+)
+"""Matches the names and texts of the file errors that sunder injects."""
 
 CONTROL = "sunder wrote this line to test that it can read the log"
 CONTROL_LINE = f'{{"msg": "{CONTROL}"}}'

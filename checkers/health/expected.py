@@ -14,7 +14,7 @@ from sunder.checkers.health.faults import (
     find_injection,
     seen_after,
 )
-from sunder.history.alarms import Match
+from sunder.history.alarms import FILE_ERROR_TEXT, Match
 from sunder.history.cluster_state import STARTING, read_state
 from sunder.history.history import NEVER, History, Operation
 
@@ -38,12 +38,6 @@ _BLUNDER = re.compile(
 """Matches the crashes of a program that has gone on after an error, instead of giving up. The lines of the pattern cover
 any language, C, Go, Java, and the rest."""
 
-_INJECTED = re.compile(
-    r"input/output error|\bi/?o error|no space left|too many open files|no file descriptors|\bE(?:IO|NOSPC|MFILE)\b",
-    re.IGNORECASE,
-)
-"""Matches the names and texts of the file errors that sunder injects."""
-
 
 class Window(NamedTuple):
     """A time in which an exit of one node is expected, if its log has the declared text. Only a file error needs none."""
@@ -62,7 +56,7 @@ class Window(NamedTuple):
             return any(self.expected.log.lower() in text.lower() for text in texts)
         if any(map(_BLUNDER.search, texts)):
             return False
-        return not any(map(_is_claim, lines)) or any(map(_may_name_error, lines))
+        return not any(map(_is_claim, lines)) or any(map(_names_error, lines))
 
     def __str__(self) -> str:
         if not self.expected.log:
@@ -75,9 +69,8 @@ def _is_claim(line: Match) -> bool:
     return line.kind in ("assertion", "declared") or (line.is_alarm and "AssertionError" in line.text)
 
 
-def _may_name_error(line: Match) -> bool:
-    """A long line is cut, so the error may be in its missing end."""
-    return line.text.endswith("…") or any(map(_INJECTED.search, (line.text, *line.trace)))
+def _names_error(line: Match) -> bool:
+    return any(map(FILE_ERROR_TEXT.search, (line.text, *line.trace)))
 
 
 def windows(history: History, node: str) -> list[Window]:

@@ -7,6 +7,8 @@ import pytest
 
 from sunder.checkers.running import run_checker
 from sunder.checkers.verdict import Valid, Verdict
+from sunder.harness.core.logs.alarms import scan
+from sunder.harness.core.spec.running_world import Output
 from sunder.harness.judging.failure import list_failures
 from sunder.harness.judging.result import build_result
 from sunder.harness.judging.verdicts import judge
@@ -162,6 +164,18 @@ def test_a_file_error_explains_only_an_assertion_that_names_it(
     faults: list[Fault] = [(2, "error-at-failpoint", "failpoint", seen), *RESTARTS]
     for verdict in verdicts(run([ended(2.6)], [logged(2.6, text, kind)], faults)):
         assert verdict.valid is (Valid.VALID if is_expected else Valid.INVALID)
+
+
+@pytest.mark.parametrize("length", [210, 400, 2000])
+@pytest.mark.parametrize(
+    ("end", "valid"), [("no quorum", Valid.INVALID), ("Input/output error", Valid.VALID)]
+)
+def test_a_long_assertion_must_name_the_file_error_too(length: int, end: str, valid: Valid) -> None:
+    [found] = scan(Output(f"Assertion failed: {'x' * length}: {end} in the log\n")).matches
+    seen = {"injected_ns": 5 * SECOND // 2, "after": {"reached": "before sync log"}}
+    faults: list[Fault] = [(2, "error-at-failpoint", "failpoint", seen), *RESTARTS]
+    for verdict in verdicts(run([ended(2.6)], [logged(2.6, found.text, found.kind)], faults)):
+        assert verdict.valid is valid
 
 
 ROT: list[Fault] = [(2, "rot", "rot", {}), (4, "mend-disk", "disk-full", {})]

@@ -22,6 +22,7 @@ from sunder.history.alarms import (
     CONTROL,
     CONTROL_LINE,
     EARLY,
+    FILE_ERROR_TEXT,
     RESTARTED,
     SHELL_NOTICE,
     VANISHED,
@@ -646,7 +647,7 @@ def _unwrap_line(line: str) -> list[str]:
 
 def _shorten(line: str) -> Iterator[str]:
     """Yields the beginning of a line, and the first later piece that has an alarm."""
-    yield line[:LINE_MAX]
+    yield _cut(line, LINE_MAX)
     for start in range(LINE_MAX // 2, len(line) - LINE_MAX // 2, LINE_MAX // 2):
         piece = f"…{line[start : start + LINE_MAX]}…"
         for pattern in _ALARMS.values() if _SIGN.search(piece.lower()) else ():
@@ -669,4 +670,11 @@ def _bare(line: str) -> str:
 def clean_text(text: str) -> str:
     """Removes memory addresses, which differ from run to run, and cuts off long text."""
     text = "".join(each for each in _ADDRESS.sub("0x…", text.rstrip()) if each.isprintable())
-    return text if len(text) <= TEXT_MAX else f"{text[: TEXT_MAX - 1]}…"
+    return text if len(text) <= TEXT_MAX else f"{_cut(text, TEXT_MAX - 1)}…"
+
+
+def _cut(text: str, size: int) -> str:
+    """Returns at most `size` characters of a text. They include its file error, which may explain an alarm."""
+    error = FILE_ERROR_TEXT.search(text) if len(text) > size else None
+    end = f"… {error[0]}" if error and error.end() > size else ""
+    return text[: size - len(end)] + end
