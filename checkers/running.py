@@ -39,9 +39,8 @@ def check_all(
     wanted = list(dict.fromkeys(CHECKERS if names is None else names))
     of_data = [name for name in wanted if CHECKERS[name].subject != "run"]
     with suppress(TooLarge, MemoryError):  # each checker reports this problem itself
-        if not (history.large or history.read_by_kernels):
-            # Read all operations here, so that a damaged history raises Malformed before any checker runs. If kernels
-            # have read the history, this is unnecessary, because they accept only intact files.
+        if not history.large:
+            # Read all operations here, so that a damaged history raises Malformed before any checker runs.
             _ = history.operations
         parameters = history.header.guarantees.get("linearizability")
         has_model = isinstance(parameters, dict) and bool(cast("dict[str, Any]", parameters).get("model"))

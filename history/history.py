@@ -112,9 +112,6 @@ class History:
     [('put', 'ok', 0, 1)]
     """
 
-    read_by_kernels = False
-    """Whether compiled kernels have read the file. If so, all operations of clients are valid."""
-
     is_excerpt = False
     """Whether most operations of clients were left out. If so, only `timeline` can count them."""
 
@@ -285,10 +282,6 @@ class History:
         if compute not in self._results:
             self._results[compute] = compute(self)
         return self._results[compute]
-
-    def store_result(self, compute: Callable[[History], T], result: T) -> None:
-        """Stores a result that is already known. `once(compute)` then returns it without computing it."""
-        self._results[compute] = result
 
     def at(self, indexes: Iterable[int]) -> list[Operation]:
         """Returns the operations whose invocations have these indexes, in order. Indexes of other events are ignored."""

@@ -320,7 +320,7 @@ def read_events(
     starts = array("q", [begin])
     events = match_events(chain.from_iterable(_decode_chunks(text, begin, end, progress, starts)))
     kept = tuple(op for op, _ in events if op.process in (NEMESIS, PROBE))
-    return Stored(header, Lines(text, starts), None, kept)
+    return Stored(header, Lines(text, starts), kept)
 
 
 def _decode_chunks(

@@ -132,10 +132,9 @@ def check_shape(history: History, *, any_values: bool = False) -> None:
     for event in history.harness_events:
         if event.process == NEMESIS and event.f == "left-out":
             _check(event, _OMITTED)
-    if not history.read_by_kernels:
-        events = iter(history.events)
-        while chunk := [*islice(events, CHUNK_EVENTS)]:
-            _client_events(chunk, any_values=any_values)
+    events = iter(history.events)
+    while chunk := [*islice(events, CHUNK_EVENTS)]:
+        _client_events(chunk, any_values=any_values)
 
 
 def _client_events(events: list[Op], *, any_values: bool) -> None:

@@ -26,7 +26,7 @@ from sunder.history.maps import (
     value_of,
     which,
 )
-from sunder.history.stored import EDN, lines_of
+from sunder.history.stored import lines_of
 from sunder.history.tokens import (
     REJECTED,
     Names,
@@ -82,7 +82,7 @@ StepTables = tuple[Steps, Int64, Names, Lists]
 
 
 @kernel
-def _elements(text: Uint8, at: int, syntax: int) -> tuple[int, int]:
+def _elements(text: Uint8, at: int) -> tuple[int, int]:
     """Reads numbers up to the closing bracket. Returns (position of the bracket, number of elements)."""
     count = 0
     while text[at] != CLOSE:
@@ -90,9 +90,8 @@ def _elements(text: Uint8, at: int, syntax: int) -> tuple[int, int]:
         if after < 0:
             return REJECTED, 0
         count += 1
-        at = next_item(text, after, syntax)
-        # In EDN, there must be exactly one space between two elements, because `_list` counts the spaces.
-        if at < 0 or (syntax == EDN and at != after and (text[at - 1] != _SPACE or at - after > 2)):
+        at = next_item(text, after)
+        if at < 0:
             return REJECTED, 0
         if text[at] == CLOSE and at != after:
             return REJECTED, 0
@@ -100,15 +99,14 @@ def _elements(text: Uint8, at: int, syntax: int) -> tuple[int, int]:
 
 
 @kernel
-def _list(text: Uint8, at: int, syntax: int, lists: Lists, key: int) -> tuple[int, int]:
+def _list(text: Uint8, at: int, lists: Lists, key: int) -> tuple[int, int]:
     """Reads a list. Returns (position after it, number of elements)."""
     begin = at + 1
     longest, known = lists.begin[key], 0
     if longest > 0:
         at, count = begin, 1
-        separator = _SPACE if syntax == EDN else _COMMA
         while text[at] == text[longest] and text[at] != CLOSE:
-            count += text[at] == separator
+            count += text[at] == _COMMA
             at += 1
             longest += 1
         if text[at] == CLOSE:
@@ -118,7 +116,7 @@ def _list(text: Uint8, at: int, syntax: int, lists: Lists, key: int) -> tuple[in
                 return at + 1, count
         if text[longest] == CLOSE and text[at] in (_SPACE, _COMMA) and at > begin:
             known = count
-            at = next_item(text, at, syntax)
+            at = next_item(text, at)
         else:
             lists.differs[key] |= lists.length[key] > 0
             at = begin
@@ -126,7 +124,7 @@ def _list(text: Uint8, at: int, syntax: int, lists: Lists, key: int) -> tuple[in
         at = begin
     if at < 0:
         return REJECTED, 0
-    end, count = _elements(text, at, syntax)
+    end, count = _elements(text, at)
     count += known
     if end > 0 and (count > lists.length[key] or lists.begin[key] == 0):
         lists.begin[key], lists.length[key] = begin, count
@@ -134,9 +132,7 @@ def _list(text: Uint8, at: int, syntax: int, lists: Lists, key: int) -> tuple[in
 
 
 @kernel
-def read_steps(
-    text: Uint8, syntax: int, begins: Int64, answered: Any, first: int, stop: int, tables: StepTables
-) -> int:
+def read_steps(text: Uint8, begins: Int64, answered: Any, first: int, stop: int, tables: StepTables) -> int:
     """Reads the transactions from `first` to `stop`. Stops early if one has an unusual form. Returns
     the number of the transaction at which it stopped.
 
@@ -144,30 +140,30 @@ def read_steps(
     """
     steps, state, keys, lists = tables
     for i in range(first, stop):
-        at = value_of(text, begins[i], syntax)
+        at = value_of(text, begins[i])
         if at < 0 or text[at] != 91:
             return i
         count = state[STEPS]
-        at = skip_space(text, at + 1, syntax)
+        at = skip_space(text, at + 1)
         while text[at] != CLOSE:
             if text[at] != 91:
                 return i
-            at = skip_space(text, at + 1, syntax)
-            end = name_end(text, at, syntax)
+            at = skip_space(text, at + 1)
+            end = name_end(text, at)
             name = which(text, at + 1, end, _NAMES)
             if name < 0:
                 return i
             kind = _KINDS[name]
             if kind != READ:
                 state[SEEN] |= APPENDS if kind == APPEND else WRITES
-            at = next_item(text, end + (syntax != EDN), syntax)
+            at = next_item(text, end + 1)
             if at < 0:
                 return i
-            end = key_end(text, at, syntax)
+            end = key_end(text, at)
             if end < 0:
                 return i
             key = enter(keys, text, at, end, hash_of(text, at, end))
-            at = next_item(text, end, syntax)
+            at = next_item(text, end)
             if at < 0:
                 return i
             value = NOTHING
@@ -175,22 +171,22 @@ def read_steps(
                 at, value = number_end(text, at)
             elif not answered[i]:
                 kind = UNKNOWN
-                at = skip_value(text, at, syntax)
+                at = skip_value(text, at)
             elif text[at] == 91:
                 state[SEEN] |= LISTS
-                at, value = _list(text, at, syntax, lists, key)
+                at, value = _list(text, at, lists, key)
             else:
-                at, value = scalar(text, at, syntax)
+                at, value = scalar(text, at)
                 state[SEEN] |= SCALARS if value != NOTHING else 0
             if at < 0:
                 return i
-            at = skip_space(text, at, syntax)
+            at = skip_space(text, at)
             if text[at] != CLOSE:
                 return i
             steps.transaction[count], steps.key[count] = i, key
             steps.kind[count], steps.value[count] = kind, value
             count += 1
-            at = next_item(text, at + 1, syntax)
+            at = next_item(text, at + 1)
             if at < 0:
                 return i
         state[STEPS] = count
@@ -201,14 +197,13 @@ BLOCK_TRANSACTIONS = 4096
 """The number of transactions that the kernel reads at once."""
 
 STEP_BYTES_MIN = 6
-"""A lower limit for the length of a step. Even `[:r 1 2]` is longer."""
+"""A lower limit for the length of a step. Even `["r",1,2]` is longer."""
 
 
 class Transactions(msgspec.Struct, frozen=True):
     """The steps of all transactions in a history."""
 
     text: Uint8
-    syntax: int
     rows: Int64
     """The transactions, as rows of `History.columns`."""
     steps: Steps
@@ -242,7 +237,7 @@ def read_transactions(history: History) -> Transactions:
         found = each_with_space(found, state[STEPS], count)
         longest = each_with_space(longest, keys.size[0], count)
         keys = with_names(keys, count, size)
-        read_to = read_steps(text, lines.syntax, begins, answered, first, stop, (found, state, keys, longest))
+        read_to = read_steps(text, begins, answered, first, stop, (found, state, keys, longest))
         if read_to < stop:
             raise NoColumns(f"event {table.invoked[rows[read_to]]}: this transaction has an unusual form")
     seen = int(state[SEEN])
@@ -250,7 +245,6 @@ def read_transactions(history: History) -> Transactions:
         raise NoColumns("the history contains both lists and registers")
     return Transactions(
         text=text,
-        syntax=lines.syntax,
         rows=rows,
         steps=Steps(*(column[: state[STEPS]] for column in found)),
         keys=int(keys.size[0]),

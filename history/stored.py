@@ -9,7 +9,7 @@ from collections.abc import Generator, Iterable, Iterator, Sequence
 from functools import cached_property
 from heapq import merge
 from mmap import mmap
-from typing import TYPE_CHECKING, Any, overload
+from typing import Any, overload
 
 import msgspec
 
@@ -18,13 +18,7 @@ from sunder.history.compiled import NoColumns
 from sunder.history.history import LARGE_EVENTS, History, Malformed, Operation, TooLarge, pair_events
 from sunder.history.op import NEMESIS, PROBE, Header, Op
 
-if TYPE_CHECKING:
-    from sunder.history.columns import Columns, Int64
-
 _OP = msgspec.json.Decoder(Op)
-
-EDN, LINES, ARRAY = range(3)
-"""Ways to write events. EDN: maps in EDN. LINES: one JSON object for each line. ARRAY: a JSON array of objects."""
 
 CHUNK_LINES = 4096
 """The maximum number of lines that a loop over the events decodes at a time."""
@@ -46,9 +40,7 @@ def check_length(text: bytes | mmap, end: int) -> None:
 class Lines(Sequence[Op]):
     """Event i is the text in `text[starts[i]:starts[i + 1]]`. The last entry of `starts` is the end of the last event."""
 
-    syntax = LINES
-
-    def __init__(self, text: bytes | mmap, starts: Int64 | array[int]) -> None:
+    def __init__(self, text: bytes | mmap, starts: array[int]) -> None:
         self.text = text
         self.starts = starts
 
@@ -105,20 +97,11 @@ class Stored(History):
     """The maximum amount of memory for loading all operations as objects. If they need more, `operations` raises
     TooLarge. None means no limit."""
 
-    def __init__(
-        self, header: Header, lines: Lines, columns: Columns | None, harness_events: Iterable[Op]
-    ) -> None:
-        """If `columns` is None, the columns are built from the events when they are needed. Otherwise, compiled kernels
-        have read them from the file.
-
-        Raises Malformed if a completion has no invocation.
-        """
+    def __init__(self, header: Header, lines: Lines, harness_events: Iterable[Op]) -> None:
+        """Raises Malformed if a completion has no invocation."""
         self.header = header
         self.torn = ""
         self.events = self._lines = lines
-        self.read_by_kernels = columns is not None
-        if columns is not None:
-            self.columns = columns
         self.harness_events = tuple(_with_shared_hints(harness_events))
         self.harness_operations = pair_events(self.harness_events)
 

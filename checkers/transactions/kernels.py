@@ -79,7 +79,6 @@ def _enter_writes(steps: Steps, mine: Int64, versions: Versions, table: Int32, f
 @kernel
 def _order_list(
     text: Uint8,
-    syntax: int,
     at: int,
     steps: Steps,
     kind: Int8,
@@ -95,7 +94,7 @@ def _order_list(
     version, count = initial, 0
     while text[at] != CLOSE:
         at, value = number_end(text, at)
-        at = next_item(text, at, syntax)
+        at = next_item(text, at)
         step = table[_slot(table, steps.value, value)]
         if step < 0 or versions.place[step] >= 0 or kind[steps.transaction[step]] == FAIL:
             return False
@@ -217,7 +216,7 @@ def _agree(steps: Steps, mine: Int64, lists: bool, versions: Versions) -> bool:
 def examine_keys(columns: Any, kind: Int8, first: int, preloaded: bool) -> Any:
     """Examines every key.
 
-    `columns` contains the fields of `Transactions`: text, syntax, steps, keys, longest and lists.
+    `columns` contains the fields of `Transactions`: text, steps, keys, longest and lists.
     `kind` is the outcome of each transaction. `first` and `preloaded` describe the initial values of registers.
 
     Returns four values:
@@ -226,7 +225,7 @@ def examine_keys(columns: Any, kind: Int8, first: int, preloaded: bool) -> Any:
     - whether each transaction certainly committed
     - the versions
     """
-    text, syntax, steps, keys, longest, lists = columns
+    text, steps, keys, longest, lists = columns
     rows, at = by_key(steps.key, keys)
     size, most, length = len(steps.key), 1, 1
     for k in range(keys):
@@ -256,7 +255,7 @@ def examine_keys(columns: Any, kind: Int8, first: int, preloaded: bool) -> Any:
             or not _enter_writes(steps, mine, versions, table, first)
             or (
                 longest.length[k] > 0
-                and not _order_list(text, syntax, longest.begin[k], steps, kind, versions, order, table)
+                and not _order_list(text, longest.begin[k], steps, kind, versions, order, table)
             )
         )
         suspicious[k] = (

@@ -68,7 +68,7 @@ def select(history: History, guarantee: Guarantee) -> Selection:
     table = history.once(read_transactions)
     count, steps, outcome = len(table.rows), table.steps, history.columns.kind[table.rows]
     suspicious, unclear, committed, versions = kernels.examine_keys(
-        (table.text, table.syntax, steps, table.keys, table.longest, table.lists),
+        (table.text, steps, table.keys, table.longest, table.lists),
         outcome,
         NOTHING if guarantee.initial is None else int(guarantee.initial),
         guarantee.preloaded,

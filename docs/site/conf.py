@@ -37,7 +37,7 @@ autodoc_default_options = {
     # Constructors only repeat the fields, which the page lists anyway. The other members in this list are left out
     # because only the harness uses them.
     "exclude-members": "__init__, __new__, begin, call, change, choose_leader_node, columns, connection_to, "
-    "explain_obstacle, is_standby, store_result, large, make_launcher, missing_leader, open_connection, operation, part, suits_kernels",
+    "explain_obstacle, is_standby, large, make_launcher, missing_leader, open_connection, operation, part, suits_kernels",
 }
 # Several classes have a field `type`, and Sphinx confuses it with the built-in class.
 suppress_warnings = ["ref.python"]

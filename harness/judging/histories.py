@@ -291,11 +291,8 @@ def check_file(
         found = read_history(
             file, options, partial=partial, progress=lambda share: show(f"reading {file}: {share:.0%}")
         )
-    reading: Reading | None = found
-    while reading is not None:
-        if isinstance(reading.history, Stored):
-            reading.history.allowed_bytes = allowed.memory_bytes
-        reading = reading.ambiguity and reading.ambiguity.other
+    if isinstance(found.history, Stored):
+        found.history.allowed_bytes = allowed.memory_bytes
     with progress(file) as show:
 
         def around(name: str) -> AbstractContextManager[None]:

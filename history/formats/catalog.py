@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Iterator, Sequence
-from importlib import import_module
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -13,8 +12,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from sunder.history import compiled, limits
-from sunder.history.compiled import NoColumns
+from sunder.history import limits
 from sunder.history.formats.edn import SPACE
 from sunder.history.formats.events import Format
 from sunder.history.formats.meaning import Reading, interpret
@@ -154,10 +152,6 @@ def parse_history(body: bytes, options: FormatOptions = GUESS, folder: Path | No
     meanings, value_field = options.meanings, options.value_field
     try:
         body = known.rewritten(body)
-        if not (meanings or value_field) and compiled.worthwhile_for(body) and compiled.available():
-            with contextlib.suppress(NoColumns):
-                reader = import_module(known.large)
-                return reader.read_columns(body, known, model=model, initial=initial)
         found = interpret(
             known.read(body), known, model=model, initial=initial, meanings=meanings, value_field=value_field
         )

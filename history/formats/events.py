@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate, chain, count
 from math import inf
-from typing import Any, TypeGuard, cast
+from typing import Any, Literal, TypeGuard, cast
 
 import msgspec
 from msgspec import UNSET
@@ -150,13 +150,10 @@ class Format(msgspec.Struct, frozen=True):
     """Recognises the format from the start of a file."""
     read: Callable[[bytes], Events]
     """Reads the events in a file."""
-    syntax: int | None = None
-    """The notation of the events: EDN, LINES or ARRAY (`history.stored`). None if the file does not store each event as a
-    map."""
+    syntax: Literal["edn", "json"] | None = None
+    """The notation of the events. None if the file does not store each event as a map."""
     rewritten: Callable[[bytes], bytes] = lambda body: body
-    """Converts the content to a form that the compiled readers can read."""
-    large: str = "sunder.history.formats.large"
-    """The module that reads large files of this format with compiled kernels."""
+    """Converts the content to the form that `read` expects."""
     stored: str = ""
     """The name of the history in the folder of a run. The file may also be compressed, with a suffix such as `.gz`."""
     nil_reads: str = "unclear"

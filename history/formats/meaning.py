@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from functools import partial
 from typing import Any, cast
 
 import msgspec
@@ -30,7 +29,6 @@ from sunder.history.formats.notations import as_numbers, field, rename_operation
 from sunder.history.formats.several_keys import as_transactions
 from sunder.history.history import History, Malformed
 from sunder.history.op import NEMESIS, PROBE, Header, Op
-from sunder.history.stored import LINES
 
 UNJUDGED = DataType("", "", "", {}, key="register")
 """The model of a file whose operations no checker supports."""
@@ -141,10 +139,9 @@ def interpret(
     ops = translate(events, chosen, keyed=is_keyed(events, chosen), answers=answers)
     strange = next((f"an answer was not judged: {problem}" for problem in answers.odd.values()), "")
     dropped |= answers.dropped
-    keys = len({op.key for op in ops if op.key is not None})
 
     def read_as(data_type: DataType) -> Reading:
-        reading = add_guarantee(data_type, format, ops, keys, partial(History, events=ops), initial=initial)
+        reading = add_guarantee(data_type, format, ops, initial=initial)
         doubt = answers.misfit or reading.doubt or strange
         excuse = "" if model or initial is not UNSET else doubt_guess(reading, ops)
         return msgspec.structs.replace(reading, doubt=doubt, excuse=excuse, dropped=frozenset(dropped))
@@ -154,7 +151,7 @@ def interpret(
         # In Maelstrom's counters, only the final reads must be right. In all other counters, every read must be right.
         # Maelstrom writes no JSON, so judge every read in a JSON file.
         every = read_as(DATA_TYPES["counter"])
-        return every if format.syntax == LINES else every.with_ambiguity(Ambiguity(found, COUNTER_UNCLEAR))
+        return every if format.syntax == "json" else every.with_ambiguity(Ambiguity(found, COUNTER_UNCLEAR))
     if name == "register" and several:
         other = interpret(several, format, model="txn", initial=initial)
         if not doubt_guess(other, other.history.events):
@@ -228,16 +225,10 @@ def add_guarantee(
     chosen: DataType,
     format: Format,
     ops: list[Op],
-    keys: int,
-    history: Callable[[Header], History],
     *,
     initial: Any = UNSET,
 ) -> Reading:
-    """Chooses the guarantee to judge, and returns a history with this guarantee in its header.
-
-    `ops` may leave out events that do not affect the choice. `keys` is the number of keys.
-    """
-
+    """Chooses the guarantee to judge, and returns a history with this guarantee in its header."""
     if chosen.name == "kv" and format.nil_reads == "unclear":
         # In a key-value store, a read of nil means that the key is missing.
         format = msgspec.structs.replace(format, nil_reads="nothing")
@@ -246,7 +237,7 @@ def add_guarantee(
 
         def read_with_nil_as(nil_reads: str) -> Reading:
             clear = msgspec.structs.replace(format, nil_reads=nil_reads)
-            return add_guarantee(chosen, clear, ops, keys, history, initial=initial)
+            return add_guarantee(chosen, clear, ops, initial=initial)
 
         if not any(map(_reads_nil, ops)):
             return read_with_nil_as("anything")
@@ -256,7 +247,7 @@ def add_guarantee(
 
     def read_with_initial(initial: Any, doubt: str = "") -> Reading:
         parameters, tail = _choose_parameters(chosen, format, ops, initial)
-        asked = {op.f for op in ops}
+        asked, keys = {op.f for op in ops}, len({op.key for op in ops} - {None})
         watched = "watch" in asked and bool(asked & {"put", "cas"})
         unjudged = "watch" in asked and not watched
         # Watches also test the writes, so the history need not contain reads.
@@ -264,7 +255,7 @@ def add_guarantee(
         if watched:
             header.guarantees["watch"] = True
         return Reading(
-            history=history(header),
+            history=History(header, ops),
             format=format.name,
             model=chosen.name,
             judged_by=tuple(header.guarantees),

@@ -8,7 +8,6 @@ from sunder.history.formats import edn
 from sunder.history.formats.events import EDN, TYPES, Events, Format, starts_like
 from sunder.history.formats.notations import first_step, token
 from sunder.history.history import Malformed
-from sunder.history.stored import EDN as MAPS
 
 _MORE = {
     "key": "key",
@@ -121,7 +120,7 @@ FORMATS = (
         "a Maelstrom history",
         starts_like(EDN, r":f\s+:(?:broadcast|echo|generate)\b"),
         read_jepsen_edn,
-        syntax=MAPS,
+        syntax="edn",
         general=True,
         like=("jepsen-edn", "jepsen-txt"),
         neighbours=("node-logs", "net-journal", "messages.svg"),
@@ -132,7 +131,7 @@ FORMATS = (
         "a Jepsen history in EDN",
         starts_like(EDN, r":(?:type|process|f)\b"),
         read_jepsen_edn,
-        syntax=MAPS,
+        syntax="edn",
         stored="history.edn",
         general=True,
     ),

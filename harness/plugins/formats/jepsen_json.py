@@ -12,7 +12,6 @@ from sunder.harness.plugins.formats.jepsen_edn import fields
 from sunder.history.formats.events import JSON, Events, Format, starts_like
 from sunder.history.history import Malformed
 from sunder.history.journal import UNDECODABLE, describe_decoding_error
-from sunder.history.stored import LINES
 
 _ARRAY = msgspec.json.Decoder(list[dict[str, Any]])
 _LINES = msgspec.json.Decoder(dict[str, Any])
@@ -83,7 +82,7 @@ FORMATS = (
         "a Jepsen history in JSON",
         starts_like(JSON, r'"(?:type|process|f)"\s*:|^\s*\[\s*\]\s*$'),
         read_jepsen_json,
-        syntax=LINES,
+        syntax="json",
         stored="history.json",
         general=True,
     ),

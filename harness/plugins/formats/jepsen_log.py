@@ -12,7 +12,6 @@ from sunder.harness.plugins.formats.jepsen_edn import read_jepsen_edn
 from sunder.history.formats import edn
 from sunder.history.formats.events import Format
 from sunder.history.history import Malformed
-from sunder.history.stored import EDN
 
 _OPERATION = (
     r":?([^\s\[({#]\S*?)[ \t]+:(invoke|ok|fail|info)[ \t]+:([^\s\"(){}\[\]]+)(?:[ \t]+([^\n\r]*))?\r?$"
@@ -118,7 +117,7 @@ def _value(written: str) -> str:
         return "nil"
 
 
-_LOG: dict[str, Any] = {"read": read_jepsen_edn, "syntax": EDN}
+_LOG: dict[str, Any] = {"read": read_jepsen_edn, "syntax": "edn"}
 
 FORMATS = (
     Format(

@@ -31,7 +31,6 @@ PLUME = re.compile(rf"([rw])\(({_NUMBER}),({_NUMBER}),({_NUMBER}),({_NUMBER})\)[
 AWDIT = re.compile(
     rf"[ \t]*+(?:([rw])[ \t]++({_NUMBER})[ \t]++({_NUMBER})|(-++)|(=++))?[ \t\r]*+$", re.MULTILINE
 )
-PLUME_FILE = re.compile(rf"(?:[rw]\({_NUMBER},{_NUMBER},{_NUMBER},{_NUMBER}\)[ \t\r]*+\n)*+".encode())
 _STEP = r"\w++(?::=\d{1,18}|==\d{1,18}|==\?)"
 DBCOP = re.compile(
     rf"[ \t]*+(?:(//.*)|(-++)|((?:\[{_STEP}(?:[ \t]++{_STEP})*+\]!?[ \t]*+)++))?[ \t\r]*+$", re.MULTILINE
@@ -217,7 +216,6 @@ FORMATS = (
         starts_like(PLUME_BEGINS),
         plume,
         timed=False,
-        large="sunder.harness.plugins.formats.sessions_columns",
     ),
     Format(
         "awdit",
@@ -226,7 +224,6 @@ FORMATS = (
         plume,
         rewritten=awdit,
         timed=False,
-        large="sunder.harness.plugins.formats.sessions_columns",
     ),
     Format("dbcop", "a DBCop history", starts_like(DBCOP_BEGINS), dbcop, timed=False),
 )

@@ -8,11 +8,9 @@ from typing import Any
 
 import pytest
 from commands import printed
-from two_paths import kernels_judge_every_history
 
 import sunder
 from sunder.harness.common import exits
-from sunder.history import compiled
 
 Call = tuple[str, Any, Any]
 
@@ -109,21 +107,6 @@ def test_versions_are_not_judged_if_a_delete_may_reset_them() -> None:
 def test_the_console_names_what_no_checker_saw(history: list[Any], said: str, tmp_path: Path) -> None:
     out = " ".join(printed(["check", saved(tmp_path, history)]).out.split())
     assert said in out.partition("unjudged ")[2]
-
-
-@pytest.mark.nightly
-def test_large_files_lose_nothing_either(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(compiled, "worthwhile_for", lambda body: True)
-    with kernels_judge_every_history():
-        result = sunder.check(saved(tmp_path, events(("write", 3, 3), ("read", None, 3), etag="a")))
-        assert result.checks[0].not_judged == "the field :etag of answers"
-        old = events(("write", 3, 3), version=2) + events(("read", None, 3), version=1)
-        assert sunder.check(saved(tmp_path, old)).verdict == "invalid"
-        lost = saved(tmp_path, events(("write", 3, 3), ("read", None, None)))
-        assert [sunder.check(lost, nil_reads=each).verdict for each in ("", "empty")] == [
-            "unknown",
-            "invalid",
-        ]
 
 
 def test_the_user_decides_whether_a_read_of_nil_shows_a_lost_write(tmp_path: Path) -> None:
