@@ -6,15 +6,14 @@ import socket
 import threading
 import time
 from base64 import b64decode, b64encode
-from ctypes import c_int64
 from http.client import HTTPConnection
 
 import grpc
-from google.protobuf.empty_pb2 import Empty
-from google.protobuf.unknown_fields import UnknownFieldSet
 
 import sunder
-from sunder.harness.databases.apis.etcd import EtcdApi
+from sunder.harness.databases.apis.etcd import EtcdApi, build_messages
+
+HashAnswer = build_messages()["HashKVAnswer"]
 
 CERTAIN = (3, 7, 12, 16)
 """The gRPC codes after which a write certainly had no effect. After any other error, the write may still take
@@ -338,13 +337,15 @@ class Client(EtcdApi):
         # Before etcd 3.6, the HTTP gateway cannot ask for it.
         options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
         with grpc.insecure_channel(f"{self.node.address}:{self.node.port}", options) as channel:
-            call = channel.unary_unary("/etcdserverpb.Maintenance/HashKV", response_deserializer=read_fields)
+            call = channel.unary_unary(
+                "/etcdserverpb.Maintenance/HashKV", response_deserializer=HashAnswer.FromString
+            )
             try:
                 answer = call(b"", self.timeout_seconds, [*self.log_in(ADMINISTRATOR).items()])
             except grpc.RpcError as problem:
                 raise RuntimeError(f"{problem.details()} ({problem.code().name})") from None
-        revision, compacted = read_fields(answer[1])[3], max(0, c_int64(answer.get(3, 0)).value)
-        return revision, f"hash {answer.get(2, 0):08x} (compacted up to {compacted})"
+        compacted = max(0, answer.compact_revision)
+        return answer.header.revision, f"hash {answer.hash:08x} (compacted up to {compacted})"
 
     def ask(self, path, request):
         is_ordinary = path.startswith(("kv/", "lease/", "lock/")) and path != "kv/compaction"
@@ -440,11 +441,6 @@ class Watch:
             if not more:
                 raise ConnectionResetError("etcd closed the connection of the watch")
             self.unread += more
-
-
-def read_fields(message):
-    """Returns the fields of a protobuf message by their numbers. Numbers have no sign."""
-    return {each.field_number: each.data for each in UnknownFieldSet(Empty.FromString(message))}
 
 
 def read_event(event):

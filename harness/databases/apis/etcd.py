@@ -24,6 +24,7 @@ MESSAGES = {
     "LeaseGrantAnswer": "2 ID int64, 3 TTL int64",
     "LeaseRevoke": "1 ID int64",
     "LeaseRevokeAnswer": "",
+    "HashKVAnswer": "1 header Header, 2 hash uint32, 3 compact_revision int64",
 }
 """The protobuf messages: the number, name and type of each field that the client uses. `*` marks a list."""
 
