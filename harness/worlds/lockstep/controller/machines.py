@@ -204,7 +204,9 @@ class SimulatedNodes(NodesWorld):
             processes={name: state for name, state in states.items() if state not in ("running", "silent")},
             silent=tuple(name for name, state in states.items() if state == "silent"),
             clocks={
-                name: clock for each in self._mechanisms for name, clock in (await each.clocks()).items()
+                name: clock
+                for each in self._injector.mechanisms
+                for name, clock in (await each.clocks()).items()
             },
             **link_states(links, lambda link: round(links[link].late_ms * 1e6)),
         )
