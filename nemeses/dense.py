@@ -204,6 +204,11 @@ class DenseInjections(Injections):
         """How long a step waits for an acknowledged write."""
         return 0 if self._is_quiet else PATIENCE * self._election_ns
 
+    @property
+    def _is_tracer_free(self) -> bool:
+        """On real nodes, faults on clocks use ptrace as failpoints do, and a process can have only one tracer."""
+        return self._scope.sees_calls or "clock" not in self._allowed
+
     def _plan_after(self, at_ns: int, *, is_first: bool) -> int:
         """Plans one injection, which overlaps the earlier ones if their locks allow that. Returns when it begins."""
         self.number += 1
@@ -264,8 +269,7 @@ class DenseInjections(Injections):
         fault = replace(fault, wait_ns=wait_ns, during="" if is_first else "faults")
         if other := self._vary_outcome(fault):
             return [TimedFault(0, other), *heals]
-        # On real nodes, faults on clocks use ptrace too, and a process can have only one tracer.
-        if isinstance(fault, HoldAtFailpoint) and "clock" not in self._allowed and self._is("lasts", 2):
+        if isinstance(fault, HoldAtFailpoint) and self._is_tracer_free and self._is("lasts", 2):
             hold_ns = min(self._span(LASTING_HOLD, "hold"), HOLD_NS_MAX)
             self._held_until_ns = max(self._held_until_ns, at_ns + hold_ns)
             return [TimedFault(0, replace(fault, hold_ns=hold_ns, lasting=True))]
@@ -339,7 +343,7 @@ class DenseInjections(Injections):
 
     def _rotate(self, at_ns: int) -> None:
         self.number += 1
-        has_failpoints = "failpoint" in self._allowed and "clock" not in self._allowed
+        has_failpoints = "failpoint" in self._allowed and self._is_tracer_free
         draw = partial(self._draw, "rotation", self.number)
         rotation = Rotation(
             self._scope, self._list_away(), has_failpoints, draw, self._election_ns, self._patience_ns

@@ -77,6 +77,12 @@ def test_a_rotation_stops_its_pivot_amid_writes_and_kills_it_at_a_message() -> N
     assert crashes == {Kill((RECEIVER,))}
 
 
+def test_faults_on_clocks_keep_failpoints_out_of_rotations_only_on_real_nodes() -> None:
+    for sees_calls in (True, False):
+        activities = {getattr(each.fault, "during", "") for each in plan("clock", sees_calls=sees_calls)}
+        assert ("writes" in activities) == sees_calls
+
+
 def test_after_errors_of_the_disk_every_run_ends_with_a_power_loss() -> None:
     def list_endings(*families: str) -> set[tuple[str, ...]]:
         last = TimedFault(0, Settle())

@@ -75,8 +75,8 @@ class Failpoints(Mechanism):
         self._agents = {name: Agent(node, "failpoints") for name, node in self.nodes.items()}
         self._catalogs = defaultdict[str, Catalog](Catalog)
         """The failpoints of each activity. Those of a calm node have the key ""."""
-        self._moments = defaultdict[str, Catalog](Catalog)
-        """Likewise for ANY_MOMENT, whose samples have no functions."""
+        self._moments = defaultdict[tuple[str, type | None], Catalog](Catalog)
+        """Likewise for ANY_MOMENT, whose samples have no functions. File errors and stops have their own catalogs."""
         self._number = 0
 
     @staticmethod
@@ -130,8 +130,7 @@ class Failpoints(Mechanism):
         preferred: Sequence[str],
     ) -> Evidence:
         is_starting = isinstance(fault, CrashAtFailpoint) and fault.starting
-        catalogs = self._moments if fault.failpoint == ANY_MOMENT else self._catalogs
-        catalog = catalogs[STARTING if is_starting else fault.during]
+        catalog = self._get_catalog(fault, STARTING if is_starting else fault.during)
         began_ns = self.now_ns()
         if is_starting and (fault.delay_ns or not (fault.failpoint or catalog.seen)):
             await self._learn_start(node)
@@ -185,6 +184,13 @@ class Failpoints(Mechanism):
         was_alive = isinstance(fault, ErrorAtFailpoint) or "dead" not in str(crashed.before[node.name])
         verified, mechanism = was_alive and after[node.name] == "dead", f"{MECHANISM}; {crashed.mechanism}"
         return Evidence(verified, mechanism, injected_ns, self.now_ns(), {}, after, crashed.fired)
+
+    def _get_catalog(self, fault: FailpointFault, activity: str) -> Catalog:
+        if fault.failpoint != ANY_MOMENT:
+            return self._catalogs[activity]
+        # These two test no crash, so they must not use up the turns of the rare moments (`log-rewritten-in-place`).
+        outcome = type(fault) if isinstance(fault, ErrorAtFailpoint | StopAtFailpoint) else None
+        return self._moments[activity, outcome]
 
     async def _attach(self, node: RunningNode, *, restarts: bool) -> None:
         if restarts:
