@@ -21,9 +21,7 @@ from sunder.harness.core.spec.fault import Fault, add_fault
 from sunder.harness.core.spec.world import World
 from sunder.harness.databases.dynamo.database import Dynamo
 from sunder.harness.databases.txdb import Txdb
-from sunder.harness.worlds.containers.world import Docker
 from sunder.harness.worlds.hosts.world import Ssh
-from sunder.harness.worlds.lockstep.world import Lockstep
 from sunder.harness.worlds.simulator.world import Simulator
 from sunder.registry import Registry
 from sunder.workloads import WORKLOADS
@@ -32,7 +30,16 @@ from sunder.workloads.pass_through import PassThrough
 SHIPPED = "sunder.harness.databases"
 """The package with the shipped databases. Each module describes one."""
 
-WORLDS = Registry[type[World]]("world", {each.name: each for each in (Simulator, Docker, Ssh, Lockstep)})
+WORLDS = Registry[type[World]](
+    "world",
+    {
+        "sim": Simulator,
+        "docker": "sunder.harness.worlds.containers.world:Docker",
+        "ssh": Ssh,
+        "lockstep": "sunder.harness.worlds.lockstep.world:Lockstep",
+    },
+)
+"""Two worlds send a test to another process as settings. They import this folder, so it loads them as it loads a plugin."""
 
 
 def find_world(name: str) -> type[World]:

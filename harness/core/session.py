@@ -377,7 +377,7 @@ def find_support(cluster: RunningCluster, family: str) -> Support:
     fault = CUSTOM_FAULTS.get(family)
     if fault is None:
         return cluster.world.support(family)
-    if problem := fault.problem(cluster.test.world):
+    if problem := cluster.test.world.fault_problem(fault):
         return Support(family, remedy=problem)
     return Support(family, f"`inject` of {fault.__name__}")
 

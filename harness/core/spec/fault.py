@@ -11,7 +11,6 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option, collect_options
 from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.cluster import Cluster
-from sunder.harness.core.spec.world import World
 from sunder.nemeses import custom
 from sunder.nemeses.fault import FAMILIES, FAMILY, FAULTS
 
@@ -34,8 +33,8 @@ class Fault:
     reverts: ClassVar[bool] = True
     """Whether `heal` brings back what `observe` returned before the fault. Set it to False if the effect stays, such as
     a new leader."""
-    world: ClassVar[type[World] | None] = None
-    """The only world where this built-in fault works. If sunder dies, the machines of this world end the fault."""
+    world: ClassVar[type[Any] | None] = None
+    """The only `World` where this built-in fault works. If sunder dies, the machines of this world end the fault."""
     options: ClassVar[Mapping[str, Option]] = {}
     """The attributes that are declared with `sunder.option`. The seed chooses one of their values for each fault."""
 
@@ -43,15 +42,6 @@ class Fault:
         cls.options = {**cls.options, **collect_options(cls)}
         if "name" not in vars(cls):
             cls.name = re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "-", cls.__name__).lower()
-
-    @classmethod
-    def problem(cls, world: World) -> str:
-        """Returns why the fault cannot be injected in this world, or ""."""
-        return (
-            ""
-            if cls.world is None or isinstance(world, cls.world)
-            else f"{cls.name} needs --{cls.world.name}"
-        )
 
     def inject(self, cluster: Cluster, node: Node) -> Any:
         """Injects the fault into the node.

@@ -15,6 +15,7 @@ import msgspec
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option, collect_options
 from sunder.harness.core.spec.client import Node
+from sunder.harness.core.spec.fault import Fault
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.running_world import FIXED_ADDRESSES, CountCallers, RunningWorld, Support
 from sunder.harness.judging.live import LiveJudge
@@ -162,6 +163,12 @@ class World:
     def address_problem(self, database: Database) -> str:
         """Returns the reason why nodes cannot return with new addresses. Returns "" if they can."""
         return f"{FIXED_ADDRESSES}: leave out new-address, or choose such a world"
+
+    def fault_problem(self, fault: type[Fault]) -> str:
+        """Returns why a fault of a plugin cannot be injected in this world, or ""."""
+        if fault.world is None or isinstance(self, fault.world):
+            return ""
+        return f"{fault.name} needs --{fault.world.name}"
 
     def can_inject(self, family: str, open_world: Callable[[], RunningWorld]) -> bool:
         """Whether the faults of a family work on this machine."""
