@@ -25,7 +25,7 @@ class Selection(NamedTuple):
 SHIPPED = sorted({path.stem for path in ROOT.glob("harness/databases/[a-z]*")} - {"apis"})
 
 SLOW_TESTS = {
-    **dict.fromkeys(("harness/worlds", "models"), Selection("more-containers")),
+    **dict.fromkeys(("harness/worlds", "machine"), Selection("more-containers")),
     "harness/worlds/client_programs": Selection("more-containers", "client_programs"),
     "harness/worlds/nodes/pool": Selection("simulation", "test_max_rate"),
     "harness/worlds/hosts": Selection("ssh"),
@@ -35,7 +35,7 @@ SLOW_TESTS = {
     **{f"harness/databases/{name}": Selection("databases", name) for name in SHIPPED},
     "harness/databases/apis": Selection("databases", "test_api_clients"),
     **dict.fromkeys(
-        ("harness/worlds/simulator", "harness/databases/dynamo", "models/links", "store"),
+        ("harness/worlds/simulator", "harness/databases/dynamo", "machine/links", "store"),
         Selection("simulation", "planted_bugs or store"),
     ),
     **dict.fromkeys(("harness/databases/txdb", "store/txdb"), Selection("simulation", "txdb")),

@@ -7,10 +7,10 @@ from signal import Signals
 from typing import Literal, NamedTuple, Protocol
 
 from sunder.lockstep.protocol import Command, Gap, Machine
-from sunder.models.disk.requests import DiskAnswer, DiskRequest
-from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
-from sunder.models.links import Quality, Train
-from sunder.models.wallclock import Deviation
+from sunder.machine.disk.requests import DiskAnswer, DiskRequest
+from sunder.machine.failpoints.requests import FailpointAnswer, FailpointRequest
+from sunder.machine.links import Quality, Train
+from sunder.machine.wallclock import Deviation
 from sunder.nemeses.base import Link
 from sunder.nemeses.network import Impair
 from sunder.nemeses.partition import Mode
@@ -65,7 +65,7 @@ class Supervisor(Protocol):
         ...
 
     def set_weather(self, nodes: Sequence[str], longest_ns: int) -> None:
-        """Delays some syncs of these nodes, and some messages between them (models/weather.py)."""
+        """Delays some syncs of these nodes, and some messages between them (machine/weather.py)."""
         ...
 
     def tell(self, line: bytes) -> bytes:

@@ -24,7 +24,7 @@ from sunder.harness.config.settings import ALL, Settings
 from sunder.harness.config.variation import draw_settings, list_families
 from sunder.harness.core.spec.live_judging import is_long
 from sunder.harness.reproduce.determinism import SAME
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.nemeses.dense import SHARES
 
 SEEDS_APART = 1_000_000

@@ -20,7 +20,7 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import can_replace_nodes
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.confidence import Rate
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.nemeses.dense import SEPARATIONS
 
 MILD = UNSYNCED_START, HARSH_FILE_SYSTEM, BROKEN_NODES = (

@@ -39,7 +39,7 @@ from sunder.harness.core.spec.world import World
 from sunder.harness.judging.verdicts import must_be_obligations
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.worlds.simulator.world import needs_real_nodes
-from sunder.models.disk.file_systems import DEFAULT_FILE_SYSTEM
+from sunder.machine.disk.file_systems import DEFAULT_FILE_SYSTEM
 from sunder.nemeses.fault import FAMILY
 from sunder.workloads import WORKLOADS
 

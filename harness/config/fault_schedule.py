@@ -17,7 +17,7 @@ from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.planning import Budget
 from sunder.harness.core.spec.test import Test
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.nemeses import partition
 from sunder.nemeses.base import Link
 from sunder.nemeses.draw import Draw, shuffle_items

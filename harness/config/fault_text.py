@@ -10,7 +10,7 @@ import msgspec
 
 from sunder.harness.common.options import Form, Option, form_of
 from sunder.history.durations import duration_seconds
-from sunder.models.wallclock import MILLION
+from sunder.machine.wallclock import MILLION
 from sunder.nemeses.base import Link
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.fault import FAULTS, Action, tag_of

@@ -8,7 +8,7 @@ from sunder.harness.common.dates import Date
 from sunder.harness.common.options import Help, Option, Pattern, Phrase
 from sunder.history import limits
 from sunder.history.op import BUILT_IN
-from sunder.models.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
+from sunder.machine.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
 
 SEED_MAX = 2**63 - 1
 

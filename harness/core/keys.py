@@ -15,7 +15,7 @@ from sunder.harness.core.spec.live_judging import USUAL_RATE_MAX, is_long
 from sunder.harness.core.spec.parts import Replication
 from sunder.history.generator import NEVER, SECOND, Ask, Generator
 from sunder.history.op import BACKUP, NEMESIS, Op, Process, is_auditor
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.workloads.keys import Lifetime, generation_of, in_generation, list_keys, retire_keys
 from sunder.workloads.several import parts_of
 from sunder.workloads.workload import Workload

@@ -38,7 +38,7 @@ from sunder.history.alarms import Processes
 from sunder.history.journal import Journal, MemoryJournal
 from sunder.history.op import FAILURE, NEMESIS, Header, Op, Process
 from sunder.history.recorder import Recorder
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.workloads.invoker import Invoker
 from sunder.workloads.several import Several, SeveralInvoker, parts_of
 from sunder.workloads.workload import Options, Workload

@@ -10,7 +10,7 @@ from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import LOST, Anomaly, Valid, Verdict
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.op import SETTLE
-from sunder.models.disk.file_systems import BEYOND_EXT4, OLDER_NAMES, RENAMED_CONTENT
+from sunder.machine.disk.file_systems import BEYOND_EXT4, OLDER_NAMES, RENAMED_CONTENT
 
 HARSH = "may need a harsher file system than ext4"
 

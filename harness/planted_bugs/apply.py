@@ -22,7 +22,7 @@ VARIABLE = "SUNDER_VARIANT"
 MANIFEST = "variant.json"
 
 
-PARTS = ("checkers", "harness", "history", "lockstep", "models", "nemeses", "store", "sunder", "workloads")
+PARTS = ("checkers", "harness", "history", "lockstep", "machine", "nemeses", "store", "sunder", "workloads")
 """The folders of the checkout that contain sunder's code."""
 
 FROZEN = "SUNDER_FROZEN"

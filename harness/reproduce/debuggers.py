@@ -17,7 +17,7 @@ from typing import Literal
 from sunder.harness.common import processes, scratch, screen
 from sunder.harness.common.errors import UsageError
 from sunder.lockstep import NAME_BYTES_MAX, Inspection, Program, Stop
-from sunder.models.failpoints.functions import list_sections
+from sunder.machine.failpoints.functions import list_sections
 
 Language = Literal["Go", "Java", "Python", "native"]
 

@@ -24,7 +24,7 @@ from sunder.harness.reproduce.shrinking.oracle import BudgetSpent, Oracle
 from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
 from sunder.harness.results.report.why.needs import FAILURES_MIN, NeededFault, Needs
-from sunder.models.draws import MOMENT_BITS
+from sunder.machine.draws import MOMENT_BITS
 from sunder.nemeses import pacing
 from sunder.nemeses.pins import Pins
 from sunder.nemeses.schedule import Schedule, TimedFault

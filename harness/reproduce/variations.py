@@ -17,7 +17,7 @@ from sunder.harness.config.objects import make_settings, make_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.planning import families_in
 from sunder.harness.reproduce.conditions import list_faults
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.nemeses.draw import choose
 from sunder.nemeses.pacing import change_gaps
 from sunder.nemeses.schedule import Schedule, reseeded

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from sunder.models.wallclock import MILLION, TRUE, Deviation
+from sunder.machine.wallclock import MILLION, TRUE, Deviation
 from sunder.nemeses.clock import ClockFault, Drift, ResetClocks, Skew, Strobe
 from sunder.nemeses.fault import Evidence
 

@@ -13,8 +13,8 @@ from sunder.harness.common.errors import MachineProblem
 from sunder.harness.common.tasks import from_each
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.processes import Controlled
-from sunder.models.disk.file_systems import BEYOND_EXT4
-from sunder.models.disk.requests import DiskAnswer, DiskRequest
+from sunder.machine.disk.file_systems import BEYOND_EXT4
+from sunder.machine.disk.requests import DiskAnswer, DiskRequest
 from sunder.nemeses import fault as faults
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.fault import Evidence

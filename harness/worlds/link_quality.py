@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 from sunder.history.cluster_state import SLOW_NS
-from sunder.models.links import Quality, Train
+from sunder.machine.links import Quality, Train
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Impair
 

@@ -24,7 +24,7 @@ from sunder.lockstep.supervisor import clock, linux
 from sunder.lockstep.supervisor.kernel import Kernel
 from sunder.lockstep.supervisor.scheduler import Thread
 from sunder.lockstep.supervisor.tracee import NUMBER, RAX, RIP, Address
-from sunder.models.syscalls import Call
+from sunder.machine.syscalls import Call
 
 FOLDER = find_cache() / "checkpoints"
 KEPT = 4

@@ -9,8 +9,8 @@ import mmap
 import struct
 
 from sunder.lockstep.protocol import BEGIN_NS
-from sunder.models.draws import MOMENT_BITS
-from sunder.models.wallclock import TRUE
+from sunder.machine.draws import MOMENT_BITS
+from sunder.machine.wallclock import TRUE
 
 US, MS, SECOND = 1_000, 1_000_000, 1_000_000_000
 NEVER = 1 << 62

@@ -22,7 +22,7 @@ from sunder.lockstep.supervisor.scheduler import (
     Thread,
     spread,
 )
-from sunder.models.disk.journal import JOURNAL_BYTES_MAX, File, Inode, list_pages
+from sunder.machine.disk.journal import JOURNAL_BYTES_MAX, File, Inode, list_pages
 
 
 class RegularFiles(OpenFile):

@@ -12,7 +12,7 @@ from sunder.lockstep.protocol import Watchlist
 from sunder.lockstep.supervisor.processes import list_program
 from sunder.lockstep.supervisor.scheduler import Process, Thread
 from sunder.lockstep.supervisor.tracee import RIP, Tracee
-from sunder.models.failpoints.functions import Code, Function, read_own_functions
+from sunder.machine.failpoints.functions import Code, Function, read_own_functions
 
 INVALID = 0x06
 

@@ -44,7 +44,7 @@ from sunder.lockstep.supervisor.tracee import (
     Address,
     Long,
 )
-from sunder.models.syscalls import Call
+from sunder.machine.syscalls import Call
 
 T = TypeVar("T", bound="OpenFile")
 

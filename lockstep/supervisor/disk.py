@@ -1,6 +1,6 @@
 """The data directory of a node, in a run with disk faults. It knows what a power loss may destroy.
 
-The journal and the faults are those of models/disk, which real nodes use too.
+The journal and the faults are those of machine/disk, which real nodes use too.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
 from sunder.lockstep.supervisor.clock import SECOND
 from sunder.lockstep.supervisor.scheduler import Blocking, Node, Scheduler, Wait
-from sunder.models.disk.control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control
-from sunder.models.disk.faults import Faults
-from sunder.models.disk.journal import PAGE_BYTES, File, Inode, list_blocks
-from sunder.models.disk.names import Folder
-from sunder.models.disk.requests import DiskAnswer, DiskRequest
-from sunder.models.disk.tree import Tree, open_inode
+from sunder.machine.disk.control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control
+from sunder.machine.disk.faults import Faults
+from sunder.machine.disk.journal import PAGE_BYTES, File, Inode, list_blocks
+from sunder.machine.disk.names import Folder
+from sunder.machine.disk.requests import DiskAnswer, DiskRequest
+from sunder.machine.disk.tree import Tree, open_inode
 
 
 class JournaledTree(Tree):

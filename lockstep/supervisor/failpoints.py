@@ -1,6 +1,6 @@
 """Holds a thread at a function, a file operation or a log line.
 
-The requests, and the names of the failpoints, are the same as on real nodes (models/failpoints). Lockstep also sees
+The requests, and the names of the failpoints, are the same as on real nodes (machine/failpoints). Lockstep also sees
 messages and unsynced data, so it has three more. And it can let a file operation fail.
 """
 
@@ -26,8 +26,8 @@ from sunder.lockstep.supervisor.scheduler import (
     Wait,
 )
 from sunder.lockstep.supervisor.tracee import ARGUMENTS, NUMBER, RIP
-from sunder.models.failpoints import functions
-from sunder.models.failpoints.calls import (
+from sunder.machine.failpoints import functions
+from sunder.machine.failpoints.calls import (
     AFTER,
     BEFORE,
     ON_DESCRIPTOR,
@@ -36,8 +36,8 @@ from sunder.models.failpoints.calls import (
     name_call,
     name_file,
 )
-from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
-from sunder.models.syscalls import Call
+from sunder.machine.failpoints.requests import FailpointAnswer, FailpointRequest
+from sunder.machine.syscalls import Call
 from sunder.nemeses.failpoint import (
     SEND_AFTER_SILENCE,
     SEND_UNSYNCED,

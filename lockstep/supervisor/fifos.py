@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.scheduler import Blocking, Node, Scheduler, Thread, Wait
 from sunder.lockstep.supervisor.tracee import RESTART
-from sunder.models.syscalls import Call
+from sunder.machine.syscalls import Call
 
 SPLICE_F_NONBLOCK = 2
 

@@ -33,9 +33,9 @@ from sunder.lockstep.supervisor.scheduler import (
     Thread,
 )
 from sunder.lockstep.supervisor.tracee import NUMBER, R8, RDI, RDX, RSI, Address, Long
-from sunder.models.disk.journal import ALLOCATION_MODES, KEEP_SIZE, File, list_pages, punch_hole
-from sunder.models.disk.names import USER, Folder
-from sunder.models.syscalls import Call
+from sunder.machine.disk.journal import ALLOCATION_MODES, KEEP_SIZE, File, list_pages, punch_hole
+from sunder.machine.disk.names import USER, Folder
+from sunder.machine.syscalls import Call
 
 MS_SYNC, NO_FOLLOW, REMOVE_FOLDER, RENAME_EXCHANGE = 4, 0x100, 0x200, 2
 PATH_MAX, IDS = 4096, 1 << 32

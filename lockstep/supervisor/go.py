@@ -17,8 +17,8 @@ from sunder.lockstep.supervisor.clock import MS, RANDOM_63, RANDOM_64, US
 from sunder.lockstep.supervisor.scheduler import Monitor, Process, Scheduler, Thread, Wait
 from sunder.lockstep.supervisor.tcp import BUFFER_BYTES_MIN, TcpSocket
 from sunder.lockstep.supervisor.tracee import NUMBER, RDI, RDX, RIP, RSI
-from sunder.models.failpoints.functions import Code, Function, read_functions
-from sunder.models.syscalls import Call
+from sunder.machine.failpoints.functions import Code, Function, read_functions
+from sunder.machine.syscalls import Call
 
 MASK_BYTES = 8192
 """Go's runtime begins by asking for its cores with a mask of this size. C libraries use smaller ones."""

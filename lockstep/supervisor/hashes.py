@@ -11,7 +11,7 @@ from xxhash import xxh3_64
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.kernel import Kernel
 from sunder.lockstep.supervisor.sandbox import Sandbox
-from sunder.models.disk.journal import list_blocks
+from sunder.machine.disk.journal import list_blocks
 
 
 def trace_data(kernel: Kernel, sandbox: Sandbox) -> None:

@@ -18,7 +18,7 @@ from sunder.lockstep.supervisor.sandbox import Sandbox
 from sunder.lockstep.supervisor.scheduler import Node, Process, Thread
 from sunder.lockstep.supervisor.stub import Stub
 from sunder.lockstep.supervisor.tracee import NUMBER, RDX, RSI, Tracee
-from sunder.models.syscalls import Call
+from sunder.machine.syscalls import Call
 
 
 class Inspector:

@@ -8,8 +8,8 @@ from itertools import permutations
 
 from sunder.lockstep.supervisor.clock import MS, US
 from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread, spread
-from sunder.models.links import Impairment, Quality, Train
-from sunder.models.weather import draw_clog_ns
+from sunder.machine.links import Impairment, Quality, Train
+from sunder.machine.weather import draw_clog_ns
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Impair
 from sunder.nemeses.partition import Mode

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import cache
 
-from sunder.models.syscalls import Call
+from sunder.machine.syscalls import Call
 
 CLONE_VM, CLONE_THREAD, CLONE_CHILD_CLEARTID = 0x100, 0x10000, 0x200000
 NEWNS, NEWUTS, NEWIPC, NEWUSER, NEWPID, NEWNET = (1 << bit for bit in (17, 26, 27, 28, 29, 30))

@@ -19,7 +19,7 @@ from sunder.lockstep.supervisor.clock import SECOND
 from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread
 from sunder.lockstep.supervisor.time import REALTIME
 from sunder.lockstep.supervisor.tracee import NUMBER, Address
-from sunder.models.syscalls import Call
+from sunder.machine.syscalls import Call
 
 Key = tuple[int, int]
 """The real device and inode of a file."""

@@ -18,7 +18,7 @@ from sunder.lockstep.requests import Pieces
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.descriptors import Descriptor
 from sunder.lockstep.supervisor.scheduler import Job, Node, Scheduler, Thread
-from sunder.models.logs import BYTES_MAX, HEAD_BYTES, is_log
+from sunder.machine.logs import BYTES_MAX, HEAD_BYTES, is_log
 
 ONE_OFF_NS = 100_000_000
 """A process writes a file such as a cache or a PID file within this time, and then leaves it alone."""

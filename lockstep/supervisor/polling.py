@@ -12,7 +12,7 @@ from sunder.lockstep.supervisor.descriptors import Descriptor, Descriptors
 from sunder.lockstep.supervisor.scheduler import Blocking, Scheduler, Thread, Wait
 from sunder.lockstep.supervisor.time import read_span_ns, write_span_ns
 from sunder.lockstep.supervisor.tracee import NUMBER, Address, Long
-from sunder.models.syscalls import Call
+from sunder.machine.syscalls import Call
 
 POLLS_MAX, CONTROLLER_POLLS_MAX = 8, 200
 """A thread that polls in vain more often than this waits for a tick. Event loops do so until their next timer is due."""

@@ -39,7 +39,7 @@ from sunder.lockstep.supervisor.tracee import (
     Tracer,
     Unmodelled,
 )
-from sunder.models.syscalls import Call
+from sunder.machine.syscalls import Call
 
 MAP_SHARED, MAP_ANONYMOUS, MAP_32BIT, MAP_HUGETLB, MAP_FIXED_NOREPLACE = 1, 0x20, 0x40, 0x40000, 0x100000
 PROT_WRITE, PROT_EXEC = 2, 4

@@ -25,7 +25,7 @@ from sunder.lockstep.supervisor.tracee import (
     Memory,
     Tracee,
 )
-from sunder.models.syscalls import Call
+from sunder.machine.syscalls import Call
 
 CORES = 2
 FEATURES = 0x078BFBFF

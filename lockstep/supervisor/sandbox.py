@@ -33,8 +33,8 @@ from sunder.lockstep.supervisor.linux import (
 from sunder.lockstep.supervisor.procfs import FIXED
 from sunder.lockstep.supervisor.scheduler import Node
 from sunder.lockstep.supervisor.tracee import CONT, EXEC, OPTIONS, SEIZE, Tracer
-from sunder.models.disk.journal import list_blocks
-from sunder.models.syscalls import Call
+from sunder.machine.disk.journal import list_blocks
+from sunder.machine.syscalls import Call
 
 DEVICES = ("null", "zero", "full", "random", "urandom", "tty")
 """Nobody can open `tty`, because each job starts a session without a terminal."""

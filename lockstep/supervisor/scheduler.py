@@ -39,8 +39,8 @@ from sunder.lockstep.supervisor.tracee import (
     Tracee,
     Tracer,
 )
-from sunder.models.draws import MOMENT_BITS, Draws
-from sunder.models.failpoints.functions import Function
+from sunder.machine.draws import MOMENT_BITS, Draws
+from sunder.machine.failpoints.functions import Function
 from sunder.nemeses.pins import CLIENTS, Kind, Pins
 
 FIRST_MAPPING = 0x7E80_0000_0000

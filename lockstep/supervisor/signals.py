@@ -29,7 +29,7 @@ from sunder.lockstep.supervisor.scheduler import (
 )
 from sunder.lockstep.supervisor.time import read_span_ns
 from sunder.lockstep.supervisor.tracee import RESTART, RESTART_UNLESS_HANDLED, Address
-from sunder.models.syscalls import Call
+from sunder.machine.syscalls import Call
 
 SIGNAL_INFO_BYTES = 128
 

@@ -39,7 +39,7 @@ from sunder.lockstep.supervisor.scheduler import (
 from sunder.lockstep.supervisor.tcp import Connections, TcpSocket
 from sunder.lockstep.supervisor.tracee import RDX, RSI, Address
 from sunder.lockstep.supervisor.udp import Datagrams, UdpSocket
-from sunder.models.syscalls import Call
+from sunder.machine.syscalls import Call
 
 NETLINK_ROUTE, IPPROTO_MPTCP = 0, 262
 FAMILY_BYTES = 2

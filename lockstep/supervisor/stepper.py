@@ -48,8 +48,8 @@ from sunder.lockstep.supervisor.tracee import (
     VFORK,
     Unmodelled,
 )
-from sunder.models.draws import moment
-from sunder.models.syscalls import Call
+from sunder.machine.draws import moment
+from sunder.machine.syscalls import Call
 
 STEP_NS, REAL_READING_NS = 2 * US, 200
 """The CPU time that a program sees for a step, and for a reading of the clock. No other clock counts it."""

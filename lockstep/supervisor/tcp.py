@@ -30,7 +30,7 @@ from sunder.lockstep.supervisor.scheduler import (
     Scheduler,
     Thread,
 )
-from sunder.models.links import SEGMENT_BYTES
+from sunder.machine.links import SEGMENT_BYTES
 
 RETRANSMIT_NS, RETRANSMIT_NS_MAX, GIVE_UP_NS = 200 * MS, 120 * SECOND, 925 * SECOND
 TIME_WAIT_NS = 60 * SECOND

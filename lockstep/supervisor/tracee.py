@@ -13,7 +13,7 @@ from typing import Any
 
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.linux import ptrace
-from sunder.models.syscalls import Call
+from sunder.machine.syscalls import Call
 
 CONT, SINGLESTEP, GETREGS, SETREGS, GETFPREGS, SYSCALL = 7, 9, 12, 13, 14, 24
 GETEVENTMSG, SEIZE, INTERRUPT, GETSIGMASK, SETSIGMASK = 0x4201, 0x4206, 0x4207, 0x420A, 0x420B

@@ -203,7 +203,7 @@ def control():
     import threading
 
     from sunder.lockstep import Command, Machine, connect, mount_machine
-    from sunder.models.disk.requests import DiskRequest
+    from sunder.machine.disk.requests import DiskRequest
 
     def relay():
         while True:

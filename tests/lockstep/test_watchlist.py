@@ -37,7 +37,7 @@ CALLED = {
 WITH_FAILPOINTS = f"""#!{sys.executable}
 import subprocess, time
 from sunder.lockstep import CONTROLLER, connect
-from sunder.models.failpoints.requests import FailpointRequest
+from sunder.machine.failpoints.requests import FailpointRequest
 def ask(do): return connect().ask_failpoints(CONTROLLER, FailpointRequest(do))
 ask("attach"), ask("learn")
 server = subprocess.Popen(__file__.removesuffix(".py"))

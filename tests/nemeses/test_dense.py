@@ -3,7 +3,7 @@
 from collections import Counter
 from typing import Any
 
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.nemeses.dense import DenseInjections, plan_last_crash
 from sunder.nemeses.disk import HANGS, SlowFsync
 from sunder.nemeses.failpoint import StopAtFailpoint

@@ -9,7 +9,7 @@ from fault_plans import plan
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.nemeses import clock, membership, partition
 from sunder.nemeses.fault import (
     FAMILIES,

@@ -9,7 +9,7 @@ from sunder.harness.worlds.simulator.disk import Platter, SimDisk
 from sunder.harness.worlds.simulator.future import Future, Tasks
 from sunder.harness.worlds.simulator.loop import Gate, Handle, SimLoop
 from sunder.harness.worlds.simulator.trace import Trace
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.store.compaction import Compaction
 from sunder.store.config import Config
 from sunder.store.log import DROP, HINT, HINT_DONE, PUT, Log, Recovered

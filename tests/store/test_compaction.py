@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from log_bench import Bench
 
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.store.log import MERGE, inventory
 
 KEYS = (b"a", b"b", b"c", b"gone", b"back")

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from log_bench import Bench
 
 from sunder.harness.worlds.simulator.disk import Platter
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.store.frames import encode_frames, seed_of
 from sunder.store.log import PUT, mark
 from sunder.store.replica import pack_payload

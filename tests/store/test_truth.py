@@ -11,7 +11,7 @@ from fault_plans import plan
 from sunder.harness.core.samples import parse_metrics
 from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.worlds.simulator.simulation import SimWorld
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.nemeses.fault import Kill, Restart, healers
 from sunder.store import versions
 from sunder.store.config import Config

@@ -7,7 +7,7 @@ from sunder.harness.core.spec.parts import Replication, Tolerance
 from sunder.harness.core.spec.test import Test
 from sunder.history.generator import SECOND
 from sunder.history.op import MAINTENANCE
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.nemeses.dense import DenseInjections
 from sunder.nemeses.fault import DESTRUCTIVE, Action, Disruption, Replace, Rot
 from sunder.nemeses.maintenance import add_maintenance, choose_operations

@@ -22,8 +22,8 @@ from sunder.harness.core.spec.fault import Fault
 from sunder.harness.core.spec.parts import Replication, Timing, Tolerance
 from sunder.harness.core.spec.world import World
 from sunder.history.op import MAINTENANCE
-from sunder.models.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
-from sunder.models.draws import Draws
+from sunder.machine.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
+from sunder.machine.draws import Draws
 from sunder.nemeses.base import Family
 from sunder.nemeses.draw import Draw
 from sunder.nemeses.failpoint import PowerLossAtFailpoint

@@ -20,7 +20,7 @@ from sunder.harness.core.spec.parts import Backups, Deployment, Replication, Tol
 from sunder.harness.core.spec.planning import list_targets
 from sunder.harness.core.spec.test import Test
 from sunder.history.op import BACKUP, MAINTENANCE
-from sunder.models.disk.file_systems import RULES
+from sunder.machine.disk.file_systems import RULES
 from sunder.nemeses.fault import FAMILIES, FAMILY
 from sunder.nemeses.membership import MEMBERS_MIN
 from sunder.workloads import REGISTER, WORKLOADS

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from sunder import store
 from sunder.harness.common.options import Option, form_of
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.store.config import Config
 from sunder.store.knobs import Knob
 

@@ -15,7 +15,7 @@ from sunder.harness.plugins.api.cases import CASE, Answer, Case, SerialRun
 from sunder.harness.plugins.api.checker import read_cases
 from sunder.harness.plugins.api.differences import OBLIGATION
 from sunder.harness.plugins.api.drawing import draw_serial_case
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.nemeses.schedule import Schedule, TimedOp
 
 FILE = "differences.yaml"

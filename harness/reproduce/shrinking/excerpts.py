@@ -19,7 +19,7 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.reproduce.shrinking import edits
 from sunder.history.generator import NEMESIS_THREAD, NEVER
 from sunder.history.history import History, Operation
-from sunder.models.draws import MOMENT_BITS, Draws, moment
+from sunder.machine.draws import MOMENT_BITS, Draws, moment
 from sunder.nemeses import pacing
 from sunder.nemeses.fault import REPLACED, Disruption, Rollback, Settle, is_instant, undo
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp

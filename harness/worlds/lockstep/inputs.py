@@ -83,7 +83,7 @@ def _name_group(path: str) -> str:
     own = os.path.realpath(path).startswith(OWN_FOLDER)
     if (
         own
-        and re.search(r"/(checkers|harness|history|lockstep|models|nemeses|store|sunder|workloads)/", path)
+        and re.search(r"/(checkers|harness|history|lockstep|machine|nemeses|store|sunder|workloads)/", path)
         and "/tests/" not in path
     ):
         return "sunder"

@@ -2,7 +2,7 @@
 
 from sunder.harness.core.spec.test import Test
 from sunder.lockstep import GoMode
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.nemeses.failpoint import AtFailpoint
 
 PREEMPTING_SEEDS, PREEMPTION_CALLS = 4, 1_000

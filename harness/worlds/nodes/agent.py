@@ -7,7 +7,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from sunder import models
+from sunder import machine
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes import agents
 from sunder.harness.worlds.nodes.node import RunningNode
@@ -101,4 +101,4 @@ class Agent:
 @cache
 def pack_agents() -> bytes:
     """Returns a compressed tar archive of all agents, and of the models that they import."""
-    return pack({"agents": Path(agents.__file__).parent, "sunder/models": Path(models.__file__).parent})
+    return pack({"agents": Path(agents.__file__).parent, "sunder/machine": Path(machine.__file__).parent})

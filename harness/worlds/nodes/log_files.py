@@ -17,7 +17,7 @@ from shlex import join, quote
 
 from sunder.harness.core.spec.running_world import Output, Written
 from sunder.harness.worlds.nodes.remote import Remote
-from sunder.models.logs import BYTES_MAX, DATA_NAME, HEAD_BYTES, LOG_NAME, is_log
+from sunder.machine.logs import BYTES_MAX, DATA_NAME, HEAD_BYTES, LOG_NAME, is_log
 
 FILES_MAX = 40
 READ_BYTES_MAX = 4_000_000

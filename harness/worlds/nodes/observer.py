@@ -23,7 +23,7 @@ from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.history.cluster_state import SLOW_NS, Clock, ClusterState, Process
-from sunder.models.links import Quality, Train, measure
+from sunder.machine.links import Quality, Train, measure
 from sunder.nemeses.base import Link
 
 ANSWER_S = 0.5

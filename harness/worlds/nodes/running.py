@@ -49,8 +49,8 @@ from sunder.history import alarms
 from sunder.history.cluster_state import ClusterState
 from sunder.history.generator import NEVER
 from sunder.history.recorder import Recorder
-from sunder.models.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
-from sunder.models.disk.requests import DiskRequest
+from sunder.machine.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
+from sunder.machine.disk.requests import DiskRequest
 from sunder.nemeses.client import ClientFault
 from sunder.nemeses.fault import SUPPORT_FAMILIES, Action, Evidence
 from sunder.nemeses.process import NewAddress

@@ -17,7 +17,7 @@ from sunder.harness.worlds.simulator.future import Future
 from sunder.harness.worlds.simulator.loop import Gate, SimLoop
 from sunder.harness.worlds.simulator.trace import Trace
 from sunder.history.capture import WRITE_BYTES_MAX, Event
-from sunder.models.draws import Draws, Latencies, moment, table_of
+from sunder.machine.draws import Draws, Latencies, moment, table_of
 from sunder.store.runtime import DiskError
 
 SECTOR_BYTES = 512

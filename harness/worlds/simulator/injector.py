@@ -19,10 +19,10 @@ from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.processes import SimProcess
 from sunder.harness.worlds.simulator.runtime import Machine
 from sunder.harness.worlds.simulator.trace import Trace
-from sunder.models.disk.requests import DiskAnswer, DiskRequest
-from sunder.models.draws import Draws, moment
-from sunder.models.links import Quality, Train
-from sunder.models.wallclock import Deviation
+from sunder.machine.disk.requests import DiskAnswer, DiskRequest
+from sunder.machine.draws import Draws, moment
+from sunder.machine.links import Quality, Train
+from sunder.machine.wallclock import Deviation
 from sunder.nemeses import fault as faults
 from sunder.nemeses.base import Link
 from sunder.nemeses.client import ClientFault, ClientLinkFault

@@ -18,9 +18,9 @@ from typing import Literal
 from sunder.harness.worlds.simulator.loop import Entry, Gate, Handle, SimLoop
 from sunder.harness.worlds.simulator.trace import Trace
 from sunder.history.capture import Event
-from sunder.models.draws import Draws, Latencies, moment, table_of
-from sunder.models.links import Impairment, Quality, Train
-from sunder.models.weather import list_delays_ns
+from sunder.machine.draws import Draws, Latencies, moment, table_of
+from sunder.machine.links import Impairment, Quality, Train
+from sunder.machine.weather import list_delays_ns
 from sunder.nemeses.fault import Impair
 
 LINK_NS = table_of(((0, 300_000), (900, 900_000), (990, 1_500_000), (1000, 15_000_000)))

@@ -12,7 +12,7 @@ from sunder.harness.worlds.processes import Signal, describe_signal
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.runtime import Build, Machine, SimRuntime
-from sunder.models.draws import Draws, moment
+from sunder.machine.draws import Draws, moment
 
 START_NS_MIN, START_NS_MAX = 20_000_000, 80_000_000
 """The minimum and maximum time from the launch of a process until its code starts."""

@@ -14,8 +14,8 @@ from sunder.harness.worlds.simulator.future import Future, Tasks
 from sunder.harness.worlds.simulator.loop import Gate, Handle, SimLoop
 from sunder.harness.worlds.simulator.network import Network, SimNet
 from sunder.harness.worlds.simulator.trace import Trace
-from sunder.models.draws import Draws, Latencies, moment
-from sunder.models.wallclock import TRUE
+from sunder.machine.draws import Draws, Latencies, moment
+from sunder.machine.wallclock import TRUE
 from sunder.store.api import format_traceback
 from sunder.store.invariants import Invariant
 from sunder.store.runtime import Runtime

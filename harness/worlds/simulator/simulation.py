@@ -43,8 +43,8 @@ from sunder.history.cluster_state import EXITED, Clock, ClusterState, Process
 from sunder.history.generator import NEVER
 from sunder.history.recorder import Recorder
 from sunder.history.stored import without_gc
-from sunder.models.draws import Draws, Latencies, table_of
-from sunder.models.links import Train
+from sunder.machine.draws import Draws, Latencies, table_of
+from sunder.machine.links import Train
 from sunder.nemeses.client import ClientFault, ClientLinkFault
 from sunder.nemeses.fault import Action, Evidence
 from sunder.store.invariants import Invariant

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import fault_schedule
 from sunder.harness.config.configuration import encode_settings, flags, resolve
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.nemeses.fault import FAMILIES, Heal, Kill, Partition, Pause, Restart, Skew, Stop, Wipe
 from sunder.nemeses.plan import Scope, parts, scheme
 from sunder.nemeses.target import resolve_targets

@@ -10,7 +10,7 @@ from typing import cast
 
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.runtime import Machine
-from sunder.models.wallclock import TRUE
+from sunder.machine.wallclock import TRUE
 from sunder.store import invariants
 from sunder.store.log import MERGE
 from sunder.store.node import Node

@@ -47,7 +47,7 @@ from sunder.nemeses.schedule import encode_schedule
 
 PROGRAM = "sunder.harness.worlds.containers.controller.inside"
 
-PARTS = ("checkers", "harness", "history", "lockstep", "models", "nemeses", "store", "workloads")
+PARTS = ("checkers", "harness", "history", "lockstep", "machine", "nemeses", "store", "workloads")
 
 SOCKET = LOCAL.removeprefix("unix://")
 

@@ -20,10 +20,10 @@ from sunder.harness.worlds.nodes.mechanisms.failpoints import Failpoints
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.history.cluster_state import Clock
 from sunder.lockstep import CONTROLLER
-from sunder.models.disk.requests import DiskAnswer, DiskRequest
-from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
-from sunder.models.links import Quality, Train
-from sunder.models.wallclock import Deviation
+from sunder.machine.disk.requests import DiskAnswer, DiskRequest
+from sunder.machine.failpoints.requests import FailpointAnswer, FailpointRequest
+from sunder.machine.links import Quality, Train
+from sunder.machine.wallclock import Deviation
 from sunder.nemeses.base import Link
 from sunder.nemeses.clock import STROBE_NS_MAX, ClockFault, ResetClocks
 from sunder.nemeses.fault import Evidence, HealPartition, Partition

@@ -11,7 +11,7 @@ from sunder.harness.worlds.nodes.children import Children, End
 from sunder.harness.worlds.nodes.log_files import LogFiles
 from sunder.harness.worlds.nodes.process_table import WRAPPERS, Elder, Server
 from sunder.lockstep import Pieces
-from sunder.models.logs import BYTES_MAX
+from sunder.machine.logs import BYTES_MAX
 
 
 class SimulatedProcessTable:

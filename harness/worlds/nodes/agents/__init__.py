@@ -1,1 +1,1 @@
-"""Programs that run on the nodes. They need only Python's standard library, the C library and a part of `models`."""
+"""Programs that run on the nodes. They need only Python's standard library, the C library and a part of `machine`."""

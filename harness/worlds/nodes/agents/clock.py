@@ -8,7 +8,7 @@ this program overwrites the first bytes of these functions with a jump to `CODE`
 without a C library. It needs x86-64 and the permission to trace the processes.
 
 This program answers requests in FOLDER (see requests.py). A request contains `root` and the fields of
-sunder.models.wallclock.Deviation. `root` is the PID of a process. The request changes the clocks of this
+sunder.machine.wallclock.Deviation. `root` is the PID of a process. The request changes the clocks of this
 process and its descendants. An empty request changes nothing. Every answer has this form:
 
     {"readings": [[AT, OFF, WITHIN], ...], "processes": [PID, ...], "unreachable": {PID: REASON}}

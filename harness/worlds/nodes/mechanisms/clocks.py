@@ -17,7 +17,7 @@ from sunder.harness.worlds.nodes.agents import clock as program
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.history import cluster_state
-from sunder.models.wallclock import TRUE, Deviation
+from sunder.machine.wallclock import TRUE, Deviation
 from sunder.nemeses.clock import ClockFault, ResetClocks
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.target import nodes_in

@@ -19,8 +19,8 @@ from sunder.harness.worlds.nodes.agents.disk.fuse import SUBTYPE
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import HOME
-from sunder.models.disk.journal import READ_BYTES, Draws
-from sunder.models.disk.requests import DiskAnswer, DiskRequest
+from sunder.machine.disk.journal import READ_BYTES, Draws
+from sunder.machine.disk.requests import DiskAnswer, DiskRequest
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.fault import Evidence, tag_of
 from sunder.nemeses.process import PowerLoss

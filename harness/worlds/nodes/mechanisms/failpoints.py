@@ -17,10 +17,10 @@ from sunder.harness.core.spec.running_world import Support, Unsupported
 from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
-from sunder.models.disk.file_systems import BEYOND_EXT4
-from sunder.models.draws import Draws
-from sunder.models.failpoints.calls import match_any
-from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
+from sunder.machine.disk.file_systems import BEYOND_EXT4
+from sunder.machine.draws import Draws
+from sunder.machine.failpoints.calls import match_any
+from sunder.machine.failpoints.requests import FailpointAnswer, FailpointRequest
 from sunder.nemeses.failpoint import (
     ANY_MOMENT,
     ANY_OPERATION,

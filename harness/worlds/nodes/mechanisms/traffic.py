@@ -22,7 +22,7 @@ from sunder.harness.worlds.nodes.agents import traffic as program
 from sunder.harness.worlds.nodes.mechanisms.links import Firewall, create_chain, sources_of, tables
 from sunder.harness.worlds.nodes.node import Peer, RunningNode
 from sunder.harness.worlds.nodes.observer import send_trains
-from sunder.models.links import Quality, Train
+from sunder.machine.links import Quality, Train
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.network import Impair, NetworkFault, ResetConnections, RestoreLinks

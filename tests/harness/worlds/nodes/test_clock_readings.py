@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sunder.harness.worlds.clocks import ClockReading, ClockReport, shows_clock_fault
-from sunder.models.wallclock import TRUE, Deviation
+from sunder.machine.wallclock import TRUE, Deviation
 from sunder.nemeses.fault import Drift, ResetClocks, Skew, Strobe
 
 SECOND = 1_000_000_000

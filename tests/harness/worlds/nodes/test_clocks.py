@@ -26,7 +26,7 @@ from sunder.harness.worlds.clocks import SLACK_NS
 from sunder.harness.worlds.nodes.agents import clock as agent
 from sunder.harness.worlds.nodes.mechanisms.clocks import Clocks
 from sunder.harness.worlds.nodes.running import NodesWorld
-from sunder.models.wallclock import TRUE, Deviation
+from sunder.machine.wallclock import TRUE, Deviation
 from sunder.nemeses.fault import Drift, Kill, ResetClocks, Restart, Skew
 
 SECOND = 1_000_000_000

@@ -21,7 +21,7 @@ from agent_requests import Requested
 
 from sunder.harness.worlds.nodes.agents.disk import fuse
 from sunder.harness.worlds.nodes.agents.disk.layer import Layer
-from sunder.models.disk.tree import Tree
+from sunder.machine.disk.tree import Tree
 
 WAIT_S = 600.0
 

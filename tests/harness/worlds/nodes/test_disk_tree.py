@@ -14,10 +14,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sunder.models.disk.file_systems import RULES
-from sunder.models.disk.journal import Draws, File, Lost
-from sunder.models.disk.names import Folder
-from sunder.models.disk.tree import Tree, checksum, digests
+from sunder.machine.disk.file_systems import RULES
+from sunder.machine.disk.journal import Draws, File, Lost
+from sunder.machine.disk.names import Folder
+from sunder.machine.disk.tree import Tree, checksum, digests
 
 SECTOR = 512
 

@@ -30,10 +30,10 @@ from sunder.harness.databases import etcd
 from sunder.harness.worlds.containers.reap import remove
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.history.journal import read_text
-from sunder.models.draws import Draws
-from sunder.models.failpoints.calls import name_call, name_line
-from sunder.models.failpoints.functions import read_functions
-from sunder.models.syscalls import Call
+from sunder.machine.draws import Draws
+from sunder.machine.failpoints.calls import name_call, name_line
+from sunder.machine.failpoints.functions import read_functions
+from sunder.machine.syscalls import Call
 from sunder.nemeses.failpoint import Catalog
 from sunder.nemeses.fault import HoldAtFailpoint, KillAtFailpoint, PowerLossAtFailpoint, Restart
 

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from real_file_systems import START, TABLE, list_changed, list_steps, make_page, read_files
 
-from sunder.models.disk.file_systems import OLDER_NAMES, RULES, FileSystemName
-from sunder.models.disk.journal import Draws, File, Inode
-from sunder.models.disk.names import Folder
-from sunder.models.disk.tree import Tree
+from sunder.machine.disk.file_systems import OLDER_NAMES, RULES, FileSystemName
+from sunder.machine.disk.journal import Draws, File, Inode
+from sunder.machine.disk.names import Folder
+from sunder.machine.disk.tree import Tree
 
 
 @contextmanager

@@ -27,7 +27,7 @@ from sunder.harness.worlds.nodes.agents.traffic import (
 )
 from sunder.harness.worlds.nodes.mechanisms.traffic import Traffic, longest_ms, queueing_rules
 from sunder.harness.worlds.nodes.node import Peer
-from sunder.models.links import Quality, Train
+from sunder.machine.links import Quality, Train
 from sunder.nemeses.fault import Impair
 
 MS = 1_000_000

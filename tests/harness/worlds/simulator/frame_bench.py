@@ -7,7 +7,7 @@ import pytest
 from sunder.harness.worlds.simulator.loop import Gate, SimLoop
 from sunder.harness.worlds.simulator.network import Network, SimNet
 from sunder.harness.worlds.simulator.trace import Trace
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 
 MS = 1_000_000
 

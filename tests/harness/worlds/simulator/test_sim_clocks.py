@@ -11,7 +11,7 @@ from scenes import scene
 from sim_toy import SECOND, ask, in_simulator, play, world
 
 from sunder.harness.worlds.simulator.simulation import SimWorld
-from sunder.models.wallclock import TRUE, Deviation
+from sunder.machine.wallclock import TRUE, Deviation
 from sunder.nemeses.fault import Action, Drift, Evidence, ResetClocks, Skew, Strobe
 
 MS = 1_000_000

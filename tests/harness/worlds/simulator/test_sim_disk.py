@@ -11,7 +11,7 @@ from sunder.harness.worlds.simulator.disk import READ_BYTES, SECTOR_BYTES, SPELL
 from sunder.harness.worlds.simulator.future import Tasks
 from sunder.harness.worlds.simulator.loop import Gate, SimLoop
 from sunder.harness.worlds.simulator.trace import Trace
-from sunder.models.draws import Draws
+from sunder.machine.draws import Draws
 from sunder.store.runtime import DiskError
 
 

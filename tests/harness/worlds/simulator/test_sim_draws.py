@@ -6,7 +6,7 @@ from statistics import correlation
 
 import pytest
 
-from sunder.models.draws import Draws, Latencies, table_of
+from sunder.machine.draws import Draws, Latencies, table_of
 
 
 def test_draws_never_change() -> None:

@@ -6,7 +6,7 @@ import pytest
 from frame_bench import MS, NUMBERED, Bench
 
 from sunder.harness.worlds.link_quality import shows_fault, train_for
-from sunder.models.links import Quality, Train
+from sunder.machine.links import Quality, Train
 from sunder.nemeses.fault import Impair
 
 AB = (("a", "b"),)

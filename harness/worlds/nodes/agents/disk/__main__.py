@@ -20,9 +20,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from sunder.models.disk.control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control, change_files
-from sunder.models.disk.requests import DiskRequest
-from sunder.models.disk.tree import Tree
+from sunder.machine.disk.control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control, change_files
+from sunder.machine.disk.requests import DiskRequest
+from sunder.machine.disk.tree import Tree
 
 from ..requests import Requests, attempt  # noqa: TID252  on nodes, the package has another name
 from .fuse import mount

@@ -18,10 +18,17 @@ import traceback
 from collections.abc import Callable
 from typing import TypeVar
 
-from sunder.models.disk.faults import Faults
-from sunder.models.disk.journal import ALLOCATION_MODES, JOURNAL_BYTES_MAX, KEEP_SIZE, PUNCH_HOLE, File, Inode
-from sunder.models.disk.names import USER, Folder, read_attributes
-from sunder.models.disk.tree import Tree
+from sunder.machine.disk.faults import Faults
+from sunder.machine.disk.journal import (
+    ALLOCATION_MODES,
+    JOURNAL_BYTES_MAX,
+    KEEP_SIZE,
+    PUNCH_HOLE,
+    File,
+    Inode,
+)
+from sunder.machine.disk.names import USER, Folder, read_attributes
+from sunder.machine.disk.tree import Tree
 
 from . import fuse
 

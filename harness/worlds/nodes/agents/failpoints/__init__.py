@@ -1,4 +1,4 @@
 """Holds one thread of an unmodified program at a failpoint: a function, a file operation or a log line.
 
-`__main__` answers requests, and `tracer` follows the threads. The names of the failpoints come from models/failpoints.
+`__main__` answers requests, and `tracer` follows the threads. The names of the failpoints come from machine/failpoints.
 """

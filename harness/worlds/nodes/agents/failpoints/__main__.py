@@ -14,7 +14,7 @@ import sys
 import time
 from dataclasses import asdict
 
-from sunder.models.failpoints.requests import FailpointAnswer, FailpointRequest
+from sunder.machine.failpoints.requests import FailpointAnswer, FailpointRequest
 
 from ..clock import descendants  # noqa: TID252  on nodes, the package has another name
 from ..requests import Requests  # noqa: TID252

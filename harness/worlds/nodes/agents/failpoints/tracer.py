@@ -17,8 +17,8 @@ import struct
 import time
 from collections.abc import Callable, Iterable
 
-from sunder.models.failpoints.calls import ON_DESCRIPTOR, ON_PATH, match_any, may_name_call, name_call
-from sunder.models.failpoints.functions import Process
+from sunder.machine.failpoints.calls import ON_DESCRIPTOR, ON_PATH, match_any, may_name_call, name_call
+from sunder.machine.failpoints.functions import Process
 
 PEEKUSER, POKEUSER, CONT, DETACH, SYSCALL = 3, 6, 7, 17, 24
 GETEVENTMSG, GETSIGINFO, SEIZE, INTERRUPT, LISTEN, GET_SYSCALL_INFO = (

@@ -7,7 +7,7 @@ import struct
 from collections.abc import Callable, Sequence
 from fnmatch import translate
 
-from sunder.models.syscalls import Call
+from sunder.machine.syscalls import Call
 
 BEFORE, AFTER, LOG = "before ", "after ", "log "
 """The first words of the failpoints at system calls. The name of a function has no space."""

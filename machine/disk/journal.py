@@ -12,7 +12,7 @@ import os
 from collections.abc import Container, Iterator
 from itertools import takewhile
 
-from sunder.models.disk.file_systems import RENAMED_CONTENT
+from sunder.machine.disk.file_systems import RENAMED_CONTENT
 
 SECTOR_BYTES = 512
 PAGE_BYTES = 4096

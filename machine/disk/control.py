@@ -5,11 +5,11 @@ import os
 from pathlib import Path
 from typing import Protocol
 
-from sunder.models.disk.faults import Faults
-from sunder.models.disk.file_systems import RULES
-from sunder.models.disk.journal import Draws
-from sunder.models.disk.requests import DiskAnswer, DiskRequest
-from sunder.models.disk.tree import Tree, digests
+from sunder.machine.disk.faults import Faults
+from sunder.machine.disk.file_systems import RULES
+from sunder.machine.disk.journal import Draws
+from sunder.machine.disk.requests import DiskAnswer, DiskRequest
+from sunder.machine.disk.tree import Tree, digests
 
 MS_REMOUNT = 32
 

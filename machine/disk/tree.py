@@ -17,9 +17,9 @@ from pathlib import Path
 from weakref import WeakValueDictionary
 from zlib import crc32
 
-from sunder.models.disk.file_systems import DEFAULT_FILE_SYSTEM, OLDER_NAMES, RULES
-from sunder.models.disk.journal import READ_BYTES, Draws, File, Inode, Lost, list_blocks
-from sunder.models.disk.names import (
+from sunder.machine.disk.file_systems import DEFAULT_FILE_SYSTEM, OLDER_NAMES, RULES
+from sunder.machine.disk.journal import READ_BYTES, Draws, File, Inode, Lost, list_blocks
+from sunder.machine.disk.names import (
     Change,
     Folder,
     Name,

@@ -5,8 +5,8 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from sunder.models.disk.file_systems import Rules
-from sunder.models.disk.journal import Inode
+from sunder.machine.disk.file_systems import Rules
+from sunder.machine.disk.journal import Inode
 
 USER = "user."
 """The only namespace of extended attributes that programs get. The others would show the host."""

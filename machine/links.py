@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from sunder.models.draws import Draws, moment
+from sunder.machine.draws import Draws, moment
 from sunder.nemeses.fault import Impair
 
 SEGMENT_BYTES = 1_448

@@ -4,7 +4,7 @@ Many bugs need an old message that arrives after a newer one, or a crash while o
 lasts for the whole run and stays far below the timeouts, so it needs no heal, and it explains no error.
 """
 
-from sunder.models.draws import Draws, table_of
+from sunder.machine.draws import Draws, table_of
 
 DOUBLINGS, PERMILLE_EACH = 7, 18
 """One delay in eight is not 0. Each doubling from 1/128 of the longest delay is then equally likely."""

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Literal
 
-from sunder.models.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
+from sunder.machine.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
 
 Action = Literal[
     "probe",  # changes nothing
