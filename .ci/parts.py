@@ -57,7 +57,12 @@ RUN = (
         (".ci/install compose browser engine",),
     ),
     Part("fast", "the README's test command", Suite(), "compose"),
-    Part("lint", "linters", ("ruff check .", "ruff format --check .", "lint-imports", "deptry ."), "tools"),
+    Part(
+        "lint",
+        "linters",
+        ("ruff check .", "ruff format --check .", "lint-imports --config .ci/imports.toml", "deptry ."),
+        "tools",
+    ),
     Part("types", "pyright", ("pyright --threads $(nproc)",), "tools"),
     Part(
         "slow",

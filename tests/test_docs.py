@@ -101,8 +101,8 @@ def play(page: Path, folder: Path, **variables: str) -> None:
     environment = {**bare, "PATH": path, "SUNDER_SEED": "1", "COLUMNS": "200", **variables}
     ports: dict[str, str] = {}
     printed = ""
-    for file in ROOT.glob("*.yaml"):  # readers run the commands in the repository
-        shutil.copy(file, folder)
+    # Readers run the commands in the repository.
+    shutil.copytree(ROOT / "examples/campaigns", folder / "examples/campaigns")
     for fence in fences(page):
         where = f"{page.name}, line {fence.line}"
         if named := re.match(r"# (\S+\.(?:yaml|py))\n", fence.text):
@@ -170,7 +170,11 @@ def test_every_exception_is_still_needed() -> None:
     assert set(NOT_HERE) == words - {"", "output"}
 
 
-@pytest.mark.parametrize("page", sorted({*PAGES, *DECISIONS, *ROOT.glob("*.md")}), ids=lambda page: page.stem)
+@pytest.mark.parametrize(
+    "page",
+    sorted({*PAGES, *DECISIONS, *ROOT.glob("*.md"), *ROOT.glob("docs/*.md")}),
+    ids=lambda page: page.stem,
+)
 def test_every_link_leads_somewhere(page: Path) -> None:
     text = page.read_text("utf-8")
     links = re.findall(r"\]\(([^)\s#]*)(?:#([^)\s]*))?\)", text)

@@ -1,4 +1,4 @@
-"""The site that `make docs` builds can be read and searched without a web server and without the internet."""
+"""The site that `docs/site/build` builds can be read and searched without a web server and without the internet."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SITE = Path(__file__).parents[1] / "build" / "site"
 @pytest.fixture(autouse=True)
 def built() -> None:
     if not (SITE / "index.html").is_file():
-        pytest.fail("the site is not built: run `pip install -e '.[docs]' && make docs`")
+        pytest.fail("the site is not built: run `pip install -e '.[docs]' && docs/site/build`")
 
 
 @pytest.mark.parametrize("width", [390, 1280])

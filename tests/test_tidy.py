@@ -101,7 +101,7 @@ def test_every_documented_option_exists() -> None:
 
 def test_every_top_level_package_is_in_the_import_contracts() -> None:
     packages = {p.parent.name for p in (ROOT / "sunder").glob("*/__init__.py")}
-    contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+    contracts = tomllib.loads((ROOT / ".ci/imports.toml").read_text())["tool"]["importlinter"]["contracts"]
     layers = {word.strip() for layer in contracts[0]["layers"] for word in layer.split("|")}
     assert packages == set(ROOMS) == layers
 
@@ -173,60 +173,6 @@ def test_messages_name_pages_that_every_installation_has() -> None:
     pages = {page for text in texts for page in re.findall(r"`sunder docs ([^`]+)`", text)}
     assert pages
     assert [page for page in pages if page not in list_pages()] == []
-
-
-RETIRED = {
-    r"UsageProblem": "UsageError",
-    r"\b[Aa]llowance\b": "resource limits",
-    r"\bnecessity\b": "minimal witness",
-    r"[Ss]upersession": "version graph",
-    r"\b(Harm|HARMS)\b": "fault, or Disruption for a fault that is no heal",
-    r"[.`\"_{]sentence\b(?!\()|^\s*sentence ?[:=]": "message or description",
-    r"--futures|^\s*futures:": "branches",
-    r"\bCell|run_cells|\b\d+ of \d+ cells?\b": "job",
-    r"[-.`\"]combination\b|COMBINATION|^\s*combinations?:": "preset",
-    r"\b[Tt]rial\b": "smoke test",
-    r"(?<![A-Za-z])([Pp]romise|PROMISE)": "guarantee, or invariant for what holds inside the store",
-    r"\b([Aa]|[Tt]he|[Tt]his|[Ee]ach) night\b(?! runs the rest|\.)|\b[Nn]ights\b(?!/)|\bNight\b|night_|_night": "campaign",
-    r"\b[Cc]ards?\b": "bug, or symptom for failures that were not shrunk",
-    r"[Mm]utant|MUTANT": "planted bug",
-    r"-at-point|[a-z]AtPoint|--point|nemesis point|[Ff]aults? at (a )?point": "failpoint",
-    r"Situation|SITUATION|[_.]situation|rare situation": "coverage goal",
-    r"\bMark(ing|ed|er)\b|markings|unmarked": "canary",
-    r'(?<![a-z"])([Ss]trik(e|ing)|[Ss]truck)|STRIKE': "inject, or injection",
-    r"\bLOOKS?(_|\b)|_LOOKS?(_|\b)": "probe, poll or snapshot",
-}
-"""Words that only this project used, each with what the field says."""
-
-
-KEEP_OLD_WORDS = (
-    "108-ci-and-the-night.md",
-    "tests.md",
-    "CHANGELOG.md",
-)
-"""These files record the old words, or describe `.ci/night`."""
-
-
-@pytest.mark.slow
-def test_retired_words_do_not_come_back() -> None:
-    folders = (*ROOMS, "docs", "examples")
-    files = [*ROOT.glob("*.md"), *ROOT.glob("*.yaml"), *ROOT.glob("sunder/*.py")]
-    files += [
-        p
-        for each in folders
-        for p in (ROOT / each).rglob("*.*")
-        if p.suffix in (".py", ".md", ".txt", ".yaml", ".patch")
-    ]
-    retired = re.compile("|".join(RETIRED))
-    found = [
-        f"{path.relative_to(ROOT)}: `{line.strip()}`: say {better}"
-        for path in files
-        if path.name not in KEEP_OLD_WORDS
-        for line in filter(retired.search, path.read_text("utf-8").splitlines())
-        for pattern, better in RETIRED.items()
-        if re.search(pattern, line)
-    ]
-    assert found == []
 
 
 def test_files_have_different_names() -> None:

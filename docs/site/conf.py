@@ -1,4 +1,4 @@
-"""The settings of Sphinx, which makes a site from README.md and docs/ (`make docs`).
+"""The settings of Sphinx, which makes a site from README.md and docs/ (`docs/site/build`).
 
 GitHub and GitLab show the same pages without Sphinx.
 """
