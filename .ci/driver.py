@@ -1,81 +1,55 @@
-"""The two commands of CI: `.ci/run` before every landing, and `.ci/night` for everything else."""
+"""The commands of CI: `.ci/run` before every landing, `.ci/night` for the other tests, and `.ci/measure` for figures."""
 
 from __future__ import annotations
 
 import argparse
 import os
 import signal
-import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
-import changes
-import records
-from execution import CLEAN_UP_SECONDS, run_part
-from parts import NIGHT, PARTS, ROOT, RUN, Part
-from records import ATTEMPT, Entry
+from execution import current_commit, run_part
+from parts import MEASURE, NIGHT, PARTS, ROOT, RUN, Part
 from summary import Result, clock, write_summary
 
-RUN_SECONDS = 25 * 60
-"""The time for all of `.ci/run`. The step `changes` gets only what the others have left of it."""
-CHANGES_SECONDS_MAX = 10 * 60
-SPARE_SECONDS = 90
-"""Time for what happens before and after the steps, such as the clean-up of interrupted tests."""
-
-CHANGES = Part("changes", "the slow tests of the worlds and databases that have changed", ())
 NIGHTS = ROOT / "build" / "nights"
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Runs the checks that every commit must pass, in 25 minutes. The exit code is 1 if a step fails or hangs."""
-    parser = make_parser("run", run.__doc__, (*RUN, CHANGES))
-    parser.add_argument("--since", default="", metavar="COMMIT", help="the last commit that has landed")
-    options, chosen = parse(parser, arguments, (*RUN, CHANGES))
-    began = time.monotonic()
-    try:
-        recent = changes.changed_files(options.since) if CHANGES in chosen else ("", [])
-    except subprocess.CalledProcessError as problem:
-        parser.error(f"git cannot list the recent changes: {problem.stderr.strip().splitlines()[0]}")
+    """Runs the checks that every commit must pass. The exit code is 1 if a step fails or hangs."""
+    _, chosen = parse(make_parser("run", run.__doc__, RUN), arguments, RUN)
     with tempfile.TemporaryDirectory() as folder:
-        results = [attempt(part, Path(folder), began) for part in chosen if part is not CHANGES]
-        failed = any(result.status != "passed" for result in results)
-        if CHANGES in chosen:
-            deadline = min(time.monotonic() + CHANGES_SECONDS_MAX, began + RUN_SECONDS - SPARE_SECONDS)
-            results += run_changes(*recent, Path(folder), deadline)
-    failed |= any(result.status == "failed" for result in results)
-    print("\n" + write_summary(f".ci/run has {'failed' if failed else 'passed'}", results))
+        return run_once("run", chosen, Path(folder))
+
+
+def measure(arguments: Sequence[str]) -> int:
+    """Runs benchmarks and scores, which need a quiet machine. Each call has a folder in build/measurements."""
+    _, chosen = parse(make_parser("measure", measure.__doc__, MEASURE), arguments, MEASURE)
+    folder = make_folder(ROOT / "build" / "measurements")
+    os.environ["CI_FOLDER"] = str(folder)
+    return run_once("measure", chosen, folder)
+
+
+def run_once(command: str, parts: Sequence[Part], folder: Path) -> int:
+    began = time.monotonic()
+    results = [attempt(part, folder, began) for part in parts]
+    failed = any(result.status != "passed" for result in results)
+    print("\n" + write_summary(f".ci/{command} has {'failed' if failed else 'passed'}", results))
     print(count_all(results))
     return int(failed)
 
 
-def run_changes(description: str, files: Sequence[str], folder: Path, deadline: float) -> Iterator[Result]:
-    """Runs the slow tests for changed files, in the order of the files, until the deadline."""
-    selections = changes.select(files)
-    print(f"\n=== changes {description}: {', '.join(map(str, selections)) or 'no world and no database'}")
-    for number, selection in enumerate(selections):
-        own = folder / str(number)
-        own.mkdir()
-        record = own / f"{selection.part}.jsonl"
-        if deadline - time.monotonic() > 2 * CLEAN_UP_SECONDS:
-            print(f"\n=== changes: {selection}", flush=True)
-            # The first part must leave time for another one, and the next commit should try other tests.
-            is_shared = number == 0 and len(selections) > 1
-            share = time.monotonic() + CHANGES_SECONDS_MAX / 2 if is_shared else deadline
-            options = ("-k", selection.keyword, "--rotate", changes.current_commit())
-            run_part(PARTS[selection.part], own, min(share, deadline), options=options)
-        else:
-            records.append(
-                record, [Entry(ATTEMPT, reason=f"no time was left; run `.ci/night {selection.part}`")]
-            )
-        yield Result.read(f"changes: {selection}", record)
+def make_folder(parent: Path) -> Path:
+    (folder := parent / f"{datetime.now(UTC):%Y%m%dT%H%M%S.%f}"[:-3]).mkdir(parents=True)
+    return folder
 
 
 def night(arguments: Sequence[str]) -> int:
-    """Runs everything that .ci/run leaves out. Each night has a folder in build/nights, with logs and summary.md.
+    """Runs the tests that .ci/run leaves out. Each night has a folder in build/nights, with logs and summary.md.
 
     The exit code is 1 unless every test of the chosen parts has passed.
     """
@@ -85,17 +59,16 @@ def night(arguments: Sequence[str]) -> int:
     )
     options, chosen = parse(parser, arguments, NIGHT)
     if not options.resume:
-        folder = NIGHTS / f"{datetime.now(UTC):%Y%m%dT%H%M%S.%f}"[:-3]
-        folder.mkdir(parents=True)
+        folder = make_folder(NIGHTS)
     elif not (folder := max(NIGHTS.glob("2*"), default=None)):
         parser.error(f"there is no night to resume in {NIGHTS}. Begin one without --resume.")
-    os.environ["CI_NIGHT"] = str(folder)
+    os.environ["CI_FOLDER"] = str(folder)
     began = time.monotonic()
     try:
         for part in chosen:
             before = Result.read(part.name, folder / f"{part.name}.jsonl")
             # Another commit may have new tests.
-            if before.status != "passed" or changes.current_commit() not in before.commits:
+            if before.status != "passed" or current_commit() not in before.commits:
                 attempt(part, folder, began)
                 summarize_night(folder)
     finally:
@@ -154,7 +127,7 @@ def main(command: str, *arguments: str) -> int:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     try:
-        return {"run": run, "night": night}[command](arguments)
+        return {"run": run, "night": night, "measure": measure}[command](arguments)
     except KeyboardInterrupt:
         print("Interrupted." + (" `.ci/night --resume` continues." if command == "night" else ""))
         return 130

@@ -8,12 +8,10 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
 import records
-from changes import current_commit
 from parts import ROOT, Part, Suite
 from records import ATTEMPT, Entry
 
@@ -28,10 +26,10 @@ class OutOfTime(Exception):
     """A command was interrupted because of the deadline."""
 
 
-def run_part(part: Part, folder: Path, deadline: float, *, options: Sequence[str] = ()) -> None:
+def run_part(part: Part, folder: Path, deadline: float) -> None:
     """Runs what has not passed yet according to the part's record.
 
-    `deadline` is a time of `time.monotonic`. `options` are for pytest.
+    `deadline` is a time of `time.monotonic`.
     """
     record, log, began = folder / f"{part.name}.jsonl", folder / f"{part.name}.log", time.monotonic()
     commit = current_commit()
@@ -41,7 +39,7 @@ def run_part(part: Part, folder: Path, deadline: float, *, options: Sequence[str
         if shell(f".ci/install {part.needs}", record, log, deadline):
             reason = f"`.ci/install {part.needs}` failed"
         elif isinstance(part.work, Suite):
-            reason = run_tests(part.name, part.work, options, record, log, deadline)
+            reason = run_tests(part.name, part.work, record, log, deadline)
         else:
             reason = run_commands(part.work, record, log, deadline)
         outcome = "failed" if reason else "passed"
@@ -51,11 +49,16 @@ def run_part(part: Part, folder: Path, deadline: float, *, options: Sequence[str
         records.append(record, [Entry(ATTEMPT, outcome, round(time.monotonic() - began, 1), reason, commit)])
 
 
-def run_tests(
-    name: str, tests: Suite, options: Sequence[str], record: Path, log: Path, deadline: float
-) -> str:
+def current_commit() -> str:
+    """Returns the short hash of the checked-out commit, and `-dirty` if files have changed since."""
+    return subprocess.check_output(
+        ["git", "describe", "--always", "--dirty", "--exclude=*"], cwd=ROOT, text=True
+    ).strip()
+
+
+def run_tests(name: str, tests: Suite, record: Path, log: Path, deadline: float) -> str:
     """Returns what went wrong besides failed tests, or an empty text."""
-    selected = shlex.join(["--part", name, tests.path, *options, f"--record={record}"])
+    selected = shlex.join(["--part", name, tests.path, f"--record={record}"])
     words = (tests.prefix, "pytest -q", tests.options, selected)
     code = shell(" ".join(filter(None, words)), record, log, deadline)
     outcomes = {entry.outcome for entry in records.latest(record) if entry.name != ATTEMPT}

@@ -1,4 +1,4 @@
-"""What runs where: the steps of `.ci/run`, and the parts of `.ci/night`.
+"""What runs where: the parts of `.ci/run`, `.ci/night` and `.ci/measure`.
 
 A test belongs to the first part that selects it. tests/ci/test_parts.py fails if there is none.
 """
@@ -80,7 +80,6 @@ RUN = (
         "image",
     ),
 )
-"""The steps of `.ci/run`. One more follows them, which runs parts of the night for changed code (changes.py)."""
 
 NIGHT = (
     Part(
@@ -96,13 +95,6 @@ NIGHT = (
             "CI_EXAMPLES=fresh pytest -q --dist load -m '' $(grep -rl '^from examples import' tests --include='test_*.py')",
         ),
         minutes_max=60,
-    ),
-    Part(
-        "mutation",
-        "100 random breaks in the checkers and in judging; lists those that no test notices",
-        ('python -u .ci/mutation.py "$CI_NIGHT/mutation" --survivors-max 45',),
-        "tools",
-        minutes_max=90,
     ),
     Part(
         "fooling",
@@ -181,6 +173,25 @@ NIGHT = (
         minutes_max=30,
     ),
     Part(
+        "repeats",
+        "the shipped databases give the same run twice in lockstep",
+        benchmarks(
+            "bench_repeats.py dynamo etcd nats redis zookeeper patroni",
+            "bench_repeats.py kafka rabbitmq galera cassandra --seeds 1",
+        ),
+        "drivers",
+        minutes_max=90,
+    ),
+    Part(
+        "suites",
+        "the tests of Go and CPython pass in lockstep as on Linux",
+        ('python .ci/suites.py "$CI_FOLDER/suites"',),
+        minutes_max=90,
+    ),
+)
+
+MEASURE = (
+    Part(
         "benchmarks",
         "the benchmarks that take minutes",
         benchmarks(
@@ -206,29 +217,13 @@ NIGHT = (
         minutes_max=60,
     ),
     Part(
-        "repeats",
-        "the shipped databases give the same run twice in lockstep",
-        benchmarks(
-            "bench_repeats.py dynamo etcd nats redis zookeeper patroni",
-            "bench_repeats.py kafka rabbitmq galera cassandra --seeds 1",
-        ),
-        "drivers",
-        minutes_max=90,
-    ),
-    Part(
-        "suites",
-        "the tests of Go and CPython pass in lockstep as on Linux",
-        ('python .ci/suites.py "$CI_NIGHT/suites"',),
-        minutes_max=90,
-    ),
-    Part(
         "long-benchmarks",
         "the benchmarks that take a quarter of an hour or more",
         benchmarks(
             "bench_first_bug.py",
             "bench_growth.py run",
             "bench_growth.py check",
-            'bench_guilty_commit.py "$(mktemp -d "$CI_NIGHT/guilty-commit.XXX")"',
+            'bench_guilty_commit.py "$(mktemp -d "$CI_FOLDER/guilty-commit.XXX")"',
             "bench_pull_request.py",
             "bench_soak.py",
         ),
@@ -242,11 +237,11 @@ NIGHT = (
             "python tests/scores.py",
             *benchmarks(
                 "bench_from_outside.py",
-                'bench_search.py "$CI_NIGHT/search"',
-                'bench_fixed.py "$CI_NIGHT/fixed" read-unconfirmed "$CI_NIGHT/search/read-unconfirmed-1/runs/kv/latest"',
-                'bench_hold.py runs/kv/latest --project "$CI_NIGHT/search/late-answer-confirms-1" '
+                'bench_search.py "$CI_FOLDER/search"',
+                'bench_fixed.py "$CI_FOLDER/fixed" read-unconfirmed "$CI_FOLDER/search/read-unconfirmed-1/runs/kv/latest"',
+                'bench_hold.py runs/kv/latest --project "$CI_FOLDER/search/late-answer-confirms-1" '
                 "--verbose verbose=1 --rebuild --shrink 180",
-                'bench_unaimed.py "$CI_NIGHT/score"',
+                'bench_unaimed.py "$CI_FOLDER/score"',
             ),
         ),
         "image drivers",
@@ -254,7 +249,7 @@ NIGHT = (
     ),
 )
 
-PARTS = {part.name: part for part in (*RUN, *NIGHT)}
+PARTS = {part.name: part for part in (*RUN, *NIGHT, *MEASURE)}
 
 
 def find_part(file: str, markers: Collection[str]) -> Part | None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import zlib
 from pathlib import Path
 
 import pytest
@@ -16,14 +15,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--record", type=Path, help="append the results to this file, and omit what passed in it"
     )
-    parser.addoption("--rotate", metavar="SEED", help="begin with a test that this text chooses")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     if config.option.part:
         config.option.markexpr = ""
-    if config.option.rotate:
-        config.option.loadscopereorder = False  # xdist would sort the files by their number of tests
     if config.option.record and not hasattr(config, "workerinput"):
         config.pluginmanager.register(Recorder(config.option.record))
 
@@ -39,9 +35,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if config.option.record:
         passed = records.passed(config.option.record)
         items[:] = [test for test in items if test.nodeid not in passed]
-    if config.option.rotate and items:
-        first = zlib.crc32(config.option.rotate.encode()) % len(items)
-        items[:] = items[first:] + items[:first]
 
 
 class Recorder:

@@ -102,7 +102,7 @@ def play(page: Path, folder: Path, **variables: str) -> None:
     ports: dict[str, str] = {}
     printed = ""
     # Readers run the commands in the repository.
-    shutil.copytree(ROOT / "examples/campaigns", folder / "examples/campaigns")
+    shutil.copytree(ROOT / "examples/campaigns", folder / "examples/campaigns", dirs_exist_ok=True)
     for fence in fences(page):
         where = f"{page.name}, line {fence.line}"
         if named := re.match(r"# (\S+\.(?:yaml|py))\n", fence.text):

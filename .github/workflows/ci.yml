@@ -20,6 +20,6 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # .ci/changes.py reads the log
+          fetch-depth: 0
           persist-credentials: false
       - run: .github/in-debian .ci/run

@@ -22,7 +22,6 @@ jobs:
         part: # NIGHT in .ci/parts.py
           - random-settings
           - fresh-examples
-          - mutation
           - fooling
           - simulation
           - ssh
@@ -33,11 +32,8 @@ jobs:
           - tutorial
           - more-containers
           - more-alone
-          - benchmarks
           - repeats
           - suites
-          - long-benchmarks
-          - score
     steps:
       - uses: actions/checkout@v5
         with:

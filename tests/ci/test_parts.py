@@ -1,4 +1,4 @@
-"""Every test and every benchmark runs in `.ci/run` or in `.ci/night`."""
+"""Every test runs in `.ci/run` or in `.ci/night`, and every benchmark has a command."""
 
 from __future__ import annotations
 
@@ -6,10 +6,9 @@ import json
 import re
 from pathlib import Path
 
-import changes
 import pytest
 from commands import ROOT, TESTS, python
-from parts import NIGHT, PARTS, RUN, Suite, find_part
+from parts import MEASURE, NIGHT, PARTS, RUN, Suite, find_part
 
 LIST_PARTS = """
 import json, pathlib, sys, pytest
@@ -43,10 +42,6 @@ def test_every_test_belongs_to_a_part_and_every_part_has_tests(tmp_path: Path) -
     assert with_tests - {test.partition("::")[0] for test in parts} == set(), (
         "pytest does not find these files"
     )
-    for selection in changes.SLOW_TESTS.values():
-        words = selection.keyword.split(" or ")
-        tests = [test for test, part in parts.items() if part == selection.part]
-        assert all(any(word in test for test in tests) for word in words), f"{selection} has no tests"
 
 
 @pytest.mark.parametrize(
@@ -69,12 +64,15 @@ def test_folder_and_markers_choose_the_part(file: str, markers: str, part: str |
 
 
 def test_parts_have_different_names() -> None:
-    assert len(PARTS) == len(RUN) + len(NIGHT)
+    assert len(PARTS) == len(RUN) + len(NIGHT) + len(MEASURE)
 
 
-def test_every_benchmark_runs_at_night() -> None:
+def test_every_benchmark_belongs_to_a_part() -> None:
     words = {
-        word for part in NIGHT if not isinstance(part.work, Suite) for word in " ".join(part.work).split()
+        word
+        for part in PARTS.values()
+        if not isinstance(part.work, Suite)
+        for word in " ".join(part.work).split()
     }
     benchmarks = {str(file.relative_to(ROOT)) for file in TESTS.glob("benchmarks/*.py")}
     assert benchmarks == {word for word in words if word.startswith("tests/benchmarks/")}
@@ -84,29 +82,3 @@ def test_the_tests_of_the_harness_have_the_folders_of_its_code() -> None:
     folders = {file.parent.relative_to(TESTS) for file in TESTS.glob("harness/**/test_*.py")}
     assert [folder for folder in folders if not (ROOT / folder / "__init__.py").exists()] == []
     assert Path("harness") not in folders
-
-
-@pytest.mark.parametrize(
-    ("files", "selected"),
-    [
-        ("harness/core/runner.py docs/guides/ssh.md", ""),
-        (
-            "harness/worlds/hosts/shell.py harness/plugins/kubernetes/cluster.py harness/worlds/hosts/world.py",
-            "ssh; kubernetes",
-        ),
-        ("harness/worlds/nodes/agents/clock.s harness/worlds/links.py", "more-containers"),
-        (
-            "harness/databases/kafka.py harness/databases/dynamodb.py",
-            "databases (kafka); databases (dynamodb)",
-        ),
-        ("harness/databases/kafka/client.py", "databases (kafka)"),
-        ("harness/databases/kafka.py harness/databases/_google.py", "databases"),
-        ("store/txdb/node.py", "simulation (txdb)"),
-    ],
-)
-def test_a_changed_file_selects_the_slow_tests_of_its_world_or_database(files: str, selected: str) -> None:
-    assert "; ".join(map(str, changes.select(files.split()))) == selected
-
-
-def test_the_folders_with_slow_tests_exist() -> None:
-    assert [each for each in changes.SLOW_TESTS if not [*ROOT.glob(each), *ROOT.glob(f"{each}.py")]] == []

@@ -64,9 +64,7 @@ class Repository:
         named = ["git", "-c", "user.name=Test", "-c", "user.email=test@example.org", *words]
         subprocess.run(named, cwd=self.top, env=os.environ | variables, check=True)
 
-    def commit(self, day: str, *files: str) -> None:
-        for file in files:
-            self.write(file, day)
+    def commit(self, day: str) -> None:
         self.git("add", "-A")
         self.git("commit", "-qm", day, GIT_COMMITTER_DATE=f"{day}T12:00:00Z")
 
@@ -130,7 +128,6 @@ def test_a_step_that_tests_nothing_fails(repository: Repository) -> None:
 def test_mistakes_are_refused(repository: Repository) -> None:
     assert "there is no part 'shh'. Choose from: " in repository.run(".ci/night shh", 2)
     assert "there is no night to resume" in repository.run(".ci/night --resume", 2)
-    assert "git cannot list the recent changes" in repository.run(".ci/run --since nothing", 2)
 
 
 def test_a_night_resumes_after_an_interrupt_and_hides_no_failure(repository: Repository) -> None:
@@ -188,42 +185,15 @@ def test_a_failure_counts_although_its_teardown_is_interrupted(repository: Repos
     assert "\n0 passed, 1 failed, 0 skipped\n" in night.communicate()[0]
 
 
-def test_run_tests_the_worlds_that_changed_since_the_last_landing_or_else_in_the_last_day(
-    repository: Repository,
-) -> None:
-    repository.add_tests("harness/worlds/containers/test_a.py", "nightly docker", machine="pass")
-    repository.add_tests("harness/databases/test_b.py", "nightly docker", etcd="assert False", redis="pass")
-    repository.commit("2026-02-01", "harness/databases/etcd.py")
-    repository.commit("2026-02-05", "harness/worlds/containers/machine.py")
-    assert "changes in the last day: more-containers\n" in repository.run(".ci/run changes", 0)
-    assert repository.ran() == ["machine"]
-
-    repository.git("update-ref", "refs/remotes/origin/main", "HEAD~2")
-    assert "changes since origin/main: more-containers, databases (etcd)\n" in repository.run(
-        ".ci/run changes", 1
-    )
-    assert repository.ran() == ["etcd", "machine"]
-
-    assert "no world and no database" in repository.run(".ci/run changes --since HEAD", 0)
-    repository.write("harness/databases/redis.py", "not committed")
-    repository.run(".ci/run changes --since HEAD", 0)
-    assert repository.ran() == ["redis"]
-
-
-def test_run_names_the_slow_tests_for_which_it_had_no_time(repository: Repository) -> None:
-    repository.replace(".ci/driver.py", "CHANGES_SECONDS_MAX = 10 * 60", "CHANGES_SECONDS_MAX = 12")
+def test_a_step_that_hangs_is_ended_and_fails_the_run(repository: Repository) -> None:
+    repository.replace(".ci/parts.py", "minutes_max: int = 20", "minutes_max: float = 0.05")
     repository.replace(".ci/execution.py", "CLEAN_UP_SECONDS = 30", "CLEAN_UP_SECONDS = 2")
-    repository.add_tests("harness/worlds/containers/test_a.py", "nightly docker", long="hang()")
-    repository.add_tests("test_b.py", "nightly docker ssh", host="hang()")
-    repository.commit("2026-01-02", "harness/databases/etcd.py")
-    repository.commit("2026-01-03", "harness/worlds/hosts/shell.py")
-    repository.write("harness/worlds/containers/machine.py")
-    left_out = repository.run(".ci/run changes", 0).partition("## Left out")[2]
-    assert "* changes: more-containers: its time ran out\n" in left_out
-    assert "* changes: ssh: " in left_out
-    assert "* changes: databases (etcd): no time was left; run `.ci/night databases`\n" in left_out
-    # On a busy machine, the time may run out before a test begins.
-    if "long" in repository.ran():
-        assert "* `tests/harness/worlds/containers/test_a.py::test_long`\n" in left_out
-    if (repository.top / "hangs").exists():
-        wait_for(lambda: not Path("/proc", (repository.top / "hangs").read_text()).exists(), 60)
+    repository.add_tests("test_a.py", "", long="hang()")
+    assert "* fast: its time ran out\n" in repository.run(".ci/run fast", 1)
+
+
+def test_a_measurement_keeps_its_figures_and_fails_with_a_benchmark(repository: Repository) -> None:
+    repository.write("tests/scores.py", "print('7 of 9')")
+    assert "\n1 passed, 5 failed" in repository.run(".ci/measure score", 1)
+    [log] = repository.top.glob("build/measurements/*/score.log")
+    assert "7 of 9" in log.read_text()

@@ -22,7 +22,7 @@ def test_each_part_of_the_night_has_a_job() -> None:
     assert read_job("night.yml")["strategy"]["matrix"] == {"part": [part.name for part in NIGHT]}
 
 
-def test_only_the_score_may_take_longer_than_its_job() -> None:
+def test_no_part_may_take_longer_than_its_job() -> None:
     steps = {step.get("run"): step for step in read_job("night.yml")["steps"]}
     minutes = steps[".github/in-debian .ci/night ${{ matrix.part }}"]["timeout-minutes"]
-    assert {part.name for part in NIGHT if part.minutes_max >= minutes} <= {"score"}, "split the part"
+    assert {part.name for part in NIGHT if part.minutes_max >= minutes} == set(), "split the part"
