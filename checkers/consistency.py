@@ -121,7 +121,7 @@ def _first(chains: list[_Chain], now: list[int]) -> Call | None:
     return min(waiting, key=lambda call: call.end, default=None)
 
 
-def search_order(of: Object, states_max: int, *, level: str) -> Result:
+def search_order(of: Object, states_max: int, *, level: str) -> Result:  # noqa: PLR0912  a hot loop, in which calls would cost time
     """Searches for an order that explains all answers. Visits at most `states_max` states, plus one for each call.
 
     Reads take effect as soon as a state explains them, because this never excludes a valid order. If there is no order,

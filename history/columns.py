@@ -163,7 +163,7 @@ def columns(events: Iterable[Op]) -> Columns:
         return msgspec.structs.replace(found, ids=tuple(codes))
 
 
-def _build_columns(events: Iterable[Op], number: Callable[[Any], int]) -> Columns:
+def _build_columns(events: Iterable[Op], number: Callable[[Any], int]) -> Columns:  # noqa: PLR0912  runs for each event
     """Builds columns. `number` returns the integer that represents an id."""
     asked, done, shown = array("q"), array("q"), array("q")
     """The columns _ASKED of each operation, the columns _DONE of each completion, and the ids in all answers."""

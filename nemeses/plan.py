@@ -324,18 +324,8 @@ class Injections:
     def _faults(self, name: str, hold_ns: int, interval_ns: int) -> list[TimedFault]:
         """Returns random faults for one injection, in the order of their times."""
         draw, number, scope = self._draw, self.number, self._scope
-        if name == "membership" and scope.rejoins:
-            node = shuffle_items(scope.nodes, draw, "ring-goes", number)[0]
-            if scope.leader and draw("leader", number) % 2:
-                node = LEADER
-            if draw("ring-change", number) % 3 == 0:
-                return [TimedFault(0, Replace(node, node))]
-            return [TimedFault(0, Leave(node)), TimedFault(hold_ns, SettleRing())]
         if name == "membership":
-            change = membership.change(
-                scope.nodes, scope.spares, draw, self._uses[name], replaces=scope.replaces
-            )
-            return [TimedFault(0, change)] if change is not None else []
+            return self._change_members(hold_ns)
         nodes = scope.of(name, self._part)
         if (self.in_rounds or name != "kill") and (
             several := series.random_series(name, nodes, hold_ns, draw, number)
@@ -368,6 +358,20 @@ class Injections:
         if self._can_stagger(name) and len(hit := nodes_in(disruption)) > 1 and not is_aimed:
             return [*faults, *series.restart_in_turn(hit, end_ns, draw, number, self._delays_ns)]
         return [*faults, TimedFault(end_ns, undo(disruption))]
+
+    def _change_members(self, hold_ns: int) -> list[TimedFault]:
+        draw, number, scope = self._draw, self.number, self._scope
+        if scope.rejoins:
+            node = shuffle_items(scope.nodes, draw, "ring-goes", number)[0]
+            if scope.leader and draw("leader", number) % 2:
+                node = LEADER
+            if draw("ring-change", number) % 3 == 0:
+                return [TimedFault(0, Replace(node, node))]
+            return [TimedFault(0, Leave(node)), TimedFault(hold_ns, SettleRing())]
+        change = membership.change(
+            scope.nodes, scope.spares, draw, self._uses["membership"], replaces=scope.replaces
+        )
+        return [TimedFault(0, change)] if change is not None else []
 
     def _aim(self, disruption: Disruption) -> Disruption:
         """In half of the cases, replaces one of the fault's nodes with the leader."""

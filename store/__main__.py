@@ -61,7 +61,7 @@ def load(path: str) -> Config:
     return config
 
 
-def mistakes(config: Config) -> Iterator[str]:
+def mistakes(config: Config) -> Iterator[str]:  # noqa: PLR0912  a flat list of independent rules
     """Yields a message for each invalid setting."""
     from sunder.store.server.peers import split_address  # noqa: PLC0415  # slow to import, see main
 

@@ -125,7 +125,7 @@ class Node:
         except BadMessage as problem:
             self.notices.message(src, str(problem))
 
-    def _dispatch_frame(self, src: str, frame: bytes) -> None:
+    def _dispatch_frame(self, src: str, frame: bytes) -> None:  # noqa: PLR0912  one case for each message
         known = self.membership.known
         message = validation.decode(frame, known)
         if src not in known:

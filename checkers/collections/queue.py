@@ -81,18 +81,8 @@ class Queue(Checker):
         alike = False
         queues = history.by_key(*KINDS)
         for ops in queues.values():
-            sends, takes = defaultdict[Any, list[Operation]](list), defaultdict[Any, list[Operation]](list)
             old = Counter[Any](guarantee.initial)
-            for op in ops:
-                if op.f == "enqueue":
-                    sends[op.invoke.value].append(op)
-                for value in _list_deliveries(op):
-                    # A queue that repeats messages may also repeat those from before the test.
-                    repeated_old = repeats and value in old and value not in sends
-                    if old[value]:
-                        old[value] -= 1
-                    elif not repeated_old:
-                        takes[value].append(op)
+            sends, takes = _group_by_value(ops, old, repeats=repeats)
             found += [a for value, by in takes.items() if (a := _wrong(value, by, sends.get(value, [])))]
             counts.update(sent=len(sends), delivered=len(takes))
             held = _count_held_messages(ops)
@@ -145,6 +135,24 @@ class Queue(Checker):
         return conclude(
             history, self, found, undecided, evidence=dict(counts), scope=Scope.of_answers(history, *KINDS)
         )
+
+
+def _group_by_value(
+    ops: list[Operation], old: Counter[Any], *, repeats: bool
+) -> tuple[dict[Any, list[Operation]], dict[Any, list[Operation]]]:
+    """Returns the sends and the deliveries of each value. Deliveries of `old` messages are only subtracted there."""
+    sends, takes = defaultdict[Any, list[Operation]](list), defaultdict[Any, list[Operation]](list)
+    for op in ops:
+        if op.f == "enqueue":
+            sends[op.invoke.value].append(op)
+        for value in _list_deliveries(op):
+            # A queue that repeats messages may also repeat those from before the test.
+            repeated_old = repeats and value in old and value not in sends
+            if old[value]:
+                old[value] -= 1
+            elif not repeated_old:
+                takes[value].append(op)
+    return sends, takes
 
 
 def _list_deliveries(op: Operation) -> list[Any]:

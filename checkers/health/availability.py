@@ -8,6 +8,7 @@ import re
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
+from functools import cached_property
 from itertools import accumulate, pairwise
 from operator import attrgetter
 from typing import Any, cast
@@ -91,82 +92,20 @@ class Availability(Checker):
         return [cls.name, errors.OBLIGATION] if header.keeps_books else [cls.name]
 
     def check(self, history: History) -> Verdict:
-        opened = sorted((index, name) for name, index in history.phases.items())
-        starts, names = [index for index, _ in opened], [NO_PHASE, *(name for _, name in opened)]
-        windows = fault_windows(history)
-        begins, heal = [begin for begin, _ in windows], history.phases.get("heal", NEVER)
-        phases, nodes, under_faults, after_heal = (defaultdict[str, Counter[str]](Counter) for _ in range(4))
-        final: defaultdict[Any, list[Operation]] = defaultdict(list)
-        worked: Operation | None = None
-        served: defaultdict[str, list[Operation]] = defaultdict(list)
-        """The operations of each kind that succeeded before the heal."""
-        for op in history.client:
-            if op.parent is not None or is_auditor(op.process):
-                continue
-            count = history.weigh(op)
-            phases[names[bisect_right(starts, op.index)]][op.type] += count
-            nodes[op.node or "any"][op.type] += count
-            if worked is None and op.type == "ok":
-                worked = op
-            if op.type == "ok" and op.complete is not None and op.end < heal:
-                served[op.f].append(op)
-            if op.index > heal:
-                after_heal[kind_of(op)][op.type] += count
-            elif at := bisect_left(begins, op.index):
-                end = windows[at - 1][1]  # the end of the last fault window that began before the operation
-                if op.index < end and (op.type != "ok" or op.end < end):
-                    under_faults[op.f][op.type] += count
-            if op.invoke.meta.get("final"):
-                final[op.key].append(op)
-        unread = [tries for tries in final.values() if all(op.type != "ok" for op in tries)]
-        # Ignore keys whose last read was still running when the run ended, because this read might have succeeded.
-        unavailable = [tries for tries in unread if tries[-1].complete is not None]
-        by_phase, during, after = map(_shares, (phases, under_faults, after_heal))
-        for f, seen in during.items():
-            seen["idle_share"] = round(_idle_share(history, windows, served[f]), 4)
-        # The nodes that did not serve clients again after the last fault, with the reasons.
+        load = _Load(history)
         absent = {
             node: reason
             for probe in history.select_observations("absent")
             for node, reason in probe.value.items()
         }
-        # Leave out nodes whose process has exited, because the checker `crashes` judges them.
-        late = {node: reason for node, reason in absent.items() if reason != EXITED}
-        late |= {node: error for node, error in _silent(final).items() if error and nodes[node]["ok"]}
-        untested = _explain_untested(worked=worked is not None, read=bool(final), ended=unread == unavailable)
-        little = (
-            mark_unmet("load", untested)
-            if untested
-            else _explain_little_load(history, windows, served, by_phase, during, after)
-        )
-        why = _explain_failed_start(history, absent)
-        unknown = untested or "".join(
-            f"{', '.join(late)} did not serve clients again after the last fault ({reason}){why}"
-            for reason in [*late.values()][:1]
-        )
-        # If no operation succeeded, the cluster never worked, so failed reads prove nothing.
-        anomalies = (
-            [_unavailable(tries[0].key, tries, worked, why) for tries in unavailable] if worked else []
-        )
-        silent = [node for node in _silent(final) if nodes[node]["ok"] and node not in late]
-        not_judged = [*_list_unjudged(history, absent, silent), *failover.list_untested_states(history)]
-        evidence: dict[str, Any] = {
-            "ok": sum(each["ok"] for each in by_phase.values()),
-            "sent": phases["safety"].total(),
-            "phases": by_phase,
-            "nodes": _shares(dict(sorted(nodes.items()))),
-            "final_keys": len(final),
-            **({"absent": absent} if absent else {}),
-            "under_faults": during,
-            "after_heal": after,
-            **cap_list("unavailable", [str(tries[0].key) for tries in unavailable]),
-        }
-        in_faults = f", {sum(each['ok'] for each in during.values()):,} of them while a fault was active"
-        succeeded = f"{evidence['ok']:,} operations succeeded{in_faults if windows else ''}"
-        scope = Scope.of_answers(history).counting(sum(each["ok"] for each in phases.values()), "operations")
-        proofs = [
-            little or mark_met("load", succeeded, scope),
-            mark_unmet(self.name, unknown) if unknown else _prove_readable(final),
+        silent = {node: error for node, error in _silent(load.final).items() if load.nodes[node]["ok"]}
+        late, why = _list_late(absent, silent), _explain_failed_start(history, absent)
+        scope = Scope.of_answers(history).counting(load.ok, "operations")
+        proofs = [_prove_load(history, load, scope), _prove_readable(load, late, why)]
+        anomalies, evidence = load.find_unavailable(why), load.summarize(absent)
+        not_judged = [
+            *_list_unjudged(history, absent, [node for node in silent if node not in late]),
+            *failover.list_untested_states(history),
         ]
         if history.header.keeps_books:
             ledger = errors.Ledger(history)
@@ -180,25 +119,130 @@ class Availability(Checker):
         return conclude(history, self, anomalies, evidence=evidence, not_judged=not_judged, proofs=proofs)
 
 
-def _prove_readable(final: Mapping[Any, list[Operation]]) -> Proof:
-    reads = Scope.of((op for tries in final.values() for op in tries if op.type == "ok"), "reads")
-    return mark_met(Availability.name, f"all {len(final):,} keys were read after the heal", reads)
+class _Load:
+    """The clients' operations, counted by their outcomes."""
+
+    def __init__(self, history: History) -> None:
+        self.windows = fault_windows(history)
+        self.nodes, self._phases, self._under_faults, self._after_heal = (
+            defaultdict[str, Counter[str]](Counter) for _ in range(4)
+        )
+        self.final = defaultdict[Any, list[Operation]](list)
+        """The attempts to read each key at the end."""
+        self.served = defaultdict[str, list[Operation]](list)
+        """The operations of each kind that succeeded before the heal."""
+        own = [op for op in history.client if op.parent is None and not is_auditor(op.process)]
+        self._first_success = next((op for op in own if op.type == "ok"), None)
+        self._count(history, own)
+        self.by_phase, self.during, self.after = map(
+            _shares, (self._phases, self._under_faults, self._after_heal)
+        )
+        for f, seen in self.during.items():
+            seen["idle_share"] = round(_idle_share(history, self.windows, self.served[f]), 4)
+
+    def _count(self, history: History, operations: Iterable[Operation]) -> None:
+        opened = sorted((index, name) for name, index in history.phases.items())
+        starts, names = [index for index, _ in opened], [NO_PHASE, *(name for _, name in opened)]
+        heal = history.phases.get("heal", NEVER)
+        for op in operations:
+            count = history.weigh(op)
+            self._phases[names[bisect_right(starts, op.index)]][op.type] += count
+            self.nodes[op.node or "any"][op.type] += count
+            if op.type == "ok" and op.end < heal:
+                self.served[op.f].append(op)
+            if op.index > heal:
+                self._after_heal[kind_of(op)][op.type] += count
+            elif self._is_under_fault(op):
+                self._under_faults[op.f][op.type] += count
+            if op.invoke.meta.get("final"):
+                self.final[op.key].append(op)
+
+    def _is_under_fault(self, op: Operation) -> bool:
+        """A success counts only if it came before the fault had ended."""
+        begun = bisect_left(self.windows, (op.index,))
+        return begun > 0 and (op.end if op.type == "ok" else op.index) < self.windows[begun - 1][1]
+
+    @property
+    def ok(self) -> int:
+        return sum(each["ok"] for each in self._phases.values())
+
+    @cached_property
+    def _unread(self) -> list[list[Operation]]:
+        return [tries for tries in self.final.values() if all(op.type != "ok" for op in tries)]
+
+    @cached_property
+    def _unreadable(self) -> list[list[Operation]]:
+        """Leaves out the keys whose last read was still running at the end, because it might have succeeded."""
+        return [tries for tries in self._unread if tries[-1].complete is not None]
+
+    def find_unavailable(self, why: str) -> list[Anomaly]:
+        if self._first_success is None:  # the cluster has never worked, so failed reads prove nothing
+            return []
+        return [_unavailable(tries[0].key, tries, self._first_success, why) for tries in self._unreadable]
+
+    def explain_untested(self) -> str:
+        """Says why the run proves nothing at all, or returns ""."""
+        if self._first_success is None:
+            return "no operation succeeded, so nothing was tested"
+        if not self.final:
+            return "no key was read after the heal"
+        return "" if self._unread == self._unreadable else "the history ends during the final reads"
+
+    def summarize(self, absent: Mapping[str, str]) -> dict[str, Any]:
+        return {
+            "ok": self.ok,
+            "sent": self._phases["safety"].total(),
+            "phases": self.by_phase,
+            "nodes": _shares(dict(sorted(self.nodes.items()))),
+            "final_keys": len(self.final),
+            **({"absent": absent} if absent else {}),
+            "under_faults": self.during,
+            "after_heal": self.after,
+            **cap_list("unavailable", [str(tries[0].key) for tries in self._unreadable]),
+        }
 
 
-def _explain_little_load(
-    history: History, windows: list[tuple[int, int]], served: Mapping[str, list[Operation]], *shares: Shares
-) -> Proof | None:
-    """Says why the run has tested too little, or returns None. `shares` are by phase, during faults and after the heal."""
-    is_in_rounds, (by_phase, during, after) = _is_proved_by_rounds(history, windows), shares
+def _list_late(absent: Mapping[str, str], silent: Mapping[str, str]) -> dict[str, str]:
+    """Returns the nodes that did not serve clients again, with the reasons. The checker `crashes` judges those that exited."""
+    running = {node: reason for node, reason in absent.items() if reason != EXITED}
+    return running | {node: error for node, error in silent.items() if error}
+
+
+def _prove_readable(load: _Load, late: Mapping[str, str], why: str) -> Proof:
+    if untested := load.explain_untested():
+        return mark_unmet(Availability.name, untested)
+    if late:
+        nodes, reason = ", ".join(late), next(iter(late.values()))
+        return mark_unmet(
+            Availability.name, f"{nodes} did not serve clients again after the last fault ({reason}){why}"
+        )
+    reads = Scope.of((op for tries in load.final.values() for op in tries if op.type == "ok"), "reads")
+    return mark_met(Availability.name, f"all {len(load.final):,} keys were read after the heal", reads)
+
+
+def _prove_load(history: History, load: _Load, scope: Scope) -> Proof:
+    if untested := load.explain_untested():
+        return mark_unmet("load", untested)
+    succeeded = f"{load.ok:,} operations succeeded"
+    if load.windows:
+        succeeded += (
+            f", {sum(each['ok'] for each in load.during.values()):,} of them while a fault was active"
+        )
+    return _explain_little_load(history, load) or mark_met("load", succeeded, scope)
+
+
+def _explain_little_load(history: History, load: _Load) -> Proof | None:
+    """Says why the run has tested too little, or returns None."""
+    is_in_rounds = _is_proved_by_rounds(history, load.windows)
     by_chance = _explain_late_injection(history) or _too_little(
-        by_phase, {} if is_in_rounds else during, faults=bool(windows) and not is_in_rounds
+        load.by_phase, {} if is_in_rounds else load.during, faults=bool(load.windows) and not is_in_rounds
     )
-    late = "after the heal" if history.header.families or windows else "at the end"
+    late = "after the heal" if history.header.families or load.windows else "at the end"
     suspicious = (
-        next((f"{_of(seen, f)} succeeded {late}" for f, seen in after.items() if not seen["ok"]), "")
+        next((f"{_of(seen, f)} succeeded {late}" for f, seen in load.after.items() if not seen["ok"]), "")
         or (_never_works(history) if is_in_rounds else "")
         or _stopped_working(history)
-        or _unread(history, served)
+        or _unread(history, load.served)
         or _unchosen(history)
         or _read_too_late(history)
     )
@@ -244,15 +288,6 @@ def _name_refusing_nodes(history: History, standbys: tuple[str, ...]) -> list[st
         ):
             nodes.setdefault(f, []).append(str(node))
     return [f"{f} through {', '.join(each)}, because it never succeeded there" for f, each in nodes.items()]
-
-
-def _explain_untested(*, worked: bool, read: bool, ended: bool) -> str:
-    """Says why a run proves nothing at all, or returns an empty string."""
-    if not worked:
-        return "no operation succeeded, so nothing was tested"
-    if not read:
-        return "no key was read after the heal"
-    return "" if ended else "the history ends during the final reads"
 
 
 def _is_proved_by_rounds(history: History, windows: list[tuple[int, int]]) -> bool:

@@ -197,7 +197,7 @@ def is_conflict(op: Operation) -> bool:
     return op.error_class == "conflict" and op.f not in PLAIN_READS
 
 
-def _book(history: History) -> Iterator[tuple[Operation, str]]:
+def _book(history: History) -> Iterator[tuple[Operation, str]]:  # noqa: PLR0912  one branch for each account, in order
     """Yields each failed operation with its account."""
     causes, header = Causes(history), history.header
     unread = _find_unread_keys(history, causes)

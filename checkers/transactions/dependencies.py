@@ -267,35 +267,10 @@ class Inference:
         order = self._list_order(key, content) if content.is_list else None
         self._look_for_lost_updates(key, content)
         if order is not None:
-            read_once = set(order)
-            unread = [value for value in writers if value not in read_once]
-            following = [(old, new) for old, new in zip([INITIAL, *order], order, strict=False)]
-            # Transactions without an answer may have been aborted. So also connect the acknowledged appends directly.
-            certain = [value for value in order if self.transactions[writers[value]].status == "ok"]
-            following = list(dict.fromkeys([*following, *pairwise(certain)]))
-            newest = {order[-1] if order else INITIAL, *certain[-1:]}
-            # If a transaction made several appends that nobody read, only the first of them can directly follow the
-            # newest version that was read.
-            first = dict[int, Any]()
-            for value in unread:
-                first.setdefault(writers[value], value)
-            following += [(old, value) for old in newest for value in first.values()]
-            if len(first) > 1:
-                self.graph.unordered.append(list(first))
+            following = self._pair_appends(order, writers)
         else:
             following = self._register_order(key, writers)
-        readers = defaultdict[Any, list[int]](list)
-        for t, read in content.reads:
-            if order is None:
-                readers[_version(read)].append(t)
-            elif _is_prefix(read, order):
-                # If a transaction read its own append, it also read the version before this append.
-                elements = _elements(read)
-                before = next(
-                    (i for i in range(len(elements), 0, -1) if content.writer[elements[i - 1]] != t), 0
-                )
-                for version in dict.fromkeys((_version(elements), _version(elements[:before]))):
-                    readers[version].append(t)
+        readers = _group_readers(content, order)
         for version, ts in readers.items():
             if version in writers:
                 for t in ts:
@@ -310,6 +285,25 @@ class Inference:
                 self.graph.add(writers[old], writers[new], Dependency("ww", key, old, new))
             for t in readers.get(old, ()):
                 self.graph.add(t, writers[new], Dependency("rw", key, old, new))
+
+    def _pair_appends(self, order: list[Any], writers: dict[Any, int]) -> list[tuple[Any, Any]]:
+        """Returns each version of a list with those that may directly follow it."""
+        read_once = set(order)
+        unread = [value for value in writers if value not in read_once]
+        following = [(old, new) for old, new in zip([INITIAL, *order], order, strict=False)]
+        # Transactions without an answer may have been aborted. So also connect the acknowledged appends directly.
+        certain = [value for value in order if self.transactions[writers[value]].status == "ok"]
+        following = list(dict.fromkeys([*following, *pairwise(certain)]))
+        newest = {order[-1] if order else INITIAL, *certain[-1:]}
+        # If a transaction made several appends that nobody read, only the first of them can directly follow the
+        # newest version that was read.
+        first = dict[int, Any]()
+        for value in unread:
+            first.setdefault(writers[value], value)
+        following += [(old, value) for old in newest for value in first.values()]
+        if len(first) > 1:
+            self.graph.unordered.append(list(first))
+        return following
 
     def _look_at_read(self, key: Any, content: _Key, t: int, read: Any) -> None:
         """Finds reads of values that should not be visible, for example because their transaction was aborted."""
@@ -470,6 +464,21 @@ class Inference:
 
     def _find(self, name: str, key: Any, shown: Iterable[int], message: str) -> None:
         self.findings.append(Finding(name, key, tuple(dict.fromkeys(shown)), message))
+
+
+def _group_readers(content: _Key, order: list[Any] | None) -> defaultdict[Any, list[int]]:
+    """Returns the transactions that read each version. `order` is that of a list's elements."""
+    readers = defaultdict[Any, list[int]](list)
+    for t, read in content.reads:
+        if order is None:
+            readers[_version(read)].append(t)
+        elif _is_prefix(read, order):
+            # If a transaction read its own append, it also read the version before this append.
+            elements = _elements(read)
+            before = next((i for i in range(len(elements), 0, -1) if content.writer[elements[i - 1]] != t), 0)
+            for version in dict.fromkeys((_version(elements), _version(elements[:before]))):
+                readers[version].append(t)
+    return readers
 
 
 def _elements(read: Any) -> tuple[Any, ...]:

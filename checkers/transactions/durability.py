@@ -64,20 +64,8 @@ def find_lost_commits(
     finals = final_reads(found)
     if not finals:
         return
-    writers = defaultdict[tuple[Any, Any], list[int]](list)
-    for t, each in enumerate(found):
-        for step in each.steps:
-            if step.f != "r":
-                writers[step.key, step.value].append(t)
-    committed = {t.index: t.completed for t in found if t.status == "ok"}
-    for each in () if dirty_reads else found:
-        for step in each.steps if each.status == "ok" else ():
-            for value in _values(step.value):
-                # A transaction without an answer has committed if another one read what it wrote.
-                by = writers.get((step.key, value), ()) if step.f == "r" and value is not None else ()
-                if len(by) == 1 and found[by[0]].status == "info":
-                    index = found[by[0]].index
-                    committed[index] = min(each.completed, committed.get(index, each.completed))
+    writers = _index_writers(found)
+    committed = _date_commits(found, writers, dirty_reads=dirty_reads)
     for t, each in enumerate(found):
         last = {step.key: step for step in each.steps if step.f == "w"}
         for step in each.steps:
@@ -114,3 +102,29 @@ def find_lost_commits(
                     wrote, left = "wrote", f"the final read {SECOND} found {shown}"
                 message = f"{FIRST} {wrote} {step.value} to {step.key} and committed, but {left}"
                 yield Finding(LOST, step.key, (t, reader, *by), message)
+
+
+def _index_writers(found: list[Transaction]) -> dict[tuple[Any, Any], list[int]]:
+    """Returns the transactions that wrote each (key, value)."""
+    writers = defaultdict[tuple[Any, Any], list[int]](list)
+    for t, each in enumerate(found):
+        for step in each.steps:
+            if step.f != "r":
+                writers[step.key, step.value].append(t)
+    return writers
+
+
+def _date_commits(
+    found: list[Transaction], writers: dict[tuple[Any, Any], list[int]], *, dirty_reads: bool
+) -> dict[int, int]:
+    """Returns the event by which each transaction had certainly committed."""
+    committed = {t.index: t.completed for t in found if t.status == "ok"}
+    for each in () if dirty_reads else found:
+        for step in each.steps if each.status == "ok" else ():
+            for value in _values(step.value):
+                # A transaction without an answer has committed if another one read what it wrote.
+                by = writers.get((step.key, value), ()) if step.f == "r" and value is not None else ()
+                if len(by) == 1 and found[by[0]].status == "info":
+                    index = found[by[0]].index
+                    committed[index] = min(each.completed, committed.get(index, each.completed))
+    return committed

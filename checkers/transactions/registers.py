@@ -6,9 +6,9 @@ the earlier writes.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from sunder.checkers.isolation_levels import forbidden, ruled_out
 from sunder.checkers.transactions.dependencies import Finding
@@ -42,77 +42,118 @@ def uses(found: Sequence[Transaction]) -> tuple[Any, Uses] | None:
 
     Returns None if there are no registers, or if values were written twice.
     """
+    if not any(_uses_register(step) for each in found for step in each.steps):
+        return None
+    writes = _index_writes(found)
+    if writes is None:
+        return None
+    reads = [*dict.fromkeys(read for t, each in enumerate(found) for read in _trace_reads(t, each, writes))]
+    return _tabulate(found, writes, reads, _order_appends(found, writes))
+
+
+class _Writes(NamedTuple):
+    """The writes that may have taken effect. A transaction is named by its position."""
+
+    writer: dict[tuple[Any, Any], int]
+    """The transaction that wrote each (key, value)."""
+    last: dict[tuple[int, Any], Any]
+    """The last value of each (transaction, key)."""
+
+
+class _Read(NamedTuple):
+    reader: int
+    key: Any
+    writer: int | None
+    """None if the key was empty."""
+
+
+def _uses_register(step: Any) -> bool:
+    return step.f != "append" and not isinstance(step.value, tuple | None)
+
+
+def _index_writes(found: Sequence[Transaction]) -> _Writes | None:
+    """Returns None if two transactions wrote the same value to a key."""
+    writes = _Writes({}, {})
+    for t, each in enumerate(found):
+        for step in each.steps:
+            if step.f != "r" and each.status != "fail":
+                if writes.writer.setdefault((step.key, step.value), t) != t:
+                    return None
+                writes.last[t, step.key] = step.value
+    return writes
+
+
+def _trace_reads(t: int, transaction: Transaction, writes: _Writes) -> Iterator[_Read]:
+    """Yields the reads of a committed transaction that found an empty key, or the last write of another one."""
+    written: set[Any] = set()
+    for step in transaction.steps if transaction.status == "ok" else ():
+        value = step.value
+        if isinstance(value, tuple):  # the last element of another transaction shows the version
+            elements = reversed(cast("tuple[Any, ...]", value))
+            value = next((v for v in elements if writes.writer.get((step.key, v)) != t), None)
+        elif step.f == "w":
+            written.add(step.key)
+        if step.f != "r" or step.key in written:
+            continue
+        if value is None:
+            yield _Read(t, step.key, None)
+        elif (by := writes.writer.get((step.key, value), t)) != t and writes.last[by, step.key] == value:
+            yield _Read(t, step.key, by)
+
+
+def _order_appends(found: Sequence[Transaction], writes: _Writes) -> dict[Any, list[int]]:
+    """Returns the writers of each list, in the order of its longest read."""
+    longest: dict[Any, tuple[Any, ...]] = {}
+    for step in (step for each in found for step in each.steps):
+        if isinstance(step.value, tuple):
+            longest[step.key] = max(longest.get(step.key, ()), cast("Any", step).value, key=len)
+    return {
+        key: [writes.writer[key, v] for v in value if (key, v) in writes.writer]
+        for key, value in longest.items()
+    }
+
+
+def _list_replacements(lists: dict[Any, list[int]], written: list[tuple[int, Any]]) -> list[tuple[int, int]]:
+    """Returns the known pairs of (earlier, later) appenders. Appends that nobody read follow the last one that was read."""
+    read = [(a, b) for appended in lists.values() for a, b in pairwise(appended) if a != b]
+    return read + [(lists[key][-1], t) for t, key in written if lists.get(key) and t not in lists[key]]
+
+
+def _tabulate(
+    found: Sequence[Transaction], writes: _Writes, reads: list[_Read], lists: dict[Any, list[int]]
+) -> tuple[Any, Uses]:
     import numpy as np  # noqa: PLC0415  loading it takes time, and most histories have lists
 
     from sunder.checkers.transactions.constraints import UNSET, Uses  # noqa: PLC0415
 
-    writer: dict[tuple[Any, Any], int] = {}
-    last: dict[tuple[int, Any], Any] = {}
-    longest: dict[Any, tuple[Any, ...]] = {}
-    registers = False
-    for t, each in enumerate(found):
-        for step in each.steps:
-            if step.f != "r" and each.status != "fail":
-                if writer.setdefault((step.key, step.value), t) != t:
-                    return None
-                last[t, step.key] = step.value
-            if isinstance(step.value, tuple):
-                elements: tuple[Any, ...] = cast("Any", step).value
-                longest[step.key] = max(longest.get(step.key, ()), elements, key=len)
-            elif step.f != "append" and step.value is not None:
-                registers = True
-    if not registers:
-        return None
-    reads: list[tuple[int, Any, int]] = []
-    for t, each in enumerate(found):
-        written: set[Any] = set()
-        for step in each.steps if each.status == "ok" else ():
-            value = step.value
-            if isinstance(value, tuple):
-                # Ignore this transaction's own appends: the last remaining element shows which version was read.
-                others = (
-                    v for v in reversed(cast("tuple[Any, ...]", value)) if writer.get((step.key, v)) != t
-                )
-                value = next(others, None)
-            elif step.f == "w":
-                written.add(step.key)
-            if step.f == "r" and step.key not in written:
-                by = UNSET if value is None else writer.get((step.key, value), t)
-                if by != t and (by == UNSET or last[by, step.key] == value):
-                    reads.append((t, step.key, by))
-    lists = {
-        key: [t for v in value if (t := writer.get((key, v))) is not None] for key, value in longest.items()
-    }
-    seen = {by for _, _, by in reads}.union(*lists.values())
-    committed = [t for t, each in enumerate(found) if each.status == "ok" or t in seen]
-    number = {t: i for i, t in enumerate(committed)} | {UNSET: UNSET}
-    keys = {key: i for i, key in enumerate(dict.fromkeys(key for _, key in [*last, *(r[:2] for r in reads)]))}
-    processes = {process: i for i, process in enumerate(dict.fromkeys(found[t].process for t in committed))}
-    reads = list(dict.fromkeys(reads))
-    writes = [(number[t], keys[key]) for t, key in last if t in number]
-    place = {(t, key): i for key, appended in lists.items() for i, t in enumerate(appended)}
-    replaced = [pair for appended in lists.values() for pair in pairwise(appended) if pair[0] != pair[1]]
-    # Appends that nobody read came after the last append that was read.
-    replaced += [
-        (lists[key][-1], t) for t, key in last if t in number and lists.get(key) and t not in lists[key]
-    ]
-
     def column(values: Iterable[int], kind: type[Any] = np.int32) -> Any:
         return np.array(list(values), kind)
 
+    seen = {each.writer for each in reads}.union(*lists.values())
+    committed = [t for t, each in enumerate(found) if each.status == "ok" or t in seen]
+    number = _number(committed) | {None: UNSET}
+    keys = _number([*(key for _, key in writes.last), *(each.key for each in reads)])
+    processes = _number(found[t].process for t in committed)
+    written = [(t, key) for t, key in writes.last if t in number]
+    place = {(t, key): i for key, appended in lists.items() for i, t in enumerate(appended)}
     return column(committed), Uses(
         column((found[t].invoked for t in committed), np.int64),
         column((found[t].completed for t in committed), np.int64),
         column(processes[found[t].process] for t in committed),
-        column(number[t] for t, _, _ in reads),
-        column(keys[key] for _, key, _ in reads),
-        column(number[by] for _, _, by in reads),
-        column(t for t, _ in writes),
-        column(key for _, key in writes),
-        column(place.get((t, key), UNSET) for t, key in last if t in number),
+        column(number[each.reader] for each in reads),
+        column(keys[each.key] for each in reads),
+        column(number[each.writer] for each in reads),
+        column(number[t] for t, _ in written),
+        column(keys[key] for _, key in written),
+        column(place.get(each, UNSET) for each in written),
         len(keys),
-        column(number[t] for pair in replaced for t in pair).reshape(-1, 2),
+        column(number[t] for pair in _list_replacements(lists, written) for t in pair).reshape(-1, 2),
     )
+
+
+def _number(items: Iterable[Any]) -> dict[Any, int]:
+    """Numbers the different items in the order of their first appearance."""
+    return {each: i for i, each in enumerate(dict.fromkeys(items))}
 
 
 def impossible(

@@ -85,7 +85,7 @@ def result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
         return op.type
 
 
-def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
+def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:  # noqa: PLR0912  one case for each operation
     done = op.complete
     if op.f == "txn":
         return {"ok": "committed", "fail": "aborted"}.get(op.type, "no answer, may have committed")

@@ -106,17 +106,19 @@ async def _try_steps(cluster: RunningCluster, tell: Tell) -> list[str]:
     if not cluster.test.families:
         tell(True, "no node was killed, because your faults end no process")
     elif others := tuple(each for each in world.nodes if each != node):
-        for what, fault in (("killed", Kill(others)), ("serve again", Restart(others))):
-            began = time.monotonic()
-            evidence = await world.inject(fault)
-            if not evidence.verified:
-                tell(False, f"expected: {', '.join(others)} {what}; found: {evidence.after}")
-                return []
-            _ok(tell, f"{', '.join(others)} {what}", began)
-        began = time.monotonic()
-        if not await _forms_again(tell, cluster, began):
-            return []
+        wrong |= not await _try_restart(cluster, tell, others)
     return [] if wrong else working
+
+
+async def _try_restart(cluster: RunningCluster, tell: Tell, nodes: tuple[str, ...]) -> bool:
+    for what, fault in (("killed", Kill(nodes)), ("serve again", Restart(nodes))):
+        began = time.monotonic()
+        evidence = await cluster.world.inject(fault)
+        if not evidence.verified:
+            tell(False, f"expected: {', '.join(nodes)} {what}; found: {evidence.after}")
+            return False
+        _ok(tell, f"{', '.join(nodes)} {what}", began)
+    return await _forms_again(tell, cluster, time.monotonic())
 
 
 def _advise_on_roles(cluster: RunningCluster) -> str:

@@ -129,7 +129,7 @@ def start(text: str, at: int) -> int:
         _, at = read_edn(text, at + (1 if text[at] == "^" else 2))
 
 
-def read_edn(text: str, at: int) -> tuple[Any, int]:
+def read_edn(text: str, at: int) -> tuple[Any, int]:  # noqa: PLR0912  one loop, so that deep nesting needs no recursion
     """Reads the next value after the position `at`.
 
     Returns the value, and the position after it. Raises Malformed if the text is not valid EDN.
@@ -250,7 +250,7 @@ def _word(text: str, at: int, word: str) -> Any:
     wrong(text, at, f"{word[:40]} is not a number")
 
 
-def text_of(value: Any) -> str:
+def text_of(value: Any) -> str:  # noqa: PLR0912  one case for each type
     """Formats a value as EDN."""
     match value:
         case None:

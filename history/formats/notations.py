@@ -72,41 +72,14 @@ def usual(events: Events, dropped: set[str]) -> Events:
     asked = {events.f[row] for row in clients}
     if asked <= {"acquire", "release"}:
         _name_locks(events, clients)
-        for row in clients:
-            if (fence := events.more.get(row, {}).get("token")) is not None:
-                match events.value[row]:
-                    case [name, *_]:
-                        events.value[row] = [name, fence]
-                    case _:
-                        events.value[row] = fence
-    if any(
-        events.f[row] == "read" and is_pair(value := events.value[row]) and value[1] == [None, None]
-        for row in clients
-        if events.type[row] == "invoke"
-    ):
-        # In Jepsen's tests of etcd, registers have values such as `[key [version value]]`. Reads ask for `[key [nil nil]]`.
-        for row in clients:
-            if is_pair(value := events.value[row]) and is_pair(value[1]):
-                events.value[row] = [value[0], value[1][1]]
-                keep_version(events, row, {"version": value[1][0]}, dropped)
+        _add_tokens(events, clients)
+    _unpair_versions(events, clients, dropped)
     _without_versions(events, clients, dropped)
     for row in clients if events.more else ():
         if other := events.more.get(row, {}).get("other"):
             keep_version(events, row, other, dropped)
-    sent = {str(events.value[row]) for row in clients if events.f[row] == "enqueue"}
-    for row in clients if "dequeue" in asked else ():
-        # Some clients report an empty queue as a failure.
-        if events.f[row] != "dequeue" or events.type[row] == "invoke":
-            continue
-        error = events.more.get(row, {}).get("error")
-        if isinstance(error, list):
-            error = next(iter(cast("list[Any]", error)), None)
-        if _EMPTY.fullmatch(said := str(events.value[row])) and said not in sent:
-            events.type[row], events.value[row] = "ok", None
-            events.more.get(row, {}).pop("parts", None)
-        elif _EMPTY.fullmatch(str(error)):
-            events.type[row] = "ok"
-            del events.more[row]["error"]
+    if "dequeue" in asked:
+        _accept_empty_dequeues(events, clients)
     if not (asked <= _LOG or asked <= {"", "txn", "read", "write"}):
         return events
     step = next((name for row in clients if (name := first_step(events.value[row]))), "")
@@ -118,6 +91,47 @@ def usual(events: Events, dropped: set[str]) -> Events:
         _repeat_writes(events)
         _registers_of_lists(events, clients)
     return events
+
+
+def _add_tokens(events: Events, clients: list[int]) -> None:
+    """Moves the fencing tokens of locks into the values."""
+    for row in clients:
+        if (fence := events.more.get(row, {}).get("token")) is not None:
+            match events.value[row]:
+                case [name, *_]:
+                    events.value[row] = [name, fence]
+                case _:
+                    events.value[row] = fence
+
+
+def _unpair_versions(events: Events, clients: list[int], dropped: set[str]) -> None:
+    if any(
+        events.f[row] == "read" and is_pair(value := events.value[row]) and value[1] == [None, None]
+        for row in clients
+        if events.type[row] == "invoke"
+    ):
+        # In Jepsen's tests of etcd, registers have values such as `[key [version value]]`. Reads ask for `[key [nil nil]]`.
+        for row in clients:
+            if is_pair(value := events.value[row]) and is_pair(value[1]):
+                events.value[row] = [value[0], value[1][1]]
+                keep_version(events, row, {"version": value[1][0]}, dropped)
+
+
+def _accept_empty_dequeues(events: Events, clients: list[int]) -> None:
+    """Some clients report an empty queue as a failure."""
+    sent = {str(events.value[row]) for row in clients if events.f[row] == "enqueue"}
+    for row in clients:
+        if events.f[row] != "dequeue" or events.type[row] == "invoke":
+            continue
+        error = events.more.get(row, {}).get("error")
+        if isinstance(error, list):
+            error = next(iter(cast("list[Any]", error)), None)
+        if _EMPTY.fullmatch(said := str(events.value[row])) and said not in sent:
+            events.type[row], events.value[row] = "ok", None
+            events.more.get(row, {}).pop("parts", None)
+        elif _EMPTY.fullmatch(str(error)):
+            events.type[row] = "ok"
+            del events.more[row]["error"]
 
 
 def keep_version(events: Events, row: int, fields: dict[Any, Any], dropped: set[str]) -> None:

@@ -240,7 +240,7 @@ class Stepper:
         if monitor := thread.process.monitor:
             go.alert(self._scheduler, monitor)
 
-    def _finish_call(self, thread: Thread) -> bool:
+    def _finish_call(self, thread: Thread) -> bool:  # noqa: PLR0912  runs for each system call
         """Starts or continues the model of the thread's system call. Returns False if the thread cannot run yet."""
         wait = None
         try:

@@ -117,23 +117,7 @@ def conclude(
     screen.prose(
         f"{screen.paint('SHRUNK', 'green')}  from {total} to {len(left)} operations and faults in {shrunk.attempts} executions; {end}"
     )
-    instead = dict(zip(map(id, left), shrunk.instead, strict=False))
-    for event in sorted(left, key=lambda e: (e.time, e.order))[:LISTED_MAX]:
-        screen.prose(f"    {event.time / 1e9:7.3f} s  {words(event, shrunk.schedule)}")
-        if id(event) in instead:
-            screen.prose(f"{'':15}without it {instead[id(event)]}")
-    if len(left) > LISTED_MAX:
-        screen.prose(f"    and {len(left) - LISTED_MAX} more")
-    for name, value in read_tuning(shrunk.schedule).items():
-        screen.prose(f"    with the option {name} = {value}")
-    if settings.nodes < source.settings.nodes:
-        screen.prose(f"    on {count(settings.nodes, 'node')} instead of {source.settings.nodes}")
-    if pins := shrunk.schedule.pins:
-        screen.prose(
-            "    new seeds have missed the failure twice, so attempts keep these choices of its seed:"
-        )
-        for line in pins.describe():
-            screen.prose(f"{'':8}{line}")
+    _print_schedule(source, settings, shrunk)
     saved = shrinking.save(source, settings, shrunk)
     if shrunk.is_rare:
         screen.prose(
@@ -157,6 +141,27 @@ def conclude(
     lines = {"report": str(saved.folder / run_files.REPORT), "next": step}
     console.print_result(replace(last, path=str(saved.folder)), lines, verbose=verbose)
     return exits.INTERRUPTED if shrunk.interrupted else exits.VALID
+
+
+def _print_schedule(source: inputs.Input, settings: Settings, shrunk: Shrunk) -> None:
+    left = shrunk.schedule.events
+    instead = dict(zip(map(id, left), shrunk.instead, strict=False))
+    for event in sorted(left, key=lambda e: (e.time, e.order))[:LISTED_MAX]:
+        screen.prose(f"    {event.time / 1e9:7.3f} s  {words(event, shrunk.schedule)}")
+        if id(event) in instead:
+            screen.prose(f"{'':15}without it {instead[id(event)]}")
+    if len(left) > LISTED_MAX:
+        screen.prose(f"    and {len(left) - LISTED_MAX} more")
+    for name, value in read_tuning(shrunk.schedule).items():
+        screen.prose(f"    with the option {name} = {value}")
+    if settings.nodes < source.settings.nodes:
+        screen.prose(f"    on {count(settings.nodes, 'node')} instead of {source.settings.nodes}")
+    if pins := shrunk.schedule.pins:
+        screen.prose(
+            "    new seeds have missed the failure twice, so attempts keep these choices of its seed:"
+        )
+        for line in pins.describe():
+            screen.prose(f"{'':8}{line}")
 
 
 def words(event: TimedOp | TimedFault, schedule: Schedule) -> str:

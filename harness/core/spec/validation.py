@@ -106,7 +106,7 @@ def _find_base_with_own_checks(kind: type) -> type | None:
     return None
 
 
-def _of_faults(test: Test) -> Iterator[str]:
+def _of_faults(test: Test) -> Iterator[str]:  # noqa: PLR0912  a flat list of independent rules
     database, world, families = test.database, test.world, set(test.families)
     refused = declaration.list_refused_faults(database)
     if excluded := [f"{family} ({refused[family]})" for family in test.needed_families if family in refused]:

@@ -124,7 +124,7 @@ class SimLoop(asyncio.BaseEventLoop):
         for fn, args in backlog:
             heappush(self.heap, (self.now_ns, self._urgent(), fn, args, gate))
 
-    def drive(self) -> None:  # noqa: PLR0915 # the hot path: another function call for each event would be noticeable
+    def drive(self) -> None:  # noqa: PLR0912, PLR0915 # the hot path: another function call for each event would be noticeable
         """Runs until a callback calls `stop` or no event is left. Raises NoProgress in a storm of events."""
         heap, ready, pop = self.heap, self.ready, heappop
         popleft = ready.popleft
