@@ -129,7 +129,9 @@ class Rotation:
             self._gap = self._span(AMID_FAILOVER)
         crash, returns_first = None, False
         with_leader = activity == WRITES and not self._is("follower", 4)
-        if self._recovered or (self._crashes and self._is("crash", 2)):
+        # File errors and stops take half of the crashes amid writes, so these turns get more (`log-rewritten-in-place`).
+        is_extra = is_at_moment and activity == WRITES and self._is("more", 2)
+        if self._recovered or (self._crashes and (is_extra or self._is("crash", 2))):
             pivot = self._recovered or self._pick_node(activity == WRITES and self._is("leader-crashes", 6))
             self._add(crash := self._crash(pivot, activity if is_at_moment else ""))
             self._gap = ARRIVAL
