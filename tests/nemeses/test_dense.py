@@ -9,6 +9,7 @@ from sunder.nemeses.disk import HANGS, SlowFsync
 from sunder.nemeses.failpoint import StopAtFailpoint
 from sunder.nemeses.fault import Disruption, Kill, Partition, Settle, tag_of
 from sunder.nemeses.plan import Scope, plan_parts
+from sunder.nemeses.rotation import Rotation
 from sunder.nemeses.schedule import TimedFault, split_round
 from sunder.nemeses.target import RECEIVER, nodes_in
 
@@ -81,6 +82,13 @@ def test_faults_on_clocks_keep_failpoints_out_of_rotations_only_on_real_nodes() 
     for sees_calls in (True, False):
         activities = {getattr(each.fault, "during", "") for each in plan("clock", sees_calls=sees_calls)}
         assert ("writes" in activities) == sees_calls
+
+
+def test_most_turns_amid_writes_crash_their_pivot_at_a_failpoint() -> None:
+    scope = Scope(nodes=NODES, leader=True)
+    rotations = (Rotation(scope, ("pause", "kill"), True, Draws(seed), SECOND, SECOND) for seed in range(100))
+    turns = [step.fault for each in rotations for step in each.plan(0)[:-1] if step.awaits_write_ns]
+    assert sum(each.family == "failpoint" for each in turns) > 0.6 * len(turns)
 
 
 def test_after_errors_of_the_disk_every_run_ends_with_a_power_loss() -> None:
