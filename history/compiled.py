@@ -65,6 +65,7 @@ _HEAD_BYTES = 4096
 _SAMPLE_BYTES = 1024 * 1024
 
 COMPILING = "compiling the checkers for large histories; this takes half a minute, but only once"
+MISSING = "this history is large, so judging it is slow: the extra `large` makes it faster (pip install -e '.[large]')"
 UNCACHED = "compiled code cannot be cached, so every command will compile it again"
 
 
@@ -96,10 +97,11 @@ def has_cached_kernels() -> bool:
 
 @cache
 def available() -> bool:
-    """Whether numba works here. If it does not, even large histories are judged in ordinary Python."""
+    """Whether numba works here. If it does not, says once what to install, and ordinary Python judges the history."""
     try:
         import numba as _  # noqa: F401, PLC0415  costs most of a second  # pyright: ignore[reportMissingTypeStubs]
     except (ImportError, OSError):  # OSError: numba's native library cannot be loaded
+        _report_once(MISSING)
         return False
     return True
 

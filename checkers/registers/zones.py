@@ -30,7 +30,7 @@ from sunder.history.columns import (
     Columns,
     Int64,
 )
-from sunder.history.compiled import NoColumns
+from sunder.history.compiled import NoColumns, available
 from sunder.history.history import History, Operation
 from sunder.history.op import Op
 
@@ -103,7 +103,7 @@ def find_undecided_keys(history: History, guarantee: RegisterGuarantee) -> Undec
 
 def _first_alike(calls: _Calls, history: History) -> Int64:
     """Returns, for each call, the first call with the same key and value."""
-    if history.suits_kernels:
+    if history.suits_kernels and available():
         from sunder.checkers.kernels import id_table  # noqa: PLC0415  loads numba, which small histories do not need
 
         return id_table(calls.key.astype(np.int32), calls.value)[1]

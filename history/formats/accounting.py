@@ -69,7 +69,10 @@ def _list_words(value: Any, name: Any = None) -> Iterator[tuple[Any, str]]:
             items = cast("list[Any]", value)
             is_collection = len(items) > ITEMS_MAX and _SINGLE.issuperset(map(type, items))
             for each in items[:ITEMS_MAX] if is_collection else items:
-                yield from _list_words(each, name)
+                if type(each) is int:  # most parts are, and the general case would take half of all reading
+                    yield name, str(abs(each))
+                else:
+                    yield from _list_words(each, name)
         case Tagged():
             yield from _list_words(value.value, name)
         case _:

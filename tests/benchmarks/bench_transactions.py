@@ -111,7 +111,7 @@ def measure(words: list[str]) -> tuple[float, float]:
 
 def main() -> None:
     parser = argparse.ArgumentParser()
-    parser.add_argument("operations", nargs="?", type=int, default=1_000_000)
+    parser.add_argument("operations", nargs="?", type=int, default=100_000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--workload", choices=("append", "wr", "register"), default="append")
     arguments = parser.parse_args()

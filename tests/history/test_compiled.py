@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import ast
+import json
 import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from commands import python
 
 from sunder.history import compiled
 
@@ -121,3 +123,24 @@ def test_only_the_public_interface_of_numba_is_used() -> None:
     names = [node.attr for node in nodes if isinstance(node, ast.Attribute)]
     names += [node.arg or "" for node in nodes if isinstance(node, ast.keyword)]
     assert [name for name in names if name == "core" or (name[:1] == "_" and name[:2] != "__")] == []
+
+
+WITHOUT_NUMBA = """
+import sys
+sys.modules["numba"] = None
+from sunder.checkers.registers import linearizability
+from sunder.history import compiled
+from sunder.__main__ import main
+compiled.worthwhile = lambda events: True
+linearizability.QUICK_STATES_MAX = -100  # as if the history were hard, too
+sys.exit(main())
+"""
+
+
+def test_without_numba_a_large_history_is_judged_and_names_the_extra(tmp_path: Path) -> None:
+    calls = [("write", 1), ("write", 2), ("read", 1)]
+    events = [{"process": 0, "type": kind, "f": f, "value": v} for f, v in calls for kind in ("invoke", "ok")]
+    (tmp_path / "history.json").write_text(json.dumps(events))
+    done = python("-c", WITHOUT_NUMBA, "check", "history.json", at=tmp_path)
+    assert done.stdout.startswith("INVALID"), done.stdout + done.stderr
+    assert done.stderr.count("'.[large]'") == 1
