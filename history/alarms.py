@@ -37,10 +37,11 @@ SHELL_NOTICE = (
 """Matches what a shell or a supervisor prints when its child has died of a fatal signal."""
 
 FILE_ERROR_TEXT = re.compile(
-    r"input/output error|\bi/?o error|no space left|too many open files|no file descriptors|\bE(?:IO|NOSPC|MFILE)\b",
+    r"input/output error|\bi/?o error|no space left|too many open files|no file descriptors|\bE(?:IO|NOSPC|MFILE)\b"
+    r"|\berrno\W{0,3}(?:5|24|28)\b",
     re.IGNORECASE,
 )
-"""Matches the names and texts of the file errors that sunder injects."""
+"""Matches the names, numbers and texts of the file errors that sunder injects."""
 
 CONTROL = "sunder wrote this line to test that it can read the log"
 CONTROL_LINE = f'{{"msg": "{CONTROL}"}}'

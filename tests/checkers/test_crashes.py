@@ -166,15 +166,28 @@ def test_a_file_error_explains_only_an_assertion_that_names_it(
         assert verdict.valid is (Valid.VALID if is_expected else Valid.INVALID)
 
 
-@pytest.mark.parametrize("length", [210, 400, 2000])
+FRAMES = "\n\tat db.Log.sync(Log.java:7)" * 35
+
+
 @pytest.mark.parametrize(
-    ("end", "valid"), [("no quorum", Valid.INVALID), ("Input/output error", Valid.VALID)]
+    "report",
+    [
+        *(f"Assertion failed: {'x' * length}: CAUSE in the log" for length in (210, 2000)),
+        '{"msg": "Fatal assertion", "attr": {"error": "CAUSE"}}',
+        f"java.lang.AssertionError: sync{FRAMES}\nCaused by: java.io.IOException: CAUSE{FRAMES}",
+    ],
+    ids=["long", "longer", "json", "java"],
 )
-def test_a_long_assertion_must_name_the_file_error_too(length: int, end: str, valid: Valid) -> None:
-    [found] = scan(Output(f"Assertion failed: {'x' * length}: {end} in the log\n")).matches
+@pytest.mark.parametrize(
+    ("end", "valid"),
+    [("no quorum", Valid.INVALID), ("Input/output error", Valid.VALID), ("errno=5", Valid.VALID)],
+)
+def test_a_long_assertion_must_name_the_file_error_too(report: str, end: str, valid: Valid) -> None:
+    [found] = scan(Output(report.replace("CAUSE", end))).matches
+    found = msgspec.structs.replace(logged(2.6, found.text, found.kind), trace=found.trace)
     seen = {"injected_ns": 5 * SECOND // 2, "after": {"reached": "before sync log"}}
     faults: list[Fault] = [(2, "error-at-failpoint", "failpoint", seen), *RESTARTS]
-    for verdict in verdicts(run([ended(2.6)], [logged(2.6, found.text, found.kind)], faults)):
+    for verdict in verdicts(run([ended(2.6)], [found], faults)):
         assert verdict.valid is valid
 
 

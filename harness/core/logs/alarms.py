@@ -515,6 +515,9 @@ class _Log:
         trace = [clean_text(line.expandtabs(4)) for line in report.lines]
         if len(trace) > TRACE_LINES_MAX:  # some languages name the error first, and others last
             trace[TRACE_LINES_MAX - LAST_LINES - 1 : -LAST_LINES] = ["..."]
+        error = FILE_ERROR_TEXT.search("\n".join(self._lines[report.first : report.end]))
+        if error and trace and not any(map(FILE_ERROR_TEXT.search, trace)):
+            trace.append(f"… {error[0]}")  # it was in a part that is not kept, and may explain the alarm
         return Match(
             report.first + 1,
             report.kind,
@@ -647,7 +650,7 @@ def _unwrap_line(line: str) -> list[str]:
 
 def _shorten(line: str) -> Iterator[str]:
     """Yields the beginning of a line, and the first later piece that has an alarm."""
-    yield _cut(line, LINE_MAX)
+    yield line[:LINE_MAX]
     for start in range(LINE_MAX // 2, len(line) - LINE_MAX // 2, LINE_MAX // 2):
         piece = f"…{line[start : start + LINE_MAX]}…"
         for pattern in _ALARMS.values() if _SIGN.search(piece.lower()) else ():
