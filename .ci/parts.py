@@ -60,7 +60,7 @@ RUN = (
     Part(
         "lint",
         "linters",
-        ("ruff check .", "ruff format --check .", "lint-imports --config .ci/imports.toml", "deptry ."),
+        ("ruff check .", "ruff format --check .", "lint-imports .ci/imports.toml", "deptry ."),
         "tools",
     ),
     Part("types", "pyright", ("pyright --threads $(nproc)",), "tools"),

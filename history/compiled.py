@@ -55,7 +55,7 @@ KERNEL_SOURCES = (
 TRANSACTION_EVENTS = 3
 """The number of simple events that take as long to judge as one event of a transaction."""
 
-_TRANSACTION = re.compile(rb'"f"\s*:\s*":?txn"|:f\s+:txn')
+_TRANSACTION = re.compile(rb'"f"\s*:\s*":?txn"')
 
 CACHE_BYTES = 8 << 20
 """The room that the cache needs. The kernels for transactions and registers take 3 MB."""
@@ -65,7 +65,7 @@ _HEAD_BYTES = 4096
 _SAMPLE_BYTES = 1024 * 1024
 
 COMPILING = "compiling the checkers for large histories; this takes half a minute, but only once"
-MISSING = "this history is large, so judging it is slow: the extra `large` makes it faster (pip install -e '.[large]')"
+MISSING = "this history is large: sunder's extra `large` judges it faster (in a checkout: pip install -e '.[large]')"
 UNCACHED = "compiled code cannot be cached, so every command will compile it again"
 
 

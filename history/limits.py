@@ -11,8 +11,8 @@ from typing import Any, BinaryIO
 from sunder.history.history import Malformed
 
 HISTORY_BYTES_MAX = 4 << 30
-"""The maximum size of a history from another tool, both before and after unpacking. Judging a history takes three to
-ten times its size in memory. The option `--memory` limits this memory."""
+"""The maximum size of a history from another tool, both before and after unpacking. Judging a history takes ten
+times its size or more in memory. The option `--memory` limits this memory."""
 
 STORED_BYTES_MAX = 256 << 20
 """The maximum size of a file in a run folder, except for the history."""

@@ -1,4 +1,4 @@
-"""Checks that every benchmark can still be imported, because only `.ci/measure` runs them."""
+"""Checks that every benchmark can still be imported, because they rarely run."""
 
 from __future__ import annotations
 

@@ -140,7 +140,7 @@ class Queue(Checker):
 def _group_by_value(
     ops: list[Operation], old: Counter[Any], *, repeats: bool
 ) -> tuple[dict[Any, list[Operation]], dict[Any, list[Operation]]]:
-    """Returns the sends and the deliveries of each value. Deliveries of `old` messages are only subtracted there."""
+    """Returns the sends and the deliveries of each value. Removes delivered messages from `old`, and leaves them out."""
     sends, takes = defaultdict[Any, list[Operation]](list), defaultdict[Any, list[Operation]](list)
     for op in ops:
         if op.f == "enqueue":

@@ -39,7 +39,7 @@ WORLDS = Registry[type[World]](
         "lockstep": "sunder.harness.worlds.lockstep.world:Lockstep",
     },
 )
-"""Two worlds send a test to another process as settings. They import this folder, so it loads them as it loads a plugin."""
+"""Docker and Lockstep are loaded by name, because they import this folder: they send a test to another process as settings."""
 
 
 def find_world(name: str) -> type[World]:

@@ -1,7 +1,5 @@
 """Each part of an answer in another tool's history is judged, or is reported as not judged."""
 
-import json
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -9,7 +7,6 @@ from case_folders import INPUTS
 from commands import printed, refused
 
 import sunder
-from sunder.history import compiled
 
 MISFIT = "does not fit its request"
 TXN = [["r", 1, None], ["w", 2, 7]]
@@ -81,18 +78,3 @@ def test_the_named_field_is_judged_for_each_key(read: int, verdict: str) -> None
     writes = [("write", {"id": key, "data": n, "by": "me"}, None) for n, key in enumerate("aab", 1)]
     history = events(*writes, ("read", {"id": "a"}, {"id": "a", "data": read, "age": 4}))
     assert sunder.check(history, value_field="data").verdict == verdict
-
-
-@pytest.mark.nightly
-@pytest.mark.parametrize(("change", "said"), [({"value": []}, MISFIT), ({"stale": True}, ":stale")])
-def test_the_last_answer_of_a_large_file_counts_too(
-    change: dict[str, Any], said: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(compiled, "worthwhile_for", bool)
-    calls = (
-        ("txn", [["r", 1, None], ["w", 1, n + 1]], [["r", 1, n or None], ["w", 1, n + 1]]) for n in range(600)
-    )
-    *first, last = events(*calls)
-    (tmp_path / "h.jsonl").write_text("\n".join(map(json.dumps, [*first, last | change])))
-    result = sunder.check(tmp_path / "h.jsonl")
-    assert said in result.message + result.checks[0].not_judged

@@ -34,7 +34,7 @@ class NodeLogs:
 
     async def collect(self) -> None:
         """Copies all logs for the last time."""
-        await asyncio.gather(*map(self._provider.collect, self._list_names()))
+        await asyncio.gather(*(self._provider.collect(name) for name in self._list_names()))
 
     def read_all(self, watched: Mapping[str, RunningNode]) -> dict[str, str]:
         """Returns the text of each log, by the name under which a run saves it."""

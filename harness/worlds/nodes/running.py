@@ -411,9 +411,8 @@ class NodesWorld:
         for each in self._injector.mechanisms:
             if family in each.families:
                 return each.supported[family]
-        always = (
-            {each.family: each for each in ALWAYS} if self._injector.mechanisms else {}
-        )  # the nodes have started
+        has_started = bool(self._injector.mechanisms)
+        always = {each.family: each for each in ALWAYS if has_started}
         return always.get(family) or self.provider.support(family)
 
     async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:

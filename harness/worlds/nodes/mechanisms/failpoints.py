@@ -188,7 +188,7 @@ class Failpoints(Mechanism):
     def _get_catalog(self, fault: FailpointFault, activity: str) -> Catalog:
         if fault.failpoint != ANY_MOMENT:
             return self._catalogs[activity]
-        # These two test no crash, so they must not use up the turns of the rare moments (`log-rewritten-in-place`).
+        # File errors and stops must not use up the turns that crashes get at rare moments (`log-rewritten-in-place`).
         outcome = type(fault) if isinstance(fault, ErrorAtFailpoint | StopAtFailpoint) else None
         return self._moments[activity, outcome]
 
