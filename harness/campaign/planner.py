@@ -149,13 +149,14 @@ class Planner:
             self._listed[world] = deque(each for each in jobs if each[1] not in labels)
 
     def _choose_configuration(self, full: Collection[str]) -> str | None:
-        """Returns the configuration that is furthest behind its share of the time."""
+        """Returns the configuration that is furthest behind its share of the time. The largest share begins."""
         usual = (1 + sum(self._seconds.values())) / (1 + self._ended.total())
 
-        def weigh(label: str) -> float:
+        def weigh(label: str) -> tuple[float, float]:
             s, ended = self.configurations[label], self._ended[label]
             mean = self._seconds[label] / ended if ended else usual
-            return self._begun[label] * mean / self.plan.shares[s.world, s.workload]
+            share = self.plan.shares[s.world, s.workload]
+            return self._begun[label] * mean / share, -share
 
         worlds = {
             each: find_world(self.configurations[each].world) for each in sorted(self._seeds, key=weigh)
@@ -206,7 +207,9 @@ class Planner:
         if not is_free:
             return s
         hits, draw = self._hits[FAULT], Draws(s.seed or 0, "missing")
-        known = [each for each in list_families(s) if each in hits and each not in (*s.nemesis, *suspects)]
+        # A family that needs several nodes must not rule out the jobs with a single one (etcd #14370).
+        possible = list_families(replace(s, nodes=draw_settings(s).nodes))
+        known = [each for each in possible if each in hits and each not in (*s.nemesis, *suspects)]
         known.sort(key=lambda each: ((1 + hits[each] + self._tries[each]) / SHARES.get(each, 1), draw(each)))
         missing = [each for each in known if not hits[each] and self._tries[each] < TRIES_MAX][
             :FAMILIES_ADDED

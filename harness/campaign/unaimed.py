@@ -28,7 +28,8 @@ DENSE_ELECTIONS, REAL_ELECTIONS = 80, 40
 shorter one lets the campaign try more settings."""
 
 SHORT_BUDGET_ATTEMPTS = 60
-"""If the budget has room for fewer short runs, jobs in simulated time are half as long, so that several fit."""
+"""If the budget has room for fewer short runs, jobs in simulated time are half as long, so that several fit. Workloads
+with small shares get down to half of that, because their first jobs alone would use up the budget."""
 
 REAL_SHARE, REAL_SEEDS_MIN = 0.1, 3
 """The share of the budget for jobs in real time, if the others simulate it. One seed alone often misses a fault."""
@@ -77,7 +78,8 @@ def make_plan(
             tell(
                 f"most jobs run {main.where}, and a tenth of the time goes to jobs {real.where}, for the real kernel and its TCP"
             )
-    parts = [_write_part(each, header.get("defaults", {}), budget) for each, _ in shares]
+    largest = max(share for _, share in shares)
+    parts = [_write_part(each, header.get("defaults", {}), budget, share / largest) for each, share in shares]
     defaults = {"system": system, "nemesis": ALL, "vary": ALL, **header.get("defaults", {})}
     content = {**header, "defaults": defaults, "budget": budget, "parts": parts}
     plan = config.plan(content, name=system, source=system, **own)
@@ -156,23 +158,27 @@ def _divide(configurations: Sequence[Settings], share: float) -> list[tuple[Sett
     return [(each, share * WORKLOADS[each.workload].campaign_weight / total) for each in configurations]
 
 
-def _write_part(settings: Settings, chosen: Mapping[str, Any], budget: str) -> dict[str, Any]:
+def _write_part(settings: Settings, chosen: Mapping[str, Any], budget: str, weight: float) -> dict[str, Any]:
     """Returns a part of a campaign file. The user's `chosen` settings stay."""
     measures_outages = settings.outage_max_seconds or "outage_max" in chosen  # dense rounds cannot do that
-    seconds = _plan_seconds(settings, config.budget_of(budget))
+    seconds = _plan_seconds(settings, config.budget_of(budget), weight)
     own = {"time": f"{seconds:g}s", "dense": None if measures_outages else True}
     defaults = {key: value for key, value in own.items() if key not in chosen}
     return {"workloads": settings.workload, "worlds": settings.world, "defaults": defaults}
 
 
-def _plan_seconds(settings: Settings, budget_seconds: float = math.inf) -> float:
-    """Returns the length of a job. In real time, a job mostly waits. In simulated time, it pays for each call."""
+def _plan_seconds(settings: Settings, budget_seconds: float = math.inf, weight: float = 1) -> float:
+    """Returns the length of a job. In real time, a job mostly waits. In simulated time, it pays for each call.
+
+    `weight` is its share of the time, divided by the largest share.
+    """
     test = make_test(settings)
     election_seconds = test.election_ns / 1e9
     if not test.world.deterministic:
         return REAL_ELECTIONS * election_seconds
     seconds = DENSE_ELECTIONS / min(3, test.workload.calls_per_operation) * election_seconds
-    return seconds / 2 if budget_seconds < SHORT_BUDGET_ATTEMPTS * test.world.attempt_seconds else seconds
+    is_short = budget_seconds < SHORT_BUDGET_ATTEMPTS * test.world.attempt_seconds
+    return seconds / 2 * max(weight, 0.5) if is_short else seconds
 
 
 def _is_heavy(settings: Settings) -> bool:

@@ -64,6 +64,26 @@ def test_later_jobs_get_the_family_that_has_had_the_fewest_effects() -> None:
     assert all(has_it[1:])
 
 
+def test_a_lagging_family_does_not_rule_out_single_nodes() -> None:
+    effects = {"fault": {"partition": 1, "kill": 600}}
+    etcd = {"system": "etcd", "nemesis": "all", "vary": "nodes", "dense": True}
+    plan = config.plan(
+        {"workloads": "register", "worlds": "lockstep", "defaults": etcd}, name="a", source="a"
+    )
+    planner, sizes = Planner(replace(plan, shares={("lockstep", "register"): 1}), 9, [], Counter()), []
+    while len(sizes) < 11 and (job := planner.choose(())):
+        planner.add(replace(passes(job), coverage=effects))
+        sizes.append(job.settings.nodes)
+    assert 1 in sizes[1:]
+
+
+def test_a_short_search_begins_with_its_largest_share_and_shortens_the_others() -> None:
+    plan = unaimed.make_plan("etcd", "5m", "lockstep", lambda _: None)
+    seconds = {each.workload: each.time_seconds for each in plan.configurations}
+    assert (job := Planner(plan, 1, [], Counter()).choose(())) and job.settings.workload == "watch"
+    assert seconds["watch"] == 2 * seconds["lock"]
+
+
 def test_shrink_true_means_the_default() -> None:
     plan = config.plan({"workloads": "cart", "shrink": True}, name="a", source="a.yaml")
     assert (plan.shrinks, plan.shrink_seconds) == (True, None)
