@@ -262,7 +262,7 @@ def describe_rest(runs: Sequence[Run], totals: Mapping[str, Counter[str]]) -> st
 def write_pages(runs: Sequence[Run], totals: Mapping[str, Counter[str]], top: Path) -> None:
     score = describe_score(runs)
     for name, text in (
-        ("README.md", score.partition("\n")[0]),
+        ("README.md", score),
         ("docs/reference/score.md", f"{score}\n\n{describe_rest(runs, totals)}"),
     ):
         before, _, rest = (top / name).read_text("utf-8").partition("<!-- unaimed -->\n")
