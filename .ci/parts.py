@@ -234,7 +234,7 @@ MEASURE = (
         "score",
         "the planted and the published bugs that sunder finds; rewrites the scores in README.md and docs/",
         (
-            "python tests/scores.py",
+            "python tests/support/scores.py",
             *benchmarks(
                 "bench_from_outside.py",
                 'bench_search.py "$CI_FOLDER/search"',

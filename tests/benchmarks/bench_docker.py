@@ -18,7 +18,7 @@ from pathlib import Path
 
 # A script can import only from its own folder. So add the repository and the helpers of the tests.
 sys.path.insert(0, str(Path(__file__).parents[2]))
-sys.path.insert(0, str(Path(__file__).parents[1]))
+sys.path.insert(0, str(Path(__file__).parents[1] / "support"))
 
 from containers import contained
 

@@ -20,7 +20,7 @@ from time import process_time
 from typing import Any
 
 sys.path[:0] = [
-    str(Path(__file__).parents[1]),
+    str(Path(__file__).parents[1] / "support"),
     str(Path(__file__).parents[2]),
     str(Path(__file__).parents[1] / "store"),
 ]

@@ -193,7 +193,7 @@ def test_a_step_that_hangs_is_ended_and_fails_the_run(repository: Repository) ->
 
 
 def test_a_measurement_keeps_its_figures_and_fails_with_a_benchmark(repository: Repository) -> None:
-    repository.write("tests/scores.py", "print('7 of 9')")
+    repository.write("tests/support/scores.py", "print('7 of 9')")
     assert "\n1 passed, 5 failed" in repository.run(".ci/measure score", 1)
     [log] = repository.top.glob("build/measurements/*/score.log")
     assert "7 of 9" in log.read_text()

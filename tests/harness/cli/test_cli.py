@@ -419,7 +419,7 @@ def test_a_closed_output_pipe_is_no_error(tmp_path: Path, words: str) -> None:
 def test_the_generated_tables_in_the_docs_are_up_to_date(page: Path) -> None:
     text = page.read_text("utf-8")
     assert "<!-- end -->" in text
-    assert text == reference.rewritten(text), "run `python tests/reference.py`"
+    assert text == reference.rewritten(text), "run `python tests/support/reference.py`"
 
 
 def test_commands_are_documented_with_every_option() -> None:

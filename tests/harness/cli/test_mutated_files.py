@@ -1,4 +1,4 @@
-"""Runs sunder's commands on a thousand damaged files. `python tests/mutated_files.py` does the same for longer."""
+"""Runs sunder's commands on a thousand damaged files. `python tests/support/mutated_files.py` does the same for longer."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from commands import TESTS
 
 from examples import FRESH
 
-MUTATOR = TESTS / "mutated_files.py"
+MUTATOR = TESTS / "support/mutated_files.py"
 
 
 @pytest.mark.nightly

@@ -117,7 +117,7 @@ def ask(world: NodesWorld, node: str, text: str) -> int:
 
 def write_client(folder: Path) -> None:
     (folder / "client.py").write_text(
-        f"import sys; sys.path.append({str(TESTS)!r})\nimport foreign_image\n"
+        f"import sys; sys.path.append({str(TESTS / 'support')!r})\nimport foreign_image\n"
         f"class Own(foreign_image.Client): port = {PORT}\n"
     )
 

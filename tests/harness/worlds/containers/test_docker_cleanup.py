@@ -55,7 +55,15 @@ class Owner:
     def __init__(self, folder: Path) -> None:
         tag = node_image()
         self.folder = folder
-        command = [sys.executable, "-c", RUNS, str(folder), str(stub_store(folder)), tag, str(TESTS)]
+        command = [
+            sys.executable,
+            "-c",
+            RUNS,
+            str(folder),
+            str(stub_store(folder)),
+            tag,
+            str(TESTS / "support"),
+        ]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         self.run_id = self.line()
         assert self.run_id, self.process.communicate()[1]
@@ -241,7 +249,7 @@ def test_containers_that_should_keep_running_are_removed_only_on_request(tmp_pat
     program = RUNS.replace("code=code)", "code=code, leave_running=True)").replace(
         "await world.sleep(60_000_000_000)", ""
     )
-    arguments = [str(tmp_path), str(stub_store(tmp_path)), node_image(), str(TESTS)]
+    arguments = [str(tmp_path), str(stub_store(tmp_path)), node_image(), str(TESTS / "support")]
     command = [sys.executable, "-c", program, *arguments]
     left = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()[0]
     with docker_engine() as client:

@@ -76,7 +76,14 @@ except KeyboardInterrupt:
 @contextlib.contextmanager
 def another_harness(lent: Hosts, folder: Path) -> Iterator[subprocess.Popen[str]]:
     """Another process with a run on two hosts. One node is paused, and there is a partition."""
-    command = [sys.executable, "-c", RUNS, str(TESTS), str(folder / "other"), str(stub_store(folder))]
+    command = [
+        sys.executable,
+        "-c",
+        RUNS,
+        str(TESTS / "support"),
+        str(folder / "other"),
+        str(stub_store(folder)),
+    ]
     process = subprocess.Popen([*command, str(lent.written(2))], stdout=subprocess.PIPE, text=True)
     try:
         assert process.stdout is not None

@@ -168,7 +168,7 @@ def test_the_program_ends_with_its_shell(world: NodesWorld, run: Run[Any]) -> No
 def test_links_heal_after_kill_9_of_the_harness(tmp_path: Path) -> None:
     command = [sys.executable, "-c", IMPAIRS, str(tmp_path), str(stub_store(tmp_path)), node_image()]
     harness = subprocess.Popen(
-        [*command, str(TESTS)], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+        [*command, str(TESTS / "support")], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     )
     assert harness.stdout is not None
     run_of = harness.stdout.readline().strip()

@@ -63,7 +63,7 @@ def eventful(seed: int = 1, *, extra: bool = False) -> SimWorld:
 
 
 def in_another_process(hash_seed: str) -> str:
-    path = os.pathsep.join([str(Path(__file__).parent), str(TESTS / "harness"), str(TESTS)])
+    path = os.pathsep.join([str(Path(__file__).parent), str(TESTS / "harness"), str(TESTS / "support")])
     code = "from test_sim_determinism import eventful; w = eventful(); print(w.trace.hash, w.logs())"
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": path}
     done = subprocess.run(

@@ -301,7 +301,7 @@ def test_a_simulated_run_loads_no_code_for_real_nodes() -> None:
 
 @pytest.mark.slow
 def test_a_script_in_the_folder_above_a_clone_imports_the_package(tmp_path: Path) -> None:
-    (tmp_path / "sunder").symlink_to(Path(__file__).parents[1])
+    (tmp_path / "sunder").symlink_to(Path(__file__).parents[2])
     script = (
         "import sunder; from sunder.workloads import REGISTER; print(sunder.Test.__name__, sunder.__file__)"
     )
@@ -311,5 +311,5 @@ def test_a_script_in_the_folder_above_a_clone_imports_the_package(tmp_path: Path
 
 def test_pytest_can_import_a_clone_whose_name_is_no_identifier() -> None:
     """In a folder such as `sunder-main`, pytest imports the topmost `__init__.py` as the module `__init__`."""
-    done = python("-c", "import __init__", at=Path(__file__).parents[1])
+    done = python("-c", "import __init__", at=Path(__file__).parents[2])
     assert done.returncode == 0, done.stderr

@@ -5,7 +5,7 @@ import shutil
 from collections import Counter
 from pathlib import Path
 
-TOP = Path(__file__).parents[1]
+TOP = Path(__file__).parents[2]
 
 
 def test_the_pages_count_the_campaigns_that_found_each_bug_and_say_what_the_others_lack(

@@ -1,4 +1,4 @@
-"""Writes the tables and the JSON schema in docs/ from the code: `python tests/reference.py`."""
+"""Writes the tables and the JSON schema in docs/ from the code: `python tests/support/reference.py`."""
 
 from __future__ import annotations
 

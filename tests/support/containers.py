@@ -19,7 +19,7 @@ from sunder.harness.worlds.nodes.program import CODE, Program
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.store.config import Config
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 
 
 @cache

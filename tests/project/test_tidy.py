@@ -22,7 +22,7 @@ from sunder.nemeses.fault import FAMILIES
 from sunder.registry import Registry
 from sunder.workloads import WORKLOADS
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 ROOMS = ("harness", "lockstep", "machine", "workloads", "checkers", "nemeses", "history", "store")
 
 SHOWN = (".py", ".js", ".sh", ".txt", ".yaml")

@@ -1,4 +1,4 @@
-"""Measures which planted bugs the tests find, and updates the scores in docs/reference/planted-bugs.md: `python tests/scores.py`.
+"""Measures which planted bugs the tests find, and updates the scores in docs/reference/planted-bugs.md: `python tests/support/scores.py`.
 
 This takes some minutes. For each bug, runs the settings that should expose it until the right checker reports it.
 """

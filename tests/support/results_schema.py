@@ -12,7 +12,7 @@ from sunder.harness.judging.result import Attempts, Result
 from sunder.harness.results import output
 
 FILE = "results.schema.json"
-"""The file in docs/ that `tests/reference.py` writes."""
+"""The file in docs/ that `tests/support/reference.py` writes."""
 
 FORMS: dict[str, tuple[str, tuple[str, ...], dict[str, Any]]] = {
     "Saved": ("results.json in a run folder", output.SAVED, {"results": list[Verdict]}),

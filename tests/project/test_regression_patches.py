@@ -16,7 +16,7 @@ import pytest
 
 from sunder.harness.planted_bugs import apply, catalog
 
-FOLDER = Path(__file__).with_name("regressions")
+FOLDER = Path(__file__).parents[1] / "regressions"
 PATCHES = sorted(FOLDER.glob("*.patch"))
 
 

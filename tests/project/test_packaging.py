@@ -13,7 +13,7 @@ from unpublished import HUNT, needs_hunt, traces, traces_in
 
 from sunder.store import versions
 
-TOP = Path(__file__).resolve().parents[1]
+TOP = Path(__file__).resolve().parents[2]
 
 
 def test_modules_load_from_the_paths_that_git_and_debuggers_know() -> None:

@@ -11,7 +11,7 @@ from unpublished import needs_hunt, traces_in
 
 pytestmark = pytest.mark.browser
 
-SITE = Path(__file__).parents[1] / "build" / "site"
+SITE = Path(__file__).parents[2] / "build" / "site"
 
 
 @pytest.fixture(autouse=True)

@@ -1,6 +1,6 @@
 """Damages files of every format that sunder reads, and checks that its commands judge or refuse them, and do nothing else.
 
-    python tests/mutated_files.py --count 2000 --seed 1
+    python tests/support/mutated_files.py --count 2000 --seed 1
 
 An audit hook sees everything that the commands open, write, start or connect to. Each input is derived from the seed
 and its number, so `--only NUMBER` repeats one of them. Inputs that break a rule are kept.
@@ -30,8 +30,7 @@ from typing import Any
 
 import msgspec
 
-HERE = Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE))
+TESTS = Path(__file__).resolve().parents[1]
 
 from saved_runs import schedule_text  # noqa: E402  the path above leads to it
 
@@ -54,7 +53,7 @@ class Guard:
     """Records everything that the commands do outside of one folder. An audit hook lasts until the process ends."""
 
     READS = (
-        str(HERE.parent),
+        str(TESTS.parent),
         sys.prefix,
         sys.base_prefix,
         "/proc/",
@@ -263,7 +262,7 @@ class Samples:
     """The files that are mutated, and a run in the simulator."""
 
     def __init__(self, folder: Path) -> None:
-        golden = [*(HERE / "history" / "formats").rglob("*"), *(HERE / "checkers" / "golden").rglob("*")]
+        golden = [*(TESTS / "history" / "formats").rglob("*"), *(TESTS / "checkers" / "golden").rglob("*")]
         self.histories = [
             p for p in golden if p.is_file() and p.stat().st_size < 20_000 and p.name != "verdicts.json"
         ]

@@ -1,4 +1,4 @@
-"""Checks that histories of other projects get their published verdicts: `python tests/foreign_samples.py FOLDER`.
+"""Checks that histories of other projects get their published verdicts: `python tests/support/foreign_samples.py FOLDER`.
 
 This is no test, because we may not distribute these histories. The `manifest.json` in FOLDER lists the files of each subfolder
 under `sets`. Each file has its verdict under `linearizable` or `valid`. The exit code is 1 if a verdict differs.

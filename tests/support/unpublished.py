@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-HUNT = Path(__file__).resolve().parents[1] / "hunt"
+HUNT = Path(__file__).resolve().parents[2] / "hunt"
 
 needs_hunt = pytest.mark.skipif(not HUNT.is_dir(), reason="this copy has no unreported bugs")
 

@@ -1,6 +1,6 @@
 """Random histories of runs in windows, and the comparison of their two verdicts: in windows, and at once.
 
-    python tests/window_histories.py [COUNT]
+    python tests/support/window_histories.py [COUNT]
 
 A small database answers the operations. Sometimes it loses a write, answers from an old state, or invents a value. Auditors
 come on time, early, late, twice or never, and some clients use a window long after it has retired.

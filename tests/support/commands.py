@@ -15,7 +15,7 @@ from typing import NamedTuple
 from sunder.harness.cli.main import call
 from sunder.harness.common import exits
 
-TESTS = Path(__file__).parent
+TESTS = Path(__file__).parents[1]
 ROOT = TESTS.parent
 
 
