@@ -221,9 +221,10 @@ class ContainerShell(Remote):
         return ""
 
     async def _read(self, reader: asyncio.StreamReader) -> bytes:
-        # Each part of the output has a header. The last four bytes of the header are the length of the part.
+        """Commands print only to descriptor 1. Warnings from the shell's start can arrive in the middle of a reply."""
         header = await reader.readexactly(8)
-        return await reader.readexactly(int.from_bytes(header[4:], "big"))
+        part = await reader.readexactly(int.from_bytes(header[4:], "big"))
+        return part if header[0] == 1 else b""
 
 
 def start_command(client: Engine, container: str, command: list[str]) -> socket.socket:

@@ -9,11 +9,13 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from containers import node_image
 from local_shell import LocalShell
 from scenes import scene
 
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.spec.running_world import Reply
+from sunder.harness.worlds.containers.engine import ContainerShell, labels, new_run, open_engine
 from sunder.harness.worlds.nodes import remote
 from sunder.harness.worlds.nodes.remote import RemoteBroken, write_file
 
@@ -120,3 +122,17 @@ async def test_a_cancelled_command_ends_even_if_its_reply_arrives_at_the_same_mo
     running.cancel()
     with pytest.raises(asyncio.CancelledError):
         await asyncio.wait_for(running, 1)
+
+
+@pytest.mark.docker
+@scene(play)
+async def test_a_warning_from_the_start_of_a_shell_is_no_part_of_a_reply(_local: LocalShell) -> None:
+    """`mount` warns if the node's container has just exited."""
+    with open_engine() as client:
+        container = client.containers.run(node_image(), detach=True, labels=labels(new_run()))
+        start = ["bash", "-c", "echo warning >&2; exec bash"]
+        try:
+            with closing(ContainerShell("n1", client, container.id, lambda: start)) as shell:
+                assert await shell.run("sleep 0.1; echo one; echo two >&2") == (0, "one\ntwo\n")
+        finally:
+            container.remove(force=True)
