@@ -1,136 +1,192 @@
-"""The commands of CI: `.ci/run` before every landing, `.ci/night` for the other tests, and `.ci/measure` for figures."""
+"""Runs the parts of `.ci/run`, `.ci/night` or `.ci/measure`, and keeps their logs and a summary in build/ci.
+
+The exit code is 1 if a test fails, hangs or is skipped. Nothing is tried twice.
+
+Tests in containers mostly wait. So they run in one lane, and all other tests use the spare CPU in a second one.
+"""
 
 from __future__ import annotations
 
 import argparse
 import os
+import re
 import signal
+import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
+from threading import Event
+from typing import NamedTuple
+from xml.etree import ElementTree
 
-from execution import current_commit, run_part
-from parts import MEASURE, NIGHT, PARTS, ROOT, RUN, Part
-from summary import Result, clock, write_summary
+from parts import ROOT, TIERS, Part
 
-NIGHTS = ROOT / "build" / "nights"
+CLEAN_UP_SECONDS = 30
+"""How long an interrupted command may take to remove its containers."""
+
+GIVE_WAY = "renice -n 8 $$ >/dev/null; echo 8 2>/dev/null >/proc/self/autogroup; "
+"""Lowers the priority of a shell and its session, because real nodes must answer in time."""
+
+PROGRESS = re.compile(r"(?m)^(tests/\S+::.*|.* PASSED .*)\n")
+"""Matches the lines of a log that only say which test runs."""
+
+SLOWEST = 15
+
+interrupted = Event()
 
 
-def run(arguments: Sequence[str]) -> int:
-    """Runs the checks that every commit must pass. The exit code is 1 if a step fails or hangs."""
-    _, chosen = parse(make_parser("run", run.__doc__, RUN), arguments, RUN)
-    with tempfile.TemporaryDirectory() as folder:
-        return run_once("run", chosen, Path(folder))
+class Check(NamedTuple):
+    """A test or a command that has ended. It has passed if it has no problem."""
+
+    name: str
+    seconds: float
+    problem: str = ""
 
 
-def measure(arguments: Sequence[str]) -> int:
-    """Runs benchmarks and scores, which need a quiet machine. Each call has a folder in build/measurements."""
-    _, chosen = parse(make_parser("measure", measure.__doc__, MEASURE), arguments, MEASURE)
-    folder = make_folder(ROOT / "build" / "measurements")
+class Result(NamedTuple):
+    part: str
+    seconds: float
+    checks: Sequence[Check]
+
+    @property
+    def failures(self) -> list[Check]:
+        return [each for each in self.checks if each.problem]
+
+
+def main(tier: str, *arguments: str) -> int:
+    parts = choose_parts(tier, arguments)
+    # SIGINT too, because shells start background commands with it ignored. The tests would inherit this.
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda *_: interrupted.set())
+    (folder := ROOT / f"build/ci/{tier}-{datetime.now(UTC):%Y%m%dT%H%M%S}-{os.getpid()}").mkdir(parents=True)
     os.environ["CI_FOLDER"] = str(folder)
-    return run_once("measure", chosen, folder)
+    commit, began = subprocess.getoutput("git describe --always --dirty '--exclude=*'"), time.monotonic()
+    results = run_parts(parts, folder, in_lanes=tier != "measure")
+    has_failed = any(each.failures for each in results)
+    outcome = f"has {'failed' if has_failed else 'passed'} on {commit}, in {clock(time.monotonic() - began)}"
+    summary = "\n".join([f"# .ci/{tier} {outcome}\n", *summarize(results)])
+    (folder / "summary.md").write_text(f"{summary}\n", "utf-8")
+    print(f"\n{summary}")
+    return int(has_failed)
 
 
-def run_once(command: str, parts: Sequence[Part], folder: Path) -> int:
-    began = time.monotonic()
-    results = [attempt(part, folder, began) for part in parts]
-    failed = any(result.status != "passed" for result in results)
-    print("\n" + write_summary(f".ci/{command} has {'failed' if failed else 'passed'}", results))
-    print(count_all(results))
-    return int(failed)
-
-
-def make_folder(parent: Path) -> Path:
-    (folder := parent / f"{datetime.now(UTC):%Y%m%dT%H%M%S.%f}"[:-3]).mkdir(parents=True)
-    return folder
-
-
-def night(arguments: Sequence[str]) -> int:
-    """Runs the tests that .ci/run leaves out. Each night has a folder in build/nights, with logs and summary.md.
-
-    The exit code is 1 unless every test of the chosen parts has passed.
-    """
-    parser = make_parser("night", night.__doc__, NIGHT)
-    parser.add_argument(
-        "--resume", action="store_true", help="continue the last night: run what has not passed"
-    )
-    options, chosen = parse(parser, arguments, NIGHT)
-    if not options.resume:
-        folder = make_folder(NIGHTS)
-    elif not (folder := max(NIGHTS.glob("2*"), default=None)):
-        parser.error(f"there is no night to resume in {NIGHTS}. Begin one without --resume.")
-    os.environ["CI_FOLDER"] = str(folder)
-    began = time.monotonic()
-    try:
-        for part in chosen:
-            before = Result.read(part.name, folder / f"{part.name}.jsonl")
-            # Another commit may have new tests.
-            if before.status != "passed" or current_commit() not in before.commits:
-                attempt(part, folder, began)
-                summarize_night(folder)
-    finally:
-        results = [result for result in summarize_night(folder) if PARTS[result.name] in chosen]
-        print(f"\n{(folder / 'summary.md').read_text('utf-8')}\nThis summary and the logs are in {folder}.")
-        print(count_all(results))
-    return int(any(result.status != "passed" for result in results))
-
-
-def summarize_night(folder: Path) -> list[Result]:
-    """Writes summary.md. Returns the results of all parts."""
-    results = [Result.read(part.name, folder / f"{part.name}.jsonl") for part in NIGHT]
-    title = f"The night of {datetime.fromisoformat(folder.name):%Y-%m-%d}"
-    (folder / "summary.md").write_text(write_summary(title, results), "utf-8")
-    return results
-
-
-def attempt(part: Part, folder: Path, began: float) -> Result:
-    """Runs a part within its own time limit."""
-    print(f"\n=== {part.name}: {part.description} (at {clock(time.monotonic() - began)})", flush=True)
-    run_part(part, folder, time.monotonic() + 60 * part.minutes_max)
-    result = Result.read(part.name, folder / f"{part.name}.jsonl")
-    print(f"=== {part.name}: {result.status} after {clock(result.seconds)}", flush=True)
-    return result
-
-
-def count_all(results: Sequence[Result]) -> str:
-    """Returns the closing line, which counts all tests and commands."""
-    outcomes = ("passed", "failed", "skipped")
-    return ", ".join(f"{sum(result.counts[each] for result in results)} {each}" for each in outcomes)
-
-
-def make_parser(name: str, description: str | None, parts: Sequence[Part]) -> argparse.ArgumentParser:
+def choose_parts(tier: str, arguments: Sequence[str]) -> list[Part]:
     parser = argparse.ArgumentParser(
-        prog=f".ci/{name}",
-        description=(description or "").replace("\n    ", "\n"),
-        epilog="parts:\n" + "\n".join(f"  {part.name:<18}{part.description}" for part in parts),
+        prog=f".ci/{tier}",
+        description=__doc__,
+        epilog="parts:\n" + "\n".join(f"  {part.name:<18}{part.description}" for part in TIERS[tier]),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("names", nargs="*", metavar="PART", help="run only these parts")
-    return parser
-
-
-def parse(
-    parser: argparse.ArgumentParser, arguments: Sequence[str], parts: Sequence[Part]
-) -> tuple[argparse.Namespace, list[Part]]:
-    """Returns the options, and the chosen parts in their usual order."""
-    options, known = parser.parse_intermixed_args(arguments), [part.name for part in parts]
-    if unknown := [name for name in options.names if name not in known]:
+    names, known = parser.parse_args(arguments).names, [part.name for part in TIERS[tier]]
+    if unknown := [name for name in names if name not in known]:
         parser.error(f"there is no part {unknown[0]!r}. Choose from: {', '.join(known)}.")
-    return options, [part for part in parts if part.name in (options.names or known)]
+    return [part for part in TIERS[tier] if part.name in (names or known)]
 
 
-def main(command: str, *arguments: str) -> int:
-    # SIGINT too, because shells start background commands with it ignored. The tests would inherit this.
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)
-    try:
-        return {"run": run, "night": night, "measure": measure}[command](arguments)
-    except KeyboardInterrupt:
-        print("Interrupted." + (" `.ci/night --resume` continues." if command == "night" else ""))
-        return 130
+def run_parts(parts: Sequence[Part], folder: Path, *, in_lanes: bool) -> list[Result]:
+    """Installs everything first, because a run in lockstep repeats only while the machine stays the same."""
+    needs = " ".join(sorted({need for part in parts for need in part.needs.split()}))
+    installation = Part("install", "what the parts need", commands=(f".ci/install {needs}",), minutes_max=60)
+    if (installed := run_part(installation, folder)).failures:
+        return [installed]
+    with ThreadPoolExecutor(1) as first, ThreadPoolExecutor(1) as second:
+        started = [
+            second.submit(run_part, part, folder, GIVE_WAY)
+            if in_lanes and not part.has_containers
+            else first.submit(run_part, part, folder)
+            for part in parts
+        ]
+        return [installed, *(each.result() for each in started)]
+
+
+def run_part(part: Part, folder: Path, prefix: str = "") -> Result:
+    """Runs each command, also after one has failed, and then the tests. Prints the log if something has failed."""
+    log, report, began = folder / f"{part.name}.log", folder / f"{part.name}.xml", time.monotonic()
+    print(f"=== {part.name}: {part.description} ({log.relative_to(ROOT)})", flush=True)
+
+    def run(command: str) -> Check:
+        start = time.monotonic()
+        problem = run_shell(prefix + command, log, began + 60 * part.minutes_max)
+        return Check(command, time.monotonic() - start, problem)
+
+    checks = [run("sunder image")] if part.has_containers else []
+    checks += map(run, part.commands)
+    if tests := part.tests:
+        selected = f'--part {part.name} {tests.path} --junitxml "$CI_FOLDER/{report.name}"'
+        problem = run(f"{tests.prefix} pytest -v {tests.options} {selected}").problem
+        checks += read_report(report) if report.exists() else []
+        checks += [Check(f"pytest --part {part.name}", 0, problem)] if problem else []
+    result = Result(part.name, time.monotonic() - began, checks)
+    if result.failures:
+        print(PROGRESS.sub("", log.read_text("utf-8", "replace")))
+    print(
+        f"=== {part.name}: {'failed' if result.failures else 'passed'} in {clock(result.seconds)}", flush=True
+    )
+    return result
+
+
+def run_shell(command: str, log: Path, deadline: float) -> str:
+    """Returns what went wrong, or an empty text. `deadline` is a time of `time.monotonic`."""
+    # The output goes to a file, because a server that the command leaves running would keep a pipe open.
+    with log.open("ab") as output:
+        if interrupted.is_set():
+            return "it was not begun"
+        words = ["bash", "-c", command]
+        process = subprocess.Popen(
+            words, cwd=ROOT, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
+        )
+    while process.poll() is None:
+        if interrupted.is_set() or time.monotonic() > deadline:
+            end_group(process)
+            return "it was interrupted" if interrupted.is_set() else "its time ran out"
+        time.sleep(0.1)
+    return f"exit code {process.returncode}" if process.returncode else ""
+
+
+def end_group(process: subprocess.Popen[bytes]) -> None:
+    end = time.monotonic() + CLEAN_UP_SECONDS
+    with suppress(ProcessLookupError):  # the last process of the group has ended
+        os.killpg(process.pid, signal.SIGINT)
+        while time.monotonic() < end:
+            process.poll()
+            os.killpg(process.pid, 0)
+            time.sleep(0.1)
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
+
+
+def read_report(file: Path) -> Iterator[Check]:
+    """Reads pytest's JUnit XML. A skipped test has shown nothing, so it has a problem."""
+    for case in ElementTree.parse(file).iterfind(".//testcase[@name]"):
+        name = f"{case.attrib['classname'].replace('.', '/')}.py::{case.attrib['name']}"
+        bad = (each for each in case if each.tag in ("failure", "error", "skipped"))
+        problem = next((f"{each.tag}: {each.get('message')}" for each in bad), "")
+        yield Check(name, float(case.attrib["time"]), problem.partition("\n")[0][:300])
+
+
+def summarize(results: Sequence[Result]) -> Iterator[str]:
+    """Yields lines of Markdown, which also read well in a terminal."""
+    row = "| {:<16} | {:>6} | {:>6} | {:>6} |".format
+    yield row("part", "time", "passed", "failed")
+    yield row("---", "--:", "--:", "--:")
+    for each in results:
+        yield row(each.part, clock(each.seconds), len(each.checks) - len(each.failures), len(each.failures))
+    checks = sorted((check for each in results for check in each.checks), key=lambda check: -check.seconds)
+    yield "\n## Slowest\n"
+    yield from (f"* {each.seconds:.0f} s: `{each.name}`" for each in checks[:SLOWEST])
+    if failures := [check for each in results for check in each.failures]:
+        yield "\n## Failed\n"
+        yield from (f"* `{each.name}`: {each.problem}" for each in failures)
+    yield f"\n{len(checks) - len(failures)} passed, {len(failures)} failed"
+
+
+def clock(seconds: float) -> str:
+    return "{}:{:02}".format(*divmod(round(seconds), 60))
 
 
 if __name__ == "__main__":

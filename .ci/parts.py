@@ -1,6 +1,6 @@
 """What runs where: the parts of `.ci/run`, `.ci/night` and `.ci/measure`.
 
-A test belongs to the first part that selects it. tests/ci/test_parts.py fails if there is none.
+A test belongs to the first part that selects it. CI fails if there is none.
 """
 
 from __future__ import annotations
@@ -20,17 +20,18 @@ class Suite:
     """A selection of tests, and how pytest runs them."""
 
     markers: str = ""
-    """The MARKERS of these tests: they have all of them, and no others. `|` separates alternatives."""
+    """The MARKERS of these tests: they have all of them, and no others."""
     path: str = "tests"
     options: str = ""
-    """Options of pytest. Tests on real nodes wait more than they work, so they get more workers than there are cores."""
+    """Options of pytest."""
     prefix: str = ""
     """Shell words before `pytest`, such as variables."""
 
     def selects(self, file: str, markers: Collection[str]) -> bool:
         """Whether a test with these markers, in a file relative to the repository, is one of these tests."""
-        alternatives = [set(each.split()) for each in self.markers.split("|")]
-        return set(markers) & set(MARKERS) in alternatives and Path(file).is_relative_to(self.path)
+        return set(markers) & set(MARKERS) == set(self.markers.split()) and Path(file).is_relative_to(
+            self.path
+        )
 
 
 @dataclass(frozen=True)
@@ -39,11 +40,17 @@ class Part:
 
     name: str
     description: str
-    work: Suite | tuple[str, ...]
+    tests: Suite | None = None
     needs: str = ""
     """Arguments for `.ci/install`."""
-    minutes_max: int = 20
+    minutes_max: int = 40
     """A part that still runs after this time hangs. It is interrupted, and has not passed."""
+    commands: tuple[str, ...] = ()
+    """They run before the tests."""
+
+    @property
+    def has_containers(self) -> bool:
+        return "engine" in self.needs.split()
 
 
 def benchmarks(*words: str) -> tuple[str, ...]:
@@ -52,188 +59,136 @@ def benchmarks(*words: str) -> tuple[str, ...]:
 
 RUN = (
     Part(
-        "install",
-        "install sunder as the README says, a browser and Docker",
-        (".ci/install compose browser engine",),
-    ),
-    Part("fast", "the README's test command", Suite(), "compose"),
-    Part(
         "lint",
         "linters",
-        ("ruff check .", "ruff format --check .", "lint-imports .ci/imports.toml", "deptry ."),
-        "tools",
+        needs="tools",
+        commands=("ruff check .", "ruff format --check .", "lint-imports .ci/imports.toml", "deptry ."),
     ),
-    Part("types", "pyright", ("pyright --threads $(nproc)",), "tools"),
+    Part("types", "pyright", needs="tools", commands=("pyright",)),
+    Part("fast", "the README's test command", Suite(), "compose"),
     Part(
-        "slow",
-        "slower tests without containers",
-        Suite("slow", options="--dist worksteal"),
-        "compose tools gdb",
-        minutes_max=40,
+        "slow", "whole commands, and lockstep", Suite("slow", options="--dist worksteal"), "compose tools gdb"
     ),
-    Part("browser", "the site and the reports in a browser", Suite("browser"), "browser tools site"),
-    Part("containers", "faults and runs in containers", Suite("docker", options="-n 3"), "compose image"),
     Part(
-        "alone",
-        "tests that need the Docker engine for themselves",
-        Suite("docker alone", options="-n 0"),
-        "image",
+        "browser",
+        "the site and the reports",
+        Suite("browser"),
+        "browser tools",
+        commands=("docs/site/build",),
+    ),
+    Part("containers", "faults and runs in containers", Suite("docker"), "compose engine"),
+    Part(
+        "alone", "tests that need the engine for themselves", Suite("docker alone", options="-n 0"), "engine"
     ),
 )
 
 NIGHT = (
     Part(
-        "random-settings",
-        "the store with new random settings, for an hour",
-        Suite("nightly", path="tests/harness/config/test_any_settings.py", options="-n 0"),
-        minutes_max=70,
-    ),
-    Part(
-        "fresh-examples",
-        "the property tests with new examples, and ten times as many",
-        (
-            "CI_EXAMPLES=fresh pytest -q --dist load -m '' $(grep -rl '^from examples import' tests --include='test_*.py')",
-        ),
-        minutes_max=60,
-    ),
-    Part(
-        "fooling",
-        "all attempts to fool sunder, in lockstep or in containers",
-        Suite("nightly | nightly docker", path="tests/fooling", options="--dist load"),
-        "image",
+        "repeats",
+        "each shipped database gives the same run twice in lockstep",
+        Suite("nightly", "tests/harness/databases/test_repeats.py", "--dist worksteal"),
+        "drivers",
         minutes_max=90,
     ),
     Part(
+        "fooling",
+        "an attempt to fool sunder with each defect",
+        Suite("nightly", "tests/fooling", "--dist worksteal"),
+        minutes_max=60,
+    ),
+    Part(
         "simulation",
-        "long tests without containers, such as all planted bugs",
-        Suite("nightly", options="--dist load"),
+        "long tests without containers, such as all planted bugs and the tutorial",
+        Suite("nightly", options="--dist worksteal"),
         "actionlint compose tools drivers debuggers",
         minutes_max=120,
     ),
-    Part("ssh", "hosts over SSH", Suite("nightly docker ssh", options="-n 3"), "image", minutes_max=40),
+    Part(
+        "suites",
+        "tests of Go and CPython pass in lockstep as on Linux",
+        commands=('python .ci/suites.py "$CI_CACHE/suites"',),
+    ),
+    Part("ssh", "hosts over SSH", Suite("nightly docker ssh"), "drivers engine"),
     Part(
         "cloudnative-pg",
         "a published bug of a Kubernetes operator",
-        Suite(
-            "nightly docker", path="tests/harness/plugins/kubernetes/test_cloudnative_pg.py", options="-n 0"
-        ),
-        "kubernetes",
-        minutes_max=60,
+        Suite("nightly docker", "tests/harness/plugins/kubernetes/test_cloudnative_pg.py", "-n 0"),
+        "drivers engine kubernetes",
     ),
     Part(
         "kubernetes",
         "pods in a real cluster",
         Suite(
             "nightly docker",
-            path="tests/harness/plugins/kubernetes",
-            options="-n 0",
+            "tests/harness/plugins/kubernetes",
+            "-n 0",
             prefix='.ci/kubernetes "$CI_CACHE/kubernetes" with',
         ),
-        "kubernetes",
-        minutes_max=30,
+        "engine kubernetes",
     ),
     Part(
         "published-bugs",
         "the table of docs/guides/bugs.md, on the releases that it names",
         Suite(
             "nightly docker",
-            path="tests/harness/databases/test_published_bugs.py",
-            options="-n 2 --dist load",
+            "tests/harness/databases/test_published_bugs.py",
+            "--dist worksteal",
             prefix='SUNDER_RELEASES="$CI_CACHE/releases"',
         ),
-        "image drivers releases",
-        minutes_max=90,
+        "drivers engine releases",
     ),
     Part(
         "databases",
         "the known answers of the shipped databases",
-        Suite("nightly docker", path="tests/harness/databases", options="-n 0"),
-        "image drivers",
-        minutes_max=120,
-    ),
-    Part(
-        "tutorial",
-        "the commands of the tutorial",
-        Suite("nightly docker", path="tests/harness/cli/test_tutorial.py", options="-n 0"),
-        "image",
-        minutes_max=40,
+        Suite("nightly docker", "tests/harness/databases", "-n 0"),
+        "drivers engine",
+        minutes_max=60,
     ),
     Part(
         "more-containers",
         "the long tests in containers",
-        Suite("nightly docker", options="-n 3"),
-        "compose image",
+        Suite("nightly docker", options="--dist worksteal"),
+        "compose drivers engine",
         minutes_max=60,
     ),
     Part(
         "more-alone",
-        "the long tests that need the Docker engine for themselves",
+        "the long tests that need the engine for themselves",
         Suite("nightly docker alone", options="-n 0"),
-        "image",
-        minutes_max=30,
-    ),
-    Part(
-        "repeats",
-        "the shipped databases give the same run twice in lockstep",
-        benchmarks(
-            "bench_repeats.py dynamo etcd nats redis zookeeper patroni",
-            "bench_repeats.py kafka rabbitmq galera cassandra --seeds 1",
-        ),
-        "drivers",
-        minutes_max=90,
-    ),
-    Part(
-        "suites",
-        "the tests of Go and CPython pass in lockstep as on Linux",
-        ('python .ci/suites.py "$CI_FOLDER/suites"',),
-        minutes_max=90,
+        "engine",
     ),
 )
 
 MEASURE = (
     Part(
         "benchmarks",
-        "the benchmarks that take minutes",
-        benchmarks(
+        "the figures of the docs",
+        needs="drivers engine",
+        minutes_max=240,
+        commands=benchmarks(
             "compare.py",
             "bench_campaign.py",
-            "bench_disk.py 1",
             "bench_docker.py 1",
             "bench_faults.py",
             "bench_faults.py 60 1 lockstep",
+            "bench_first_bug.py",
+            "bench_growth.py run",
+            "bench_growth.py check",
             "bench_http.py",
-            "bench_linearizability.py",
             "bench_memory.py --keys 200000",
             "bench_merkle.py",
             "bench_monitoring.py",
             "bench_rate.py 20",
-            "bench_reaper.py",
-            "bench_report.py",
-            "bench_ssh.py 1",
-            "bench_traffic.py",
-            "bench_transactions.py 100000",
-        ),
-        "browser image",
-        minutes_max=60,
-    ),
-    Part(
-        "long-benchmarks",
-        "the benchmarks that take a quarter of an hour or more",
-        benchmarks(
-            "bench_first_bug.py",
-            "bench_growth.py run",
-            "bench_growth.py check",
-            'bench_guilty_commit.py "$(mktemp -d "$CI_FOLDER/guilty-commit.XXX")"',
-            "bench_pull_request.py",
             "bench_soak.py",
+            "bench_transactions.py 10000",
         ),
-        "compose image drivers",
-        minutes_max=240,
     ),
     Part(
         "score",
         "the planted and the published bugs that sunder finds; rewrites the scores in README.md and docs/",
-        (
+        needs="drivers engine",
+        minutes_max=480,
+        commands=(
             "python tests/support/scores.py",
             *benchmarks(
                 "bench_from_outside.py",
@@ -244,15 +199,14 @@ MEASURE = (
                 'bench_unaimed.py "$CI_FOLDER/score"',
             ),
         ),
-        "image drivers",
-        minutes_max=480,
     ),
 )
 
-PARTS = {part.name: part for part in (*RUN, *NIGHT, *MEASURE)}
+TIERS = {"run": RUN, "night": NIGHT, "measure": MEASURE}
+PARTS = {part.name: part for tier in TIERS.values() for part in tier}
 
 
 def find_part(file: str, markers: Collection[str]) -> Part | None:
     """Returns the part that runs a test with these markers, in a file relative to the repository."""
-    found = (p for p in PARTS.values() if isinstance(p.work, Suite) and p.work.selects(file, markers))
+    found = (p for p in PARTS.values() if p.tests and p.tests.selects(file, markers))
     return next(found, None)

@@ -20,6 +20,5 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0
           persist-credentials: false
       - run: .github/in-debian .ci/run

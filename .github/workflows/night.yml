@@ -1,4 +1,4 @@
-# Everything that CI leaves out (docs/reference/tests.md). A job may take six hours, so each part has its own.
+# Everything that CI leaves out (docs/reference/tests.md).
 name: Night
 
 on:
@@ -13,43 +13,23 @@ concurrency: night
 
 jobs:
   night:
-    name: ${{ matrix.part }}
     runs-on: ubuntu-24.04
     timeout-minutes: 360
-    strategy:
-      fail-fast: false
-      matrix:
-        part: # NIGHT in .ci/parts.py
-          - random-settings
-          - fresh-examples
-          - fooling
-          - simulation
-          - ssh
-          - cloudnative-pg
-          - kubernetes
-          - published-bugs
-          - databases
-          - tutorial
-          - more-containers
-          - more-alone
-          - repeats
-          - suites
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0
           persist-credentials: false
-      - run: .github/in-debian .ci/night ${{ matrix.part }}
+      - run: .github/in-debian .ci/night
         timeout-minutes: 350 # leaves time to keep the logs
       - name: Show the summary
         if: always()
-        run: find build/nights -maxdepth 2 -name summary.md -exec cat {} + >> "$GITHUB_STEP_SUMMARY"
+        run: find build/ci -maxdepth 2 -name summary.md -exec cat {} + >> "$GITHUB_STEP_SUMMARY"
       - name: Keep the logs
         if: always()
         uses: actions/upload-artifact@v6
         with:
-          name: ${{ matrix.part }}-${{ github.run_attempt }}
+          name: night-${{ github.run_attempt }}
           path: |
-            build/nights/*/*.log
-            build/nights/*/summary.md
+            build/ci/*/*.log
+            build/ci/*/summary.md
           retention-days: 14

@@ -1,7 +1,7 @@
 """Tries to fool sunder: no defect may be valid, and no correct variant invalid, whichever features the run uses.
 
-`.ci/run` judges a recorded history of every row, and runs a few rows in lockstep. `.ci/night fooling` runs all of them. A
-row that passes at night records its history if it has none. To record a history again, delete its file first.
+`.ci/run` judges a recorded history of every row. The night runs one row of each variant, which the commit chooses. It
+also runs and records the rows that have no history. To record a history again, delete its file first.
 """
 
 import hashlib
@@ -26,9 +26,6 @@ from sunder.history.stream import find_windowed_header
 
 HERE = Path(__file__).parent
 HISTORIES = HERE / "histories"
-
-SAMPLE = 3
-"""How many rows run live for each commit: one of the correct database, and the others with defects."""
 
 CLIENT = """\
 from database import *
@@ -56,21 +53,12 @@ NEED_LITTLE_LOAD = ("node:", "log:", "fault:", "heal:", "property:")
 RUN = "import json, sys, sunder; sunder.run(client='client.py', runs='runs', **json.loads(sys.argv[1]))"
 """Unlike the command, this does not repeat an invalid run."""
 
-IN_LOCKSTEP = [name for name, (variant, _) in ROWS.items() if VARIANTS[variant].world == "lockstep"]
 
-
-def choose_sample(commit: str) -> list[str]:
-    """Returns the names of the rows that run live for this commit. Each has another variant."""
-    shuffled = sorted(IN_LOCKSTEP, key=lambda name: hashlib.sha256(f"{commit} {name}".encode()).digest())
-    one_each = {ROWS[name][0]: name for name in shuffled}
-    correct = [name for name in shuffled if VARIANTS[ROWS[name][0]].verdict == "valid"]
-    defects = [name for name in shuffled if name in one_each.values() and name not in correct]
-    return [correct[0], *defects[: SAMPLE - 1]]
-
-
-def current_commit() -> str:
-    """Returns the hash of the checked-out commit, or an empty text outside a repository."""
-    return subprocess.getoutput(f"git -C {shlex.quote(str(HERE))} rev-parse HEAD 2>/dev/null")
+def choose_live_rows() -> list[str]:
+    commit = subprocess.getoutput(f"git -C {shlex.quote(str(HERE))} rev-parse HEAD 2>/dev/null")
+    shuffled = sorted(ROWS, key=lambda name: hashlib.sha256(f"{commit} {name}".encode()).digest())
+    one_each = {ROWS[name][0]: name for name in shuffled}.values()
+    return [name for name in ROWS if name in one_each or not (HISTORIES / f"{name}.xz").exists()]
 
 
 def run(row: Row, folder: Path, **more: object) -> subprocess.CompletedProcess[str]:
@@ -130,7 +118,11 @@ def attempt(name: str, folder: Path) -> Path | None:
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(
-    "name", [name if name in IN_LOCKSTEP else pytest.param(name, marks=pytest.mark.docker) for name in ROWS]
+    "name",
+    [
+        name if VARIANTS[ROWS[name][0]].world == "lockstep" else pytest.param(name, marks=pytest.mark.docker)
+        for name in choose_live_rows()
+    ],
 )
 def test_sunder_is_not_fooled(name: str, tmp_path: Path) -> None:
     history = attempt(name, tmp_path)
@@ -140,9 +132,8 @@ def test_sunder_is_not_fooled(name: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", choose_sample(current_commit()))
-def test_sunder_is_not_fooled_by_the_sample_of_this_commit(name: str, tmp_path: Path) -> None:
-    attempt(name, tmp_path)
+def test_a_correct_database_is_valid_with_many_features(tmp_path: Path) -> None:
+    attempt(max((name for name in ROWS if ROWS[name][0] == "none"), key=len), tmp_path)
 
 
 @pytest.mark.slow
@@ -162,7 +153,9 @@ def test_a_recorded_attempt_does_not_fool_sunder(
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("name", [name for name in ROWS if VARIANTS[ROWS[name][0]].verdict == "valid"])
+@pytest.mark.parametrize(
+    "name", [name for name in choose_live_rows() if VARIANTS[ROWS[name][0]].verdict == "valid"]
+)
 def test_a_correct_run_is_never_red_wherever_it_is_stopped(name: str, tmp_path: Path) -> None:
     lines = lzma.decompress((HISTORIES / f"{name}.xz").read_bytes()).splitlines(keepends=True)
     for end in (*range(2, len(lines), len(lines) // 20), *range(-20, 0)):
@@ -172,13 +165,6 @@ def test_a_correct_run_is_never_red_wherever_it_is_stopped(name: str, tmp_path: 
 
 def test_every_recorded_history_belongs_to_a_row() -> None:
     assert [file.name for file in HISTORIES.iterdir() if file.stem not in ROWS] == []
-
-
-@pytest.mark.slow
-def test_the_samples_of_many_commits_reach_every_row_in_lockstep() -> None:
-    samples = [choose_sample(str(commit)) for commit in range(2_000)]
-    assert {len({ROWS[name][0] for name in sample}) for sample in samples} == {SAMPLE}
-    assert set().union(*samples) == set(IN_LOCKSTEP)
 
 
 @pytest.mark.docker

@@ -24,7 +24,7 @@ def browser() -> Iterator[Browser]:
     another thread or process.
     """
     if (program := next(filter(None, map(shutil.which, NAMES)), None)) is None:
-        pytest.fail(f"no {' or '.join(NAMES)} is on the PATH: run `bash .ci/browser`")
+        pytest.fail(f"no {' or '.join(NAMES)} is on the PATH: run `bash .ci/install browser`")
     from playwright.sync_api import sync_playwright
 
     with sync_playwright() as playwright:

@@ -1,4 +1,4 @@
-"""Each database that sunder supports gets the expected verdict. `.ci/night databases` runs these tests."""
+"""Each shipped database gets the expected verdict on real nodes. test_published_bugs.py has Galera, and more of the others."""
 
 from __future__ import annotations
 
@@ -7,95 +7,117 @@ from typing import Any
 
 import pytest
 from containers import node_image
+from ssh_hosts import Hosts
 
+from sunder.checkers.health.faults import evidence
 from sunder.checkers.verdict import Valid
-from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.config.registry import DATABASES
+from sunder.harness.judging.result import Result
 
 # Some drivers use deprecated functions, or leave connections open.
 pytestmark = [pytest.mark.nightly, pytest.mark.docker, pytest.mark.filterwarnings("ignore")]
 
-ONE_DEAD = [{"at": "10s", "fault": "kill", "nodes": "n2", "for": "30s"}]
-"""n2 is dead for 30 seconds. This is enough time for the other nodes to take over its data."""
 
-WRONG_CLOCK = [{"at": "5s", "fault": "skew", "offsets": {"n1": "30s"}, "for": "40s"}]
+def hit(fault: str, nodes: str, at_s: int, for_s: int) -> dict[str, str]:
+    shape = {"shape": "isolate"} if fault == "partition" else {}
+    return {"fault": fault, "nodes": nodes, "at": f"{at_s}s", "for": f"{for_s}s", **shape}
 
-PRIMARY_ALONE = [{"at": "10s", "fault": "partition", "shape": "isolate", "nodes": "n1", "for": "20s"}]
-"""A partition that isolates the primary n1. The others replace it, but it acknowledges writes until the partition ends."""
 
-PRIMARY_PAUSED = [{"at": "5s", "fault": "pause", "nodes": "leader", "for": "5s"}]
-"""The primary is paused, and the other nodes replace it. When it continues, it still answers clients."""
-
-LEADER_ISOLATED = [{"at": "10s", "fault": "partition", "shape": "isolate", "nodes": "leader", "for": "30s"}]
-"""The leader is isolated. It accepts commits until it notices this. Then the other nodes elect a new leader."""
-
-ONE_BY_ONE = [
-    {"at": "3s", "fault": "kill", "nodes": "leader", "for": "4s"},
-    {"at": "17s", "fault": "partition", "shape": "isolate", "nodes": "leader", "for": "5s"},
-    {"at": "30s", "fault": "pause", "nodes": "leader", "for": "5s"},
-]
-"""The leader fails in three ways, but the nodes can catch up in between. Otherwise, ZooKeeper 3.8.0 can lose writes."""
-
-COMES_BACK = [{"at": "10s", "fault": "leave", "node": "n2", "for": "20s"}]
+COMES_BACK = {"at": "3s", "fault": "leave", "node": "n2", "for": "10s"}
 """n2 leaves the cluster, and joins it again with an empty disk. If it does not, the verdict is unknown."""
 
+ONE_BY_ONE = [hit("partition", "n1", 2, 4), hit("kill", "n2", 8, 4), hit("pause", "n3", 14, 4)]
+"""Two nodes are always healthy, and have time to elect a leader."""
 
-@pytest.fixture(scope="module", autouse=True)
-def image() -> None:
+CLOUD = {"nemesis": "partition", "time": "15s", "nemesis_interval": "3s", "rate": 20}
+OVERWRITES = {
+    "workload": "counter",
+    "nemesis": "none",
+    "time": "3s",
+    "keys": 1,
+    "options": {"updates": "overwrite"},
+}
+
+
+def run(system: str, settings: dict[str, Any]) -> Result:
     node_image()
-
-
-@pytest.mark.parametrize(
-    ("system", "settings", "verdict"),
-    [
-        ("etcd", {"workload": "set", "nemesis": "kill,partition,pause"}, Valid.VALID),
-        ("redis", {"workload": "set", "faults": PRIMARY_ALONE}, Valid.INVALID),
-        ("redis", {"faults": PRIMARY_PAUSED, "time": "25s"}, Valid.INVALID),
-        ("zookeeper", {"faults": ONE_BY_ONE, "time": "40s"}, Valid.VALID),
-        ("nats", {"nemesis": "kill"}, Valid.VALID),
-        ("nats", {"nemesis": "power"}, Valid.INVALID),
-        ("rabbitmq", {"nemesis": "kill"}, Valid.VALID),
-        ("galera", {"nemesis": "none"}, Valid.INVALID),
-        ("galera", {"nemesis": "none", "options": {"lock": "for-update"}}, Valid.VALID),
-        ("patroni", {"faults": LEADER_ISOLATED}, Valid.VALID),
-        ("patroni", {"faults": LEADER_ISOLATED, "options": {"synchronous_mode": "false"}}, Valid.INVALID),
-        ("kafka", {"nemesis": "kill"}, Valid.VALID),
-        ("kafka", {"faults": PRIMARY_ALONE, "options": {"acks": "1"}}, Valid.INVALID),
-        ("cassandra", {"nemesis": "clock", "nemesis_interval": "5s"}, Valid.INVALID),
-        (
-            "cassandra",
-            {
-                "workload": "set",
-                "faults": [*WRONG_CLOCK, *ONE_DEAD],
-                "options": {"reads": "SERIAL"},
-                "rate": 20,
-            },
-            Valid.VALID,
-        ),
-        ("etcd", {"faults": COMES_BACK}, Valid.VALID),
-        ("nats", {"faults": COMES_BACK}, Valid.VALID),
-        ("rabbitmq", {"faults": COMES_BACK}, Valid.VALID),
-        ("cassandra", {"faults": COMES_BACK, "rate": 20}, Valid.VALID),
-        ("zookeeper", {"faults": COMES_BACK}, Valid.VALID),
-        ("kafka", {"faults": COMES_BACK}, Valid.VALID),
-        ("patroni", {"faults": [COMES_BACK[0] | {"for": "40s"}]}, Valid.VALID),  # a failover takes 20 s
-        ("dynamodb", {"workload": "append", "nemesis": "partition"}, Valid.VALID),
-        ("bigtable", {"workload": "counter", "nemesis": "partition"}, Valid.VALID),
-        ("spanner", {"workload": "append", "nemesis": "partition"}, Valid.VALID),
-        ("hbase", {"faults": ONE_DEAD, "nodes": 4}, Valid.VALID),
-    ],
-    ids=lambda each: each if isinstance(each, str) else None,
-)
-def test_a_database_gets_its_known_verdict(system: str, settings: dict[str, Any], verdict: Valid) -> None:
-    try:
-        DATABASES[system]
-    except UsageError as missing:
-        pytest.skip(str(missing))
-    chosen = resolve({"system": system, "world": "docker", "nodes": 3, "time": "60s", "seed": 1, **settings})
-    ended = run_settings(chosen)
-    if "IsLocalMemberLearner" in ended.message:  # until etcd #21966 is fixed, a member that leaves may panic
-        ended = run_settings(chosen)
+    usual = {"system": system, "world": "docker", "nodes": 3, "time": "25s", "rate": 50, "seed": 1}
+    ended = run_settings(resolve(usual | settings))
     gc.collect()  # otherwise, a later test gets the warnings about connections that a driver has left open
-    assert ended.verdict is verdict, ended.message
+    return ended
+
+
+VALID = {
+    "etcd": {"workload": "set", "faults": ONE_BY_ONE, "time": "20s"},
+    "nats": {"faults": [COMES_BACK]},
+    "rabbitmq": {"faults": [COMES_BACK]},
+    "cassandra": {"faults": [COMES_BACK], "rate": 20},
+    "zookeeper": {"faults": [hit("kill", "leader", 1, 3), COMES_BACK | {"at": "12s"}], "time": "30s"},
+    "kafka": {"faults": [COMES_BACK]},
+    "patroni": {"faults": [COMES_BACK | {"at": "10s", "for": "40s"}], "time": "60s"},  # a failover takes 20 s
+    "dynamodb": CLOUD | {"workload": "append"},
+    "bigtable": CLOUD | {"workload": "counter"},
+    "spanner": CLOUD | {"workload": "append"},
+    "hbase": {"faults": [hit("kill", "n2", 3, 30)], "nodes": 4, "time": "45s", "rate": 20},
+}
+
+INVALID = {
+    "redis": {"faults": [hit("pause", "leader", 3, 5)], "time": "15s", "rate": 100},
+    "patroni": {
+        "faults": [hit("partition", "leader", 3, 30)],
+        "options": {"synchronous_mode": "false"},
+        "time": "40s",
+    },
+    "kafka": {"faults": [hit("partition", "n1", 5, 20)], "options": {"acks": "1"}, "time": "35s"},
+    "cassandra": {
+        "faults": [{"at": "1s", "fault": "skew", "offsets": {"n1": "30s"}, "for": "8s"}],
+        "time": "10s",
+        "keys": 3,
+    },
+    **dict.fromkeys(("dynamodb", "bigtable", "spanner"), OVERWRITES),
+}
+
+
+@pytest.mark.parametrize("system", VALID)
+def test_a_database_keeps_its_guarantees(system: str) -> None:
+    ended = run(system, VALID[system])
+    assert ended.verdict is Valid.VALID, ended.message
+
+
+@pytest.mark.parametrize("system", INVALID)
+def test_an_unsafe_setting_loses_data(system: str) -> None:
+    ended = run(system, INVALID[system])
+    assert ended.verdict is Valid.INVALID, ended.message
+    assert {each.partition("/")[0] for each in ended.fingerprints} - {"crashes", "logs", "availability"}
+
+
+def test_a_member_of_etcd_leaves_and_joins_again() -> None:
+    """Until etcd #21966 is fixed, a member that leaves may panic."""
+    ended = run("etcd", {"faults": [COMES_BACK]})
+    assert ended.verdict is Valid.VALID or "IsLocalMemberLearner" in ended.message, ended.message
+
+
+@pytest.mark.ssh
+def test_etcd_over_ssh_is_linearizable_too(lent: Hosts) -> None:
+    faults = [
+        *ONE_BY_ONE[:2],
+        {"at": "14s", "fault": "pause-clients", "clients": [0, 1], "for": "1s"},
+        hit("cut-off-clients", "n1", 16, 1),
+        {"at": "18s", "fault": "kill-clients", "clients": [2, 3]},
+    ]
+    ended = run(
+        "etcd",
+        {
+            "workload": "register",
+            "faults": faults,
+            "time": "20s",
+            "world": "ssh",
+            "hosts": str(lent.written()),
+        },
+    )
+    assert ended.verdict is Valid.VALID, ended.message
+    # A restart does not wait for a slow node when the next fault is due. The verdict shows that the node came back.
+    injected = [event for event in ended.history.nemesis if event.type == "ok" and event.f != "restart"]
+    assert {event.f for event in injected} >= {each["fault"] for each in faults}
+    assert [(event.f, evidence(event)) for event in injected if not evidence(event)["verified"]] == []

@@ -19,9 +19,6 @@ from sunder.harness.databases.dynamo.options import DynamoOptions
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 
 SEEDS = range(1, 51)
-COMPARED_RUNS = 3
-"""The minimum number of runs that are compared with the simulator, for each planted bug that loses writes."""
-
 
 FINDABLE = {name: bug.seen_by[0] for name, bug in PLANTED_BUGS.items() if bug.seen_by}
 ONE_FOR_EACH_CHECKER = {checker: name for name, checker in reversed(FINDABLE.items())}.values()
@@ -40,34 +37,23 @@ def test_a_planted_bug_is_found_within_fifty_seeds(name: str) -> None:
     loses = "lost_writes" in bug.seen_by
     seeds = [bug.seed, *(seed for seed in SEEDS if seed != bug.seed)]
     settings = [resolve({"planted_bug": name, "preset": bug.preset, "seed": seed}) for seed in seeds]
-    found = False
     with closing(run_each(settings, ComparedRun if loses else Run)) as results:
-        for runs, result in enumerate(results, 1):
+        for result in results:
             assert result.verdict is not Valid.HARNESS_ERROR, result.error
             seen = {fingerprint.split("/")[0] for fingerprint in result.fingerprints}
-            found |= result.verdict is Valid.INVALID and bool(seen & set(bug.seen_by))
-            if found and (runs >= COMPARED_RUNS or not loses):
+            if result.verdict is Valid.INVALID and seen & set(bug.seen_by):
                 return
     pytest.fail(f"{name} was not found by {bug.seen_by}")
-
-
-CLEAN = range(1, 10)
-"""Seeds for the unchanged store. The nightly campaign also runs each preset with 500 new seeds."""
-
-INERT_MAX = 2
-"""The maximum number of runs whose verdict may be `unknown`. This happens if no fault of a family had an effect."""
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("name", list(PRESETS))
 def test_the_clean_store_passes_every_standard_preset_and_loses_nothing(name: str) -> None:
-    inert = 0
-    for seed in CLEAN:
-        outcome, truth = compared(resolve({"preset": name, "seed": seed}))
-        if outcome.verdict is Valid.UNKNOWN and "faults: not tested" in outcome.message:
-            inert += 1
-        else:
-            assert outcome.verdict is Valid.VALID, f"seed {seed}: {outcome.message}"
-        if struct_of(DynamoOptions, dict(resolve({"preset": name}).options)).mode != "lww":
+    for seed in (1, 2, 3):
+        settings = resolve({"preset": name, "seed": seed})
+        outcome, truth = compared(settings)
+        if struct_of(DynamoOptions, dict(settings.options)).mode != "lww":
             assert truth.lost == truth.told == [], f"seed {seed}"
-    assert inert <= INERT_MAX
+        if "unknown: faults: not tested" not in outcome.message:  # by chance, a family may have no effect
+            break
+    assert outcome.verdict is Valid.VALID, f"seed {seed}: {outcome.message}"

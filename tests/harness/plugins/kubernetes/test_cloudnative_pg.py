@@ -1,7 +1,7 @@
 """The operator CloudNativePG 1.25.1 loses commits when the machine of the primary is cut off (docs/guides/cloudnative-pg.md).
 
 `.ci/night cloudnative-pg` starts a cluster, and then runs the commands of the page. The first
-build of the operator takes up to 25 minutes. SUNDER_KUBERNETES names a folder that keeps the cluster and the programs.
+build of the operator takes up to 25 minutes.
 """
 
 from __future__ import annotations
@@ -31,8 +31,7 @@ def commands(start: str) -> list[str]:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
     """The environment for commands that use a cluster with the operator."""
-    kept = os.environ.get("SUNDER_KUBERNETES")
-    folder = Path(kept or tmp_path_factory.mktemp("kubernetes"))
+    folder = Path(os.environ.get("CI_CACHE") or tmp_path_factory.getbasetemp(), "kubernetes")
     found = environment()
     found |= {"KUBECONFIG": f"{folder}/kubeconfig", "PATH": f"{folder}/env/bin:{found['PATH']}"}
     try:
@@ -45,8 +44,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]
             subprocess.run(command, shell=True, cwd=EXAMPLE, env=found, check=True)
         yield found
     finally:
-        if not kept:
-            subprocess.run([ROOT / ".ci/kubernetes", folder, "down"], check=True)
+        subprocess.run([ROOT / ".ci/kubernetes", folder, "down"], check=True)
 
 
 @pytest.mark.nightly
