@@ -116,6 +116,8 @@ class Runner:
     ) -> Result:
         """Takes the arguments of `sunder.run`, except `seed` and `runs`. Fails the test unless the verdict is `expect`."""
         from sunder.harness.common.errors import MachineProblem
+        from sunder.harness.judging.summary import summarize
+        from sunder.harness.results.report.facts import list_main
 
         __tracebackhide__ = True
         try:
@@ -132,7 +134,7 @@ class Runner:
         if result.verdict != expect:
             expected = "" if expect == "valid" else f"expected {expect}, but the run was "
             lines = [
-                f"{expected}{result}",
+                expected + summarize(result, result.history, list_main(result)),
                 *filter(None, [result.error]),
                 f"report   {_find_report(result.folder)}",
                 f"repeat   {self.repeat}",

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import screen
 from sunder.harness.judging.result import Result
+from sunder.harness.judging.summary import Fact, describe_witness
 from sunder.harness.results.report import facts
 
 LINES_MAX, COLUMNS, LABEL_COLUMNS = 6, 100, 9
@@ -16,7 +17,7 @@ LINES_MAX, COLUMNS, LABEL_COLUMNS = 6, 100, 9
 def print_result(result: Result, last: Mapping[str, str], *, verbose: bool) -> None:
     """`last` has paths and commands by their labels. These are never shortened, so the facts get the remaining lines."""
     screen.prose(screen.headline(result.verdict, result.message))
-    for text in facts.describe_witness(result):
+    for text in describe_witness(result, result.history):
         screen.prose(f"    {text}")
     if verbose:
         for label, text in (*facts.list_main(result), *facts.list_details(result)):
@@ -34,7 +35,7 @@ def print_labelled(lines: Mapping[str, str]) -> None:
         screen.out(_label(label, text))
 
 
-def _print_within(listed: list[facts.Fact], room: int) -> None:
+def _print_within(listed: list[Fact], room: int) -> None:
     """Prints as many facts as possible in `room` lines. The first facts get the spare lines."""
     waiting = listed[:room]
     if left_out := dict.fromkeys(label for label, _ in listed[room:]):

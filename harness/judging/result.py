@@ -146,10 +146,9 @@ class Result(Decision, frozen=True, kw_only=True, omit_defaults=True):
         return self.repeated or Schedule.from_history(self.history)
 
     def __str__(self) -> str:
-        from sunder.harness.results.report import facts
+        from sunder.harness.judging.summary import list_limits, summarize  # loads several checkers
 
-        main = (f"{label}: {text}" for label, text in facts.list_main(self))
-        return "\n    ".join([self.message, *facts.describe_witness(self), *main])
+        return summarize(self, self.history, list_limits(self, self.history))
 
     def __repr__(self) -> str:
         return f"<Result {self.verdict}: {self.message}>"

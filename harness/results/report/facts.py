@@ -1,28 +1,23 @@
-"""The facts about a run beside its verdict and its witness. The console, the report and `str(result)` share them.
-
-An invalid run says nothing about open obligations, because its failure may have kept it from testing them.
-"""
+"""The facts about a run beside its verdict and its witness. The console, the report and the pytest plugin share them."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from textwrap import shorten
 from typing import Any
 
 from sunder.checkers.health.errors import OPEN
-from sunder.checkers.health.faults import faults_not_injected
-from sunder.checkers.health.gaps import describe_gaps
 from sunder.checkers.obligations import Status
 from sunder.checkers.verdict import Valid, Verdict, readable
-from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.judging import run_files
 from sunder.harness.judging.file_system import describe_file_system
 from sunder.harness.judging.result import Result
+from sunder.harness.judging.summary import Fact, group_obligations, list_limits, list_scope, select_facts
 from sunder.harness.results import tally
 from sunder.harness.results.report import agreement, costs
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why.clues import Clues
-from sunder.harness.results.wording import duration, names
+from sunder.harness.results.wording import duration
 from sunder.history import capture
 from sunder.history.controls import list_controls
 from sunder.history.durations import duration_seconds
@@ -31,27 +26,14 @@ from sunder.history.op import OWN_SYSTEMS, SETTLE, SHARED_PROCESS
 
 ERROR_MAX, CLUES_MAX = 100, 2
 
-Fact = tuple[str, str]
-"""A short label, and a text."""
-
 
 def list_main(result: Result) -> list[Fact]:
     """Returns the few facts that every reader needs, the most important first."""
     data = "data", "; ".join(f"{name}: {value}" for name, value in measure_data(result).items())
     if result.verdict is Valid.INVALID:
-        return _select([data, *(("clue", text) for text in list_clues(result))])
-    if result.verdict is Valid.VALID:
-        return _select([data, *_list_scope(result)])
-    return _select(_list_open(result))
-
-
-def describe_witness(result: Result) -> list[str]:
-    """Returns the lines that prove the worst anomaly. Does not repeat the message of the result."""
-    worst = next((each for each in result.anomalies if each.witness), None)
-    if worst is None:
-        return []
-    head = [] if worst.message in result.message else [worst.message]
-    return [*head, *witness_lines(worst, result.history, proof=False)]
+        return select_facts([data, *(("clue", text) for text in list_clues(result))])
+    limits = list_limits(result, result.history)
+    return select_facts([data, *limits]) if result.verdict is Valid.VALID else limits
 
 
 def list_clues(result: Result) -> list[str]:
@@ -70,11 +52,11 @@ def list_details(result: Result) -> list[Fact]:
     """Returns all other facts."""
     history, checks = result.history, result.checks
     cost, time = costs.read_costs(checks), tally.read_agreement(checks)
-    return _select(
+    return select_facts(
         [
             *_count_kinds(result),
-            *(() if result.verdict is Valid.VALID else _list_scope(result)),
-            *(("waived", text) for text in _group_obligations(result, Status.WAIVED)),
+            *(() if result.verdict is Valid.VALID else list_scope(result, history)),
+            *(("waived", text) for text in group_obligations(result, Status.WAIVED)),
             ("load", _describe_load(history, checks)),
             ("controls", _describe_controls(history)),
             ("errors", _describe_errors(checks)),
@@ -83,10 +65,6 @@ def list_details(result: Result) -> list[Fact]:
             ("agreed", agreement.in_words(time) if time else ""),
         ]
     )
-
-
-def _select(listed: Iterable[Fact]) -> list[Fact]:
-    return [(label, text) for label, text in listed if text]
 
 
 def measure_data(result: Result) -> dict[str, str]:
@@ -109,55 +87,12 @@ def measure_data(result: Result) -> dict[str, str]:
     return found
 
 
-def _list_open(result: Result) -> Iterator[Fact]:
-    """Yields what a run has not proved. The gaps of lockstep may explain errors, and nodes that do not serve."""
-    unclear = [
-        each.text
-        for each in result.obligations
-        if each.status is Status.OPEN and each.name.startswith(("errors", "node:"))
-    ]
-    if unclear and (gaps := describe_gaps(result.history)) and not any(gaps in each for each in unclear):
-        yield "gaps", f"{gaps}. If the database needs that, use --world docker"
-    yield from (("open", text) for text in _group_obligations(result, Status.OPEN))
-
-
-def _group_obligations(result: Result, status: Status) -> list[str]:
-    """Describes the obligations with this status. Leaves out the reason that the verdict gives."""
-    alike: dict[str, list[str]] = {}
-    for each in result.obligations:
-        if each.status is status and each.text not in result.message:
-            alike.setdefault(each.text, []).append(each.name)
-    return [f"{', '.join(own)}: {text}" for text, own in alike.items()]
-
-
 def _count_kinds(result: Result) -> Iterator[Fact]:
     kinds = [(v.checker, each, count) for v in result.checks if v.fails for each, count in v.by_kind()]
     if sum(count for _, _, count in kinds) > 1:
         for checker, each, count in kinds:
             example = "" if each.message in result.message else f": {each.message}"
             yield "anomaly", f"{count:,} x {checker}/{each.kind}{example}"
-
-
-def _list_scope(result: Result) -> Iterator[Fact]:
-    """Yields how much the run has tested, and what its verdict leaves out."""
-    checks = result.checks
-    if (bug := result.history.header.config.get("planted_bug")) and result.verdict is not Valid.INVALID:
-        yield "planted", f"the bug {bug} was not found by this run"
-    if result.obligations and result.history.phases:
-        met = sum(each.status is Status.MET for each in result.obligations)
-        with suppress(Malformed):
-            yield (
-                "tested",
-                f"{met} of {len(result.obligations)} obligations met{_count_faults(result.history)}",
-            )
-    said = " ".join(each.text for each in result.obligations)
-    seen = [v for v in checks if v.anomalies and not v.judged and v.anomalies[0].message not in said]
-    unjudged = [*(v.not_judged for v in checks), *(f"{v.checker} (not guaranteed): {v.reason}" for v in seen)]
-    yield "unjudged", "; ".join(filter(None, unjudged))
-    for verdict in checks:
-        yield "found", str(verdict.evidence.get("summary") or "")
-        if verdict.checker in ("properties", "logs"):
-            yield "never", "; ".join(names(verdict.evidence.get("never")))
 
 
 def _describe_controls(history: History) -> str:
@@ -180,14 +115,6 @@ def _describe_errors(verdicts: Sequence[Verdict]) -> str:
         errors[shorten(readable(each["error"]), ERROR_MAX, placeholder=" ...")] += each["count"]
     frequent = "; ".join(f"{error} ({count:,})" for error, count in errors.most_common(2))
     return f"{sums.total():,} operations failed, {sums[OPEN]:,} of them unexplained; most often: {frequent}"
-
-
-def _count_faults(history: History) -> str:
-    asked = [op for op in history.nemesis if op.parent is None and not op.invoke.meta.get("heal")]
-    planned = len(asked) + len(faults_not_injected(history))
-    rounds = sum(op.f == SETTLE for op in history.nemesis)
-    injected = f"; {sum(op.type == 'ok' for op in asked)} of {planned} planned faults injected"
-    return f"{injected}{f' in {rounds:,} settled rounds' if rounds > 1 else ''}" if planned else ""
 
 
 def _describe_load(history: History, verdicts: Sequence[Verdict]) -> str:

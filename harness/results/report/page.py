@@ -13,6 +13,7 @@ from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.samples import Sample
 from sunder.harness.judging.result import Result, order_checks
+from sunder.harness.judging.summary import Fact
 from sunder.harness.results import tally
 from sunder.harness.results.next_steps import Step
 from sunder.harness.results.report import (
@@ -24,7 +25,7 @@ from sunder.harness.results.report import (
     selection,
 )
 from sunder.harness.results.report.charts import fault_spans, metrics, nodes
-from sunder.harness.results.report.facts import Fact, list_details, list_main, measure_data
+from sunder.harness.results.report.facts import list_details, list_main, measure_data
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import (
     asset,

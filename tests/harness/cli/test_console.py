@@ -9,6 +9,7 @@ from commands import count_lines, printed
 from sunder.checkers.obligations import decide
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, conclude
 from sunder.harness.judging.result import build_result
+from sunder.harness.results.report.facts import measure_data
 from sunder.harness.results.report.page import render
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -50,6 +51,5 @@ def test_lost_writes_agree_with_the_lost_elements_of_a_set() -> None:
         conclude(parse(""), "set_full", anomalies=[Anomaly(kind="lost", message=each) for each in "ab"]),
         Verdict(checker="lost_writes", valid=Valid.INVALID, evidence={"acknowledged": 9, "lost_total": 8}),
     ]
-    assert "lost writes: 2 of 9" in str(
-        build_result(decide((), verdicts), parse("", Header(has_quorums=True)))
-    )
+    result = build_result(decide((), verdicts), parse("", Header(has_quorums=True)))
+    assert measure_data(result)["lost writes"] == "2 of 9"
