@@ -76,7 +76,7 @@ def choose_lifetime(test: Test, last_fault: Callable[[], object], *, is_judged_l
                 usual, key_ns=max(KEY_NS_MIN, int(least * SECOND / min(test.rate, USUAL_RATE_MAX)))
             )
         usual = replace(usual, ns=test.time_ns * test.keys // KEYS_MAX)
-        return usual if test.dense else replace(usual, epoch=last_fault)  # a dense run has too many faults
+        return replace(usual, epoch=last_fault) if test.pace.renews_keys else usual
     if is_judged_live:
         return usual
     grows = any(part.values_grow for part in parts)

@@ -121,9 +121,8 @@ class Digests(Participant):
                     await loops.note(dict(zip(answers, latest, strict=True)))
                 session.report_progress()
                 # Digests are expensive, so a search asks less and less often while nothing changes.
-                still_ns = (world.now_ns() - changed_ns) * (
-                    bool(session.test.dense) and not loops.is_counting
-                )
+                backs_off = session.test.pace.saves_cpu and not loops.is_counting
+                still_ns = world.now_ns() - changed_ns if backs_off else 0
                 await world.sleep(max(DIGEST_PAUSE_NS, min(still_ns // 4, (limit_ns - still_ns) // 2)))
         return answers
 

@@ -19,8 +19,7 @@ def choose_round(session: Session) -> type[Round]:
     """Returns the kind of all rounds of a run."""
     if session.test.schedule is not None:
         return ReplayRound
-    is_dense = session.test.dense and session.test.has_own_rounds
-    return DenseRound if is_dense and session.nemesis.plan.steps else TimetableRound
+    return DenseRound if session.test.has_dense_rounds and session.nemesis.plan.steps else TimetableRound
 
 
 class Load:

@@ -5,8 +5,8 @@ from sunder.harness.core.session import Session
 from sunder.history.generator import MS, NEVER, SECOND
 from sunder.nemeses.plan import SERVED_SHARE
 
-SERVED_MIN, SERVED_MAX = 5, 100
-"""The limits for the number of operations that must succeed. At very low rates, those of two seconds suffice."""
+SERVED_MIN = 5
+"""The minimum number of operations that must succeed. At very low rates, those of two seconds suffice."""
 
 SHARE_MIN, CATCH_UP_NS_MAX = 3 * OK_SHARE_MIN, 8 * SECOND
 """After long outages, clients get up to this much time, until this share of all operations so far has succeeded."""
@@ -33,7 +33,7 @@ class ServiceWatch:
         self._least = min(SERVED_MIN, max(1, 2 * rate))
         self._planned = min(
             max(self._least, rate * session.test.interval_ns / SECOND * SERVED_SHARE),
-            SERVED_MIN if session.test.dense else SERVED_MAX,
+            session.test.pace.served_max,
         )
         self._idle_ns = self._now_ns() + max(SLOW_NS, int(4 * SECOND / rate))
         self._first_ns = NEVER

@@ -22,14 +22,11 @@ MECHANISM = "healed what was broken, waited for all nodes, and compared them"
 READ_KEYS_MAX, COMPARED_KEYS_MAX = 100, 600
 """The most keys that are read after a round, and that are compared on all nodes."""
 
-DENSE_KEYS_MAX, THOROUGH_EVERY = 4, 4
-"""Both limits in dense runs, except in one round of so many."""
+QUICK_KEYS_MAX = 4
+"""Both limits in the rounds that are not thorough."""
 
 VICTIM_KEYS = 3
 """The number of keys that each victim is asked for."""
-
-REJOIN_ELECTIONS = 2
-"""In a dense run, a victim that refuses these reads is asked again for this many election timeouts."""
 
 SHORT_PATIENCE_NS = SECOND
 """How long to wait for agreement that is not guaranteed, once it has failed to come."""
@@ -108,11 +105,11 @@ class Examiner:
     def _find_patience_seconds(self, victim: str) -> float:
         """A dense round ends right after its last heal. A victim that has not rejoined yet may still depose the leader."""
         test, is_standby = self._session.test, self._session.cluster.formation.refuses_by_design(victim)
-        return REJOIN_ELECTIONS * test.election_ns / SECOND if test.dense and not is_standby else 0
+        return 0 if is_standby else test.pace.rejoin_elections * test.election_ns / SECOND
 
     def _choose_keys(self, part: Session, count: int) -> list[str]:
-        if part.test.dense and self._load.round.number % THOROUGH_EVERY:
-            count = DENSE_KEYS_MAX
+        if self._load.round.number % part.test.pace.thorough_every:
+            count = QUICK_KEYS_MAX
         return part.keys.choose_for_round(part.workload, count, is_loaded=self._session.is_soak)
 
     def _choose_comparison(self, stopwatch: Stopwatch) -> Comparison:

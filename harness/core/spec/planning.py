@@ -61,7 +61,7 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
     windows = parts(test.time_ns, interval_ns) if in_parts else [(0, test.time_ns)]
     families = tuple(family for family in test.families if family != MAINTENANCE)
     windows = [(max(begin, begin_ns), end) for begin, end in windows]
-    if test.dense and test.has_own_rounds:
+    if test.has_dense_rounds:
         injections = DenseInjections(
             families, scope, draw, election_ns=test.election_ns, failover_ns=test.failover_wait_ns
         )

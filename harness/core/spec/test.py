@@ -19,6 +19,7 @@ from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.declaration import find_replacement_family
 from sunder.harness.core.spec.fault import Fault
+from sunder.harness.core.spec.pace import DENSE, STEADY, Pace
 from sunder.harness.core.spec.parts import Replication, Timing, Tolerance
 from sunder.harness.core.spec.world import World
 from sunder.history.op import MAINTENANCE
@@ -269,6 +270,15 @@ class Test:
     def has_own_rounds(self) -> bool:
         """Whether the bursts of faults decide where rounds end."""
         return not self.rounds and self.can_have_rounds and bool({*self.families} - {MAINTENANCE})
+
+    @property
+    def has_dense_rounds(self) -> bool:
+        """Whether each fault comes in a burst of requests."""
+        return self.dense and self.has_own_rounds
+
+    @property
+    def pace(self) -> Pace:
+        return DENSE if self.dense else STEADY
 
     @property
     def interval_ns(self) -> int:

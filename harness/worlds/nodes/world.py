@@ -83,7 +83,7 @@ class RealWorld(World):
             launcher = self._make_launcher(client, surroundings)
             # A search seldom needs all its clients, and a start takes hardly any simulated time.
             clients = ClientProcesses(
-                client, launcher, test.concurrency, is_lazy=test.dense and self.deterministic
+                client, launcher, test.concurrency, is_lazy=test.pace.saves_cpu and self.deterministic
             )
         elif needs_processes(test):
             clients = fork_clients(type(database).client, list_client_options(database), test.concurrency)

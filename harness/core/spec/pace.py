@@ -1,0 +1,33 @@
+"""Lists how a dense run differs from a steady one, apart from its rounds (`Test.has_dense_rounds`)."""
+
+from typing import NamedTuple
+
+
+class Pace(NamedTuple):
+    """How a run spends its time. A dense run gives up thorough checks after each fault, and injects more faults."""
+
+    served_max: int
+    """The most operations that must succeed before and after the faults of a round."""
+    thorough_every: int
+    """One round of so many reads and compares its keys thoroughly. The others take only a few."""
+    rejoin_elections: int
+    """For how many election timeouts a victim that refuses reads after a round is asked again."""
+    renews_keys: bool
+    """Whether a fault begins a new generation of keys."""
+    spreads_faults: bool
+    """Whether faults avoid the latest victims, and a leader that is away but has not lost its role yet."""
+    saves_cpu: bool
+    """Whether to save work that seldom finds a bug: repeated digests, idle client processes, and rare orders of threads."""
+
+
+STEADY = Pace(
+    served_max=100,
+    thorough_every=1,
+    rejoin_elections=0,
+    renews_keys=True,
+    spreads_faults=False,
+    saves_cpu=False,
+)
+DENSE = Pace(
+    served_max=5, thorough_every=4, rejoin_elections=2, renews_keys=False, spreads_faults=True, saves_cpu=True
+)
