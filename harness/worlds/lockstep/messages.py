@@ -2,12 +2,12 @@
 
 import msgspec
 
-from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.judging.live import Question
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
+from sunder.harness.worlds.packed_test import PackedTest
 
 FOLDER = "/run/lockstep"
 JOB, ANSWER, RUN = "job", "answer", "run"
@@ -15,7 +15,7 @@ JOB, ANSWER, RUN = "job", "answer", "run"
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):
-    settings: Settings
+    test: PackedTest
     project: Project
     blueprints: dict[str, Blueprint]
     """The nodes, and the other services of a compose file."""
@@ -30,8 +30,6 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     folder: str
     paths: list[str]
     """The controller's working directory, and its `sys.path`."""
-    schedule: bytes = b""
-    lean: bool = False
     has_judge: bool = False
     only_tries: bool = False
     """Whether to take the steps of `sunder try` instead of a run."""

@@ -16,8 +16,6 @@ from sunder.harness.common import scratch
 from sunder.harness.common.dates import to_epoch_ns
 from sunder.harness.common.errors import MachineProblem, NodeProblem, UsageError
 from sunder.harness.config import plugins
-from sunder.harness.config.objects import make_settings, strip_config
-from sunder.harness.config.settings import Settings
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec.parts import Releases
 from sunder.harness.core.spec.progress import Progress
@@ -34,6 +32,7 @@ from sunder.harness.worlds.lockstep.blueprint import CLIENTS, Blueprint
 from sunder.harness.worlds.lockstep.messages import Answer, Event, Job
 from sunder.harness.worlds.nodes.program import SITE
 from sunder.harness.worlds.nodes.programs import Programs
+from sunder.harness.worlds.packed_test import pack
 from sunder.history import capture
 from sunder.lockstep import (
     BEGIN_NS,
@@ -51,7 +50,6 @@ from sunder.lockstep import (
     find_wrong_system,
     supervise,
 )
-from sunder.nemeses.schedule import encode_schedule
 
 PROGRAM = "sunder.harness.worlds.lockstep.boot"
 
@@ -154,9 +152,8 @@ def _ask(
         raise UsageError(f"{doctor.explain_system(found)}: {doctor.OTHER_WORLDS}")
     project, classes = world.read_project(test.database), [*own_classes.find(test)]
     folders = [Path.cwd(), *plugins.list_folders(), *(Path(file).parent for _, file, _ in classes)]
-    schedule = test.schedule and strip_config(test.schedule)
     job = Job(
-        settings=msgspec.structs.replace(make_settings(test), runs=Settings().runs),
+        test=pack(test),
         project=project,
         classes=classes,
         blueprints=_plan_nodes(world, test, project, folders),
@@ -165,8 +162,6 @@ def _ask(
         folder=os.getcwd(),
         paths=[each for each in map(os.path.abspath, sys.path) if os.path.exists(each)],
         hellos=list_hellos(),
-        schedule=b"" if schedule is None else encode_schedule(schedule),
-        lean=test.lean,
         only_tries=only_tries,
         has_judge=has_judge,
     )

@@ -6,16 +6,13 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
 
 from sunder.harness.common import processes
 from sunder.harness.common.errors import MachineProblem, UsageError
-from sunder.harness.config import configuration, plugins
-from sunder.harness.config.build import label
-from sunder.harness.config.objects import make_test
 from sunder.harness.core import execution
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.smoke_test import try_database
@@ -26,7 +23,7 @@ from sunder.harness.worlds.containers.controller import messages
 from sunder.harness.worlds.containers.controller.messages import Answer, Diagnose, Event, Record, Try
 from sunder.harness.worlds.containers.provider import examine_containers
 from sunder.harness.worlds.containers.world import Docker
-from sunder.nemeses.schedule import Schedule, load_schedule
+from sunder.harness.worlds.packed_test import move_inside
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -83,23 +80,17 @@ def _answer(job: messages.Job, tell: Callable[[Event], None]) -> Answer:
             return Answer(workloads=cluster.world.run(steps))
         case Record(nodes=nodes):
             folder = None if job.folder is None else Path(job.folder)
-            test = _build_test(nodes, load_schedule(job.schedule) if job.schedule else None, lean=job.lean)
+            test = _build_test(nodes)
             with execution.start_judge(test, folder) as judge:
                 return Answer(recorded=execution.record(test, folder, tell, judge))
 
 
-def _build_test(nodes: messages.Nodes, schedule: Schedule | None = None, *, lean: bool = False) -> Test:
-    try:
-        plugins.load_all()
-        configuration.check_names(nodes.settings)
-    except UsageError as mistake:
-        raise UsageError(
-            f"{mistake}. The controller runs inside the engine here, so name your own classes by their file, and a "
-            "client program by its image (see `sunder docs macos`)"
-        ) from None
-    test = label(make_test(nodes.settings, schedule, lean=lean))
-    same = {each.name: getattr(test.world, each.name) for each in fields(test.world)}
-    return replace(test, world=Inside(**same, project=nodes.project))
+def _build_test(nodes: messages.Nodes) -> Test:
+    test = nodes.test.unpack(
+        "The controller runs inside the engine here, so name your own classes by their file, and a "
+        "client program by its image (see `sunder docs macos`)"
+    )
+    return move_inside(test, Inside, project=nodes.project)
 
 
 def _give_files_to_owner(folder: Path) -> None:

@@ -2,11 +2,11 @@
 
 import msgspec
 
-from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.world import Diagnosis
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.compose import Project
+from sunder.harness.worlds.packed_test import PackedTest
 
 REQUEST, ANSWER = "request", "answer"
 """The names of two files in a folder that both sides see."""
@@ -15,7 +15,7 @@ REQUEST, ANSWER = "request", "answer"
 class Nodes(msgspec.Struct, frozen=True, kw_only=True):
     """Which nodes to start, and which clients."""
 
-    settings: Settings
+    test: PackedTest
     project: Project
     """The content of the compose file, with images that are built already."""
 
@@ -25,8 +25,6 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
     nodes: Nodes
     folder: str | None
-    schedule: bytes
-    lean: bool
 
 
 class Try(msgspec.Struct, frozen=True, kw_only=True, tag=True):

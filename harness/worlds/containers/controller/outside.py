@@ -19,7 +19,6 @@ import msgspec
 from sunder.harness.common import processes, scratch, screen
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.config import plugins
-from sunder.harness.config.objects import make_settings
 from sunder.harness.core.spec.parts import Releases
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
@@ -43,7 +42,7 @@ from sunder.harness.worlds.containers.engine import (
 from sunder.harness.worlds.containers.reap import reap_containers
 from sunder.harness.worlds.nodes.dependencies import RECORDING, requirements
 from sunder.harness.worlds.nodes.program import SITE
-from sunder.nemeses.schedule import encode_schedule
+from sunder.harness.worlds.packed_test import pack
 
 PROGRAM = "sunder.harness.worlds.containers.controller.inside"
 
@@ -76,10 +75,7 @@ the script first looks for a file in each folder. Bash stays process 1, because 
 def record(test: Test, folder: Path | None, progress: Callable[[Progress], None] | None) -> Recorded:
     """Does what `World.record` does. Raises UsageError or NodeProblem."""
     job = messages.Record(
-        nodes=_describe_nodes(test),
-        folder=None if folder is None else str(folder.resolve()),
-        schedule=b"" if test.schedule is None else encode_schedule(test.schedule),
-        lean=test.lean,
+        nodes=_describe_nodes(test), folder=None if folder is None else str(folder.resolve())
     )
 
     def tell(event: Event) -> None:
@@ -120,9 +116,7 @@ def build_image(client: Engine, system: str = "", *, needs_compose: bool = False
 
 def _describe_nodes(test: Test) -> messages.Nodes:
     world: Any = test.world
-    return messages.Nodes(
-        settings=make_settings(test), project=compose.build_images(world.read_project(test.database))
-    )
+    return messages.Nodes(test=pack(test), project=compose.build_images(world.read_project(test.database)))
 
 
 def _list_files(test: Test, project: compose.Project) -> Iterator[Path]:

@@ -7,15 +7,12 @@ import os
 import random
 import sys
 import time
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
 
 from sunder.harness.common.errors import MachineProblem, UsageError
-from sunder.harness.config import configuration, plugins
-from sunder.harness.config.build import label
-from sunder.harness.config.objects import make_test
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
@@ -36,7 +33,7 @@ from sunder.harness.worlds.lockstep.controller.machines import Machines, Simulat
 from sunder.harness.worlds.lockstep.messages import Answer, Event, Job
 from sunder.harness.worlds.lockstep.world import Lockstep
 from sunder.harness.worlds.nodes.client_processes import Launcher, ProcessClient, Surroundings
-from sunder.nemeses.schedule import load_schedule
+from sunder.harness.worlds.packed_test import move_inside
 
 PROGRESS_GAP_S = 0.02
 
@@ -132,20 +129,11 @@ def _answer(job: Job, folder: Path) -> Answer:
 
 def _build_test(job: Job) -> Test:
     HELLOS.update(job.hellos)
-    try:
-        plugins.load_all()
-        for each in job.classes:
-            plugins.register(own_classes.load(*each), replaces=True)
-        configuration.check_names(job.settings)
-    except UsageError as mistake:
-        raise UsageError(
-            f"{mistake}. In lockstep, the test runs in another process, so define your classes at the top level of a file"
-        ) from None
-    test = label(
-        make_test(job.settings, load_schedule(job.schedule) if job.schedule else None, lean=job.lean)
+    test = job.test.unpack(
+        "In lockstep, the test runs in another process, so define your classes at the top level of a file",
+        (own_classes.load(*each) for each in job.classes),
     )
-    same = {each.name: getattr(test.world, each.name) for each in fields(test.world)}
-    return replace(test, world=Inside(**same, job=job))
+    return move_inside(test, Inside, job=job)
 
 
 def _follow_seeds(test: Test) -> Seeds:

@@ -1,0 +1,51 @@
+"""Carries a test to a controller in another process: in lockstep, or inside a container engine.
+
+The test travels as settings, and the controller loads the user's plugins again.
+"""
+
+from collections.abc import Iterable
+from dataclasses import fields, replace
+from typing import Any
+
+import msgspec
+
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.build import label
+from sunder.harness.config.objects import make_settings, make_test, strip_config
+from sunder.harness.config.settings import Settings
+from sunder.harness.core.spec.test import Test
+from sunder.harness.core.spec.world import World
+from sunder.nemeses.schedule import encode_schedule, load_schedule
+
+
+class PackedTest(msgspec.Struct, frozen=True):
+    """A test as plain data."""
+
+    settings: Settings
+    schedule: bytes
+    lean: bool
+
+    def unpack(self, remedy: str, classes: Iterable[Any] = ()) -> Test:
+        """Loads the plugins and then `classes`, and builds the test. Raises UsageError with `remedy` if a class is missing."""
+        try:
+            plugins.load_all()
+            for each in classes:
+                plugins.register(each, replaces=True)
+            configuration.check_names(self.settings)
+        except UsageError as mistake:
+            raise UsageError(f"{mistake}. {remedy}") from None
+        schedule = load_schedule(self.schedule) if self.schedule else None
+        return label(make_test(self.settings, schedule, lean=self.lean))
+
+
+def pack(test: Test) -> PackedTest:
+    """Leaves out the parts of a schedule that the controller does not read."""
+    schedule = b"" if test.schedule is None else encode_schedule(strip_config(test.schedule))
+    return PackedTest(make_settings(test), schedule, test.lean)
+
+
+def move_inside(test: Test, inside: type[World], **more: Any) -> Test:
+    """Returns the test in a subclass of its world, which has the further fields `more`."""
+    same = {each.name: getattr(test.world, each.name) for each in fields(test.world)}
+    return replace(test, world=inside(**same, **more))
