@@ -154,9 +154,3 @@ def with_names(names: Names, tokens: int, size: int) -> Names:
         _with_space(names.bytes, names.begins[count], size),
         names.size,
     )
-
-
-def tokens_of(names: Names) -> list[bytes]:
-    """Returns all tokens in the order of their numbers."""
-    begins, text = names.begins.tolist(), names.bytes.tobytes()
-    return [text[begins[i] : begins[i + 1]] for i in range(int(names.size[0]))]

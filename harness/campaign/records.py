@@ -176,8 +176,6 @@ class Reported(Record, frozen=True, kw_only=True):
     verdict: Valid
     entries: tuple[str, ...] = ()
     """The ids of those that it has shown."""
-    commits: tuple[str, ...] = ()
-    """Those that it has blamed."""
     jobs: dict[Valid, int] = {}
     failpoints: dict[str, int] = {}
     outage_seconds: float = 0.0

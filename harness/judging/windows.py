@@ -40,6 +40,7 @@ from sunder.harness.judging.verdicts import Judged
 from sunder.history.excerpt import Excerpt
 from sunder.history.history import History, Operation, match_events, pair_events
 from sunder.history.op import AUDITED, NEMESIS, PROBE, Header, Op, Process, is_auditor
+from sunder.history.ranges import merge_ranges
 from sunder.history.stored import without_gc
 from sunder.history.stream import JournalStream
 from sunder.workloads.keys import generation_of, list_keys
@@ -288,7 +289,7 @@ class WindowJudge:
     def _read_places(self, places: Mapping[int, Sequence[tuple[int, int]]]) -> Iterator[list[Op]]:
         """Yields the events of these windows in these places, one stretch of the file at a time, and none twice."""
         depths: dict[Process, int] = {}
-        for span in _merge_ranges(chain(*places.values())):
+        for span in merge_ranges(chain(*places.values()), gap=1):
             found: list[Op] = []
             for event in self._stream.read_again(*span):
                 depth, is_call = depths.get(event.process, 0), event.type == "invoke"
@@ -443,14 +444,16 @@ class WindowJudge:
             for each in anomalies[:EXPLAINED_MAX]
             for index in each.witness
         )
-        wanted = _merge_ranges([*ranges, *((index, index) for each in anomalies for index in each.witness)])
+        wanted = merge_ranges(
+            [*ranges, *((index, index) for each in anomalies for index in each.witness)], gap=1
+        )
         places = {
             number: [(a, b) for a, b in window.list_places() if any(a <= d and c <= b for c, d in wanted)]
             for number, window in self._windows.items()
         }
         parts = chain(self._read_places(places), (each.events for each in self._windows.values() if wanted))
         found = self._sample.excerpt(event for part in parts for event in _select_overlapping(part, wanted))
-        found.complete_ranges = _merge_ranges([*found.complete_ranges, *ranges])
+        found.complete_ranges = merge_ranges([*found.complete_ranges, *ranges], gap=1)
         found.torn = self._stream.torn
         return found
 
@@ -580,17 +583,3 @@ def _select_overlapping(events: Sequence[Op], ranges: Sequence[tuple[int, int]])
         if op.parent in chosen or (op.parent is None and overlaps):
             chosen.add(op.index)
             yield from filter(None, (op.invoke, op.complete))
-
-
-def _merge_ranges(ranges: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
-    """
-    >>> _merge_ranges([(5, 9), (0, 3), (7, 8)])
-    [(0, 3), (5, 9)]
-    """
-    merged: list[tuple[int, int]] = []
-    for first, last in sorted(ranges):
-        if merged and first <= merged[-1][1] + 1:
-            merged[-1] = merged[-1][0], max(last, merged[-1][1])
-        else:
-            merged.append((first, last))
-    return merged

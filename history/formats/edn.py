@@ -9,9 +9,6 @@ from typing import Any, NoReturn, cast
 from sunder.history import limits
 from sunder.history.history import Malformed
 
-DEPTH_MAX = 200
-"""The maximum depth of nested brackets. Histories need about five. Deeper values could exhaust the stack."""
-
 
 class Keyword(str):
     """A keyword such as `:read`, stored without the colon."""
@@ -141,8 +138,8 @@ def read_edn(text: str, at: int) -> tuple[Any, int]:  # noqa: PLR0912  one loop,
         at, kind = found.end(), found.lastgroup or ""
         token, begin = found[kind], found.start(kind)
         if kind == "open":
-            if len(outer) == DEPTH_MAX:
-                wrong(text, begin, f"more than {DEPTH_MAX} nested brackets")
+            if len(outer) == limits.DEPTH_MAX:
+                wrong(text, begin, f"more than {limits.DEPTH_MAX} nested brackets")
             outer.append((token, begin, items))
             items = []
             continue

@@ -15,14 +15,6 @@ TYPES = ("invoke", "ok", "fail", "info")
 
 INT64_MAX = 2**63 - 1
 
-YEAR_NS = 366 * 24 * 3600 * 10**9
-
-
-def start_ns(first_ns: int) -> int:
-    """Returns the start of the run on the file's time scale. If times in the file are relative to the start of the run, this is
-    0. If they are relative to 1970, this is the time of the first event."""
-    return first_ns if first_ns > YEAR_NS else 0
-
 
 class Events:
     """Stores events as columns. `more` holds the rare fields of an event: such as `key`, `error` and `node`."""

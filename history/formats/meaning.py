@@ -21,7 +21,6 @@ from sunder.history.formats.events import (
     is_pair,
     scalar,
     scalar_text,
-    start_ns,
 )
 from sunder.history.formats.guessing import ASK_FOR_FIELD, ask_for_meanings, guess, is_keyed, misfit
 from sunder.history.formats.keyed_maps import select_value_field, unwrap_keyed_maps
@@ -35,6 +34,9 @@ UNJUDGED = DataType("", "", "", {}, key="register")
 
 REFUSABLE = frozenset({"put", "cas", "enqueue", "acquire", "release", "transfer", "insert", "txn"})
 """Operations that had no effect if their answer is `false`."""
+
+YEAR_NS = 366 * 24 * 3600 * 10**9
+"""If the first time of a file is later than this, its times count from 1970."""
 
 UNTIMED = "strong-session-serializable"
 """The strictest isolation level that can be judged without times."""
@@ -141,7 +143,7 @@ def interpret(
     dropped |= answers.dropped
 
     def read_as(data_type: DataType) -> Reading:
-        reading = add_guarantee(data_type, format, ops, initial=initial)
+        reading = _add_guarantee(data_type, format, ops, initial=initial)
         doubt = answers.misfit or reading.doubt or strange
         excuse = "" if model or initial is not UNSET else doubt_guess(reading, ops)
         return msgspec.structs.replace(reading, doubt=doubt, excuse=excuse, dropped=frozenset(dropped))
@@ -221,13 +223,7 @@ def _weaken_guess(chosen: DataType, events: Events) -> DataType:
     return msgspec.structs.replace(chosen, parameters=parameters)
 
 
-def add_guarantee(
-    chosen: DataType,
-    format: Format,
-    ops: list[Op],
-    *,
-    initial: Any = UNSET,
-) -> Reading:
+def _add_guarantee(chosen: DataType, format: Format, ops: list[Op], *, initial: Any) -> Reading:
     """Chooses the guarantee to judge, and returns a history with this guarantee in its header."""
     if chosen.name == "kv" and format.nil_reads == "unclear":
         # In a key-value store, a read of nil means that the key is missing.
@@ -237,7 +233,7 @@ def add_guarantee(
 
         def read_with_nil_as(nil_reads: str) -> Reading:
             clear = msgspec.structs.replace(format, nil_reads=nil_reads)
-            return add_guarantee(chosen, clear, ops, initial=initial)
+            return _add_guarantee(chosen, clear, ops, initial=initial)
 
         if not any(map(_reads_nil, ops)):
             return read_with_nil_as("anything")
@@ -307,7 +303,7 @@ def _in_range(events: Events) -> Events:
     if events.time and not -INT64_MAX <= min(events.time) <= max(events.time) <= INT64_MAX:
         row = next(row for row, time in enumerate(events.time) if not -INT64_MAX <= time <= INT64_MAX)
         raise Malformed(f"line {events.line(row)}: the time does not fit into 64 bits; use an intact copy")
-    if start := start_ns(events.time[0] if events.time else 0):
+    if events.time and (start := events.time[0]) > YEAR_NS:
         events.time = [time - start for time in events.time]
     return events
 

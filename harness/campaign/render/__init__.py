@@ -40,7 +40,6 @@ def make_report(s: Summary, at: datetime) -> Reported:
         at=at,
         verdict=s.verdict,
         entries=tuple(each.id for each in s.entries if each.is_seen and each.is_failure),
-        commits=tuple(each.trace.commit.id for each in s.entries if each.trace and each.trace.commit),
         jobs=s.counts,
         failpoints=dict(s.coverage[coverage.FAILPOINT]),
         outage_seconds=max((each.seconds for each in s.outages), default=0),

@@ -6,7 +6,7 @@ The size of a page must not depend on the length of the run. So the charts of a 
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -15,6 +15,7 @@ import numpy as np
 from sunder.harness.results.report.charts.fault_spans import FaultSpan
 from sunder.harness.results.report.client_operations import ClientOperations, Ints
 from sunder.harness.results.wording import count
+from sunder.history.ranges import merge_ranges
 
 OPERATIONS_MAX = 100_000
 """The report of a run with more operations shows only those around anomalies."""
@@ -73,7 +74,7 @@ def select_operations(
             on_key = np.flatnonzero(rows.key.codes == rows.key.names.index(focus.key))
             distance = np.min([np.abs(rows.asked_ns[on_key] - at_ns) for at_ns in focus.times_ns], axis=0)
             chosen[on_key[np.argsort(distance, kind="stable")[: int(ON_KEYS_MAX * share)]]] = True
-    stretches = _join(each for each in stretches if each[0] < each[1])
+    stretches = merge_ranges(each for each in stretches if each[0] < each[1])
     for first, end in stretches:
         chosen[first:end] = True
         running = np.flatnonzero(rows.answered_ns[:first] >= rows.asked_ns[first])
@@ -86,20 +87,6 @@ def _positions(rows: ClientOperations, first: int, last: int) -> tuple[int, int]
     """Returns the range of positions of the operations that began between two history lines."""
     inside = np.flatnonzero((rows.index >= first) & (rows.index <= last))
     return (int(inside[0]), int(inside[-1]) + 1) if len(inside) else (0, 0)
-
-
-def _join(ranges: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
-    """
-    >>> _join([(5, 9), (0, 2), (2, 3), (6, 7)])
-    [(0, 3), (5, 9)]
-    """
-    joined: list[tuple[int, int]] = []
-    for first, end in sorted(ranges):
-        if joined and first <= joined[-1][1]:
-            joined[-1] = joined[-1][0], max(end, joined[-1][1])
-        else:
-            joined.append((first, end))
-    return joined
 
 
 def select_faults(faults: Sequence[FaultSpan], times_ns: Collection[int]) -> Sequence[FaultSpan]:
