@@ -44,7 +44,7 @@ Weak spots
 * Python still reads existing `.pyc` files in an image, and if it ignores its environment, as with `-I`.
 * Listings leave out each `__pycache__` of the host or an image.
 * Nodes can reach the host's Unix sockets on a file system that overlays do not support.
-* A driver may act differently if it orders objects by address. Objects in Python get numbers instead, but only if
+* A driver may act differently if it orders objects by address. Objects in Python get one fixed hash, but only if
   their class was imported with the user's plugin, and not under faults on clients.
 * Without a trap for `cpuid`, programs see the real processor. `rdrand` is then patched in memory, but not in
   generated code.

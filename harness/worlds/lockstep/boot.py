@@ -31,7 +31,7 @@ if __name__ == "__main__":
     for name in LOADED_LATER:
         import_module(f"sunder.harness.worlds.nodes.{name}")
     dict(import_module("sunder.checkers.registry").CHECKERS)  # this loads them
-    controller.number_objects()
+    controller.hide_addresses()
     gc.collect()
     gc.freeze()
     controller.supervisor.checkpoint()

@@ -27,7 +27,7 @@ from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.lockstep import messages, own_classes
 from sunder.harness.worlds.lockstep.controller import supervisor
 from sunder.harness.worlds.lockstep.controller.clients import ImagePrograms
-from sunder.harness.worlds.lockstep.controller.hashes import number_objects
+from sunder.harness.worlds.lockstep.controller.hashes import hide_addresses
 from sunder.harness.worlds.lockstep.controller.loop import Loop
 from sunder.harness.worlds.lockstep.controller.machines import Machines, SimulatedNodes
 from sunder.harness.worlds.lockstep.messages import Answer, Event, Job
@@ -107,7 +107,7 @@ def _answer(job: Job, folder: Path) -> Answer:
     # From here on, the run must not depend on what loading the code has done.
     supervisor.begin(test.seed)
     random.seed(test.seed)
-    number_objects()
+    hide_addresses()
     gc.collect()
     gc.freeze()
     cluster = RunningCluster.open(test, folder)

@@ -110,7 +110,7 @@ def test_a_socket_beside_a_mount_is_out_of_reach(tmp_path: Path) -> None:
 
 HASHES = """
 import gc
-from sunder.harness.worlds.lockstep.controller.hashes import number_objects
+from sunder.harness.worlds.lockstep.controller.hashes import hide_addresses
 
 class Key: ...
 
@@ -127,14 +127,14 @@ class Driver:
 def is_whole(keys): return all(key in keys for key in keys)
 
 old, revived = {Key(), Derived()}, []
-number_objects()
+hide_addresses()
 Driver()
 gc.collect()
-print(is_whole(old), is_whole(revived[0]), len({hash(Key()) for _ in range(1000)}))
+print(is_whole(old), is_whole(revived[0]), len({hash(key) for key in [Key() for _ in range(1000)]}))
 """
 
 
 @pytest.mark.slow
-def test_an_object_keeps_its_hash_until_its_end_and_leaves_it_to_no_other(tmp_path: Path) -> None:
+def test_an_object_keeps_its_hash_until_its_end_and_new_ones_hide_their_addresses(tmp_path: Path) -> None:
     done = python("-c", HASHES, at=tmp_path)
-    assert (done.stdout.split(), done.stderr) == (["True", "True", "True", "1000"], "")
+    assert (done.stdout.split(), done.stderr) == (["True", "True", "True", "1"], "")
