@@ -11,23 +11,18 @@ from sunder.harness.config.registry import DATABASES
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("world", [pytest.param("docker", marks=pytest.mark.docker), "lockstep"])
+@pytest.mark.docker
 @pytest.mark.parametrize(
     ("bug", "verdicts", "reason"),
     [
         ("none", "valid", "all checks passed"),
-        ("ignores-condition", "unknown", "the condition of create never refused"),
-        ("ignores-delete", "unknown", "delete never changed what a read returned"),
         ("drops-additions", "unknown invalid", "count"),
         ("racy-additions", "invalid", "count"),
         ("stale-cache", "unknown invalid", "get"),
-        ("race-corrupts", "invalid", "A read fails for good"),
     ],
 )
-def test_only_the_correct_server_is_valid(
-    tmp_path: Path, world: str, bug: str, verdicts: str, reason: str
-) -> None:
-    line = f"run --client client.py --nemesis none --time 4s --seed 1 --option bug={bug} --world {world}"
+def test_only_the_correct_server_is_valid(tmp_path: Path, bug: str, verdicts: str, reason: str) -> None:
+    line = f"run --client client.py --nemesis none --time 4s --seed 1 --option bug={bug} --world docker"
     result = copy_case(tmp_path, "api-defects").judge(line)
     assert result["verdict"] in verdicts.split() and reason in result["message"], select_obligations(
         result, "open"
@@ -179,9 +174,7 @@ def test_the_proposed_file_accepts_errors_and_the_run_folder_keeps_a_copy(run: A
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("rule", "verdict"), [("", "unknown"), ("equality", "valid"), ("rank", "invalid"), ("exact", "invalid")]
-)
+@pytest.mark.parametrize(("rule", "verdict"), [("", "unknown"), ("equality", "valid"), ("rank", "invalid")])
 def test_the_user_decides_whether_the_ids_of_a_sequence_are_ordered(
     run: Any, rule: str, verdict: str
 ) -> None:

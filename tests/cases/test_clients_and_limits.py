@@ -13,8 +13,6 @@ COMPOSED = "run --compose compose.yaml --seed 1 --recovery-time 5s --concurrency
 CALM = "--nemesis none --time 4s"
 KILL = "--faults '[{at: 3s, fault: kill, nodes: n1, for: 1s}]'"
 
-WORLDS = pytest.mark.parametrize("world", ["docker", "lockstep"])
-
 
 def simulate(folder: Path, options: str, **variables: str) -> dict[str, Any]:
     return copy_case(folder).judge(f"{SIMULATED} --client simdb.py {options}", **variables)
@@ -55,7 +53,7 @@ def test_a_client_that_raises_at_a_missing_value_is_shown(tmp_path: Path) -> Non
     assert "errors: no fault explains why get failed" in said and "'NoneType' (own.py, line 6)" in said
 
 
-@pytest.mark.nightly
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -150,19 +148,17 @@ def test_clients_that_do_not_share_their_data_are_a_mistake_and_accuse_nobody(tm
 
 @pytest.mark.nightly
 @pytest.mark.docker
-@WORLDS
-def test_a_program_that_exits_at_a_garbled_value_is_not_valid(tmp_path: Path, world: str) -> None:
+def test_a_program_that_exits_at_a_garbled_value_is_not_valid(tmp_path: Path) -> None:
     case = copy_case(tmp_path, "program-crashes-at-garbled-value")
-    result = case.judge(f"{COMPOSED} --world {world} --client './program parses' {CALM}")
+    result = case.judge(f"{COMPOSED} --world lockstep --client './program parses' {CALM}")
     assert "the client has exited" in select_obligations(result, "open")["errors"]
 
 
 @pytest.mark.nightly
 @pytest.mark.docker
-@WORLDS
-def test_a_program_that_uses_only_the_first_node_fails_its_control(tmp_path: Path, world: str) -> None:
+def test_a_program_that_uses_only_the_first_node_fails_its_control(tmp_path: Path) -> None:
     case = copy_case(tmp_path, "program-uses-only-first-node")
-    ended = case.sunder(f"{COMPOSED} --world {world} --client './program first-node' {CALM}")
+    ended = case.sunder(f"{COMPOSED} --world docker --client './program first-node' {CALM}")
     assert ended.returncode == exits.USAGE, ended.stdout
     assert "the client never connects to db2" in " ".join(ended.stderr.split())
 

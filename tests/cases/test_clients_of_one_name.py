@@ -26,7 +26,7 @@ def case(tmp_path: Path) -> Case:
     return case
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_pytest_runs_both_clients_each_with_its_own_sibling(case: Case) -> None:
     for folder in (case.folder / "first", case.folder / "second"):
         (folder / "names.py").write_text(f"NAME = {folder.name!r}")

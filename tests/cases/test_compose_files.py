@@ -165,12 +165,13 @@ def test_names_clients_and_partitions_follow_a_new_address(tmp_path: Path, world
     assert second == same and len({first, second, third}) == 3
 
 
-@in_both_worlds
-def test_a_node_that_keeps_the_address_of_its_peer_is_caught(tmp_path: Path, world: str) -> None:
+@pytest.mark.docker
+@pytest.mark.nightly
+def test_a_node_that_keeps_the_address_of_its_peer_is_caught(tmp_path: Path) -> None:
     case = copy_case(tmp_path, "seed-must-start-first")
     edit(case, "sleep(4)", "sleep(0)")
     edit(case, "(sys.argv[1],", "(socket.gethostbyname(sys.argv[1]),")
-    result = judge(case, world, MOVE)
+    result = judge(case, "lockstep", MOVE)
     assert result["verdict"] == "invalid" and "db2" in result["message"], result["message"]
 
 
@@ -197,17 +198,16 @@ def test_the_crash_of_a_service_without_faults_counts_but_not_the_end_of_a_job(
     assert "done its job" in met["node:init"] and "done its job" in met["node:setup"]
 
 
-@in_both_worlds
-def test_a_panic_before_the_run_counts_but_not_a_job_that_waits_for_a_peer(
-    tmp_path: Path, world: str
-) -> None:
+@pytest.mark.docker
+@pytest.mark.nightly
+def test_a_panic_before_the_run_counts_but_not_a_job_that_waits_for_a_peer(tmp_path: Path) -> None:
     case = copy_case(tmp_path, "node-named-bootstrap-panics")
     edit(case, "len(kept) == 100", "len(kept) == 1")
     edit(case, "asyncio.run(", 'time.sleep(float(os.environ.get("DELAY", 0)))\nasyncio.run(')
     change(case, "db3", environment={"PRIMARY": "db-bootstrap", "DELAY": "8"})
     script = "[ -e /tmp/tried ] || { : >/tmp/tried; : >/dev/tcp/127.0.0.1/1; }"
     change(case, "init", entrypoint=["bash", "-c", script], restart="on-failure")
-    result = case.judge(f"{RUN} --client kv.py --world {world} --time 2s --nemesis none")
+    result = case.judge(f"{RUN} --client kv.py --world docker --time 2s --nemesis none")
     crash = select_obligations(result, "broken")["node:db-bootstrap"]
     assert "before the run" in crash and "index out of range" in crash
     assert "done its job" in select_obligations(result, "met")["node:init"]
@@ -247,26 +247,28 @@ def test_the_silent_end_of_a_child_counts_unless_it_is_ordinary(tmp_path: Path, 
     assert "child processes ended in an ordinary way" in met["node:db4"]
 
 
-@in_both_worlds
-def test_a_start_script_may_run_a_server_before_it_becomes_the_real_one(tmp_path: Path, world: str) -> None:
+@pytest.mark.docker
+@pytest.mark.nightly
+def test_a_start_script_may_run_a_server_before_it_becomes_the_real_one(tmp_path: Path) -> None:
     case = copy_case(tmp_path, "node-named-bootstrap-panics")
     recovery = "import socket, time; port = socket.create_server(('', 8000)); time.sleep(3)"
     script = f'[ -e /data/log ] && python3 -c "{recovery}"; exec python3 /server.py'
     change(case, "db-bootstrap", environment=None)
     change(case, "db2", entrypoint=["bash", "-c", script])
     kill = "[{at: 1s, fault: kill, nodes: db2, for: 0.5s}]"
-    result = case.judge(f"{RUN} --client kv.py --world {world} --time 9s --faults '{kill}'")
+    result = case.judge(f"{RUN} --client kv.py --world lockstep --time 9s --faults '{kill}'")
     assert "node:db2" in select_obligations(result, "met"), result["message"]
 
 
-@in_both_worlds
-def test_a_restart_loop_is_no_manager(tmp_path: Path, world: str) -> None:
+@pytest.mark.docker
+@pytest.mark.nightly
+def test_a_restart_loop_is_no_manager(tmp_path: Path) -> None:
     case = copy_case(tmp_path, "node-named-bootstrap-panics")
     edit(case, "len(kept) == 100 and not is_restart", "len(log) > 25 and not is_restart and os._exit(0)")
     loop = "import subprocess\nwhile True: subprocess.run(['python3', '/server.py'])"
     change(case, "db-bootstrap", entrypoint=["python3", "-c", loop])
     pause = "[{at: 0.5s, fault: pause, nodes: db2, for: 0.5s}]"
-    result = case.judge(f"{RUN} --client kv.py --world {world} --time 8s --faults '{pause}'")
+    result = case.judge(f"{RUN} --client kv.py --world lockstep --time 8s --faults '{pause}'")
     assert "only its parent knows why" in select_obligations(result, "open")["node:db-bootstrap"]
 
 

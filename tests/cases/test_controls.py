@@ -11,7 +11,6 @@ from sunder.history.history import History
 from sunder.history.journal import read_journal
 
 RUN = "run --seed 1 --recovery-time 5s --concurrency 4 --nemesis none --time 3s"
-WORLDS = pytest.mark.parametrize("world", ["docker", "lockstep"])
 
 MESSAGES = """
 import asyncio, collections, os, simdb, sunder
@@ -88,12 +87,11 @@ def pair(tmp_path: Path) -> Case:
 
 @pytest.mark.nightly
 @pytest.mark.docker
-@WORLDS
 @pytest.mark.parametrize(
-    ("habit", "mistake"),
+    ("world", "habit", "mistake"),
     [
-        ("prefers-first", "connects to db2, but sends no read there"),
-        ("reads-first", "sends its writes to db2, but not its reads"),
+        ("lockstep", "prefers-first", "connects to db2, but sends no read there"),
+        ("docker", "reads-first", "sends its writes to db2, but not its reads"),
     ],
 )
 def test_a_client_that_reads_from_another_node_fails_the_control(
@@ -106,8 +104,9 @@ def test_a_client_that_reads_from_another_node_fails_the_control(
 
 @pytest.mark.nightly
 @pytest.mark.docker
-@WORLDS
-@pytest.mark.parametrize(("habit", "reached"), [("direct", ["db1", "db2"]), ("redirected", ["db1"])])
+@pytest.mark.parametrize(
+    ("world", "habit", "reached"), [("lockstep", "direct", ["db1", "db2"]), ("docker", "redirected", ["db1"])]
+)
 def test_a_driver_may_choose_its_node_and_the_verdict_says_so(
     pair: Case, world: str, habit: str, reached: list[str]
 ) -> None:

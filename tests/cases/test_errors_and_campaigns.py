@@ -38,12 +38,11 @@ def add_late_mistake(case: Case) -> None:
 @pytest.mark.nightly
 @pytest.mark.docker
 @needs_compose
-@pytest.mark.parametrize("world", ["docker", "lockstep"])
-def test_a_stray_line_of_a_client_leaves_the_stale_reads(tmp_path: Path, world: str) -> None:
+def test_a_stray_line_of_a_client_leaves_the_stale_reads(tmp_path: Path) -> None:
     case = copy_case(tmp_path, "stray-line-deletes-the-soak")
     ended = case.sunder(
         "run --client './program garbage' --compose compose.yaml --seed 1 --recovery-time 5s --nemesis none "
-        f"--time 1h --concurrency 2 --world {world}"
+        "--time 1h --concurrency 2"
     )
     assert ended.returncode == 1 and "WARN reconnecting" in ended.stderr, ended.stdout + ended.stderr
     again = case.sunder("check runs/latest")

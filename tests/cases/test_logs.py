@@ -25,21 +25,12 @@ COMMON = "--compose compose.yaml --seed 1 --nemesis none --recovery-time 5s --co
 RUN = f"run --client kv.py {COMMON} --time 2s"
 
 
-@NIGHTLY
-@pytest.mark.parametrize(("log", "verdict"), [("alarm", "invalid"), ("healthy", "valid")])
-def test_a_process_of_erlang_may_die_only_of_a_lost_peer(tmp_path: Path, log: str, verdict: str) -> None:
-    result = copy_case(tmp_path, "erlang-process-dies").judge(RUN.replace("kv.py", "client.py"), LOG=log)
-    assert result["verdict"] == verdict
-    assert ("function_clause (shelf.erl:8 in shelf:commit" in result["message"]) == (log == "alarm")
-
-
-@pytest.mark.parametrize("world", [WORLDS[0], "lockstep"])
-def test_a_declared_line_fails_a_run_and_a_known_line_excuses_only_itself(tmp_path: Path, world: str) -> None:
+def test_a_declared_line_fails_a_run_and_a_known_line_excuses_only_itself(tmp_path: Path) -> None:
     case = copy_case(tmp_path, "log-lines")
     with (tmp_path / "kv.py").open("a") as file:
         file.write('\n    known_lines = ("of the cache",)\n')
     ended = case.sunder(
-        f"{RUN} --world {world} --alarm-line 'bad sum, .* page' --alarm-line corrupt --verbose",
+        f"{RUN} --world lockstep --alarm-line 'bad sum, .* page' --alarm-line corrupt --verbose",
         LINE="bad sum, in a page of the cache\nbad sum, in page 7\nno method\n\tfrom a.rb:7\n\tfrom b.rb:9",
     )
     printed = " ".join(ended.stdout.split())
@@ -52,8 +43,8 @@ def test_a_declared_line_fails_a_run_and_a_known_line_excuses_only_itself(tmp_pa
         assert "no method | from a.rb:7 | from b.rb:9" in text
 
 
-@pytest.mark.parametrize("world", WORLDS)
-@pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGKILL])
+@NIGHTLY
+@pytest.mark.parametrize(("world", "stop"), [("docker", signal.SIGINT), ("lockstep", signal.SIGKILL)])
 def test_a_run_that_is_stopped_keeps_its_crash(tmp_path: Path, world: str, stop: signal.Signals) -> None:
     case = copy_case(tmp_path, "interrupted-soak-forgets-a-crash")
     words = [

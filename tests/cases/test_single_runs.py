@@ -22,14 +22,8 @@ def simulate(folder: Path, options: str, faults: str = "", **variables: str) -> 
     return copy_case(folder).judge(f"{RUN} --client simdb.py --nodes 3 {chosen} {options}", **variables)
 
 
-@pytest.mark.parametrize(
-    ("options", "length"),
-    [
-        pytest.param("--time 7s --fail-fast", "short", marks=pytest.mark.slow),
-        pytest.param("--time 7s", "long", marks=pytest.mark.slow),
-        pytest.param("--time 3m", "short", marks=pytest.mark.nightly),
-    ],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize(("options", "length"), [("--time 7s --fail-fast", "short"), ("--time 7s", "long")])
 def test_later_writes_do_not_hide_a_lost_one(tmp_path: Path, options: str, length: str) -> None:
     kill, variables = (
         "{at: 4.9s, fault: kill, nodes: n1, for: 0.2s}",

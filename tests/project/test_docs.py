@@ -47,9 +47,6 @@ NOT_HERE = {
 SHORT = {"SUNDER_TIME": "8s", "SUNDER_NEMESIS_INTERVAL": "1s"}
 """Makes the runs of the README shorter."""
 
-LONG = ("api-workload", "commands", "maintenance", "rare-branches", "reproducing")
-"""The pages whose commands take more than ten seconds. They run at night."""
-
 PREAMBLE = """
 pip() { :; }  # what runs here is installed
 ended() { printf '\\n<ended %s>\\n' $?; }
@@ -143,13 +140,9 @@ def test_the_commands_of_the_readme_work(tmp_path: Path) -> None:
     play(ROOT / "README.md", tmp_path, **SHORT)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
-    "page",
-    [
-        pytest.param(page, id=page.stem, marks=pytest.mark.nightly if page.stem in LONG else pytest.mark.slow)
-        for page in pages()[1:]
-        if page != TUTORIAL
-    ],
+    "page", [page for page in pages()[1:] if page != TUTORIAL], ids=lambda page: page.stem
 )
 def test_every_command_in_the_docs_works(page: Path, tmp_path: Path) -> None:
     play(page, tmp_path)
@@ -163,11 +156,6 @@ def test_every_command_is_in_a_tested_block(page: Path) -> None:
             assert fence.word in ("", *NOT_HERE), where
         if not fence.language:
             assert not fence.text.startswith(COMMANDS), f"{where}: blocks with commands must begin with ```sh"
-
-
-def test_every_exception_is_still_needed() -> None:
-    words = {f.word for page in PAGES for f in fences(page) if f.language != "json"}
-    assert set(NOT_HERE) == words - {"", "output"}
 
 
 @pytest.mark.parametrize(

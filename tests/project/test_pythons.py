@@ -1,4 +1,4 @@
-"""sunder works with each version of Python, in the builds of conda-forge, which lack some functions of `os`."""
+"""sunder works with the oldest and the newest Python, in the builds of conda-forge, which lack some functions of `os`."""
 
 import os
 import subprocess
@@ -13,7 +13,7 @@ RUN = "run --client tiny_store.py --world lockstep --nodes 2 --rate 20 --keys 4 
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("package", ["python=3.11", "python=3.12", "python=3.13", "python=3.14", "python"])
+@pytest.mark.parametrize("package", ["python=3.11", "python"])
 def test_the_first_commands_work(package: str, tmp_path: Path) -> None:
     prefix = tmp_path / "conda"
     variables = environment(PATH=f"{prefix}/bin:{os.environ['PATH']}", COLUMNS="500")

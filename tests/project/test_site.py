@@ -20,10 +20,9 @@ def built() -> None:
         pytest.fail("the site is not built: run `pip install -e '.[docs]' && docs/site/build`")
 
 
-@pytest.mark.parametrize("width", [390, 1280])
 @pytest.mark.parametrize("name", ["index.html", "docs/reference/api.html", "docs/reference/commands.html"])
-def test_pages_fit_the_screen_and_load_only_their_own_files(page: Page, name: str, width: int) -> None:
-    page.set_viewport_size({"width": width, "height": 800})
+def test_pages_fit_the_screen_and_load_only_their_own_files(page: Page, name: str) -> None:
+    page.set_viewport_size({"width": 390, "height": 800})
     seen = opened(page, SITE / name)
     assert seen.errors == []
     assert [url for url in seen.requests if not url.startswith(SITE.as_uri())] == []

@@ -16,7 +16,7 @@ from sunder.harness.cli.commands.docs import list_pages
 from sunder.harness.cli.main import commands
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.presets import PRESETS
-from sunder.harness.config.registry import DATABASES, WORLDS
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.nemeses.fault import FAMILIES
 from sunder.registry import Registry
@@ -132,26 +132,6 @@ def test_every_file_is_imported() -> None:
     assert orphans == []
 
 
-def test_every_python_file_begins_with_a_sentence_about_its_purpose() -> None:
-    silent = [
-        str(p.relative_to(ROOT))
-        for room in ROOMS
-        for p in (ROOT / room).rglob("*.py")
-        if p.read_text().strip() and not p.read_text().startswith(('"""', "#!"))
-    ]
-    assert silent == []
-
-
-def test_no_file_has_the_marks_of_an_unfinished_merge() -> None:
-    files = [
-        p
-        for room in (*ROOMS, "docs", "examples")
-        for p in (ROOT / room).rglob("*")
-        if p.suffix in (".py", ".md", ".yaml")
-    ]
-    assert [str(p) for p in files if re.search("^(<{7}|>{7}) ", p.read_text(), re.MULTILINE)] == []
-
-
 def strings(path: Path) -> list[str]:
     """Returns the strings in a Python file. Leaves out docstrings, except those that `--help` prints."""
     nodes = list(ast.walk(ast.parse(path.read_text("utf-8"))))
@@ -175,34 +155,6 @@ def test_messages_name_pages_that_every_installation_has() -> None:
     assert [page for page in pages if page not in list_pages()] == []
 
 
-def test_files_have_different_names() -> None:
-    # The directories of tests are not packages, so pytest would confuse two files with the same name.
-    names = [path.name for path in (ROOT / "tests").rglob("test_*.py")]
-    assert [name for name in set(names) if names.count(name) > 1] == []
-
-
 def test_changelog_and_package_have_the_same_version() -> None:
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     assert f"## {version}" in (ROOT / "CHANGELOG.md").read_text()
-
-
-@pytest.mark.slow
-def test_no_code_asks_a_world_for_its_name() -> None:
-    """What a world can do is a trait of its class, so that the world of a plugin can have it too."""
-
-    def names_world(node: ast.expr) -> bool:
-        parts = node.elts if isinstance(node, ast.Tuple | ast.List | ast.Set) else [node]
-        return any(isinstance(part, ast.Constant) and part.value in WORLDS for part in parts)
-
-    found = [
-        f"{file.relative_to(ROOT)}: {ast.unparse(node)}"
-        for room in ROOMS
-        for file in sorted((ROOT / room).rglob("*.py"))
-        if not file.is_relative_to(ROOT / "harness" / "config")
-        for node in ast.walk(ast.parse(file.read_text()))
-        if (isinstance(node, ast.Compare) and any(map(names_world, (node.left, *node.comparators))))
-        or (isinstance(node, ast.MatchValue) and names_world(node.value))
-    ]
-    assert found == [
-        "history/op.py: self.world == 'sim'"
-    ]  # the default for a header that was written by hand

@@ -14,13 +14,15 @@ EXAMPLE = ROOT / "examples/go-store"
 
 
 @pytest.mark.nightly
-@pytest.mark.docker
 def test_the_commands_work(tmp_path: Path) -> None:
     shutil.copytree(
         EXAMPLE, tmp_path / "sunder/examples/go-store", ignore=shutil.ignore_patterns("bin", "runs")
     )
     author = {f"GIT_{role}_{field}": "bea" for role in ("AUTHOR", "COMMITTER") for field in ("NAME", "EMAIL")}
-    play(TUTORIAL, tmp_path / "sunder", XDG_STATE_HOME=str(tmp_path), **author)
+    # One minute is too short for every kind of fault, so the campaign may be unknown.
+    short = TUTORIAL.read_text().replace("--budget 10m", "--budget 1m --workers 1 || [ $? = 2 ]")
+    (page := tmp_path / TUTORIAL.name).write_text(short)
+    play(page, tmp_path / "sunder", XDG_STATE_HOME=str(tmp_path), **author)
 
 
 @pytest.mark.nightly

@@ -38,6 +38,7 @@ def test_a_correct_store_is_green_and_is_reported_once(
     tmp_path: Path, webhook: tuple[str, list[Any]]
 ) -> None:
     project, (address, bodies) = Project(tmp_path, "tiny", "", KILLS), webhook
+    del project.variables["PYTHONPATH"]  # this one runs from the checkout
     assert "tiny found no bug. 3 of 3 jobs passed." in project.campaign("--webhook", address, code=0).said
     assert (project.entries, project.junit_failures) == ([], 0)
     assert project.summary["counts"]["fault: kill"] > 0
@@ -125,9 +126,10 @@ def test_a_pull_request_fails_only_for_its_own_bug(tmp_path: Path) -> None:
     assert f"since commit {guilty} by Bea" in project.campaign("--since", "main", code=1).said
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_campaign_runs_on_a_dask_cluster_although_a_worker_dies(tmp_path: Path) -> None:
     project = Project(tmp_path, "tiny", "", {})
+    del project.variables["PYTHONPATH"]  # the workers run from the checkout
     (project.folder / "store.yaml").write_text("presets: set\nseeds: 12\nshrink: 10s\ndefaults: {time: 3s}\n")
     project.name = "store-with-lww-wall-clock"
     with machines(tmp_path / "dask") as cluster:
@@ -144,6 +146,7 @@ def test_a_campaign_runs_on_a_dask_cluster_although_a_worker_dies(tmp_path: Path
     assert "REPRODUCED" in project.sunder(*shlex.split(bug["command"])[1:], code=0).said
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 def test_a_campaign_in_containers_is_green_and_then_red(tmp_path: Path) -> None:
     campaign = {"workloads": "register", "nemeses": "none", "worlds": "docker", "seeds": 1}

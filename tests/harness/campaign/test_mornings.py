@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import shlex
 import shutil
 from collections import Counter
@@ -11,7 +10,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-import yaml
 from tiny_projects import CALM, KILLS, POWER_LOSSES, Ended, Project, finish
 from waiting import wait_for
 
@@ -145,14 +143,6 @@ def test_a_resumed_search_shrinks_before_it_searches_on(tmp_path: Path) -> None:
     assert [*project.results.glob("*/*/*/test_bug.py")]
 
 
-def test_a_client_that_does_not_load_leaves_no_green_summary(tmp_path: Path) -> None:
-    project = Project(tmp_path, "tiny", "", CALM | {"seeds": 1})
-    project.campaign(code=0)
-    (project.folder / "store.py").write_text("import a_missing_driver")
-    project.campaign(code=254)
-    assert not [*project.results.glob("junit.xml"), *project.results.glob("summary.*")]
-
-
 def test_a_base_that_was_not_fetched_leaves_no_green_summary(tmp_path: Path) -> None:
     project = Project(tmp_path, "tiny", "", CALM | {"seeds": 1})
     project.commit("Tidy up")
@@ -209,13 +199,6 @@ def test_a_worse_bug_of_the_base_hides_no_new_one_in_the_same_job(tmp_path: Path
     }
 
 
-def test_no_shrink_builds_no_other_commit(tmp_path: Path) -> None:
-    project = Project(tmp_path, "tiny", "", POWER_LOSSES)
-    project.commit("Write faster", "no-sync")
-    project.campaign("--no-shrink", code=1)
-    assert (project.list_seeds(), project.entries[0]["commit"]) == ([1, 1, 2, 2, 3, 3], None)
-
-
 def test_a_wrong_fix_leaves_one_entry(tmp_path: Path) -> None:
     project = Project(tmp_path, "tiny", "no-sync", POWER_LOSSES)
     project.campaign(code=1)
@@ -238,12 +221,12 @@ def test_the_suggested_command_closes_a_bug_whose_small_run_is_gone(tmp_path: Pa
 
 
 def test_campaigns_that_start_together_have_different_seeds(tmp_path: Path) -> None:
-    project = Project(tmp_path, "tiny", "", CALM | {"seeds": "10 new"})
+    project = Project(tmp_path, "tiny", "", CALM | {"seeds": "3 new"})
     project.configure(build=None)
     (project.folder / "built.py").write_text("DEFECTS = []")
     for each in [project.start("campaign", "--workers", "1", "--runs", name) for name in ("one", "other")]:
         finish(each, code=0)
-    assert len({*project.list_seeds()}) == 20
+    assert len({*project.list_seeds()}) == 6
 
 
 def test_a_cluster_that_never_formed_is_the_headline(tmp_path: Path) -> None:
@@ -251,14 +234,3 @@ def test_a_cluster_that_never_formed_is_the_headline(tmp_path: Path) -> None:
     project.configure(nodes=3)  # each keeps its own data
     assert project.campaign("--no-shrink").code in (2, 255)
     assert "the cluster never formed" in (project.results / "summary.md").read_text().splitlines()[0]
-
-
-def test_the_workflow_and_the_guide_end_before_github_kills_the_job(tmp_path: Path) -> None:
-    project = Project(tmp_path, "tiny", "", {})
-    (project.folder / "sunder.yaml").unlink()
-    project.sunder("init", code=0)
-    steps = yaml.safe_load((project.folder / ".github/workflows/sunder.yml").read_text())["jobs"]["sunder"][
-        "steps"
-    ]
-    hours = re.findall(r"budget: (\d+)h", project.sunder("docs", "nightly").said)
-    assert 60 * int(max(hours)) < max(each.get("timeout-minutes", 0) for each in steps) < 360

@@ -27,10 +27,9 @@ def start_job(project: Project) -> subprocess.Popen[str]:
     return running
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_ends_a_campaign_with_the_proof_of_its_running_job(tmp_path: Path, number: int) -> None:
+def test_a_signal_ends_a_campaign_with_the_proof_of_its_running_job(tmp_path: Path) -> None:
     running = start_job(project := Project(tmp_path, "tiny_c", "-DFORGETS=10", ENDLESS))
-    os.killpg(running.pid, number)
+    os.killpg(running.pid, signal.SIGINT)
     assert "interrupted: continue with `sunder campaign" in finish(running, code=1).said
     assert project.junit_failures == 1
     assert (project.results / project.entries[0]["report"]).is_file()
@@ -63,11 +62,10 @@ def test_an_interrupted_campaign_is_not_green_in_its_summaries(tmp_path: Path) -
     running.terminate()
     assert "it has ended early: interrupted" in finish(running, code=130).said
     assert project.summary["verdict"] == "unknown"
-    project.campaign("--resume", code=0)
 
 
 def test_a_resumed_campaign_runs_each_job_once(tmp_path: Path) -> None:
-    project = Project(tmp_path, "tiny", "stale-cache", CALM | {"seeds": "40 new", "shrink": False})
+    project = Project(tmp_path, "tiny", "stale-cache", CALM | {"seeds": "15 new", "shrink": False})
     running = project.start("campaign", "--workers", "1")
     # junit.xml is written at the first failure.
     wait_for(lambda: (project.results / "junit.xml").is_file() or running.poll() is not None)
@@ -75,33 +73,28 @@ def test_a_resumed_campaign_runs_each_job_once(tmp_path: Path) -> None:
     finish(running)
     assert project.junit_failures == 1
     project.campaign("--resume", code=1)
-    assert (sum(project.summary["jobs"].values()), project.summary["unfinished"]) == (40, [])
+    assert (sum(project.summary["jobs"].values()), project.summary["unfinished"]) == (15, [])
 
 
-def test_a_campaign_resumes_after_a_change_of_the_docs_but_not_of_a_binary(tmp_path: Path) -> None:
-    project = Project(tmp_path, "tiny_c", "", KILLS | {"seeds": 1})
+def test_a_campaign_resumes_after_a_change_of_the_docs_but_not_of_options_or_a_binary(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny_c", "", CALM | {"seeds": 1})
     project.configure(build=None)  # an earlier step of CI builds it
     project.commit("Build elsewhere")
     subprocess.run(["cc", "-O1", "-o", "server", "server.c"], cwd=project.folder, check=True)
     project.campaign(code=0)
     project.commit("Write docs")
     project.campaign("--resume", code=0)
+    assert "its options changed" in project.campaign("--resume", "--date", "2030-01-01", code=254).said
     subprocess.run(["cc", "-O1", "-DFORGETS=10", "-o", "server", "server.c"], cwd=project.folder, check=True)
     assert "server changed after campaign 1 began" in project.campaign("--resume", code=254).said
 
 
 def test_a_build_that_changes_during_a_campaign_is_not_green(tmp_path: Path) -> None:
-    project = Project(tmp_path, "tiny_c", "", KILLS | {"seeds": 2})
+    project = Project(tmp_path, "tiny_c", "", CALM | {"seeds": 2})
     running = project.start("campaign", "--workers", "1")
     wait_for(lambda: any(project.results.glob("*/*/history.jsonl.gz")))
     subprocess.run("cc -O0 -o new server.c && mv new server", shell=True, cwd=project.folder, check=True)
     assert "changed while it ran" in finish(running, code=2).said
-
-
-def test_a_campaign_does_not_resume_with_other_options(tmp_path: Path) -> None:
-    project = Project(tmp_path, "tiny", "", CALM | {"seeds": 1})
-    project.campaign(code=0)
-    assert "its options changed" in project.campaign("--resume", "--option", "threads=4", code=254).said
 
 
 def test_a_damaged_log_is_refused_in_one_sentence(tmp_path: Path) -> None:

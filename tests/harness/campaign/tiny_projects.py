@@ -6,12 +6,15 @@ import json
 import shutil
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 from xml.etree import ElementTree
 
 import yaml
-from commands import environment
+from commands import ROOT, environment
+
+from sunder.harness.planted_bugs.apply import PARTS
 
 HERE = Path(__file__).parent
 
@@ -35,11 +38,20 @@ class Ended(NamedTuple):
     """The standard error and output, with single spaces."""
 
 
+@cache
+def copy_sunder(folder: Path) -> Path:
+    """Makes a copy outside git. In a checkout, each campaign would copy and compile the code anew."""
+    for part in PARTS:
+        shutil.copytree(ROOT / part, folder / part, symlinks=True)
+    return folder
+
+
 class Project:
     def __init__(self, folder: Path, store: str, defects: str, campaign: dict[str, Any]) -> None:
         """`store` is `tiny` for the simulator, or `tiny_c` for real processes."""
         self.folder = Path(shutil.copytree(HERE / store, folder / "project"))
         self.variables = {"XDG_STATE_HOME": str(folder / "state"), "TINY_SEEDS": str(folder / "seeds")}
+        self.variables["PYTHONPATH"] = str(copy_sunder(folder.parent / "installed"))
         (folder / "seeds").touch()
         self.name = "tiny"
         """The folder of the last campaign."""

@@ -56,12 +56,12 @@ def test_a_planted_bug_is_found_in_containers(name: str, nemesis: str) -> None:
 @pytest.mark.parametrize(
     "settings",
     [
-        {"preset": "register", "nemesis": "partition,kill,pause"},
+        {"preset": "register", "nemesis": "partition,kill,clock", "time": "15s"},
         # Each family must have an effect during the run. So each run has only a few families.
         {"workload": "set", "nemesis": "wipe,rot,power", "time": "30s"},
         {"workload": "set", "nemesis": "rollback,fsync,disk-full", "time": "30s"},
     ],
-    ids=["partition-kill-pause", "wipe-rot-power", "rollback-fsync-full"],
+    ids=["partition-kill-clock", "wipe-rot-power", "rollback-fsync-full"],
 )
 def test_the_store_without_bugs_is_valid_in_containers(settings: dict[str, Any]) -> None:
     result = run_settings(resolve({"world": "docker", "seed": 1, **settings}))

@@ -6,4 +6,4 @@ command: ./server $DATA
 port: 8000
 nodes: 1
 timing: {election: 100ms}
-defaults: {world: lockstep, time: 3s}
+defaults: {world: lockstep, time: 2s, rate: 50}

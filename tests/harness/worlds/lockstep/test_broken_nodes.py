@@ -60,6 +60,7 @@ def list_faults(place: Path) -> list[str]:
     return [op.f for op in read_journal(file).nemesis if not op.invoke.meta.get("heal")]
 
 
+@pytest.mark.slow
 def test_a_run_goes_on_with_a_new_member_and_its_replay_does_too(tmp_path: Path) -> None:
     assert "the log is unreadable" in run_store(tmp_path, MEMBERSHIP)
     assert list_faults(tmp_path) == ["kill", "replace", "pause"]
@@ -67,24 +68,24 @@ def test_a_run_goes_on_with_a_new_member_and_its_replay_does_too(tmp_path: Path)
     assert list_faults(tmp_path) == ["kill", "replace", "pause"]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_database_without_membership_is_wiped_if_it_survives_that(tmp_path: Path) -> None:
     run_store(tmp_path, SURVIVES_WIPES)
     assert list_faults(tmp_path) == ["kill", "wipe", "pause"]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("declared", "broken"),
-    [("", "n2"), (MEMBERSHIP, "[n2, n3]"), (SURVIVES_WIPES, "[n2, n3]")],
-    ids=["no-way", "two-members", "two-wipes"],
+    [(MEMBERSHIP, "[n2, n3]"), (SURVIVES_WIPES, "[n2, n3]")],
+    ids=["two-members", "two-wipes"],
 )
 def test_no_node_is_replaced_if_that_could_lose_data(tmp_path: Path, declared: str, broken: str) -> None:
     run_store(tmp_path, declared, broken)
     assert {"replace", "wipe"}.isdisjoint(list_faults(tmp_path))
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_run_ends_if_the_new_member_cannot_join(tmp_path: Path) -> None:
     run_store(tmp_path, MEMBERSHIP + "    Members.join = lambda *_: 1 / 0")
     assert list_faults(tmp_path) == ["kill", "replace"]

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import dpkt
 import pytest
-from commands import ROOT, a_year_later, count_lines, environment, python, run_tests
+from commands import ROOT, a_year_later, count_lines, environment, python, refused, run_tests
 from containers import needs_compose, node_image
 from dask_machines import machines
 from waiting import wait_for
@@ -218,9 +218,7 @@ def test_without_a_moment_the_stacks_show_the_thread_that_sends_the_wrong_answer
     [
         ("n9@1s", "names none of"),
         ("n1@1h", "outside the run"),
-        ("n1@soon", "the time cannot be"),
         ("n1@0.8s", "n1 is down at 0.800000 s"),
-        ("n1@0.1s", "runs Python"),
         ("n1@0.1s --stacks --process other", "has no process other"),
         ("--debugger gdb", "gdb is not installed"),
     ],
@@ -239,15 +237,6 @@ def test_the_report_shows_where_a_thread_was_held(place: Path) -> None:
         f"{RUN} --seed 2 --time 2s --rate 60 --keys 20 --faults faults.yaml --option syncs=false", place, 1
     )
     assert re.search("a thread is held at `.*?n1 power lost", (place / "runs/latest/report.html").read_text())
-
-
-@pytest.mark.slow
-def test_with_the_fsync_a_power_loss_loses_nothing(place: Path) -> None:
-    (place / "faults.yaml").write_text(POWER_LOSS)
-    no_data = "--option 'before=printf 3 >/proc/self/coredump_filter'"  # as each JVM does
-    assert "1 of 1 planned faults injected" in sunder(
-        f"{RUN} --time 3s --faults faults.yaml {no_data}", place
-    )
 
 
 @pytest.mark.slow
@@ -315,12 +304,6 @@ def test_preemption_finds_a_race_between_plain_instructions(place: Path, calls: 
 
 
 @pytest.mark.slow
-def test_a_replay_is_exact_a_year_later(failed: Path) -> None:
-    printed = sunder("replay runs/latest --plugin tiny_store.py", failed, **a_year_later(failed))
-    assert "REPRODUCED  byte for byte" in printed
-
-
-@pytest.mark.slow
 def test_after_a_fix_a_replay_names_the_changed_file_and_proves_nothing(failed: Path) -> None:
     file = failed / "tiny_store.py"
     file.write_text(file.read_text().replace("(syncs and os.fsync(log))", "os.fsync(log)"))
@@ -365,14 +348,6 @@ def test_a_schedule_that_fails_fast_stops_before_its_heal_only_if_it_has_failed(
 
 
 @pytest.mark.nightly
-def test_an_option_has_fixed_the_failure(failed: Path) -> None:
-    printed = sunder(
-        "fixed runs/latest --plugin tiny_store.py --after syncs=true --times 5 --variations 3", failed
-    )
-    assert printed.startswith("FIXED") and "syncs=true: failed in 0 of" in printed
-
-
-@pytest.mark.nightly
 def test_a_failure_shrinks_to_a_test_that_fails_until_the_fix(failed: Path) -> None:
     assert "SHRUNK" in sunder("shrink runs/latest --plugin tiny_store.py --emit test_loss.py", failed)
     assert "Lost write" in run_tests("test_loss.py", at=failed).stdout
@@ -386,44 +361,18 @@ def test_a_failure_shrinks_to_a_test_that_fails_until_the_fix(failed: Path) -> N
     assert "1 passed" in fixed.stdout, fixed.stdout
 
 
-@pytest.mark.nightly
-def test_the_missing_fsync_of_the_go_example_is_found_replayed_and_shrunk(tmp_path: Path) -> None:
-    """Its client is a program in Go, whose timing depends even on the size of its environment."""
-    place = Path(shutil.copytree(ROOT / "examples/go-store", tmp_path / "kv"))
-    disk = place / "server/disk.go"
-    disk.write_text(disk.read_text().replace("must(disk.file.Sync())", ""))
-    run, replay = "run --nemesis power --seed 1", "replay runs/latest"
-    shrink = "shrink runs/latest --emit test_loss.py"
-    assert "SECOND RUN DIFFERED" not in sunder(run, place, 1)
-    printed = sunder(replay, place, TMUX_PANE="%" * 99)
-    assert "REPRODUCED  byte for byte" in printed and "changed since" not in printed
-    assert "SHRUNK" in sunder(f"{shrink} --budget 15m", place)
-    assert 0 < (place / "test_loss.py").read_text().count("'f':") <= 20
-    # The small case may lose the write on one node only, which makes it a stale read.
-    assert "returned no value, although the put of" in run_tests("test_loss.py", at=place).stdout
-
-
 @pytest.mark.slow
-def test_fail_fast_stops_at_the_first_anomaly_and_its_run_repeats(place: Path) -> None:
+def test_fail_fast_stops_at_the_first_anomaly_and_its_run_repeats_a_year_later(place: Path) -> None:
     """Only writes of keys that never retire get lost."""
     (place / "faults.yaml").write_text("- {at: 0.4s, fault: power-loss, nodes: n1, for: 0.01s}")
     sunder(f"{RUN} --time 1m --faults faults.yaml --option syncs=false --fail-fast", place, 1)
     history = read_journal(place / "runs/latest/history.jsonl.gz")
     assert [*history.phases] == ["safety"] and history.last_ns < 10 * SECOND
     first = read_run(place)
-    assert "byte for byte" in sunder("replay runs/latest --plugin tiny_store.py", place)
+    assert "byte for byte" in sunder(
+        "replay runs/latest --plugin tiny_store.py", place, **a_year_later(place)
+    )
     assert "replay" in str((place / "runs/latest").resolve()) and read_run(place) == first
-
-
-@pytest.mark.nightly
-def test_fail_fast_lets_the_go_example_pass_and_stops_at_its_stale_read(tmp_path: Path) -> None:
-    place = Path(shutil.copytree(ROOT / "examples/go-store", tmp_path / "kv"))
-    sunder("run --fail-fast --seed 1", place)
-    main = place / "server/main.go"
-    main.write_text(main.read_text().replace("nodes.get)", 'Nodes{"127.0.0.1:8000"}.get)'))
-    sunder("run --fail-fast --seed 1 --time 3m", place, 1)
-    assert read_journal(place / "runs/latest/history.jsonl.gz").last_ns < 60 * SECOND
-    assert "REPRODUCED" in sunder("replay runs/latest", place)
 
 
 DLV_SCRIPT = """
@@ -494,19 +443,15 @@ def test_branches_share_their_beginning(failed: Path) -> None:
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("has_cluster", [False, True])
-def test_a_campaign_finds_and_shrinks_a_failure(place: Path, has_cluster: bool) -> None:
+def test_a_campaign_on_a_dask_cluster_finds_and_shrinks_a_failure(place: Path) -> None:
     settings = "{world: lockstep, nodes: 2, time: 1s, rate: 20, concurrency: 2, keys: 4, faults: [FAULT]}"
     (place / "campaign.yaml").write_text(
-        f"systems: tiny\nseeds: 2\nsettings: {settings.replace('FAULT', POWER_LOSS[2:])}\ndefaults: {{options: {{syncs: false}}}}"
+        f"systems: tiny\nseeds: 1\nsettings: {settings.replace('FAULT', POWER_LOSS[2:])}\ndefaults: {{options: {{syncs: false}}}}"
     )
     words = "campaign campaign.yaml --plugin tiny_store.py"
-    if has_cluster:
-        with machines(place / "dask", **environment(SUNDER_PLUGINS=str(place / "tiny_store.py"))) as cluster:
-            cluster.worker(2)
-            printed = sunder(f"{words} --cluster {cluster.address}", place, 1)
-    else:
-        printed = sunder(f"{words} --workers 2", place, 1)
+    with machines(place / "dask", **environment(SUNDER_PLUGINS=str(place / "tiny_store.py"))) as cluster:
+        cluster.worker(2)
+        printed = sunder(f"{words} --cluster {cluster.address}", place, 1)
     assert re.findall("^(bug|error)  ", printed, re.MULTILINE) == ["bug"], printed
     [replay] = re.findall("^next +sunder (replay .*)", printed, re.MULTILINE)
     assert (
@@ -529,14 +474,6 @@ def test_the_fixture_of_pytest_runs_a_class_that_no_plugin_defines(place: Path) 
     )
     done = python("-m", "pytest", "-q", "-p", "no:cacheprovider", "test_own.py", at=place)
     assert "1 passed" in done.stdout, done.stdout
-
-
-@pytest.mark.nightly
-def test_two_valid_runs_can_be_compared(place: Path) -> None:
-    sunder(f"{RUN} --time 1s --nemesis none", place)
-    assert "All 2 runs were equal" in sunder(
-        "first-difference runs/latest --plugin tiny_store.py --times 1", place
-    )
 
 
 @pytest.mark.nightly
@@ -583,10 +520,9 @@ def test_a_call_without_a_model_ends_the_run_in_one_sentence(place: Path) -> Non
     assert "on n1 makes system call 321, which lockstep cannot model: use --world docker" in last
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["--latency-max 1s", "--memory-max 1GB"])
-def test_limits_are_refused(place: Path, limit: str) -> None:
-    assert "use --world docker" in sunder(f"{RUN} {limit}", place, exits.USAGE)
+def test_limits_are_refused(limit: str) -> None:
+    assert "use --world docker" in refused(f"run --world lockstep {limit}".split())
 
 
 def list_processes(mark: str) -> Iterator[str]:

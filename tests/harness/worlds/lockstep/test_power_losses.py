@@ -31,6 +31,7 @@ RENAMED_FILE = """
         os.rename(f"{data}/next", f"{data}/{name}")
 """
 SCRATCH = """
+        open("/proc/self/coredump_filter", "w").write("3")  # as each JVM does
         os.write(os.open("/tmp", os.O_TMPFILE | os.O_RDWR), b"nameless")
         with lock:
             open("/tmp/sorted", "w").write("deleted"), os.unlink("/tmp/sorted")

@@ -51,7 +51,9 @@ def test_a_node_may_give_up_at_a_file_error_and_is_stopped_at_a_failpoint(tmp_pa
 
 def test_one_refused_write_proves_that_disks_are_full_and_the_capture_shows_it(tmp_path: Path) -> None:
     fill = {"at": "0.1s", "fault": "fill-disk", "nodes": ["n1", "n2"], "for": "0.1s"}  # n2 never writes
-    history, _ = run(tmp_path, "--nodes 2 --rate 1000 --time 0.5s", fill, verdict=exits.INVALID)
+    history, _ = run(
+        tmp_path, "--nodes 2 --rate 300 --time 0.25s --recovery-time 0.1s", fill, verdict=exits.INVALID
+    )
     assert history.nemesis[0].value["verified"]
     events = capture.read(tmp_path / "runs/latest/capture.msgpack.gz")
     assert any(each.content.startswith(b"the full disk takes ") for each in events)
