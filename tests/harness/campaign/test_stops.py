@@ -55,13 +55,14 @@ def test_a_job_without_a_proof_counts_for_nothing_when_it_is_stopped(tmp_path: P
     assert "the budget was too short for one job" in said
 
 
-def test_an_interrupted_campaign_is_not_green_in_its_summaries(tmp_path: Path) -> None:
+def test_an_interrupted_campaign_is_not_green_and_resumes_only_with_its_options(tmp_path: Path) -> None:
     project = Project(tmp_path, "tiny", "", CALM | {"seeds": 60})
     running = project.start("campaign", "--workers", "1")
     wait_for(lambda: len(project.list_seeds()) > 3 or running.poll() is not None)
     running.terminate()
     assert "it has ended early: interrupted" in finish(running, code=130).said
     assert project.summary["verdict"] == "unknown"
+    assert "its options changed" in project.campaign("--resume", "--option", "threads=4", code=254).said
 
 
 def test_a_resumed_campaign_runs_each_job_once(tmp_path: Path) -> None:
@@ -76,7 +77,7 @@ def test_a_resumed_campaign_runs_each_job_once(tmp_path: Path) -> None:
     assert (sum(project.summary["jobs"].values()), project.summary["unfinished"]) == (15, [])
 
 
-def test_a_campaign_resumes_after_a_change_of_the_docs_but_not_of_options_or_a_binary(tmp_path: Path) -> None:
+def test_a_campaign_resumes_after_a_change_of_the_docs_but_not_of_a_binary(tmp_path: Path) -> None:
     project = Project(tmp_path, "tiny_c", "", CALM | {"seeds": 1})
     project.configure(build=None)  # an earlier step of CI builds it
     project.commit("Build elsewhere")
@@ -84,7 +85,6 @@ def test_a_campaign_resumes_after_a_change_of_the_docs_but_not_of_options_or_a_b
     project.campaign(code=0)
     project.commit("Write docs")
     project.campaign("--resume", code=0)
-    assert "its options changed" in project.campaign("--resume", "--date", "2030-01-01", code=254).said
     subprocess.run(["cc", "-O1", "-DFORGETS=10", "-o", "server", "server.c"], cwd=project.folder, check=True)
     assert "server changed after campaign 1 began" in project.campaign("--resume", code=254).said
 

@@ -20,8 +20,11 @@ RUN = "run --client tiny_store.py --world lockstep --concurrency 3 --keys 1 --se
 MS = 1_000_000
 
 
-def run(place: Path, words: str, *faults: dict[str, Any], verdict: int = exits.VALID) -> tuple[History, str]:
-    (place / "tiny_store.py").write_text(Path(__file__).with_name("tiny_store.py").read_text())
+def run(
+    place: Path, words: str, *faults: dict[str, Any], verdict: int = exits.VALID, padding: int = 0
+) -> tuple[History, str]:
+    store = Path(__file__).with_name("tiny_store.py").read_text()
+    (place / "tiny_store.py").write_text(store.replace("line = json", f"line = b' ' * {padding} + json"))
     plan = ("--faults", json.dumps(faults)) if faults else ()
     done = python("-m", "sunder", *f"{RUN} {words}".split(), *plan, at=place, COLUMNS="500")
     assert done.returncode == verdict, done.stdout + done.stderr
@@ -50,10 +53,8 @@ def test_a_node_may_give_up_at_a_file_error_and_is_stopped_at_a_failpoint(tmp_pa
 
 
 def test_one_refused_write_proves_that_disks_are_full_and_the_capture_shows_it(tmp_path: Path) -> None:
-    fill = {"at": "0.1s", "fault": "fill-disk", "nodes": ["n1", "n2"], "for": "0.1s"}  # n2 never writes
-    history, _ = run(
-        tmp_path, "--nodes 2 --rate 300 --time 0.25s --recovery-time 0.1s", fill, verdict=exits.INVALID
-    )
+    fill = {"at": "0.1s", "fault": "fill-disk", "nodes": ["n1", "n2"], "for": "0.5s"}  # n2 never writes
+    history, _ = run(tmp_path, "--nodes 2 --rate 20 --time 0.7s", fill, verdict=exits.INVALID, padding=5000)
     assert history.nemesis[0].value["verified"]
     events = capture.read(tmp_path / "runs/latest/capture.msgpack.gz")
     assert any(each.content.startswith(b"the full disk takes ") for each in events)
