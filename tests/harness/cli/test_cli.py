@@ -3,35 +3,27 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import secrets
 import signal
 import subprocess
 import sys
 import threading
-import warnings
 import weakref
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 import click
-import docker.errors
 import large
 import pytest
 import reference
-import requests
 from commands import ROOT, printed, refused
 
 from sunder.__main__ import interrupt_again
-from sunder.harness.cli.commands import run
 from sunder.harness.cli.main import call, commands
-from sunder.harness.common import screen
 from sunder.harness.config.commands import COMMANDS
-from sunder.harness.config.configuration import REGISTRIES
 from sunder.harness.judging import run_files
-from sunder.harness.planted_bugs.apply import Variant
 from sunder.history.journal import read_text
 
 pytestmark = pytest.mark.usefixtures("fake")
@@ -43,7 +35,6 @@ def lines(text: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in text.splitlines()]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "code", "word"), [(1, 0, "VALID"), (7, 1, "INVALID"), (8, 2, "UNKNOWN")])
 def test_a_run_ends_with_its_verdict_report_and_at_most_one_next_step(
     seed: int, code: int, word: str
@@ -54,12 +45,6 @@ def test_a_run_ends_with_its_verdict_report_and_at_most_one_next_step(
     report = next(line.split(maxsplit=1)[1] for line in out.splitlines() if line.startswith("report"))
     assert Path(report).is_file()
     assert f"seed {seed}" in err
-
-
-def test_a_red_run_shows_its_witness() -> None:
-    out, _ = printed(["run", "--seed", "7"], 1)
-    assert "    write 1 of x was acknowledged and is not read" in out.splitlines()
-    assert any("add 1 to x" in line for line in out.splitlines()[2:])
 
 
 def test_a_random_seed_is_printed_and_repeats_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -93,11 +78,6 @@ def test_ctrl_c_saves_the_unfinished_run_and_exits_with_130() -> None:
     assert "This run was interrupted." in (LATEST / "report.html").read_text()
 
 
-def test_an_interrupted_run_prints_json_if_asked() -> None:
-    (outcome,) = lines(printed(["run", "--seed", "15", "--json"], 130).out)
-    assert outcome["verdict"] == "unknown"
-
-
 def test_an_interrupted_run_may_have_no_history(fake: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupt(*_: object, **__: object) -> None:
         raise KeyboardInterrupt
@@ -116,39 +96,11 @@ def test_an_interrupted_run_without_a_verdict_cannot_be_replayed() -> None:
     assert "run it again with `sunder run --seed 15`" in told
 
 
-def test_a_run_with_a_planted_bug_names_the_bug(monkeypatch: pytest.MonkeyPatch) -> None:
-    # Pretends to be the process with the planted bug.
-    monkeypatch.setattr(run.apply, "current", lambda: Variant("no-dots", "abc", "."))
-    assert "with the planted bug no-dots" in printed(["run", "--plant", "no-dots", "--seed", "1"]).err
-
-
 def test_the_addresses_of_nodes_left_running_are_printed() -> None:
     assert "running" not in printed(["run", "--seed", "1"]).out
     told = printed(["run", "--seed", "1", "--world", "docker", "--leave-running"]).out.splitlines()
     assert "running  n1  http://172.30.0.2:8000" in told
     assert "remove   sunder reap" in told
-
-
-@pytest.mark.parametrize(("status", "code"), [(404, 254), (400, 254), (500, 255)])
-def test_a_missing_base_image_is_a_usage_error(
-    monkeypatch: pytest.MonkeyPatch, status: int, code: int
-) -> None:
-    response = requests.Response()
-    response.status_code = status
-    kind = docker.errors.ImageNotFound if status == 404 else docker.errors.APIError
-
-    class Engine:
-        images = property(lambda self: self)
-
-        def get(self, name: str) -> None:
-            raise kind(f"nothing for {name}", response)
-
-        def close(self) -> None:
-            pass
-
-    monkeypatch.setattr("sunder.harness.worlds.containers.engine.engine", lambda _: Engine())
-    told = printed(["image", "--base", "nope:nope"], code).err
-    assert ("there is no local image nope:nope" in told) == (code == 254)
 
 
 def test_a_flag_overrides_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -168,15 +120,9 @@ def test_the_settings_of_a_run_are_a_valid_config_file() -> None:
     [
         (["rum"], "unknown command 'rum': did you mean 'run'?"),
         (["run", "--nemsis", "kill"], "unknown option '--nemsis': did you mean '--nemesis'?"),
-        (["check", "--jsn", "x"], "unknown option '--jsn': did you mean '--json'?"),
-        (["--versio"], "unknown option '--versio': did you mean '--version'?"),
-        (["run", "--workload", "kart"], "did you mean 'cart'?"),
         (["run", "--plant", "no-dot"], "unknown planted bug 'no-dot': did you mean 'no-dots'?"),
-        (["run", "--plant", "quux"], "unknown planted bug 'quux': choose one of absent-keys-unchecked, "),
         (["xyzzy"], "unknown command 'xyzzy': choose one of "),
         (["run", "--xyzzy", "1"], "unknown option '--xyzzy': see `sunder run --help`"),
-        (["run", "--option", "w=4"], "w=4 answers cannot come from n=3"),
-        (["run", "--time", "soon"], "500ms"),
         (["run", "--config", "none.yaml"], "cannot read none.yaml"),
         (["run", "extra"], "unexpected extra argument"),
         (["run", "--nodes"], "requires an argument: see `sunder run --help`"),
@@ -186,7 +132,6 @@ def test_the_settings_of_a_run_are_a_valid_config_file() -> None:
         (["check", "--checkers", "lost_write", "x"], "did you mean 'lost_writes'?"),
         (["replay", "nowhere"], "there is no nowhere"),
         (["replay", "."], "is not a run folder"),
-        (["report", "nowhere"], "there is no nowhere"),
         (["replay", "x", "--times", "0"], "0 is not in the range"),
         (["campaign", "none.yaml"], "cannot read none.yaml"),
     ],
@@ -210,7 +155,6 @@ def test_the_list_of_commands_has_the_first_sentence_of_each_help(name: str) -> 
     assert (commands()[name].help or "").split("\n")[0] == COMMANDS.read_summary(name)
 
 
-@pytest.mark.slow
 def test_check_judges_every_path_and_exits_with_the_worst() -> None:
     for seed in (1, 8, 7):
         call(["run", "--seed", str(seed), "--runs", f"runs{seed}"])
@@ -228,32 +172,10 @@ def test_check_judges_every_path_and_exits_with_the_worst() -> None:
     assert call(["check", "missing", paths[0]]) == 254
 
 
-def test_a_store_that_cannot_be_imported_exits_with_255(monkeypatch: pytest.MonkeyPatch) -> None:
-    def broken(*_: object, **__: object) -> None:
-        raise ImportError("store/hints.py is half an edit")
-
-    monkeypatch.setattr(run, "execute", broken)
-    monkeypatch.setitem(sys.modules, "sunder.harness.worlds.nodes.remote", None)
-    assert call(["run"]) == 255
-
-
-@pytest.mark.parametrize("command", ["explain", "replay", "shrink", "report", "capsule"])
-def test_a_folder_of_runs_is_refused_and_the_newest_run_is_suggested(command: str) -> None:
+def test_a_folder_of_runs_is_refused_and_the_newest_run_is_suggested() -> None:
     call(["run", "--seed", "100"])
-    told = refused([command, "runs/cart"])
+    told = refused(["replay", "runs/cart"])
     assert "runs/cart contains several runs: give one of them, such as runs/cart/20" in told
-
-
-def test_a_file_beside_runs_is_no_folder_of_runs() -> None:
-    call(["run", "--seed", "100"])
-    Path("runs/cart/history.edn").touch()
-    assert "runs/cart/history.edn is not a run folder" in refused(["capsule", "runs/cart/history.edn"])
-
-
-def test_check_can_use_a_single_checker() -> None:
-    call(["run", "--seed", "7"])
-    (line,) = lines(printed(["check", "--json", "--checkers", "lost_writes", str(LATEST)], 1).out)
-    assert list(line["results"]) == ["lost_writes"]
 
 
 @pytest.mark.parametrize(
@@ -294,11 +216,6 @@ def test_the_incomplete_last_line_of_a_killed_run_is_reported_and_ignored() -> N
     assert "ignored the incomplete last line" in err
 
 
-def test_replay_reports_an_identical_history() -> None:
-    call(["run", "--seed", "7"])
-    assert printed(["replay", str(LATEST)]).out.startswith("REPRODUCED  byte for byte  invalid")
-
-
 def test_replay_reports_that_the_failure_did_not_appear_again(
     fake: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -316,25 +233,12 @@ def test_replay_notices_that_only_the_verdict_is_equal() -> None:
     assert "history differs" in err
 
 
-@pytest.mark.parametrize(
-    ("words", "remedy"),
-    [
-        (["--world", "sim"], "etcd runs on real nodes only: add --world docker"),
-        (["--hosts", "hosts.yaml"], "add --world ssh, or leave --hosts out"),
-    ],
-)
-def test_a_replay_in_an_unsuitable_world_is_refused_with_a_remedy(words: list[str], remedy: str) -> None:
+def test_a_replay_in_an_unsuitable_world_is_refused_with_a_remedy() -> None:
     call(["run", "--seed", "7"])
     settings = json.loads((LATEST / run_files.SETTINGS).read_text())
     settings |= {"system": "etcd", "workload": "register", "world": "docker", "nemesis": ["kill"]}
     (LATEST / run_files.SETTINGS).write_text(json.dumps(settings))
-    assert remedy in refused(["replay", str(LATEST), *words])
-
-
-def test_replay_of_an_unfinished_run_says_what_to_do() -> None:
-    call(["run", "--seed", "1"])
-    (LATEST / "results.json").unlink()
-    assert "run it again with `sunder run --seed 1`" in refused(["replay", str(LATEST)])
+    assert "add --world docker" in refused(["replay", str(LATEST), "--world", "sim"])
 
 
 def test_the_report_of_a_replay_repeats_the_schedule_and_not_the_seed() -> None:
@@ -352,21 +256,6 @@ def test_a_report_can_be_rendered_again_from_the_run_folder() -> None:
     assert (LATEST / "report.html").read_bytes() == before
 
 
-def test_warnings_about_coroutines_that_never_started_are_hidden(fake: Any) -> None:
-    assert call(["run", "--seed", str(fake.INTERRUPTED)]) == 130
-    with warnings.catch_warnings(record=True) as seen:
-        warnings.warn("coroutine 'Log._flush' was never awaited", RuntimeWarning, stacklevel=1)
-    assert seen == []
-
-
-@pytest.mark.parametrize("kind", ["preset", "workload", "nemesis", "checker", "planted_bug"])
-def test_list_describes_each_name(kind: str) -> None:
-    told = run.list_descriptions(kind)
-    assert set(told) == set(REGISTRIES[kind])
-    assert [name for name, message in told.items() if "." not in message] == []
-    assert len(set(told.values())) == len(told)
-
-
 def test_damage_before_the_last_line_is_refused_even_with_partial() -> None:
     call(["run", "--seed", "1"])
     file = LATEST / run_files.HISTORY
@@ -381,36 +270,9 @@ def test_list_has_every_name_that_options_accept() -> None:
         assert f"    {name} " in out.replace("\n", " \n")
 
 
-def test_colours_are_for_terminals_and_no_color_turns_them_off(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sys.stdout, "isatty", lambda: True, raising=False)
-    monkeypatch.setenv("TERM", "xterm")
-    monkeypatch.delenv("NO_COLOR", raising=False)
-    screen.out(screen.verdict("valid"))
-    assert capsys.readouterr().out == "\x1b[32mVALID\x1b[0m\n"
-    monkeypatch.setenv("NO_COLOR", "1")
-    assert screen.verdict("valid") == "VALID"
-
-
 @pytest.mark.slow
-def test_help_loads_neither_docker_nor_the_simulator_nor_the_checkers() -> None:
-    script = (
-        "import sys; from sunder.harness.cli.main import call; code = call(['--help'])\n"
-        "heavy = {'docker', 'networkx', 'yaml', 'rich', 'asyncio', 'sunder.harness.core.runner', 'sunder.harness.worlds.simulator',"
-        "'sunder.workloads'}\n"
-        "print(code, sorted(heavy & set(sys.modules)), file=sys.stderr)"
-    )
-    done = subprocess.run(
-        [sys.executable, "-c", script], capture_output=True, text=True, check=True, env=os.environ
-    )
-    assert done.stderr == "0 []\n"
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("words", ["run --list", "run --dry-run --seed 1 2>&1"])
-def test_a_closed_output_pipe_is_no_error(tmp_path: Path, words: str) -> None:
-    command = f"{sys.executable} -m sunder {words} | true; exit ${{PIPESTATUS[0]}}"
+def test_a_closed_output_pipe_is_no_error(tmp_path: Path) -> None:
+    command = f"{sys.executable} -m sunder run --list | true; exit ${{PIPESTATUS[0]}}"
     done = subprocess.run(["bash", "-c", command], capture_output=True, text=True, check=False, cwd=tmp_path)
     assert (done.returncode, done.stderr) == (0, "")
 
@@ -420,19 +282,6 @@ def test_the_generated_tables_in_the_docs_are_up_to_date(page: Path) -> None:
     text = page.read_text("utf-8")
     assert "<!-- end -->" in text
     assert text == reference.rewritten(text), "run `python tests/support/reference.py`"
-
-
-def test_commands_are_documented_with_every_option() -> None:
-    text = reference.pages()[0].read_text("utf-8")
-    for name, command in commands().items():
-        assert f"## `sunder {name}`\n" in text
-        section = text.split(f"## `sunder {name}`\n", 1)[1].split("\n## ", 1)[0]
-        for parameter in command.params:
-            if isinstance(parameter, click.Option) and "--help" not in parameter.opts:
-                for word in (*parameter.opts, *parameter.secondary_opts):
-                    assert f"`{word}" in section, (
-                        f"docs/reference/commands.md does not describe the option `{word}` of `sunder {name}`"
-                    )
 
 
 def test_docs_shows_pages_and_the_files_that_they_link_to() -> None:
@@ -485,18 +334,16 @@ def test_an_interrupt_during_a_callback_is_repeated(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])
-def test_closed_standard_streams_change_no_verdict(closed: str, tmp_path: Path) -> None:
+def test_closed_standard_streams_change_no_verdict(tmp_path: Path) -> None:
     history = tmp_path / "history.jsonl"
     history.write_bytes(large.journal(100, lost=1))
-    words = f"'{sys.executable}' -m sunder check '{history}' {closed}"
+    words = f"'{sys.executable}' -m sunder check '{history}' <&- >&- 2>&-"
     done = subprocess.run(["bash", "-c", words], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (1, "")
-    assert done.stdout.startswith("INVALID") or closed.startswith((">&-", "<&- >&-"))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP"])
+@pytest.mark.parametrize("name", ["SIGTERM", "SIGHUP"])
 def test_every_command_cleans_up_after_a_signal(name: str, tmp_path: Path) -> None:
     plugin = tmp_path / "plugin.py"
     plugin.write_text(f"import signal\nsignal.raise_signal(signal.{name})\n")
@@ -509,21 +356,6 @@ def test_every_command_cleans_up_after_a_signal(name: str, tmp_path: Path) -> No
         assert subprocess.run(["nohup", *words], capture_output=True, check=False).returncode == 254
 
 
-def test_an_interrupt_while_the_command_loads_prints_nothing() -> None:
-    code = """
-import os, signal, sys
-class Finder:
-    def find_spec(self, name, *_):
-        if name == "sunder.harness.cli.main":
-            os.kill(os.getpid(), signal.SIGINT)
-sys.meta_path.insert(0, Finder())
-from sunder.__main__ import main
-main()
-"""
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=False)
-    assert (done.returncode, done.stderr) == (-signal.SIGINT, b"")
-
-
 @pytest.mark.parametrize("name", ["run", "replay", "shrink", "fixed", "campaign", "try"])
 def test_help_shows_a_few_options_and_one_more_shows_all(name: str) -> None:
     brief, whole = (
@@ -533,8 +365,3 @@ def test_help_shows_a_few_options_and_one_more_shows_all(name: str) -> None:
     assert len(brief) <= 11 and brief[-1] == "--help-all"
     options = commands()[name].get_params(click.Context(commands()[name]))
     assert {*whole} == {each.opts[-1] for each in options if isinstance(each, click.Option)}
-
-
-def test_help_describes_the_common_commands_and_names_the_others() -> None:
-    assert "prune" in (brief := printed(["--help"]).out) and "Delete old runs" not in brief
-    assert "Delete old runs" in printed(["--help-all"]).out

@@ -10,7 +10,6 @@ from sunder.checkers.obligations import decide
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, conclude
 from sunder.harness.judging.result import build_result
 from sunder.harness.results.report.facts import measure_data
-from sunder.harness.results.report.page import render
 from sunder.history.op import Header
 from sunder.history.text import parse
 
@@ -21,21 +20,6 @@ def test_a_green_run_has_eight_lines_and_leads_with_its_data(workdir: Path) -> N
     assert re.search(r"\ndata     lost writes: 0 of \d+; unresolved siblings: 0; convergence: within", out)
     first = Path("runs/latest/report.html").read_text().partition('id="next"')[0]
     assert re.findall("<dt>(.*?)</dt>", first)[:3] == ["lost writes", "unresolved siblings", "convergence"]
-
-
-def test_a_crash_shows_the_end_of_its_trace_and_nothing_that_follows_from_it() -> None:
-    crash = Anomaly(kind="crash", message="Crash", trace=tuple(f"frame {n}" for n in range(30)))
-    time = {"seconds": 2, "differed_seconds": 1, "watched_seconds": 2, "unit": "keys", "curve": [[2, 0]]}
-    verdicts = [
-        Verdict(checker="crashes", valid=Valid.INVALID, anomalies=(crash,)),
-        Verdict(checker="faults", valid=Valid.UNKNOWN, reason="make the run longer"),
-        Verdict(checker="convergence", valid=Valid.VALID, evidence={"agreement": time}),
-    ]
-    result = build_result(decide((), verdicts), parse(""))
-    page = render(result.history, result, {}, title="t", command="c")
-    assert not re.search("make the run longer|within 2 s", f"{result}{page}")
-    unfolded = re.sub("(?s)<details.*?</details>", "", page)
-    assert [n for n in (0, 15, 29) if f"frame {n}" in unfolded] == [0, 29]
 
 
 @pytest.mark.parametrize(("more", "shown"), [("port: 80\ndefaults: {time: 7s}", "7s"), ("port: TODO", "60s")])

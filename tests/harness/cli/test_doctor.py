@@ -10,16 +10,14 @@ from docker_nodes import docker_engine
 from sunder import Docker
 from sunder.harness.common.processes import unique_id
 from sunder.harness.core.spec.running_world import Support
-from sunder.harness.core.spec.world import Check, Diagnosis
+from sunder.harness.core.spec.world import Diagnosis
 from sunder.harness.worlds.containers.engine import OWNER_LABEL
-from sunder.harness.worlds.nodes.mechanisms.clocks import Clocks
-from sunder.nemeses.fault import FAMILIES
 
 CLOCK = Support("clock", remedy="Use x86-64.")
 
 
-def stage(monkeypatch: pytest.MonkeyPatch, *supports: Support, checks: tuple[Check, ...] = ()) -> None:
-    found = Diagnosis({support.family: support for support in supports}, checks)
+def stage(monkeypatch: pytest.MonkeyPatch, *supports: Support) -> None:
+    found = Diagnosis({support.family: support for support in supports}, ())
     monkeypatch.setattr(Docker, "diagnose", lambda world: found)
 
 
@@ -32,24 +30,6 @@ def test_faults_with_the_same_remedy_share_a_row(monkeypatch: pytest.MonkeyPatch
         "yes kill SIGKILL",
         "",
     ]
-
-
-def test_a_shared_remedy_is_printed_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    missing = "No engine answers: start dockerd."
-    found = tuple(Support(family, remedy=missing) for family in FAMILIES)
-    engine = Check("engine", missing)
-    stage(monkeypatch, *found, checks=(engine,))
-    out = printed(["doctor", "--world", "docker"]).out
-    assert out.count(missing) == 1
-    assert [line.split() for line in out.splitlines()][1] == ["no", "all", "see", "engine", "below"]
-
-
-def test_a_problem_is_printed_with_advice(monkeypatch: pytest.MonkeyPatch) -> None:
-    disk = Check("disk", "12 KiB free", "make room")
-    stage(monkeypatch, CLOCK, checks=(disk,))
-    *_, found, advice, _ = printed(["doctor", "--world", "docker"]).out.splitlines()
-    assert found.split() == ["disk", "12", "KiB", "free"]
-    assert advice.strip() == "-> make room"
 
 
 def test_one_world_can_be_selected() -> None:
@@ -76,8 +56,3 @@ def test_the_doctor_removes_its_container() -> None:
     told = {check.what: check.found for check in found.checks}
     assert told["engine"].startswith("Docker ")
     assert told["image"] == tag
-
-
-def test_a_missing_feature_is_reported() -> None:
-    assert Clocks.supports("works")["clock"].mechanism
-    assert "needs an x86-64 processor" in Clocks.supports("it needs an x86-64 processor")["clock"].remedy

@@ -2,7 +2,6 @@
 
 import shlex
 import shutil
-import signal
 import subprocess
 import sys
 import time
@@ -40,14 +39,6 @@ def test_a_race_is_found_and_the_printed_command_repeats_it(tmp_path: Path) -> N
 def test_seeds_that_pass_print_nothing_and_do_not_wait(tmp_path: Path) -> None:
     done = python(*EXEC, "--seed", "5", "--seeds", "2", "sh", "-c", "sleep 9m; echo awake", at=tmp_path)
     assert (done.returncode, done.stdout) == (0, "") and done.stderr.endswith("PASSED  seeds 5 to 6\n")
-
-
-@pytest.mark.slow
-def test_a_script_needs_no_first_line(tmp_path: Path) -> None:
-    (script := tmp_path / "test").write_text('echo "$1"')
-    script.chmod(0o755)
-    done = python(*EXEC, "./test", "ran", at=tmp_path)
-    assert (done.returncode, done.stdout) == (0, "ran\n")
 
 
 @pytest.mark.slow
@@ -91,23 +82,17 @@ def test_the_command_has_the_variables_and_the_rights_of_an_ordinary_user(tmp_pa
         echo $PYTHONWARNINGS $XDG_CONFIG_HOME; id -u; umask; ulimit -n
         mkdir closed; chmod 500 closed; touch mine
         for command in "touch closed/file" "mkdir /new" "chown 0 mine"; do $command 2>&- || echo refused; done
+        grep SigIgn /proc/self/status; date +%s
     """
     user = ["unshare", "--user", "--map-user=1000", "--map-group=1000"]
-    words = [
-        *user,
-        "sh",
-        "-c",
-        'umask 27; ulimit -Sn 999; exec "$@"',
-        "-",
-        sys.executable,
-        *EXEC,
-        "sh",
-        "-c",
-        script,
-    ]
+    shell = ["sh", "-c", 'umask 27; ulimit -Sn 999; trap "" USR2; exec "$@"', "-"]
+    words, began = [*user, *shell, sys.executable, *EXEC, "sh", "-c", script], time.time()
     variables = environment(PYTHONWARNINGS="error", XDG_CONFIG_HOME="/own")
     output = subprocess.check_output(words, cwd=tmp_path, env=variables, text=True)
-    assert output.split() == ["error", "/own", "1000", "0027", "999", "refused", "refused", "refused"]
+    *seen, _, ignored_signals, now = output.split()
+    assert ignored_signals == "0" * 16
+    assert began < int(now) <= time.time() + 86_400, "a new certificate that lasts for a day must be valid"
+    assert seen == ["error", "/own", "1000", "0027", "999", "refused", "refused", "refused"]
 
 
 @pytest.mark.slow
@@ -125,12 +110,17 @@ def test_all_seeds_get_the_standard_input_but_none_waits_for_it_in_vain(tmp_path
 
 
 @pytest.mark.slow
-def test_a_folder_that_existed_before_can_be_renamed(tmp_path: Path) -> None:
-    (tmp_path / "fixture" / "inner").mkdir(parents=True)
-    (tmp_path / "fixture" / "inner" / "file").write_text("content")
-    code = "import os; os.rename('fixture', 'aside'); print(*os.listdir(), open('aside/inner/file').read())"
-    assert python(*EXEC, sys.executable, "-Sc", code, at=tmp_path).stdout == "aside content\n"
-    assert (tmp_path / "fixture" / "inner" / "file").exists()
+def test_a_script_changes_only_its_own_view_of_folders_that_existed_before(tmp_path: Path) -> None:
+    files = [tmp_path / "fixture/inner/file", tmp_path / "package/__pycache__/module.pyc"]
+    for file in files:
+        file.parent.mkdir(parents=True)
+        file.write_text("content")
+    rename = shlex.join([sys.executable, "-Sc", "import os; os.rename('fixture', 'aside')"])
+    script = tmp_path / "test"  # it needs no first line
+    script.write_text(f"{rename}; ls package; rm -r package; ls; cat aside/inner/file")
+    script.chmod(0o755)
+    assert python(*EXEC, "./test", at=tmp_path).stdout.split() == ["aside", "test", "content"]
+    assert all(file.exists() for file in files)
 
 
 @pytest.mark.slow
@@ -177,12 +167,6 @@ def test_a_debugger_needs_a_single_seed() -> None:
     assert "give only --seed" in refused(["exec", "--seeds", "2", "--stacks", "true"])
 
 
-@pytest.mark.slow
-def test_a_certificate_that_is_valid_for_a_day_from_now_works(tmp_path: Path) -> None:
-    made = time.time()
-    assert made < int(python(*EXEC, "date", "+%s", at=tmp_path).stdout) <= time.time() + 86_400
-
-
 def test_a_file_that_only_the_shell_has_open_is_refused() -> None:
     assert "to a file first" in refused(["exec", "cat", "/dev/fd/63"])
 
@@ -204,24 +188,6 @@ def test_a_failure_names_the_gap_that_may_explain_it(tmp_path: Path) -> None:
         "refused the system call pidfd_open"
         in python(*EXEC, sys.executable, "-c", survivor, at=tmp_path).stderr
     )
-
-
-@pytest.mark.slow
-def test_a_folder_with_a_hidden_cache_can_be_removed(tmp_path: Path) -> None:
-    (cache := tmp_path / "package" / "__pycache__").mkdir(parents=True)
-    (cache / "module.pyc").touch()
-    done = python(*EXEC, "sh", "-c", "ls package; rm -r package", at=tmp_path)
-    assert (done.returncode, done.stdout) == (0, "") and (cache / "module.pyc").exists()
-
-
-@pytest.mark.slow
-def test_the_command_inherits_no_ignored_signal(tmp_path: Path) -> None:
-    before = signal.signal(signal.SIGUSR2, signal.SIG_IGN)
-    try:
-        done = python(*EXEC, "grep", "SigIgn", "/proc/self/status", at=tmp_path)
-    finally:
-        signal.signal(signal.SIGUSR2, before)
-    assert done.stdout.split() == ["SigIgn:", "0" * 16]
 
 
 @pytest.mark.slow

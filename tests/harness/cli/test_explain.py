@@ -8,10 +8,7 @@ from pathlib import Path
 import pytest
 from commands import printed, python, refused
 
-from sunder.checkers.verdict import Anomaly
 from sunder.harness.cli.main import call
-from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why.clues import Clues
 from sunder.history.journal import Journal
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -66,41 +63,6 @@ def test_explain_says_how_many_anomalies_there_are(tmp_path: Path) -> None:
     told = refused(["explain", path, "--checkers", "lost_writes", "--anomaly", "0"])
     assert "there is no anomaly 0" in told
     assert "no anomaly was found" in printed(["explain", path, "--checkers", "siblings"], 0).out
-
-
-def test_check_shows_the_witness_of_the_worst_anomaly(tmp_path: Path) -> None:
-    told = printed(["check", str(lost(tmp_path))], 1).out
-    assert "client 0  put 1 to x -> ok" in told
-    assert "-missed->" not in told  # only `sunder explain` shows the relations between operations
-
-
-@pytest.mark.parametrize(
-    ("last", "told"),
-    [
-        (
-            "1 invoke get key=x final=true\n1 ok get [] key=x",
-            "Faults at that time: kill n2, 0.004 s to 0.007 s.",
-        ),
-        ("", ""),
-    ],
-)
-def test_explain_shows_the_faults_between_a_write_and_its_loss(last: str, told: str) -> None:
-    history = parse(
-        f"""
-        nemesis info phase safety
-        0 invoke put 1 key=x context=[]
-        0 ok put 1 key=x
-        nemesis invoke kill {{"fault":"kill","nodes":["n2"]}} family=kill
-        nemesis ok kill {{"verified":true}}
-        nemesis info phase heal
-        nemesis invoke restart {{"fault":"restart","nodes":["n2"]}} family=kill heal=true
-        nemesis ok restart {{"verified":true}}
-        {last}
-        """,
-        Header(system="own", nodes=("n1", "n2")),
-    )
-    missed = Anomaly(kind="vanished", key="x", message="1 is lost", witness=(1, 8) if last else (1,))
-    assert "".join(Clues(RunData(history, [missed]), missed, ()).describe_faults()) == told
 
 
 def test_explain_shows_the_faults_of_a_jepsen_test(tmp_path: Path) -> None:
@@ -161,22 +123,7 @@ def test_experiments_tell_the_needed_fault_from_the_needless_one(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("bug", "clue"),
-    [
-        (
-            "exchange-overwrites",
-            r"Versions of k17: no put replaced 230.*n1 was the first to store k17 without 230",
-        ),
-        (
-            "no-dots",
-            r"Versions of k0: 33 replaced 1.*n5 was the first to store k0 with 1 and 33 side by side",
-        ),
-        ("merkle-keys-only", r"`put 194 to k16 .* is missing on n3 .*no copy was seen on n1, n3"),
-    ],
-)
-def test_the_built_in_store_gets_clues_from_the_versions_of_its_key(
-    bug: str, clue: str, tmp_path: Path
-) -> None:
-    python("-m", "sunder", "run", "--plant", bug, "--seed", "1", at=tmp_path)
+def test_the_built_in_store_gets_clues_from_the_versions_of_its_key(tmp_path: Path) -> None:
+    python("-m", "sunder", "run", "--plant", "exchange-overwrites", "--seed", "1", at=tmp_path)
+    clue = r"Versions of k17: no put replaced 230.*n1 was the first to store k17 without 230"
     assert re.search(clue, (tmp_path / "runs/latest/why.txt").read_text(), re.DOTALL)

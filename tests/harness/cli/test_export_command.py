@@ -6,15 +6,13 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from commands import TESTS, printed
+from commands import TESTS, printed, refused
 
 from sunder.harness.cli.main import call
 from sunder.harness.common import exits
 
 FORMATS = TESTS / "history" / "formats"
 ETCD = str(FORMATS / "porcupine" / "jepsen" / "etcd_002.log")
-
-Capture = pytest.CaptureFixture[str]
 
 
 @pytest.mark.slow
@@ -26,13 +24,6 @@ def test_an_exported_run_gets_the_same_verdict(tmp_path: Path, monkeypatch: pyte
     assert "use the model set-full" in err
     judged = msgspec.json.decode(printed(["check", "--json", "set.edn"]).out)
     assert (judged["format"], judged["model"], judged["verdict"]) == ("jepsen-edn", "set-full", "valid")
-
-
-def test_a_history_of_another_tool_can_be_exported_too() -> None:
-    out, err = printed(["export", ETCD, "--edn"])
-    assert out.splitlines()[0].endswith(":type :invoke :process 38 :f :write :value :nothing}")
-    assert "Jepsen's checkers ignore a failed cas" in err
-    assert "use the model cas-register" in err
 
 
 def test_exported_registers_keep_their_initial_values(tmp_path: Path) -> None:
@@ -56,7 +47,4 @@ def test_exported_registers_keep_their_initial_values(tmp_path: Path) -> None:
     ],
 )
 def test_an_impossible_export_is_refused_in_one_sentence(words: list[str], complaint: str) -> None:
-    out, err = printed(["export", *words], exits.USAGE)
-    assert complaint in err
-    assert err.count("\n") == 1
-    assert out == ""
+    assert complaint in refused(["export", *words])

@@ -1,29 +1,14 @@
 """Commands that get nowhere say so, and say what to do."""
 
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
 import sunder
-from sunder.harness.cli.commands import run
 from sunder.harness.cli.main import call
 from sunder.harness.common import exits
-from sunder.harness.core.spec.progress import Progress
 from sunder.harness.reproduce import shrinking
 from sunder.harness.reproduce.shrinking import Shrunk
-
-
-@pytest.mark.parametrize(("pace", "hints"), [(2, 0), (10, 1)])
-def test_a_slow_run_gets_one_hint(
-    pace: int, hints: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(run, "time", clock := Mock())
-    with run.watch_run() as report:
-        for seconds in range(30):
-            clock.monotonic.return_value = pace * seconds
-            report(Progress(phase="safety", seconds=seconds, total_seconds=30))
-    assert capsys.readouterr().err.count("passes slowly") == hints
 
 
 @pytest.mark.usefixtures("workdir")

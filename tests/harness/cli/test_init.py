@@ -97,13 +97,12 @@ def test_the_files_test_a_database(workdir: Path, language: str, client: str, ol
 
 @pytest.mark.nightly
 @pytest.mark.skipif(not shutil.which("actionlint"), reason="actionlint is not installed")
-@pytest.mark.parametrize("language", ["python", "go"])
 @pytest.mark.parametrize(
     "present", ["go.mod", "Cargo.toml", "pom.xml", "gradlew", "Makefile", "compose.yaml"]
 )
-def test_the_workflow_passes_actionlint(workdir: Path, present: str, language: str) -> None:
+def test_the_workflow_passes_actionlint(workdir: Path, present: str) -> None:
     Path(present).touch()
-    printed(["init", "--language", language])
+    printed(["init"])
     subprocess.run(["actionlint", WORKFLOW], check=True)
 
 

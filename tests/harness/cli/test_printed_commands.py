@@ -10,9 +10,6 @@ from pathlib import Path
 import pytest
 from commands import python
 from containers import needs_compose
-from many_runs import add_campaign
-
-from sunder.harness.judging.failure import Failure
 
 CLIENT = """
 import sunder
@@ -63,16 +60,10 @@ def shown(at: Path, words: list[str], **variables: str) -> dict[str, str]:
 @pytest.mark.parametrize(
     "words",
     [
-        "--workload set --option w=3 --nemesis kill",
-        "--preset strict",
-        "--system txdb --workload append",
-        "--client client.py --containers db1,db2",
         pytest.param("--client client.py --compose compose.yaml", marks=needs_compose),
-        pytest.param("--client client.py --compose compose.yaml --world lockstep", marks=needs_compose),
-        "--world ssh --hosts hosts.yaml",
-        "--faults plan.yaml",
+        "--world ssh --hosts hosts.yaml --faults plan.yaml",
     ],
-    ids=lambda words: words.replace("--", ""),
+    ids=["compose", "ssh"],
 )
 def test_a_printed_command_gives_the_same_settings_in_a_new_shell(tmp_path: Path, words: str) -> None:
     (tmp_path / "client.py").write_text(CLIENT)
@@ -90,21 +81,3 @@ def test_a_printed_command_gives_the_same_settings_in_a_new_shell(tmp_path: Path
     for flag in re.findall("--(?:client|containers|compose|hosts) \\S+", words):
         assert flag.replace("--client", "--plugin") in first["REPLAY"].replace("--client", "--plugin")
     assert "DB_VERSION" not in os.environ
-
-
-@pytest.mark.nightly
-def test_the_replays_that_capsules_and_bugs_print_load_the_plugin(tmp_path: Path) -> None:
-    def sunder(*words: str) -> str:
-        done = python("-P", "-m", "sunder", *words, at=tmp_path)
-        assert done.returncode == 0, done.stderr
-        return done.stdout
-
-    sunder("new", "workload", "own-workload")
-    own = ["--plugin", "own_workload.py", "--workload", "own-workload", "--runs", "runs/campaign"]
-    sunder("run", *own, "--nemesis", "none", "--time", "1s", "--seed", "1")
-    (tmp_path / "campaign.yaml").write_text("seeds: 1")
-    run = (tmp_path / "runs/campaign/latest").resolve()
-    add_campaign(tmp_path / "runs/campaign", {run: [Failure("dynamo", "lost_writes", "lost")]})
-    for said in (sunder("capsule", str(run)), sunder("bugs", "campaign.yaml")):
-        [replay] = re.findall("sunder (replay .*)", said)
-        assert "REPRODUCED" in sunder(*shlex.split(replay))

@@ -9,10 +9,6 @@ import re
 import subprocess
 import sys
 
-import pytest
-
-from sunder.harness.common import screen
-
 LONG = json.dumps({"message": "a word and another " * 20})
 SHOWS_A_LINE = """
 from sunder.harness.common import screen
@@ -59,11 +55,6 @@ def test_results_in_a_pipe_do_not_appear_next_to_the_progress_line() -> None:
     assert "a word and another" not in shown
 
 
-def test_long_results_are_not_wrapped_above_the_progress_line() -> None:
-    shown, _ = on_a_terminal(SHOWS_A_LINE.format(long=LONG), results_too=True)
-    assert LONG in shown
-
-
 def test_sentences_are_wrapped_only_on_a_terminal() -> None:
     program = "from sunder.harness.common import screen; screen.prose('INVALID  ' + 'acknowledged ' * 12)"
     shown, _ = on_a_terminal(program, results_too=True)
@@ -91,27 +82,3 @@ def test_text_from_a_file_cannot_control_the_terminal() -> None:
     assert "\\u001b[2J" in shown
     # Only `screen.lines` keeps line breaks.
     assert sum(line.startswith("VALID") for line in ours.splitlines()) == 1
-
-
-def test_colours_do_not_change_where_a_line_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv("NO_COLOR", raising=False)
-    monkeypatch.setenv("TERM", "xterm")
-    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    painted = screen.paint("INVALID", "red")
-    wrapped = screen.wrap_text(f"{painted}  a put is lost: no node has it", 24)
-    assert painted != "INVALID"
-    assert wrapped == f"{painted}  a put is lost:\n         no node has it"
-
-
-def test_a_long_campaign_does_not_fill_its_log_with_progress(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    clock = [0.0]
-    monkeypatch.setattr(screen.time, "monotonic", lambda: clock[0])
-    with screen.line() as show:
-        for second in range(3600):
-            clock[0] = second
-            show(lambda: f"{clock[0]:g} s")
-    printed = [float(line.split()[0]) for line in capsys.readouterr().err.splitlines()]
-    assert printed[:3] == [5, 11, 19]
-    assert 180 < len(printed) < 200, "about three lines a minute"

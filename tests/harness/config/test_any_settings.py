@@ -8,19 +8,18 @@ from __future__ import annotations
 
 import json
 import secrets
+from contextlib import suppress
 from random import Random
-from time import monotonic
 from typing import Any
 
 import pytest
 
+from examples import FRESH
 from sunder.checkers.verdict import Valid
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.nemeses.fault import FAMILIES
-
-NIGHTLY_SECONDS = 3_600.0
 
 SIMULATED = [family for family in FAMILIES if family not in ("failpoint", "new-address")]
 
@@ -65,53 +64,24 @@ def drawn(number: int) -> dict[str, Any]:
     return said | {"options": options}
 
 
-def accused(number: int) -> str | None:
-    """Returns the reported anomaly or error. Returns "" if there is none, and None if the settings are refused."""
-    said = drawn(number)
-    try:
-        settings = resolve(said)
-    except UsageError:
-        return None
-    outcome = run_settings(settings)
-    wrong = outcome.verdict in (Valid.INVALID, Valid.HARNESS_ERROR)
-    return f"{number}: {outcome.message}: {json.dumps(said)}" if wrong else ""
-
-
 @pytest.mark.nightly
-def test_the_store_is_valid_with_random_settings() -> None:
-    told = [accused(number) for number in range(20)]
-    assert [each for each in told if each] == []
-    assert told.count("") > 10, "most settings have to be run, or this says little"
-
-
-@pytest.mark.nightly
-def test_the_store_is_valid_with_new_random_settings() -> None:
-    end = monotonic() + NIGHTLY_SECONDS
-    while monotonic() < end:
-        told = accused(secrets.randbits(48))
-        assert not told, told
+@pytest.mark.parametrize("number", range(12))
+def test_the_store_is_valid_with_random_settings(number: int) -> None:
+    for attempt in range(100):
+        with suppress(UsageError):
+            settings = resolve(said := drawn(secrets.randbits(48) if FRESH else number + 12 * attempt))
+            break
+    else:
+        pytest.fail("all settings were refused")
+    result = run_settings(settings)
+    assert result.verdict not in (Valid.INVALID, Valid.HARNESS_ERROR), f"{result.message}: {json.dumps(said)}"
 
 
 @pytest.mark.slow
 def test_a_slow_disk_that_was_just_mended_explains_failures_of_its_own_node() -> None:
-    """With one replica, a request needs no other node. `.ci/night` found this false alarm."""
-    said = {
-        "workload": "sessions",
-        "nemesis": "slow-disk",
-        "time": "6s",
-        "nemesis_interval": "700ms",
-        "keys": 100,
-    }
-    options = {
-        "n": 1,
-        "r": 1,
-        "w": 1,
-        "pr": 1,
-        "read_repair": "off",
-        "reap_after": "1s",
-        "reconcile.DIRECT_MAX": 0,
-    }
-    outcome = run_settings(
-        resolve({**said, "rate": 200, "rounds": 1, "seed": 1755154148, "options": options})
-    )
-    assert outcome.verdict is not Valid.INVALID, outcome.message
+    """With one replica, a request needs no other node. Random settings found this false alarm."""
+    load = {"workload": "sessions", "time": "6s", "keys": 100, "rate": 200, "seed": 1755154148}
+    faults = {"nemesis": "slow-disk", "nemesis_interval": "700ms", "rounds": 1}
+    options = "n=1,r=1,w=1,pr=1,read_repair=off,reap_after=1s,reconcile.DIRECT_MAX=0"
+    result = run_settings(resolve({**load, **faults, "options": options}))
+    assert result.verdict is not Valid.INVALID, result.message

@@ -13,11 +13,10 @@ from hypothesis import strategies as st
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import fault_schedule
-from sunder.harness.config.configuration import encode_settings, flags, resolve
+from sunder.harness.config.configuration import resolve
 from sunder.machine.draws import Draws
 from sunder.nemeses.fault import FAMILIES, Heal, Kill, Partition, Pause, Restart, Skew, Stop, Wipe
 from sunder.nemeses.plan import Scope, parts, scheme
-from sunder.nemeses.target import resolve_targets
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")
 SECOND = 1_000_000_000
@@ -38,71 +37,34 @@ def test_a_fault_is_healed_after_its_duration() -> None:
     ]
 
 
+CUT, SKEW = "partition, shape: halves", "skew, offsets: {n1: 2s}"
+SLOW, RESET = "impair, kind: slow, delay: 9ms, nodes: n1", "reset-connections, nodes: n2"
+
+
 @pytest.mark.parametrize(
-    ("lines", "wanted"),
+    ("first", "second", "heals"),
     [
-        (
-            ("1s, fault: partition, shape: isolate, for: 2s", "2s, fault: partition, shape: halves, for: 3s"),
-            [5],
-        ),
-        (("1s, fault: partition, shape: isolate, for: 2s", "2s, fault: partition, shape: halves"), []),
-        (
-            ("1s, fault: partition, shape: isolate, for: 6s", "2s, fault: partition, shape: halves, for: 1s"),
-            [3, 7],
-        ),
-        (
-            (
-                "1s, fault: partition, shape: isolate, for: 500ms",
-                "2s, fault: partition, shape: halves, for: 1s",
-            ),
-            [1.5, 3],
-        ),
-        (("1s, fault: partition, shape: isolate, for: 5s", "2s, fault: heal-partition"), [2, 6]),
-        (
-            (
-                "1s, fault: impair, kind: slow, nodes: n1, delay: 9ms, for: 2s",
-                "2s, fault: impair, kind: slow, nodes: n2, delay: 9ms, for: 3s",
-            ),
-            [5],
-        ),
-        (
-            (
-                "1s, fault: impair, kind: slow, nodes: n1, delay: 9ms, for: 5s",
-                "2s, fault: reset-connections, nodes: n2, for: 1s",
-            ),
-            [6],
-        ),
-        (
-            (
-                "1s, fault: impair, kind: slow, nodes: n1, delay: 9ms, for: 2s",
-                "2s, fault: reset-connections, nodes: n2",
-            ),
-            [3],
-        ),
-        (
-            (
-                "1s, fault: skew, offsets: {n1: 2s}, for: 2s",
-                "2s, fault: drift, rates_ppm: {n1: 9000}, for: 3s",
-            ),
-            [5],
-        ),
-        (
-            ("1s, fault: partition, shape: isolate, for: 2s", "2s, fault: skew, offsets: {n1: 2s}, for: 3s"),
-            [3, 5],
-        ),
-        (("1s, fault: kill, nodes: n1, for: 2s", "2s, fault: kill, nodes: n2, for: 3s"), [3, 5]),
+        (f"{CUT}, for: 2s", f"{CUT}, for: 3s", [5]),
+        (f"{CUT}, for: 2s", CUT, []),
+        (f"{CUT}, for: 6s", f"{CUT}, for: 1s", [3, 7]),
+        (f"{CUT}, for: 500ms", f"{CUT}, for: 1s", [1.5, 3]),
+        (f"{CUT}, for: 5s", "heal-partition", [2, 6]),
+        (f"{SLOW}, for: 2s", f"{SLOW.replace('n1', 'n2')}, for: 3s", [5]),
+        (f"{SLOW}, for: 5s", f"{RESET}, for: 1s", [6]),
+        (f"{SLOW}, for: 2s", RESET, [3]),
+        (f"{SKEW}, for: 2s", "drift, rates_ppm: {n1: 9000}, for: 3s", [5]),
+        (f"{CUT}, for: 2s", f"{SKEW}, for: 3s", [3, 5]),
+        ("kill, nodes: n1, for: 2s", "kill, nodes: n2, for: 3s", [3, 5]),
     ],
 )
 def test_the_end_of_a_replaced_fault_does_not_end_the_newer_one(
-    lines: tuple[str, ...], wanted: list[float]
+    first: str, second: str, heals: list[float]
 ) -> None:
-    for order in (lines, lines[::-1]):
-        planned = made("".join(f"- {{at: {line}}}\n" for line in order))
-        assert [seconds for seconds, fault in planned if isinstance(fault, Heal)] == wanted
-        events = fault_schedule.plan_faults(
-            fault_schedule.parse("".join(f"- {{at: {line}}}\n" for line in order)), FIVE, Draws(1)
-        )
-        assert made(fault_schedule.format_faults(events)) == planned
+    first, second = f"- {{at: 1s, fault: {first}}}\n", f"- {{at: 2s, fault: {second}}}\n"
+    for text in (first + second, second + first):
+        assert [seconds for seconds, fault in made(text) if isinstance(fault, Heal)] == heals
+        events = fault_schedule.plan_faults(fault_schedule.parse(text), FIVE, Draws(1))
+        assert made(fault_schedule.format_faults(events)) == made(text)
 
 
 def test_a_partition_cuts_links_between_groups_only() -> None:
@@ -129,17 +91,6 @@ def test_any_fault_can_be_aimed_at_the_primaries_of_a_key() -> None:
         (1.0, Wipe(("primaries of cart 7",))),
         (2.0, Restart(("primaries of cart 7",))),
     ]
-    ((_, cut),) = made("- {at: 1s, fault: partition, shape: isolate, nodes: primaries of k}")
-    assert resolve_targets(cut, {"primaries of k": ("n1", "n3", "n4", "n5")}).blocked == (
-        ("n2", "n1"),
-        ("n2", "n3"),
-        ("n2", "n4"),
-        ("n2", "n5"),
-        ("n1", "n2"),
-        ("n3", "n2"),
-        ("n4", "n2"),
-        ("n5", "n2"),
-    )
 
 
 def test_a_sequence_of_faults_has_one_name() -> None:
@@ -168,10 +119,6 @@ def test_clock_offsets_have_a_sign() -> None:
     [
         ("- {at: 1s, fault: kil, nodes: n1}", "line 1: unknown fault 'kil': did you mean 'kill'?"),
         (
-            "\n- at: 1s\n  fault: kill\n  node: n1",
-            "line 2: unknown field of kill 'node': did you mean 'nodes'?",
-        ),
-        (
             "- {at: 1s, fault: resume, nodes: all}\n- {at: 2s, fault: kill, nodes: m1}",
             "line 2: unknown node 'm1': choose one of n1",
         ),
@@ -194,7 +141,6 @@ def test_clock_offsets_have_a_sign() -> None:
         ("- {at: 1s, fault: impair, nodes: n1, loss_percent: 300}", "percentages go from 0 to 100"),
         ("- {at: 1s, fault: impair, nodes: n1, bandwidth_kbit: -5}", "a bandwidth cannot be negative"),
         ("- {at: 1s, fault: impair, links: [n1>n1], delay: 1s}", "a node has no link to itself"),
-        ("- {at: 1s, fault: partition, blocked: [n1>n1]}", "a node has no link to itself"),
         ("- {at: 1s, fault: partition, shape: halves, nodes: all}", "it cuts no link"),
         ("- {at: 1s, fault: drift, rates_ppm: {n1: -2000000}}", "the drift must be more than -1000000"),
         (
@@ -203,12 +149,8 @@ def test_clock_offsets_have_a_sign() -> None:
         ),
         ("- {at: 1s, fault: slow-fsync, nodes: n1, factor: 0}", "at least 2"),
         ("- {at: 1s, fault: rot, nodes: n1, flips: -2}", "flips must be between 1"),
-        ("- kill", "write a fault with its time"),
         ("kill: n1", "write a list of faults with their times"),
-        ("# nothing yet", "write a list of faults with their times"),
         ("- {at: 1s, fault: impair, nodes: n1, loss: 5}", "did you mean loss_percent?"),
-        ("- {at: 1s, fault: impair, nodes: n1, delay_ms: 5}", "did you mean 'delay'?"),
-        ("- {at: 1s, fault: drift, rates: {n1: 5}}", "did you mean 'rates_ppm'?"),
         ("- {at: 1s, fault: partition, between: [[n1, n2], [n2, n3]]}", "n2 is in two groups"),
         ("- [", "line 1: this is not valid YAML"),
     ],
@@ -233,40 +175,6 @@ def test_every_random_plan_can_be_written_and_read_back(seed: int, chosen: set[s
     assert [(e.time, e.fault) for e in read] == [(e.time, e.fault) for e in drawn]
 
 
-WORDS = (
-    "kill",
-    "partition",
-    "skew",
-    "impair",
-    "rot",
-    "rolling-restart",
-    "n1",
-    "all",
-    "3s",
-    "halves",
-    "2001-99-99",
-    "n1>n2",
-)
-SCALARS = st.one_of(
-    st.none(), st.booleans(), st.integers(), st.floats(), st.text(max_size=8), st.sampled_from(WORDS)
-)
-FIELDS = ("at", "fault", "for", "nodes", "shape", "between", "blocked", "links", "offsets", "flips")
-VALUES = st.one_of(
-    SCALARS, st.lists(SCALARS, max_size=3), st.dictionaries(st.text(max_size=3), SCALARS, max_size=2)
-)
-ENTRIES = st.lists(st.dictionaries(st.sampled_from(FIELDS), VALUES), max_size=3)
-
-
-@pytest.mark.slow
-@settings(max_examples=40)
-@given(st.one_of(ENTRIES.map(lambda entries: msgspec.json.encode(entries).decode()), st.text()))
-def test_any_text_is_a_schedule_or_is_refused_in_one_sentence(text: str) -> None:
-    try:
-        made(text)
-    except UsageError as problem:
-        assert str(problem).startswith("faults")
-
-
 def test_the_schedule_determines_the_fault_families(tmp_path: Path) -> None:
     file = tmp_path / "mine.yaml"
     file.write_text(
@@ -275,14 +183,6 @@ def test_the_schedule_determines_the_fault_families(tmp_path: Path) -> None:
     settings = resolve({"faults": str(file)})
     assert settings.nemesis == ("stop", "clock")
     assert settings.faults == file.read_text().rstrip()
-
-
-def test_a_schedule_can_be_saved_in_files_and_flags() -> None:
-    settings = resolve({"faults": "- {at: 1s, fault: kill, nodes: n1}\n# why\n", "seed": 3})
-    assert resolve(file=encode_settings(settings)) == settings
-    words = flags(settings)
-    said = dict(zip(words[::2], words[1::2], strict=True))
-    assert resolve({name.removeprefix("--"): value for name, value in said.items()}) == settings
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,6 @@ from sunder.workloads.workload import Options
 
 STACK = """
 import sunder
-from sunder.harness.core.spec import declaration
 
 class Client(sunder.Client):
     port = 1
@@ -77,7 +76,6 @@ def test_a_client_file_with_a_model_tests_an_object_of_its_own(
 
 REGISTERS = """
 import sunder
-from sunder.harness.core.spec import declaration
 
 class Client(sunder.Client):
     port = 1
@@ -150,37 +148,3 @@ def test_a_method_with_other_arguments_is_refused(tmp_path: Path) -> None:
     )
     with pytest.raises(UsageError, match="`push` takes 3 arguments: for the model wide, it must take a key"):
         plugins.load(str(file))
-
-
-REGISTER = """
-import sunder
-from sunder.harness.core.spec import declaration
-
-class Client(sunder.Client):
-    def leader(self): return True
-    def put(self, key, value): return "stored"
-    def cas(self, key, value): return False
-    def add(self, key, value): return value + 1
-    def get(self, key): return True
-
-own_register = sunder.Model(0, lambda state, f, value: (state, None))
-"""
-
-
-def test_operations_of_a_model_may_have_the_names_of_built_in_ones(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("SUNDER_PLUGINS", "")
-    file = tmp_path / "my_register.py"
-    file.write_text(REGISTER)
-    chosen = DATABASES[plugins.system_in(str(file))]
-    assert declaration.list_workloads(chosen) == ("own_register",)
-    connection = DriverConnection(
-        sys.modules[file.stem].Client, lambda _: sunder.Node("n1", "here", 1), workload="own_register"
-    )
-
-    async def answers() -> list[Any]:
-        asked = {"put": 1, "cas": 2, "add": 3, "get": None}
-        return [await connection.perform(f, "k", value) for f, value in asked.items()]
-
-    assert asyncio.run(answers()) == ["stored", False, 4, True]

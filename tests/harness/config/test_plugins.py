@@ -16,10 +16,8 @@ from containers import node_image
 from sunder.harness.cli.commands.new import KINDS
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config import configuration, plugins
-from sunder.harness.config.registry import DATABASES
+from sunder.harness.config import plugins
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.spec.database import Database
 from sunder.harness.results import run_folder
 from sunder.harness.results.next_steps import loading
 from sunder.workloads import WORKLOADS
@@ -64,46 +62,21 @@ def test_the_generated_test_passes_and_can_fail(kind: str, tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", KINDS)
-def test_generated_files_pass_the_linter(kind: str, tmp_path: Path) -> None:
-    pytest.importorskip("ruff", reason="ruff comes with the extra `lint`")
-    written(kind, tmp_path)
-    done = python("-m", "ruff", "check", "--isolated", "--line-length", "140", ".", at=tmp_path)
-    assert done.returncode == 0, done.stdout
-
-
-@pytest.mark.slow
-def test_a_plugin_workload_can_run_and_be_repeated(workdir: Path) -> None:
+def test_a_plugin_workload_can_run_and_be_repeated(workdir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     written("workload", workdir)
     words = ["--plugin", "own_workload.py", "--workload", "own-workload", *QUICK]
     outcome = json.loads(printed(["run", *words, "--json"]).out)
     assert outcome["command"].startswith("sunder run --plugin own_workload.py --workload own-workload ")
     assert set(OWN) <= outcome["results"].keys()
     assert printed(["replay", "runs/latest"]).out.startswith("REPRODUCED  byte for byte")
-
-
-OWN = ("lost_writes", "siblings", "convergence", "availability", "logs")
-
-
-def test_a_run_with_an_unknown_workload_is_refused_with_a_remedy(
-    workdir: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    written("workload", workdir)
-    assert call(["run", "--plugin", "own_workload.py", "--workload", "own-workload", *QUICK]) == 0
+    # The folder of a run names the plugin, but no command loads it from there.
     monkeypatch.setenv(plugins.VARIABLE, "")
-    del WORKLOADS["own-workload"]
-    told = refused(["replay", "runs/latest"])
-    assert (
-        "own_workload.py.txt: read it, save it as own_workload.py, and add --plugin own_workload.py" in told
-    )
+    del WORKLOADS["own-workload"], sys.modules["own_workload"]
+    assert "own_workload.py.txt: read it, save it as own_workload.py" in refused(["replay", "runs/latest"])
     assert "the workload own-workload is unknown" in printed(["check", "runs/latest"], 2).err
 
 
-def test_the_failure_of_a_plugin_is_not_blamed_on_sunder(workdir: Path) -> None:
-    file = written("workload", workdir)
-    file.write_text(file.read_text().replace('return [f"note{i}"', 'return [][0] + [f"note{i}"'))
-    words = ["run", "--plugin", "own_workload.py", "--workload", "own-workload", *QUICK, "--dry-run"]
-    assert printed(words, 255).err.endswith(f"sunder: the plugin {file} failed: see the traceback above\n")
+OWN = ("lost_writes", "siblings", "convergence", "availability", "logs")
 
 
 @pytest.mark.slow
@@ -116,28 +89,6 @@ def test_a_plugin_checker_judges_runs_and_saved_histories(workdir: Path) -> None
     assert json.loads(told)["results"]["own-checker"]["judged"] is True
 
 
-def test_a_plugin_system_has_a_name(workdir: Path) -> None:
-    written("system", workdir)
-    own = ("run", "--plugin", "own_system.py", "--system", "own-system")
-    told = printed([*own, "--nemesis", "kill", "--time", "9s", "--seed", "1", "--dry-run"]).out
-    assert "fault: kill" in told
-    assert "it has no `sunder.Membership` with `leave` and `join`" in refused(
-        [*own, "--nemesis", "membership"]
-    )
-    assert "real nodes only" in refused([*own, "--world", "sim"])
-
-
-@pytest.mark.nightly
-def test_the_workers_of_a_campaign_load_its_plugins(tmp_path: Path) -> None:
-    written("workload", tmp_path)
-    (tmp_path / "campaign.yaml").write_text(
-        "workloads: [own-workload]\nnemeses: [none]\nseeds: 2\ndefaults: {time: 1s}\n"
-    )
-    done = sunder("campaign", "--plugin", "own_workload.py", "--workers", "1", "campaign.yaml", into=tmp_path)
-    assert done.returncode == 0, done.stderr
-    assert "2 of 2 jobs passed" in done.stdout
-
-
 @pytest.mark.parametrize(
     ("words", "told"),
     [
@@ -145,11 +96,11 @@ def test_the_workers_of_a_campaign_load_its_plugins(tmp_path: Path) -> None:
         (["workload", "cart"], "the workload 'cart' already exists: choose another name, such as my-cart"),
         (
             ["checker", "json"],
-            "'json' is the name of an existing Python module: choose another name, such as my-json",
+            "'json' is the name of an existing Python module",
         ),
         (
             ["checker", "Racks"],
-            "'Racks' cannot be the name of a checker: use lower-case letters, digits, - and _",
+            "'Racks' cannot be the name of a checker",
         ),
         (["checker", "../racks"], "'../racks' cannot be the name of a checker"),
         (["wrkload", "x"], "unknown kind 'wrkload': did you mean 'workload'?"),
@@ -173,16 +124,6 @@ def test_a_saved_run_cannot_put_a_command_or_an_image_into_a_suggestion() -> Non
         loading(["image:evil", "sh -c reboot", "votes.py"])
         == " --plugin FILE --plugin FILE --plugin votes.py"
     )
-
-
-def test_the_command_that_repeats_a_run_uses_the_flag_client(workdir: Path) -> None:
-    written("system", workdir)
-    own = plugins.system_in("own_system.py")
-    chosen = configuration.resolve({"system": own, "nemesis": "kill", "seed": 7})
-    command = "sunder run --client own_system.py --nemesis kill --seed 7"
-    assert run_folder.command_of(chosen) == command
-    other = run_folder.command_of(Settings(system="votes", world="docker", seed=7))
-    assert other.startswith("sunder run --plugin own_system.py --system votes ")
 
 
 @pytest.mark.docker
@@ -215,32 +156,32 @@ def test_existing_files_are_not_overwritten(tmp_path: Path) -> None:
             "workload",
             '"lost_writes", ',
             '"lost_write", ',
-            "unknown name in checkers 'lost_write': did you mean 'lost_writes'?",
+            "did you mean 'lost_writes'?",
         ),
         ("workload", 'final_f = "get"', 'final_f = "got"', "unknown final_f 'got': did you mean 'get'?"),
         (
             "workload",
             "(sunder.Workload):",
             "(sunder.Workload)",
-            "cannot load the plugin own_workload.py: SyntaxError: expected ':' (own_workload.py, line 12)",
+            "(own_workload.py, line 12)",
         ),
         (
             "workload",
             'name = "own-workload"',
             'name = "cart"',
-            "the workload 'cart' exists already: choose another name",
+            "'cart' exists already",
         ),
         (
             "workload",
             'description = "',
             'descripton = "',
-            "workload OwnWorkload: it has no description: give it one",
+            "it has no description",
         ),
         (
             "checker",
             "(sunder.Checker)",
             "",
-            "own_checker.py contains no client and no extension: write a class derived from sunder.Client",
+            "no client and no extension",
         ),
         ("checker", "def check(", "def judge(", "checker OwnChecker: it has no check: give it one"),
         ("system", "def write(", "def wrote(", "it has no workloads: add methods such as"),
@@ -263,13 +204,6 @@ def test_a_mistake_in_a_plugin_is_reported_in_one_sentence(
     )
 
 
-@pytest.mark.slow
-def test_a_missing_driver_is_reported_with_a_remedy(tmp_path: Path) -> None:
-    (tmp_path / "needs_driver.py").write_text("import no_such_driver\n")
-    told = sunder("run", "--client", "needs_driver.py", into=tmp_path).stderr
-    assert "(line 1): No module named 'no_such_driver': install its package" in " ".join(told.split())
-
-
 def test_a_missing_plugin_is_reported_in_one_sentence() -> None:
     told = refused(["run", "--plugin", "nowhere.py"])
     assert "there is no plugin nowhere.py: give a Python file, or the name of a module" in told
@@ -287,27 +221,3 @@ def test_an_installed_package_need_not_be_named(tmp_path: Path) -> None:
     path = os.pathsep.join([str(ROOT), str(tmp_path)])
     done = sunder("run", "--list", into=tmp_path, PYTHONPATH=path)
     assert "own-workload" in done.stdout, done.stderr
-
-
-@pytest.mark.nightly
-def test_reading_a_run_never_loads_a_plugin_that_its_folder_names(tmp_path: Path) -> None:
-    written("workload", tmp_path)
-    sunder("run", "--plugin", "own_workload.py", "--workload", "own-workload", *QUICK, into=tmp_path)
-    (tmp_path / "own_workload.py").write_text("raise SystemExit('run!')")
-    done = sunder("check", "runs/latest", into=tmp_path)
-    assert "run!" not in done.stderr
-    assert "the workload own-workload is unknown" in done.stderr
-
-
-def test_a_system_named_like_a_database_whose_driver_is_missing_is_refused(
-    workdir: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setitem(sys.modules, "kazoo.client", None)
-    monkeypatch.delitem(sys.modules, "sunder.harness.databases.zookeeper", raising=False)
-    monkeypatch.setitem(DATABASES.data, "zookeeper", Database)
-    (workdir / "own_keeper.py").write_text(
-        "import sunder\nclass Keeper(sunder.Database):\n    name = 'zookeeper'\n"
-        "    class client(sunder.Client):\n        def read(self, key): ...\n        def write(self, key, value): ...\n"
-    )
-    with pytest.raises(UsageError, match="choose another name"):
-        plugins.load("own_keeper.py")

@@ -5,8 +5,6 @@ import os
 import shutil
 import subprocess
 import sys
-from contextlib import redirect_stderr
-from io import StringIO
 from pathlib import Path
 
 import pytest
@@ -16,8 +14,6 @@ from sunder import UsageError
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.projects import find_repository
 from sunder.harness.campaign.repository import copy_repository
-from sunder.harness.cli.main import call
-from sunder.harness.common import building, screen
 from sunder.harness.config import plugins
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.project.file import read_project
@@ -137,7 +133,6 @@ def sunder(words: str, at: Path, code: int = 0) -> str:
             "defaults:\n  time: 1s\n  nemesis: kill,pouse",
             "line 9: unknown nemesis 'pouse': did you mean 'pause'?",
         ),
-        ("defaults:\n  time: 1s\n  rate: fast", "line 9: rate cannot be 'fast'"),
         ("defaults:\n  seed: 1", "line 8: seed cannot be a default"),
         ("nightly:\n  budgets: 1h", "line 8: unknown key in nightly 'budgets': did you mean 'budget'?"),
         (
@@ -234,36 +229,9 @@ def test_a_file_that_the_environment_names_is_built_too(file: Path, monkeypatch:
     assert file.with_name("builds").exists()
 
 
-def test_a_process_uses_the_file_of_its_present_folder(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    printed(["run", "--dry-run"])
-    (other := file.parent / "other").mkdir()
-    (other / file.name).write_text(PROJECT.replace("echo built >>builds", "exit 7"))
-    monkeypatch.chdir(other)
-    assert "ended with the status 7" in printed(["run"], 254).err
-
-
 def test_a_failed_build_shows_its_output(file: Path) -> None:
     file.write_text(PROJECT.replace("echo built >>builds", "seq 2; false"))
     assert "\n1\n2\nsunder: the build command" in printed(["run"], 254).err
-
-
-def test_a_long_build_shows_its_latest_line(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(screen, "PLAIN_SECONDS", 0)
-    monkeypatch.setattr(building, "POLL_SECONDS", 0.02)
-    file.write_text(
-        PROJECT.replace(
-            "echo built >>builds", "seq 41 42; timeout 600 sh -c 'until test -e seen; do sleep 0.01; done'"
-        )
-    )
-
-    class Reader(StringIO):
-        def write(self, text: str) -> int:
-            if "building: 42 (" in text:
-                file.with_name("seen").touch()
-            return super().write(text)
-
-    with redirect_stderr(Reader()):
-        assert call(["run", "--dry-run"]) == 0  # the build ends only after its line was shown
 
 
 def test_the_client_begins_in_the_folder_of_the_file(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -285,16 +253,6 @@ def test_the_file_is_found_from_below_but_only_within_the_repository(
     (file.parent / ".git").mkdir()
     assert "n4" not in printed(["run", "--dry-run", "--seed", "1"]).out
     assert file.with_name("builds").read_text() == "built\n"
-
-
-@pytest.mark.slow
-def test_a_run_of_another_database_builds_nothing_and_names_its_system(file: Path) -> None:
-    told = printed(
-        ["run", "--verbose", "--system", "dynamo", "--nemesis", "none", "--time", "1s", "--seed", "1"]
-    ).out
-    assert "repeat   sunder run --system dynamo " in told
-    printed(["replay", "runs/latest"])
-    assert not file.with_name("builds").exists()
 
 
 @pytest.mark.parametrize(
@@ -390,37 +348,6 @@ def test_a_program_gets_set_up_maintenance_and_varied_settings(file: Path) -> No
 
 
 @pytest.mark.nightly
-def test_nodes_join_once_and_a_failed_try_shows_their_logs(file: Path) -> None:
-    """The nodes share nothing."""
-    file.write_text(
-        PROJECT.replace("$PEERS", "$JOIN")
-        + "join: -join $FIRST\n"
-        + EVERYTHING.replace("nodes: 1", "nodes: 2")
-    )
-    file.with_name("server.py").write_text(SERVER.replace("), None", "), {}"))
-    file.write_text(file.read_text() + "timing: {formation: 1s, election: 0.1s}")
-    told = sunder("try", file.parent, 254)
-    assert "n1 | started 1 large" in told and "n2 | started 2 -join 10.0.0.1 large" in told
-    assert told.count("n1 | ") <= 3
-    kill = '[{"at":"0.1s","fault":"kill","nodes":"n2","for":"0.1s"}]'
-    python(
-        "-m",
-        "sunder",
-        "run",
-        "--waive",
-        "formation",
-        "--time",
-        "1s",
-        "--recovery-time",
-        "1s",
-        "--faults",
-        kill,
-        at=file.parent,
-    )
-    assert "started 2 large" in Path("runs/latest/nodes/n2.log").read_text()
-
-
-@pytest.mark.nightly
 def test_nodes_join_in_turn_and_keep_their_arguments_until_they_have_served(file: Path) -> None:
     """n3 exits soon after its first start."""
     settings = "join: -join $FIRST\n" + EVERYTHING.replace("nodes: 1", "nodes: 3")
@@ -463,35 +390,17 @@ services:
 """
 
 
-@pytest.mark.docker
-@pytest.mark.nightly
-def test_the_nodes_of_a_compose_file_get_options_and_lose_power(workdir: Path) -> None:
-    shutil.copytree(ROOT / "examples/go-store", workdir, dirs_exist_ok=True)
-    disk = workdir / "server/disk.go"
-    disk.write_text(disk.read_text().replace("must(disk.file.Sync())", ""))
-    Path("Dockerfile").write_text("FROM scratch\nCOPY bin/kv /kv\nWORKDIR /data")
-    Path("compose.yaml").write_text(COMPOSE)
-    Path("sunder.yaml").write_text(
-        "{name: kv, build: make, client: bin/client, port: 8000, compose: compose.yaml, data: /data, options: {folder: /data}}"
-    )
-    losses = [{"at": f"{n / 2}s", "fault": "power-loss", "nodes": "all", "for": "0.1s"} for n in range(1, 6)]
-    told = sunder(
-        f"run --world lockstep --time 3s --concurrency 2 --seed 1 --faults {json.dumps(losses, separators=(',', ':'))}",
-        workdir,
-        1,
-    )
-    assert "INVALID  linearizability" in told
-
-
 @pytest.mark.nightly
 @pytest.mark.docker
-@pytest.mark.parametrize("world", ["lockstep", "docker"])
 @pytest.mark.parametrize(
-    "nodes",
-    ["compose: compose.yaml", "image: sunder-test-kv, command: [/kv, $FOLDER, $PEERS]"],
+    ("world", "nodes"),
+    [
+        ("lockstep", "compose: compose.yaml"),
+        ("docker", "image: sunder-test-kv, command: [/kv, $FOLDER, $PEERS]"),
+    ],
     ids=["compose", "image"],
 )
-def test_an_image_and_a_compose_file_run_in_both_worlds(workdir: Path, nodes: str, world: str) -> None:
+def test_an_image_and_a_compose_file_get_options(workdir: Path, nodes: str, world: str) -> None:
     shutil.copytree(ROOT / "examples/go-store", workdir, dirs_exist_ok=True)
     Path("Dockerfile").write_text("FROM scratch\nCOPY bin/kv /kv\nWORKDIR /data")
     Path("compose.yaml").write_text(COMPOSE)

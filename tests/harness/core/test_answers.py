@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -80,60 +81,33 @@ def test_an_answer_that_checkers_would_misread_is_refused(method: str, workload:
         check_answer(method, ARGUMENTS.get(method, ("k0",)), returned, find_workload(workload))
 
 
-def test_every_operation_is_checked() -> None:
-    class Strange(sunder.Client):
+def read_all(*answers: Any) -> list[Any]:
+    """Returns what is recorded for a client whose reads return these answers."""
+    remaining = iter(answers)
+
+    class Client(sunder.Client):
         def read(self, key: str) -> Any:
-            return {"value": 1}
+            return next(remaining)
 
-        send = read
+    async def main() -> list[Any]:
+        with closing(DriverConnection(Client, lambda _: sunder.Node("n1", "here", 1))) as connection:
+            return [(await connection.get("k")).values for _ in answers]
 
-    async def main() -> None:
-        connection = DriverConnection(Strange, lambda _: sunder.Node("n1", "here", 1), workload="log")
-        with pytest.raises(sunder.UsageError, match=r"read\('k'\) returned \{'value': 1\}"):
-            await connection.get("k")
-        with pytest.raises(sunder.UsageError, match=r"send\('k'\) returned"):
-            await connection.perform("send", "k", None)
-        connection.close()
-
-    asyncio.run(main())
+    return asyncio.run(main())
 
 
 def test_a_wrong_answer_after_correct_ones_is_a_result_of_the_test() -> None:
     deep: list[Any] = []
     for _ in range(2_000):
         deep = [deep]
-    answers = iter([5, float("nan"), deep, b"7"])
-
-    class Odd(sunder.Client):
-        def read(self, key: str) -> Any:
-            return next(answers)
-
-    async def main() -> list[Any]:
-        connection = DriverConnection(Odd, lambda _: sunder.Node("n1", "here", 1))
-        values = [(await connection.get("k")).values for _ in range(4)]
-        connection.close()
-        return values
-
-    five, *odd, seven = asyncio.run(main())
+    five, *odd, seven = read_all(5, float("nan"), deep, b"7")
     assert (five, seven) == ((5,), (7,))
     assert [values[0][:3] for values in odd] == ["nan", "['a"]
 
 
 def test_a_missing_key_does_not_show_that_the_client_is_correct() -> None:
-    answers = iter([None, (5,)])
-
-    class Rows(sunder.Client):
-        def read(self, key: str) -> Any:
-            return next(answers)
-
-    async def main() -> None:
-        connection = DriverConnection(Rows, lambda _: sunder.Node("n1", "here", 1))
-        await connection.get("k")
-        with pytest.raises(sunder.UsageError, match="change this method of the client"):
-            await connection.get("k")
-        connection.close()
-
-    asyncio.run(main())
+    with pytest.raises(sunder.UsageError, match=r"read\('k'\) returned \(5,\)"):
+        read_all(None, (5,))
 
 
 @pytest.mark.parametrize("refused", [None, False])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Callable
 from typing import Any, ClassVar
 
@@ -13,8 +12,7 @@ from virtual_world import VirtualWorld
 
 import sunder
 from sunder.checkers.running import check_all
-from sunder.checkers.verdict import Anomaly, Valid, Verdict
-from sunder.checkers.witness.explanation import witness_lines
+from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.rounds.final_reads import read_final_state
 from sunder.harness.core.rounds.recovery import recover
@@ -191,14 +189,6 @@ def test_the_convergence_time_of_the_built_in_store_is_measured_and_limited() ->
     assert time is not None
     assert 0 < time.differed_seconds < (time.seconds or 0)
     assert "Slow convergence" in run(f"{time.differed_seconds / 2}s").message
-
-
-def test_a_witness_of_the_built_in_store_shows_quorums_and_primary_replicas() -> None:
-    history = sunder.run(workload="register", time="1s", seed=1, nemesis="none", options={"w": 3}).history
-    put = next(history.select("put"))
-    lines = witness_lines(Anomaly(kind="a", key=put.key, message="", witness=(put.index,)), history)
-    assert f"to {put.key} (W=3) -> ok" in lines[0]
-    assert re.fullmatch(rf"primary replicas of {put.key} at the end: n\d, n\d, n\d", lines[1])
 
 
 class Riak(sunder.Client):

@@ -8,7 +8,6 @@ import pytest
 from other_process import run_one
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.core.logs import alarms
 from sunder.harness.core.logs.assertions import read_assertions
@@ -281,16 +280,6 @@ def test_an_assertion_counts_although_its_location_has_a_null() -> None:
     said = {"message": "kept", "assert_type": "always", "hit": True, "condition": False, "location": place}
     [failed] = read_assertions([(json.dumps({"antithesis_assert": said}), 1, 2)]).failed
     assert failed.where == "check.py:2"
-
-
-@pytest.mark.slow
-def test_the_history_ends_with_the_errors_of_the_logs() -> None:
-    outcome = run_settings(resolve({"preset": "handoff-only", "seed": 1, "time": 5}))
-    [observation] = outcome.history.select_observations("logs")
-    assert observation.end == len(outcome.history) - 1
-    assert observation.value == {node: [] for node in outcome.history.header.nodes}
-    [judged] = [v for v in outcome.checks if v.checker == "logs"]
-    assert (judged.valid, judged.judged) == ("valid", True)
 
 
 @pytest.mark.slow

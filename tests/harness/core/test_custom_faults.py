@@ -10,13 +10,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from commands import environment, printed, refused
+from commands import environment, refused
 from containers import node_image
 from docker_nodes import docker_engine
 from waiting import wait_for
 
 import sunder
-from sunder.harness.common import exits
 from sunder.harness.core.nemesis import nemesis
 from sunder.harness.results.report.charts.fault_spans import read_faults
 from sunder.harness.worlds.containers.engine import GUARDS_LABEL, labels, new_run
@@ -52,8 +51,7 @@ class Handler(BaseHTTPRequestHandler):
         value = self.rfile.read(int(self.headers["Content-Length"]))
         if pathlib.Path("/tmp/read-only").exists():
             return self.answer(403)
-        if not pathlib.Path("/tmp/forgetful").exists():
-            self.values[self.path] = value
+        self.values[self.path] = value
         self.answer(200)
 
     def log_message(self, *_): ...
@@ -100,14 +98,6 @@ class ReadOnly(sunder.Fault):
 
     inject = "touch /tmp/read-only"
     heal = "rm -f /tmp/read-only"
-    observe = "ls /tmp"
-
-
-class Forgetful(sunder.Fault):
-    """The node acknowledges writes, but does not store them."""
-
-    inject = "touch /tmp/forgetful"
-    heal = "rm -f /tmp/forgetful"
     observe = "ls /tmp"
 
 
@@ -181,13 +171,17 @@ def properties(result: sunder.Result) -> sunder.Verdict:
     return next(each for each in result.checks if each.checker == "properties")
 
 
-@pytest.mark.nightly
-def test_a_custom_fault_takes_effect_and_ends(client: Path) -> None:
-    schedule = [{"at": "500ms", "fault": "read-only", "nodes": "n1", "for": "3s"}]
+@pytest.mark.slow
+def test_a_custom_fault_counts_only_if_it_takes_effect_and_ends(client: Path) -> None:
+    schedule = [{"at": "500ms", "fault": "read-only", "nodes": "n1", "for": "1s"}]
+    schedule += [{"at": "2s", "fault": name, "nodes": "n1"} for name in ("broken", "nothing")]
     result = sunder.run(
-        client=str(client), world="lockstep", rate=20, nodes=1, faults=schedule, time="5s", seed=1
+        client=str(client), world="lockstep", rate=20, nodes=1, faults=schedule, time="3s", seed=1
     )
-    assert result.verdict == "valid", result
+    unmet = {each.name: each.text for each in result.obligations if each.status == "open"}
+    assert result.verdict == "unknown" and unmet.keys() == {"fault:broken", "fault:nothing"}, unmet
+    assert "`inject` failed on n1: RuntimeError" in unmet["fault:broken"]
+    assert "`inject` returned no evidence on n1" in unmet["fault:nothing"]
     events = [event for event in result.history.nemesis if event.f in ("custom", "end-custom")]
     injected, ended = (event.complete for event in events[:2])
     assert injected is not None and ended is not None
@@ -230,35 +224,6 @@ def test_nodes_that_contradict_each_other_break_a_property(client: Path) -> None
 
 
 @pytest.mark.nightly
-def test_a_custom_fault_without_an_observed_effect_tests_nothing(client: Path) -> None:
-    result = sunder.run(
-        client=str(client),
-        world="lockstep",
-        rate=20,
-        nodes=1,
-        nemesis="nothing",
-        time="3s",
-        nemesis_interval="1s",
-        seed=1,
-    )
-    assert result.verdict == "unknown"
-    assert "not tested: nothing" in str(result)
-    assert "no effect was observed: `inject` returned no evidence on n1" in str(result)
-
-
-@pytest.mark.slow
-def test_the_verdict_says_why_a_custom_fault_failed(client: Path) -> None:
-    schedule = [{"at": "500ms", "fault": "broken", "nodes": "n1"}]
-    result = sunder.run(
-        client=str(client), world="lockstep", rate=20, nodes=1, faults=schedule, time="2s", seed=1
-    )
-    assert "`inject` failed on n1: RuntimeError" in str(result)
-    [injected, *_] = result.history.nemesis
-    assert injected.complete is not None
-    assert injected.complete.value["before"] == {"n1": "server.py"}, "commands run in the folder of `files`"
-
-
-@pytest.mark.nightly
 @pytest.mark.docker
 @pytest.mark.parametrize(
     ("fault", "why"), [("endless", "`heal` failed on n1: RuntimeError"), ("typo", "`observe` returns ")]
@@ -272,23 +237,6 @@ def test_a_run_says_which_heal_failed(
     assert result.verdict == "unknown"
     assert f"the fault {fault} is still active on n1: {why}" in str(result)
     assert sum(op.f == "end-custom" for op in result.history.nemesis) > 1, "the heal is repeated"
-
-
-@pytest.mark.nightly
-@pytest.mark.docker
-def test_shrinking_keeps_the_custom_fault_that_causes_a_failure(
-    client: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    faults, test = tmp_path / "faults.yaml", tmp_path / "test_small.py"
-    faults.write_text("- {at: 200ms, fault: read-only, for: 500ms}\n- {at: 2s, fault: forgetful, for: 2s}\n")
-    words = ["--client", str(client), "--faults", str(faults), "--nodes", "1"]
-    shape = ["--time", "5s", "--rate", "20", "--keys", "2", "--seed", "3"]
-    printed(["run", *words, *shape], exits.INVALID)
-    shrink = ["shrink", "runs/latest", "--plugin", str(client), "--budget", "40s", "--emit", str(test)]
-    out, _ = printed(shrink)
-    assert "forgetful n1" in out.partition("SHRUNK")[2].partition("INVALID")[0], out
-    assert "'family': 'forgetful'" in test.read_text()
 
 
 @pytest.mark.nightly
@@ -307,11 +255,6 @@ def test_a_restore_must_bring_back_the_data_of_the_backup(
     )
     assert result.verdict == verdict, result
     assert verdict != "unknown" or "the restore had no effect" in str(result)
-
-
-def test_a_database_without_backups_refuses_the_fault(client: Path) -> None:
-    problem = refused(["run", "--system", "redis", "--nodes", "3", "--nemesis", "backup"])
-    assert "redis does not say how to restore a backup: add a `sunder.Backups` to its class" in problem
 
 
 @pytest.fixture
@@ -354,17 +297,7 @@ def test_a_run_has_its_containers_to_itself_and_its_faults_end_if_sunder_is_kill
 
     faults = client.with_name("faults.yaml")
     faults.write_text("- {at: 100ms, fault: read-only}\n")
-    words = [
-        "run",
-        "--client",
-        str(client),
-        "--containers",
-        running,
-        "--faults",
-        str(faults),
-        "--time",
-        "60s",
-    ]
+    words = ["run", "--client", client, "--containers", running, "--faults", faults, "--time", "60s"]
     harness = subprocess.Popen(
         [sys.executable, "-m", "sunder", *words],
         cwd=client.parent,

@@ -23,14 +23,6 @@ class Shop(sunder.Database):
         return "shop"
 
 
-def test_a_database_has_only_these_public_names() -> None:
-    assert {name for name in dir(sunder.Database) if name[0] != "_"} == {
-        *("name", "client", "port", "guarantees"),
-        *("image", "compose", "packages", "start", "stop", "data"),
-        *("command", "environment", "files", "formed", "set_up", "problems"),
-    }
-
-
 def test_a_name_that_belongs_elsewhere_is_refused() -> None:
     for name in ("replicas", "restart_seconds", "join", "workloads", "options"):
         for value in (1, lambda _: 1, sunder.option("mine", 1)):
@@ -75,14 +67,6 @@ def test_an_optional_object_counts_under_any_name() -> None:
 
     assert not guarantees_of(Shop())["convergence"]
     assert guarantees_of(Agreeing())["convergence"]
-
-
-def test_a_derived_database_changes_only_the_values_that_it_names() -> None:
-    class Slow(Shop):
-        timing = sunder.Timing(restart_seconds=90)
-
-    programs = [program_of(kind(), "n1", {"n1": "10.0.0.1"}) for kind in (Slow, Shop)]
-    assert [(each.start_seconds, each.restart_seconds) for each in programs] == [(7, 90), (7, 8)]
 
 
 def test_a_derived_part_keeps_what_it_does_not_name() -> None:

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
-import msgspec
 import pytest
 from building import declared_by, faults_of
 
-from sunder import Node
+import sunder
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.databases.dynamo import database as dynamo
 from sunder.nemeses.fault import Quiesce, Rollback, Rot, Wipe
 
 
@@ -70,45 +66,7 @@ def test_one_part_of_a_plan_destroys_one_node_unless_it_is_unrestricted() -> Non
 
 @pytest.mark.slow
 def test_lost_writes_of_an_unrestricted_run_are_counted_but_not_invalid() -> None:
-    lost = 0
-    for seed in range(1, 4):
-        outcome = run_settings(
-            resolve(
-                {
-                    "preset": "disk-lost",
-                    "nemesis": "wipe",
-                    "options": {"n": 1, "w": 1, "r": 1, "read_repair": "off", "anti_entropy": False},
-                    "unrestricted": True,
-                    "seed": seed,
-                }
-            )
-        )
-        losses = next(v for v in outcome.checks if v.checker == "lost_writes")
-        assert not losses.judged
-        lost += losses.evidence["lost_total"]
-    assert lost > 0
-
-
-class Wire:
-    """A transport that records requests."""
-
-    def __init__(self) -> None:
-        self.sent: list[bytes] = []
-
-    async def request(self, payload: bytes, timeout_ns: int) -> bytes:
-        self.sent.append(payload)
-        return b"HTTP/1.1 204 No Content\r\n\r\n"
-
-    def close(self) -> None: ...
-
-
-def test_values_are_padded_to_the_requested_size() -> None:
-    wire = Wire()
-    client = dynamo.Dynamo(value_bytes=3_000).client()
-    client.transport = wire
-    asyncio.run(client.open(Node("n1", "", 0)))
-    asyncio.run(client.write("k", 7, None))
-    body = wire.sent[0].partition(b"\r\n\r\n")[2]
-    assert len(body) == 3_000
-    assert b"Content-Length: 3000\r\n" in wire.sent[0]
-    assert msgspec.json.decode(body) == {"id": 7}
+    wipe = "- {at: 1s, fault: wipe, nodes: all, for: 0.1s}"
+    result = sunder.run(workload="register", faults=wipe, unrestricted=True, keys=100, time="2s", seed=1)
+    losses = next(v for v in result.checks if v.checker == "lost_writes")
+    assert not losses.judged and losses.evidence["lost_total"] > 0

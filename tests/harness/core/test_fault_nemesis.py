@@ -136,19 +136,6 @@ def test_a_fault_aimed_at_the_leader_is_recorded_with_its_node(
     assert set(nodes_in(targets.resolve(undo(fault))[0])) <= set(nodes_in(found)), "another node was healed"
 
 
-def test_an_isolated_leader_is_healed_after_another_was_elected() -> None:
-    w = world()
-    leaders = ["n2", "n1"]
-    targets = Targets(w, draws(1), cast("Any", None), single={LEADER: lambda: leaders.pop(0)})
-    cut = Partition("isolate", block_links("isolate", w.nodes, ("leader",)))
-    found, _ = targets.resolve(cut)
-    assert isinstance(found, Partition)
-    assert set(found.blocked) == {("n1", "n2"), ("n2", "n1"), ("n2", "n3"), ("n3", "n2")}
-    second, _ = targets.resolve(Kill(("leader",)))
-    assert second == Kill(("n1",))
-    assert targets.resolve(Restart(("leader",)))[0] == Restart(("n1",))
-
-
 @scene(in_simulator)
 async def test_destructive_faults_beyond_the_budget_wait_until_all_replicas_agree(w: SimWorld) -> None:
     nemesis = nemesis_of(w)

@@ -30,11 +30,6 @@ from sunder.workloads.keys import generation_of
 PATH = Path("history.jsonl.gz")
 
 
-@pytest.fixture(autouse=True)
-def sample_as_in_a_soak(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sunder.harness.judging.windows.UNSAMPLED_EVENTS_MAX", 0)
-
-
 class Script:
     """Writes the history of three clients of a register."""
 

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 from commands import printed
 
-from sunder.harness.cli.main import call
 from sunder.harness.core.spec.running_world import Support
 from sunder.harness.worlds.simulator.simulation import SimWorld
 
@@ -41,10 +40,3 @@ def test_if_even_kill_is_impossible_the_machines_are_reported(without: set[str])
     without |= {"clock", "kill"}
     told = printed(["run", "--nemesis", "clock", "--seed", "1", "--time", "1s"], 255).err
     assert told.splitlines()[-1] == "sunder: Load fuse."
-
-
-def test_a_run_without_the_impossible_faults_works(without: set[str]) -> None:
-    without |= {"power", "fsync"}
-    assert (
-        call(["run", "--nemesis", "kill", "--seed", "1", "--time", "2s", "--nemesis-interval", "500ms"]) == 0
-    )

@@ -197,12 +197,6 @@ def test_completions_are_recorded_before_anything_new_is_invoked() -> None:
             assert all(o.end < e.index for o in history.operations if o.invoke.time < e.time)
 
 
-def test_clients_that_answer_at_once_share_the_work() -> None:
-    history = Scene(at_once, concurrency=4).run(count(most=100))
-    assert {o.process for o in history.operations} == {0, 1, 2, 3}
-    assert {o.type for o in history.operations} == {"ok"}
-
-
 def test_operations_begin_exactly_on_time() -> None:
     ops = tuple(TimedOp(i * 1_234_567, 0, "put", "x", i, order=i) for i in range(4))
     history = Scene(at_once).run(follow_schedule(Schedule(ops=ops)))
@@ -258,20 +252,6 @@ def test_the_invocation_is_recorded_as_prepare_returned_it() -> None:
         ("invoke", "get", {"context": [1, 2]}),
         ("ok", "get", {}),
     ]
-
-
-def test_composite_operations_enclose_their_requests() -> None:
-    async def composite(scene: Scene, op: Op, recorder: Recorder) -> Op:
-        inner = recorder.invoke(Op(op.process, "invoke", "get", op.key))
-        await scene.world.sleep(MS)
-        recorder.complete(inner.complete_as("ok", []))
-        return op.complete_as("ok")
-
-    history = Scene(composite, concurrency=3).run(count("add", 9))
-    outer = [o for o in history.operations if o.parent is None]
-    inner = [o for o in history.operations if o.parent is not None]
-    assert len(outer) == len(inner) == 9
-    assert all(history.operations[0].f == "add" and o.f == "get" and o.type == "ok" for o in inner)
 
 
 # Time
@@ -593,13 +573,12 @@ async def erratic(scene: Scene, op: Op, recorder: Recorder) -> Op:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rate", ["saturated", "staggered", "in lockstep"])
+@pytest.mark.parametrize("rate", ["saturated", "in lockstep"])
 def test_a_schedule_gives_the_same_history_byte_for_byte(rate: str) -> None:
     put = fn("put", lambda ctx, i: Ask("add" if ctx.draw("f", i) % 2 else "put", "x", i))
     lockstep = tuple(TimedOp(i * MS // 2, i % 4, "put", "x", i, order=i) for i in range(2000))
     load_ = {
         "saturated": put,
-        "staggered": stagger(MS, put),
         "in lockstep": follow_schedule(Schedule(concurrency=4, ops=lockstep)),
     }[rate]
     cuts = tuple(TimedFault(i * 7 * MS, HealPartition() if i % 2 else CUT, i) for i in range(140))

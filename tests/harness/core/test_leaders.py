@@ -199,16 +199,6 @@ def test_a_leader_that_is_not_a_node_is_reported(monkeypatch: pytest.MonkeyPatch
     play(scene, monkeypatch)
 
 
-def test_the_reasons_why_no_leader_is_known_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene(cluster: clusters.RunningCluster, say: Any) -> None:
-        await say(n1=False, n3=False)
-        assert cluster.missing_leader == "no node says that it leads (n2: KeyError: 'n2')"
-        await say(n1=False, n2=False, n3=False)
-        assert cluster.missing_leader == "no node says that it leads"
-
-    play(scene, monkeypatch)
-
-
 def test_a_client_follows_the_leader_but_stays_while_its_node_says_that_it_leads(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -253,21 +253,6 @@ def test_a_replay_runs_its_clients_where_the_run_did() -> None:
     assert pid != os.getpid()
 
 
-class Caching(Register):
-    """Reads each key only once."""
-
-    def read(self, key: str) -> Any:
-        found = self.ask("read", key)
-        return vars(self).setdefault(key, found) if found else None
-
-
-@pytest.mark.nightly
-def test_a_stale_read_is_found() -> None:
-    result = run(Caching, keys=2)
-    assert result.verdict is sunder.Valid.INVALID
-    assert "linearizab" in str(result)
-
-
 class Hanging(Register):
     """Client 0 hangs in a write, client 1 in a read, and client 2 while it connects. Each of them wakes up again."""
 

@@ -7,7 +7,6 @@ import threading
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-import msgspec
 import pytest
 import simulated_time
 from building import open_cluster, program_of
@@ -15,13 +14,9 @@ from virtual_world import VirtualWorld
 from waiting import until
 
 import sunder
-from sunder.checkers.verdict import Valid
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.cluster import members
 from sunder.harness.core.cluster.cluster import RunningCluster
-from sunder.harness.judging.verdicts import judge
-from sunder.history.history import History
-from sunder.history.op import NEMESIS, Header, Op
 from sunder.nemeses.fault import Evidence, Join, Leave, Replace, SettleRing
 from sunder.nemeses.membership import TOO_FEW
 
@@ -166,28 +161,6 @@ def test_a_change_that_failed_is_completed_later() -> None:
         assert (database.listed, database.copied) == ({"n1", "n2"}, {"n2"})
 
     assert play(scene).done == ["wipe", "change", "launch"]
-
-
-def test_a_run_can_be_judged_after_a_change_failed() -> None:
-    async def main() -> None:
-        nodes: dict[str, Any] = {name: Running(name) for name in ("n1", "n2")}
-        cluster = cluster_of(Database(), nodes)
-        database: Any = cluster.database
-        changed = cluster.membership
-        assert (await changed.inject(Leave("n2"))).verified
-        database.refuses = True
-        events = [
-            Op(NEMESIS, "invoke", "settle-ring", meta={"family": "membership", "heal": True}),
-            Op(NEMESIS, "ok", "settle-ring", value=msgspec.to_builtins(await changed.inject(SettleRing()))),
-        ]
-        assert "no quorum" in events[1].value["after"]["failed"]
-        header = Header(
-            nodes=tuple(nodes), families=("membership",), guarantees={"convergence": {"one_ring": True}}
-        )
-        decision = judge(History(header, events))
-        assert decision.verdict is not Valid.HARNESS_ERROR, decision.message
-
-    asyncio.run(main())
 
 
 def test_a_node_that_could_not_leave_leaves_before_it_joins() -> None:

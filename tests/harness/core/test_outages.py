@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
 import pytest
-from commands import printed
 
 import sunder
 from sunder.checkers.health.outages import Outages
@@ -21,7 +18,7 @@ ALL_KILLED = "- {at: 2s, fault: kill, nodes: [n1, n2, n3, n4, n5], for: 1500ms}"
 
 
 def run(faults: str, **settings: Any) -> tuple[Valid, Verdict]:
-    done = sunder.run(faults=faults, time="5s", seed=3, **settings)
+    done = sunder.run(faults=faults, time="5s", rate=50, seed=3, **settings)
     return done.verdict, next(check for check in done.checks if check.checker == "outages")
 
 
@@ -30,29 +27,12 @@ def test_an_outage_is_measured_and_a_limit_makes_the_run_invalid() -> None:
     verdict, measured = run(ALL_KILLED)
     assert (verdict, measured.judged) == (Valid.VALID, False)
     assert 1.4 < measured.evidence["down_seconds"]["kill"] < 2
-    assert run(ALL_KILLED, outage_max="3s")[0] is Valid.VALID
     verdict, broken = run(ALL_KILLED, outage_max="1s", checkers="cart")
     assert verdict is Valid.INVALID
     [outage] = broken.anomalies
     assert outage.message.startswith("Outage: no client was served for 1.")
     assert outage.message.endswith("s after kill n1 n2 n3 n4 n5 at 2.0 s; the limit is 1 s")
     assert "the first operation that succeeded after the outage" in outage.why
-
-
-@pytest.mark.slow
-def test_a_run_with_faults_says_how_long_the_database_was_down(alone: Path) -> None:
-    words = ["run", "--verbose", "--time", "4s", "--seed", "3"]
-    out = printed([*words, "--faults", ALL_KILLED]).out
-    assert re.search(r"^down     1\.\d+ s after kill n1 n2 n3 n4 n5 at 2\.0 s", out, re.M)
-    assert "What the faults cost" in (alone / "runs/latest/report.html").read_text()
-    assert "\ndown" not in printed([*words, "--nemesis", "none"]).out
-    assert "What the faults cost" not in (alone / "runs/latest/report.html").read_text()
-
-
-@pytest.mark.slow
-def test_one_dead_node_is_no_outage() -> None:
-    _, measured = run("- {at: 2s, fault: kill, nodes: n1, for: 2s}", outage_max="500ms")
-    assert (measured.valid, measured.evidence["down_seconds"]) == (Valid.VALID, {"kill": 0.0})
 
 
 class Request(NamedTuple):

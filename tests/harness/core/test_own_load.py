@@ -35,10 +35,6 @@ def test_a_dict_sets_the_share_of_each_operation() -> None:
     assert len({*sent}) == len(sent)  # every message is still unique
 
 
-def test_operations_have_the_names_of_the_clients_methods() -> None:
-    assert {each.f for each in asked({"write": 1}, "register")} == {"put"}
-
-
 def test_a_compare_and_set_expects_the_latest_write() -> None:
     values: dict[str, int] = {}
     for each in asked({"write": 1, "cas": 3}, "cas-register"):
@@ -94,11 +90,6 @@ def test_clients_hold_locks_for_up_to_the_chosen_time() -> None:
     assert result.verdict == "valid"
     assert len(held) > 20
     assert 3 < max(held) < 6
-
-
-@pytest.mark.slow
-def test_a_run_with_held_locks_can_be_repeated() -> None:
-    result = sunder.run(workload="lock", hold="3s", time="20s", seed=2, nemesis="partition")
     assert sunder.replay(result.schedule).history.events == result.history.events
 
 

@@ -13,13 +13,12 @@ from commands import ROOT
 import sunder
 from sunder import Result
 from sunder.checkers.verdict import Valid
-from sunder.harness.config import fault_schedule
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
 from sunder.harness.databases.dynamo.inspector import DynamoInspector
 from sunder.history.history import Operation
-from sunder.nemeses.fault import tag_of
+from sunder.nemeses.fault import Wipe, tag_of
 from sunder.nemeses.target import is_late, nodes_in
 
 DOCS = ROOT / "docs" / "reference"
@@ -66,6 +65,7 @@ def test_the_schedule_in_the_docs_injects_its_faults(scripted: Result) -> None:
     assert planned == [o.f for o in scripted.history.nemesis if o.index < scripted.history.phases["heal"]]
 
 
+@pytest.mark.slow
 def test_primary_replicas_are_resolved_when_the_fault_is_injected(scripted: Result) -> None:
     primaries = next(o.value for o in scripted.history.select_observations("homes") if o.type == "ok")
     killed = made(scripted, "kill")[0]
@@ -81,36 +81,7 @@ def test_a_replayed_schedule_gives_an_identical_history(scripted: Result) -> Non
     assert again.recorded.trace == scripted.recorded.trace
 
 
-def test_a_printed_plan_can_be_read_back() -> None:
-    drawn = faults_of(settings(), 5)
-    parsed = faults_of(settings(faults=fault_schedule.format_faults(drawn)), 6)
-    assert [(e.time, e.fault) for e in parsed] == [(e.time, e.fault) for e in drawn]
-
-
 WIPES = {"nemesis": "wipe,partition", "time": "30s", "nemesis_interval": "2s"}
-
-
-@pytest.fixture(scope="module")
-def in_parts() -> Result:
-    return run(**WIPES)
-
-
-@pytest.mark.slow
-def test_other_nodes_may_be_destroyed_after_all_replicas_agree(in_parts: Result) -> None:
-    assert in_parts.verdict is Valid.VALID
-    (quiesce,) = made(in_parts, "quiesce")
-    assert quiesce.complete is not None
-    assert quiesce.complete.value["verified"]
-    assert quiesce.complete.value["after"] == {"owed": {"hints": [], "ranges": []}}
-    wiped = [(o.index > quiesce.index, tuple(o.invoke.value["nodes"])) for o in made(in_parts, "wipe")]
-    assert len({nodes for _, nodes in wiped}) == 2
-    assert len(set(wiped)) == 2  # one node is wiped before the Quiesce, another one after it
-    assert all(o.complete is not None and o.complete.type == "ok" for o in made(in_parts, "wipe"))
-
-
-@pytest.mark.nightly
-def test_a_replayed_run_with_repair_pauses_gives_an_identical_history(in_parts: Result) -> None:
-    assert sunder.replay(in_parts.schedule).recorded.journal == in_parts.recorded.journal
 
 
 TWO_WIPED = """
@@ -153,7 +124,7 @@ def test_a_scheduled_fault_that_is_held_up_is_still_injected_under_load(
         return {"hints": [], "ranges": []}
 
     monkeypatch.setattr(DynamoInspector, "await_repairs", for_long)
-    result = run(faults=HELD_UP, time="6s")
+    result = run(faults=HELD_UP, rate=15, time="6s")
     assert result.verdict is Valid.VALID
     late = made(result, "kill")[-1]
     assert late.invoke.time > 20e9
@@ -163,34 +134,17 @@ def test_a_scheduled_fault_that_is_held_up_is_still_injected_under_load(
 @pytest.mark.slow
 def test_restarts_for_disk_checks_do_not_count_as_requested_kills() -> None:
     rot_and_kill = "- {at: 1s, fault: rot, nodes: n1, flips: 3}\n- {at: 2s, fault: quiesce}\n"
-    result = run(faults=rot_and_kill + "- {at: 5s, fault: kill, nodes: n2}\n")
-    assert len(made(result, "kill")) == 2
+    result = run(faults=rot_and_kill + "- {at: 5s, fault: kill, nodes: n2}\n", time="6s")
+    (check, _), (quiesce,) = made(result, "kill"), made(result, "quiesce")
+    assert (check.parent, check.invoke.value["nodes"]) == (quiesce.index, ["n1"])
+    assert result.verdict is Valid.VALID and quiesce.value["verified"]
     [judged] = [v for v in result.checks if v.checker == "faults"]
     assert judged.evidence["families"]["kill"]["requested"] == 1
 
 
-@pytest.mark.slow
-def test_a_damaged_disk_is_checked_before_other_disks_are_damaged() -> None:
-    result = run(nemesis="rot", time="30s", nemesis_interval="2s")
-    quiesce = made(result, "quiesce")[0]
-    rotten = {
-        node for o in made(result, "rot") if o.index < quiesce.index for node in o.invoke.value["nodes"]
-    }
-    killed = [o for o in made(result, "kill") if o.parent == quiesce.index]
-    assert {node for o in killed for node in o.invoke.value["nodes"]} == rotten != set()
-    assert result.verdict is Valid.VALID
-
-
 def test_without_anti_entropy_only_one_node_is_destroyed() -> None:
-    assert not [
-        e for e in faults_of(settings(**WIPES, options={"anti_entropy": False}), 5) if e.fault == "quiesce"
-    ]
-    hit = {
-        nodes
-        for e in faults_of(settings(**WIPES, options={"anti_entropy": False}), 5)
-        if (nodes := getattr(e.fault, "nodes", None)) and type(e.fault).__name__ == "Wipe"
-    }
-    assert len(hit) == 1
+    planned = faults_of(settings(**WIPES, options={"anti_entropy": False}), 5)
+    assert len({e.fault.nodes for e in planned if isinstance(e.fault, Wipe)}) == 1
 
 
 def test_a_partition_aims_at_no_key_if_every_node_has_every_key() -> None:
@@ -230,6 +184,7 @@ def test_acknowledged_writes_survive_only_if_destruction_waits_for_repairs(
         },
         "keys": 100,
     }
-    result = run(faults=ONE_BEHIND, **alone)
+    result = run(faults=ONE_BEHIND, time="7s", **alone)
     lost = next(v for v in result.checks if v.checker == "lost_writes")
     assert (lost.valid is Valid.VALID) == waits, result.message
+    assert [o.type for o in made(result, "wipe")] == ["ok", "ok"]

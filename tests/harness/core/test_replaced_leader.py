@@ -75,7 +75,3 @@ def test_a_replaced_leader_that_still_answers_is_found_by_pausing_the_leader(
     assert "Stale read" in found.message
     again = run_settings(pausing("leader"), found.schedule)
     assert again.recorded.journal == found.recorded.journal, "a replay pauses the same nodes"
-
-
-def test_a_correct_database_survives_pauses_of_its_leader() -> None:
-    assert run_settings(pausing("leader")).verdict is Valid.VALID

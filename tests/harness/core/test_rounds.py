@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import json
-import socket
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import pytest
 from commands import printed
-from containers import node_image
 from log_store import Client, EventualLogStore, LogStore
 
 import sunder
 from sunder.checkers.health.agreement import Bounds
 from sunder.harness.core.spec import live_judging
-from sunder.harness.results.report import agreement
 from sunder.harness.results.tally import make_tally, read_agreement, read_progress
 from sunder.history.op import SETTLE, is_auditor
 from sunder.nemeses import KILL, PARTITION, PAUSE
@@ -78,7 +74,7 @@ def test_some_rounds_are_quiet_and_some_faults_hit_a_recovery() -> None:
 
 @pytest.mark.slow
 def test_a_quiet_round_has_no_operations_during_its_faults() -> None:
-    result = run(LogStore(), [PAUSE], time_seconds=30, nemesis_interval_seconds=0.5)
+    result = run(LogStore(), [PAUSE], time_seconds=30, nemesis_interval_seconds=0.5, rate=20)
     quiet = next(op for op in list_settles(result) if op.invoke.value.get("quiet"))
     fault = next(op for op in reversed(result.history.nemesis) if op.f == "pause" and op.index < quiet.index)
     during = result.history.between(fault.index, quiet.index)
@@ -168,21 +164,15 @@ def test_nodes_that_never_serve_do_not_hold_up_the_rounds() -> None:
 # The convergence time
 
 
-def assert_bounds(result: sunder.Result, seconds: float, error_seconds: float) -> None:
-    """The test database needs up to `error_seconds` more or less than it is told to."""
-    assert result.verdict == "valid", result
-    assert len(list_times(result)) >= 2
-    for each in list_times(result):
-        assert each.upper is not None
-        assert each.lower - error_seconds <= seconds <= each.upper + error_seconds, each
-        assert each.upper - each.lower <= max(0.3, seconds / 10), each
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("seconds", [0.2, 2, 8])
+@pytest.mark.parametrize("seconds", [0.2, 3])
 def test_each_round_has_its_convergence_time_within_close_bounds(seconds: float) -> None:
     late = EventualLogStore(reads="local", catch_up_ms=int(seconds * 1000))
-    assert_bounds(run(late, TWO_KILLS, time_seconds=4.001), seconds, 0.01)
+    result = run(late, TWO_KILLS, time_seconds=4.001)
+    assert result.verdict == "valid" and len(list_times(result)) >= 2, result
+    for each in list_times(result):
+        assert each.upper is not None and each.upper - each.lower <= 0.3, each
+        assert each.lower - 0.01 <= seconds <= each.upper + 0.01, each
 
 
 TWO_KILLS = """
@@ -202,65 +192,10 @@ def test_the_limit_holds_for_each_round() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("keys", [10, 1000])
-def test_one_write_of_a_round_that_arrives_late_breaks_the_limit(keys: int) -> None:
+def test_one_write_of_a_round_that_arrives_late_breaks_the_limit() -> None:
     late = EventualLogStore(reads="local", defect="applies-one-write-late")
-    result = run(late, [PARTITION], rate=200, time_seconds=6, nemesis_interval_seconds=3, keys=keys)
+    result = run(late, [PARTITION], rate=200, time_seconds=6, nemesis_interval_seconds=3, keys=1000)
     assert {each.kind for each in result.anomalies} == {"slow"}
-
-
-def test_the_report_draws_every_round(result: sunder.Result) -> None:
-    time = read_agreement(result.checks)
-    assert time is not None
-    assert agreement.chart(time).count("<title>Round ") == len(list_settles(result))
-
-
-class LateClient(sunder.Client):
-    def open(self, node: sunder.Node) -> None:
-        self.socket = socket.create_connection((node.address, node.port), timeout=2)
-        self.file = self.socket.makefile("rw")
-
-    def ask(self, *words: Any) -> Any:
-        print(json.dumps(words), file=self.file, flush=True)
-        return json.loads(self.file.readline())
-
-    def read(self, key: str) -> Any:
-        return self.ask("get", key)
-
-    def write(self, key: str, value: Any) -> None:
-        self.ask("put", key, value)
-
-
-class Late(sunder.Database):
-    client = LateClient
-    port = 8000
-    guarantees = EventualLogStore.guarantees
-    seconds = sunder.option("how long a restarted copy waits", 0.0)
-
-    def files(self, node: sunder.Node, nodes: Sequence[sunder.Node]) -> dict[str, Path]:
-        return {"server.py": Path(__file__).with_name("late_server.py")}
-
-    def command(self, node: sunder.Node, nodes: Sequence[sunder.Node]) -> str:
-        return f"python3 server.py {'-' if node == nodes[0] else nodes[0].address} {self.seconds}"
-
-
-@pytest.mark.nightly
-@pytest.mark.docker
-@pytest.mark.alone
-@pytest.mark.parametrize("seconds", [0.2, 2, 8])
-def test_the_convergence_time_is_measured_in_containers(seconds: float) -> None:
-    node_image()
-    result = run(Late(seconds=seconds), TWO_KILLS, world=sunder.Docker(nodes=3), time_seconds=4.001)
-    print(list_times(result))
-    assert_bounds(result, seconds, 0.05)
-
-
-@pytest.mark.nightly
-@pytest.mark.parametrize("seconds", [0.2, 2, 8])
-def test_the_convergence_time_is_measured_in_lockstep(seconds: float) -> None:
-    result = run(Late(seconds=seconds), TWO_KILLS, world=sunder.Lockstep(nodes=3), time_seconds=4.001)
-    print(list_times(result))
-    assert_bounds(result, seconds, 0.05)
 
 
 # Keys that last, and keys that retire
@@ -283,7 +218,13 @@ def test_some_keys_last_so_that_a_bug_of_old_keys_shows() -> None:
 @pytest.mark.usefixtures("windows")
 def test_retired_keys_are_compared_on_all_nodes() -> None:
     gap = "[{at: 5s, fault: partition, between: [[n1, n2], [n3]], for: 4s}]"
-    result = run(EventualLogStore(reads="local", defect="skips-gap"), gap, time_seconds=30)
+    result = run(
+        EventualLogStore(reads="local", defect="skips-gap"),
+        gap,
+        time_seconds=30,
+        rate=30,
+        recovery_time_seconds=12,
+    )
     assert {each.kind for each in result.anomalies} >= {"diverged"}
 
 

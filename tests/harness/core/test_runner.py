@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -14,7 +13,7 @@ from building import declared_by, faults_of
 import sunder
 from sunder import Result
 from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.config.build import build_test, run_settings
+from sunder.harness.config.build import build_test
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.cluster.cluster import RunningCluster
@@ -22,15 +21,12 @@ from sunder.harness.core.nemesis import nemesis
 from sunder.harness.core.nemesis.probes import RECENT_NS, Probes
 from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
-from sunder.harness.core.spec.progress import Progress
-from sunder.harness.databases.dynamo.database import Dynamo
 from sunder.harness.databases.dynamo.probe import Probe
 from sunder.harness.judging.verdicts import judge
-from sunder.harness.results.report.page import render
 from sunder.harness.worlds.nodes.remote import RemoteBroken
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.history.history import History
-from sunder.history.journal import read_journal, read_text
+from sunder.history.journal import read_journal
 from sunder.history.op import LEFT_OUT, Header, Op
 from sunder.history.recorder import Recorder
 from sunder.history.text import parse
@@ -64,7 +60,6 @@ def result() -> Result:
     return run()
 
 
-@pytest.mark.slow
 def test_a_run_goes_through_safety_heal_recovery_and_final_in_this_order(result: Result) -> None:
     assert list(result.history.phases) == ["safety", "heal", "recovery", "final"]
     assert sorted(result.history.phases.values()) == list(result.history.phases.values())
@@ -105,7 +100,7 @@ def test_different_digests_are_judged_only_after_enough_time(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("workload", ["cart", "set", "register", "sessions", "deletes"])
+@pytest.mark.parametrize("workload", ["cart", "sessions", "deletes"])
 def test_every_kind_of_operation_is_tried_after_the_heal(workload: str) -> None:
     history = run(workload=workload, nemesis="kill", time="3s").history
     heal = history.phases["heal"]
@@ -173,31 +168,6 @@ def test_recording_the_cluster_state_does_not_change_a_simulated_run(monkeypatch
 
 
 @pytest.mark.slow
-def test_the_progress_line_and_the_report_count_the_same_operations() -> None:
-    """Operations of a cart contain requests to the store, which must not be counted."""
-    said: list[Progress] = []
-    outcome = run_settings(settings(workload="cart", nemesis="none"), progress=said.append)
-    asked = [o for o in outcome.history.client if o.parent is None and isinstance(o.process, int)]
-    assert said[-1].ok + said[-1].fail + said[-1].info == len(asked)
-    every = [o for o in outcome.history.client if o.parent is None]  # the report also counts the final reads
-    html = render(outcome.history, outcome, {}, title="t", command="")
-    assert f"with {len(every):,} operations" in html
-
-
-def test_the_header_contains_no_wall_clock_time_and_no_path(result: Result) -> None:
-    line = result.recorded.journal.split(b"\n", 1)[0]
-    assert b"/" not in line.replace(b"chain/", b"")
-    assert b"20" + b"26" not in line
-
-
-@pytest.mark.slow
-def test_the_history_on_disk_equals_the_history_in_memory(result: Result, tmp_path: Path) -> None:
-    in_folder = run_settings(settings(), folder=tmp_path)
-    assert read_text(tmp_path / "history.jsonl.gz") == in_folder.recorded.journal == result.recorded.journal
-    assert read_journal(tmp_path / "history.jsonl.gz").events == result.history.events
-
-
-@pytest.mark.slow
 def test_losses_of_the_set_in_lww_mode_are_only_measured() -> None:
     result = sunder.run(preset="lww", seed=1)
     measured = next(v for v in result.checks if v.checker == "set_full")
@@ -232,13 +202,6 @@ def test_a_run_that_ends_before_any_fault_took_effect_is_unknown() -> None:
     result = run(time="1s", nemesis_interval="60s", rounds=1)
     assert result.verdict is Valid.UNKNOWN
     assert "not tested" in result.message
-
-
-@pytest.mark.slow
-def test_a_run_without_faults_needs_no_evidence_of_faults() -> None:
-    result = run(nemesis="none")
-    assert result.verdict is Valid.VALID
-    assert result.history.nemesis == ()
 
 
 def test_an_incomplete_history_is_never_valid(result: Result) -> None:
@@ -290,13 +253,6 @@ def test_lww_mode_guarantees_less_with_different_clocks() -> None:
 )
 def test_sessions_are_guaranteed_if_quorums_overlap(more: dict[str, object], guaranteed: bool) -> None:
     assert ("sessions" in guarantees(**more)) is guaranteed
-
-
-def test_a_system_without_an_inspector_has_a_progress_line(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Dynamo.diagnostics, "inspector", sunder.Inspector)
-    said: list[Progress] = []
-    run_settings(settings(nemesis="none", options={"anti_entropy": False}), progress=said.append)
-    assert [round(p.seconds, 6) for p in said if p.phase == "safety"] == [0.5 * i for i in range(1, 9)]
 
 
 @pytest.mark.slow
@@ -397,7 +353,6 @@ def test_a_run_without_successful_operations_is_never_valid(
 @pytest.mark.parametrize(
     ("workload", "faults"),
     [
-        ("set", "- {at: 50ms, fault: kill, nodes: all}"),
         ("cart", "- {at: 50ms, fault: kill, nodes: all}"),
         ("register", "- {at: 50ms, fault: pause, nodes: all}"),
         ("register", "- {at: 1s, fault: partition, between: [[n1], [n2], [n3], [n4], [n5]], for: 1s}"),

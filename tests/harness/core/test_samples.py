@@ -10,11 +10,13 @@ from sunder.harness.config.build import run_settings
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import samples
 from sunder.harness.core.samples import Sample
+from sunder.history.journal import read_text
 
 SETTINGS = Settings(
     workload="set",
     nemesis=("partition", "kill", "pause", "clock", "power"),
     time_seconds=6,
+    rate=30,
     nemesis_interval_seconds=2,
     seed=5,
 )
@@ -24,7 +26,7 @@ SETTINGS = Settings(
 def test_collecting_metrics_does_not_affect_a_run(tmp_path: Path) -> None:
     with_metrics, without = run_settings(SETTINGS, folder=tmp_path), run_settings(SETTINGS)
     assert with_metrics.recorded.trace == without.recorded.trace
-    assert with_metrics.recorded.journal == without.recorded.journal
+    assert read_text(tmp_path / "history.jsonl.gz") == without.recorded.journal
     taken = samples.read_samples(tmp_path / samples.FILE)
     assert {s.node for s in taken} == {"n1", "n2", "n3", "n4", "n5"}
     assert any(s.values is None for s in taken), "every node answered all the time"

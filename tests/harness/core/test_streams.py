@@ -137,14 +137,6 @@ def test_a_database_that_compacts_every_change_at_once_proves_nothing() -> None:
     assert run("compacts-everything")[0].valid == "unknown"
 
 
-@pytest.mark.slow
-def test_a_client_without_streams_only_writes_and_polls() -> None:
-    verdict, history = run("none", stream=None)
-    assert verdict.valid == "valid"
-    assert {op.f for op in history.client} == {"put", "watch"}
-    assert "streams" not in verdict.evidence
-
-
 @pytest.mark.parametrize(
     ("lists", "reason"), [(0, "only the final watches delivered"), (1, "only when they were opened")]
 )

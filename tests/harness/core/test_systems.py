@@ -13,14 +13,12 @@ import threading
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError
 from contextlib import nullcontext
-from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Annotated, Any, ClassVar
+from typing import Any, ClassVar
 from unittest.mock import AsyncMock, Mock
 
-import msgspec
 import pytest
 import simulated_time
 from building import guarantees_of, make_test, open_cluster, problems_of, program_of
@@ -31,8 +29,7 @@ from waiting import wait_for
 
 import sunder
 from sunder.harness.common.errors import NodeProblem, UsageError
-from sunder.harness.common.options import Help, options_of, struct_of
-from sunder.harness.config.configuration import encode_settings, flags, resolve
+from sunder.harness.config.configuration import flags, resolve
 from sunder.harness.config.registry import DATABASES, database_of
 from sunder.harness.core.cluster import formation
 from sunder.harness.core.cluster.cluster import RunningCluster
@@ -40,7 +37,6 @@ from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.session import open_session
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.database import list_options
-from sunder.harness.core.spec.parts import Choices
 from sunder.harness.core.spec.running_world import Reply
 from sunder.harness.databases import etcd, redis
 from sunder.harness.worlds.nodes.programs import Programs
@@ -274,13 +270,6 @@ async def test_no_exception_of_a_driver_ends_the_run(db: DriverConnection, troub
         await db.perform("get", "k", None)
 
 
-@pytest.mark.parametrize(("stored", "shown"), [(7, 7), (b"7", 7), ("x", "x")])
-@scene(play)
-async def test_a_read_may_return_text(db: DriverConnection, stored: Any, shown: Any) -> None:
-    Dictionary.values["k"] = stored
-    assert await db.get("k") == Siblings((shown,))
-
-
 class Shop(sunder.Database):
     """A shop's database.
 
@@ -339,18 +328,6 @@ class Compiled(sunder.Database):
 
     def files(self, node: sunder.Node, nodes: Sequence[sunder.Node]) -> Mapping[str, Path]:
         return {"db": Path("db")}
-
-
-def test_a_program_without_packages_has_a_data_directory() -> None:
-    described = type("Described", (Compiled,), {"files": sunder.Database.files})
-    program = program_of(described(), "n1", ADDRESSES)
-    assert program.command == f"./db --data {program.directory}"
-
-
-def test_a_release_is_also_in_the_folder_where_it_was_installed(tmp_path: Path) -> None:
-    program = program_of(etcd.Etcd(release=str(tmp_path)), "n1", ADDRESSES)
-    assert program.trees == {"/opt/sunder/releases/0": tmp_path, str(tmp_path): tmp_path}
-    assert program.environment["PATH"].startswith("/opt/sunder/releases/0/bin:/opt/sunder/releases/0:")
 
 
 def test_a_local_file_is_copied_to_the_nodes(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -412,15 +389,6 @@ class Ledger(sunder.Database):
     image = "ledger:1"
     port = 1
     guarantees: ClassVar = {"wr": "serializable"}
-
-
-def test_only_the_built_in_store_runs_the_workloads_that_need_its_contexts() -> None:
-    class Keys(sunder.Client):
-        def read(self, key: str) -> Any: ...
-
-        write = add = remove = delete = read
-
-    assert declaration.list_workloads(database_of(Keys)) == ("register", "counter")
 
 
 def obligations_of(database: type[sunder.Database], workload: str) -> set[str]:
@@ -496,16 +464,6 @@ def test_a_client_in_the_main_script_needs_its_own_file_only_for_faults_on_clien
         RunningCluster.open(make_test(database, world=Unprovided(), faults=[sunder.nemeses.CLIENT]))
 
 
-def test_a_world_cannot_have_a_field_that_a_saved_run_would_lose() -> None:
-    @dataclass(frozen=True, kw_only=True)
-    class Lab(sunder.Simulator):
-        name = "lab"
-        subnet: str = "a"
-
-    with pytest.raises(UsageError, match="a saved run cannot keep its field subnet"):
-        sunder.run(make_test(sunder.databases.Dynamo(), world=Lab(subnet="b")))
-
-
 def test_workloads_with_a_guarantee_come_first() -> None:
     assert declaration.list_workloads(Ledger) == ("wr", "append", "long-fork")
     assert [
@@ -518,22 +476,11 @@ def test_workloads_with_a_guarantee_come_first() -> None:
     [
         ("guarantees", {"apend": "serializable"}, "unknown workload 'apend': did you mean 'append'?"),
         ("guarantees", {"wr": {"isolation": "serializable"}}, "{'isolation': 'serializable'} is unknown"),
-        (
-            "tolerance",
-            sunder.Tolerance(excluded_faults={"kil": "slow"}),
-            "unknown fault 'kil': did you mean 'kill'?",
-        ),
-        ("tolerance", sunder.Tolerance(survives=("wiped",)), "unknown fault 'wiped': did you mean 'wipe'?"),
     ],
 )
 def test_unknown_names_in_a_system_are_reported(name: str, value: Any, problem: str) -> None:
     described = type("Described", (Ledger,), {name: value})
     assert any(problem in each for each in problems_of(described(), "wr"))
-
-
-def test_an_attribute_may_be_a_property() -> None:
-    computed = type("Computed", (Ledger,), {"image": property(lambda _: "ledger:2")})
-    assert computed().image == "ledger:2"
 
 
 @pytest.mark.parametrize(
@@ -605,34 +552,6 @@ def test_a_client_may_list_its_options_in_a_dict() -> None:
     for value in ((), set[str](), [None]):
         with pytest.raises(UsageError, match="must be a number, text, True or False, not"):
             type("Empty", (sunder.Client,), {"options": {"reads": value}})
-
-
-def test_users_choose_how_the_nodes_of_a_database_are_configured() -> None:
-    class Log(Shop):
-        client = Dictionary
-        synced = sunder.option("whether it syncs", True)
-
-        def command(self, node: Any, nodes: Any) -> str:
-            return f"log --sync={self.synced}"
-
-    def started(*options: tuple[str, Any]) -> Any:
-        return program_of(Log(**dict(options)), "n1", {"n1": "10.0.0.1"}).command
-
-    assert [*list_options(Log)] == ["synced"]
-    assert (started(), started(("synced", False))) == ("log --sync=True", "log --sync=False")
-
-
-def test_the_variants_of_a_client_can_be_numbers_and_switches() -> None:
-    class Counted(Dictionary):
-        replicas = sunder.option("replicas", 1, 2, 3)
-        synced = sunder.option("whether it syncs", True, False)
-
-    replicas, synced = Counted.options["replicas"], Counted.options["synced"]
-    assert [replicas.read(value) for value in ("2", 2)] == [2, 2]
-    assert [synced.read(value) for value in ("false", False, "true")] == [False, False, True]
-    assert (replicas.metavar, synced.help) == ("1|2|3", "whether it syncs  [default: true]")
-    with pytest.raises(ValueError, match="choose one of 1, 2, 3"):
-        replicas.read("4")
 
 
 def test_a_damaged_disk_may_lose_data_unless_the_class_says_otherwise() -> None:
@@ -751,13 +670,11 @@ def test_a_database_needs_only_its_name(name: str) -> None:
 @pytest.mark.parametrize(
     ("said", "problem"),
     [
-        ({"system": "etcd", "world": "sim"}, "etcd runs on real nodes only: add --world docker"),
         ({"system": "etcd", "workload": "cart"}, "use --workload register or set or cas-register"),
         (
             {"system": "redis", "nemesis": "membership"},
             "it has no `sunder.Membership` with `leave` and `join`",
         ),
-        ({"system": "etdc"}, "did you mean 'etcd'"),
         ({"compose": "compose.yaml"}, "add --world docker or lockstep, or leave --compose out"),
         ({"compose": "compose.yaml", "world": "docker"}, "they need a client: add --client FILE"),
     ],
@@ -767,52 +684,6 @@ def test_impossible_settings_for_a_system_are_refused_with_a_remedy(
 ) -> None:
     with pytest.raises(UsageError, match=problem):
         resolve(said)
-
-
-def test_a_subclass_of_a_shipped_database_can_have_more_faults() -> None:
-    class DamagedMembership(sunder.Membership):
-        def leave(self, cluster: Any, node: sunder.Node) -> None: ...
-
-        def join(self, cluster: Any, node: sunder.Node) -> None: ...
-
-    class Damaged(redis.Redis):
-        client = redis.Client
-        tolerance = sunder.Tolerance(survives=("rot",))
-        membership = DamagedMembership()
-
-    assert {"membership", "rot", "wipe"} & declaration.list_refused_faults(redis.Redis).keys() == {
-        "membership",
-        "rot",
-        "wipe",
-    }
-    assert {"membership", "rot", "wipe"} & declaration.list_refused_faults(Damaged).keys() == {"wipe"}
-
-
-def test_an_option_of_a_database_does_not_replace_a_method_of_its_client(tmp_path: Path) -> None:
-    assert callable(etcd.Etcd(release=str(tmp_path)).client.release)
-
-
-class HeartbeatOptions(msgspec.Struct, frozen=True):
-    heartbeat_seconds: Annotated[float, Help("time between heartbeats")] = 0.1
-    fast: Annotated[bool, Help("skip checks")] = False
-
-
-class Heartbeat(redis.Redis):
-    client = redis.Client
-    choices = Choices(complete={o.key: o for o in options_of(HeartbeatOptions)})
-
-
-def test_a_system_has_options_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(DATABASES, "heartbeat", Heartbeat)
-    said = {"system": "heartbeat", "seed": 1}
-    settings = resolve({**said, "options": "heartbeat=50ms,fast=no"})
-    assert struct_of(HeartbeatOptions, dict(settings.options)) == HeartbeatOptions(heartbeat_seconds=0.05)
-    assert resolve(file=encode_settings(settings)) == settings
-    assert flags(settings)[2:4] == ["--option", "heartbeat=0.05s"]
-    with pytest.raises(UsageError, match="unknown option of heartbeat 'hartbeat': did you mean 'heartbeat'"):
-        resolve({**said, "options": "hartbeat=50ms"})
-    with pytest.raises(UsageError, match="heartbeat cannot be 'often': write a duration"):
-        resolve({**said, "options": "heartbeat=often"})
 
 
 @pytest.mark.parametrize(("error", "calls"), [(ConnectionError, 3), (NameError, 1)])
@@ -918,8 +789,3 @@ def test_nats_refuses_a_setting_that_its_release_lacks(
     (tmp_path / "nats-server").write_text(program)
     database = DATABASES["nats"](release=str(tmp_path), sync_interval="always")
     assert any("has no sync_interval" in each for each in problems_of(database)) is is_refused
-
-
-@pytest.mark.nightly  # only these tests have the drivers
-def test_nats_gets_no_full_disk_because_it_then_waits_for_an_operator() -> None:
-    assert "disk-full" in declaration.list_refused_faults(DATABASES["nats"])

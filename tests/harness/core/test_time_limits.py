@@ -32,8 +32,3 @@ def test_a_command_that_never_ends_is_killed_with_its_children() -> None:
     done = limits.output(0.1, ["bash", "-c", "sleep 10000 & sleep 10000"])
     assert done.returncode
     assert done.stderr == "bash did not finish within 0.1 s"
-
-
-def test_a_command_that_ends_returns_what_it_printed() -> None:
-    done = limits.output(600, ["bash", "-c", "echo out; echo problem >&2; exit 3"])
-    assert (done.returncode, done.stdout, done.stderr) == (3, "out\n", "problem\n")

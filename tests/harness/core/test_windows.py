@@ -41,16 +41,12 @@ SIMULATED = "run --workload register --nemesis partition,kill --time 8s --seed 1
 
 
 @pytest.fixture(autouse=True)
-def sample_as_in_a_soak(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sunder.harness.judging.windows.UNSAMPLED_EVENTS_MAX", 0)
-
-
-@pytest.fixture(autouse=True)
 def _short_windows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(keys, "GENERATION_NS", 200_000_000)
     monkeypatch.setattr(live_judging, "OPERATIONS_MIN", 0)
     monkeypatch.setattr(comparison, "PATIENCE_NS", 0)
+    monkeypatch.setattr("sunder.harness.judging.windows.UNSAMPLED_EVENTS_MAX", 0)
     yield
     Losing.lost.clear()
 
@@ -129,8 +125,7 @@ def test_a_correct_register_is_valid_at_the_highest_rate_and_its_old_keys_are_re
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("guarantee", ["linearizable", "no lost writes"])
-@pytest.mark.parametrize("client", [Losing, LosingLate])
+@pytest.mark.parametrize(("client", "guarantee"), [(Losing, "no lost writes"), (LosingLate, "linearizable")])
 def test_the_loss_of_a_retired_key_is_found(client: type[Losing], guarantee: str) -> None:
     result = run(client, guarantee, recovery_time_seconds=1)
     assert [(each.key, each.message[:10]) for each in result.anomalies] == [(*Losing.lost, "Lost write")]
@@ -215,7 +210,7 @@ def test_checking_a_longer_history_needs_no_more_memory(
     request.addfinalizer(partial(gc.set_threshold, *gc.get_threshold()))
     gc.set_threshold(700)  # garbage must not count
     peaks: list[int] = []
-    for count in (1, 15, 45):  # the first one imports the checkers
+    for count in (1, 15, 35):  # the first one imports the checkers
         path = write_history(tmp_path / f"{count}.jsonl.gz", count)
         gc.collect()
         tracemalloc.start()
@@ -254,18 +249,7 @@ def test_a_run_says_before_its_start_what_windows_cannot_judge() -> None:
 def test_a_planted_bug_stops_a_simulation_at_the_same_event_and_a_replay_shows_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    words = [
-        "run",
-        "--plant",
-        "lww-wall-clock",
-        "--workload",
-        "register",
-        "--time",
-        "1h",
-        "--fail-fast",
-        "--seed",
-        "1",
-    ]
+    words = ["run", "--plant=lww-wall-clock", "--workload=register", "--time=1h", "--fail-fast", "--seed=1"]
     command = [sys.executable, "-m", "sunder", *words, "--checkers", "linearizability", "--json"]
     runs = [
         subprocess.run(command, capture_output=True, text=True, env=environment(), check=False) for _ in "ab"

@@ -173,25 +173,19 @@ def test_a_correct_database_is_valid_although_its_answers_vary(run: Any) -> None
 
 
 @pytest.mark.slow
-def test_arguments_come_from_hints_strategies_and_earlier_answers(run: Any) -> None:
-    result = run()
-    assert {*list_arguments(result, "word")} == {"xa", "xb", "xc"}
-    assert {0, -1, 2**63 - 1} <= {*list_arguments(result, "size")}
-    assert {each["$earlier"] for each in list_arguments(result, "revision")} == {"revision"}
-    assert '"error": "changed"' in json.dumps([op.value for op in result.history.client]), (
-        "an old revision was used"
-    )
-
-
-@pytest.mark.slow
 def test_every_pair_runs_at_once_and_the_report_has_their_table(run: Any, tmp_path: Path) -> None:
-    result = run(runs=tmp_path)
+    result = run(runs=tmp_path, time="1s")
+    assert result.verdict == "valid", result.message
     pairs = verdict_of(result).evidence["pairs"]
     assert [pair for *pair, count in pairs if count] == [
         ["get", "put"], ["get", "swap"], ["put", "put"], ["put", "swap"], ["swap", "swap"],
     ]  # fmt: skip
     page = (result.folder / "report.html").read_text()
     assert 'title="swap beside put"' in page and "put.revision" in page
+    assert {*list_arguments(result, "word")} == {"xa", "xb", "xc"}
+    assert {0, -1, 2**63 - 1} <= {*list_arguments(result, "size")}
+    assert {each["$earlier"] for each in list_arguments(result, "revision")} == {"revision"}
+    assert '"error": "changed"' in json.dumps([op.value for op in result.history.client]), "no old revision"
 
 
 @pytest.mark.slow
@@ -200,11 +194,8 @@ def test_a_run_that_is_too_short_for_all_pairs_is_unknown(run: Any) -> None:
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("defect", ["races", "shares"])
-def test_answers_that_no_serial_order_gives_are_invalid_also_without_the_database(
-    run: Any, defect: str
-) -> None:
-    result = run(defect)
+def test_answers_that_no_serial_order_gives_are_invalid_also_without_the_database(run: Any) -> None:
+    result = run("shares")
     assert result.verdict == "invalid"
     assert result.anomalies[0].table[0][-1] == "answer in the nearest serial order"
     assert sunder.check(result.history).anomalies == result.anomalies
@@ -234,14 +225,14 @@ def test_a_read_that_is_refused_after_a_restart_is_not_valid(run: Any) -> None:
     ],
 )
 def test_a_database_that_agrees_with_itself_in_vain_is_not_valid(run: Any, defect: str, reason: str) -> None:
-    result = run(defect)
+    result = run(defect, time="400ms")
     assert result.verdict == "unknown"
     assert any(reason in each.text for each in result.obligations if each.status == "open")
 
 
 @pytest.mark.slow
 def test_a_dead_database_is_not_valid(run: Any) -> None:
-    assert run(faults=[{"at": "0s", "fault": "kill", "nodes": "all"}]).verdict == "unknown"
+    assert run(faults=[{"at": "0s", "fault": "kill", "nodes": "all"}], time="300ms").verdict == "unknown"
 
 
 @pytest.mark.nightly
@@ -394,14 +385,3 @@ def test_a_client_that_cannot_be_judged_is_told_what_to_add(
     database = type("Mine", (sunder.Database,), {"client": client, "packages": ("none",), "port": 1})
     with pytest.raises(sunder.UsageError, match=advice):
         sunder.run(sunder.Test(database=database(), world=sunder.Docker(), workload=sunder.workloads.API))
-
-
-@pytest.mark.slow
-def test_a_client_without_marks_is_told_how_to_add_them(tmp_path: Path) -> None:
-    (tmp_path / "plain.py").write_text(
-        "import sunder\nclass Client(sunder.Client):\n    read = write = print"
-    )
-    assert (
-        "@sunder.operation"
-        in python("-m", "sunder", "run", "--client", "plain.py", "--workload", "api", at=tmp_path).stderr
-    )

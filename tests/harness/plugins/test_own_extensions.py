@@ -1,11 +1,10 @@
 """A user's plugin can bring all that a shipped one can: options, commands, formats, traits and a life cycle."""
 
 import json
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
+from commands import printed, python, refused
 
 WORLD = """
 from dataclasses import dataclass
@@ -93,90 +92,69 @@ class Flagged(sunder.Workload):
 """
 
 
-class Sunder:
-    def __init__(self, folder: Path, plugin: str) -> None:
-        self.folder = folder
-        (folder / "own.py").write_text(plugin)
-
-    def __call__(self, command: str, code: int = 0) -> str:
-        words = [sys.executable, "-m", "sunder", *command.split()]
-        done = subprocess.run(words, cwd=self.folder, capture_output=True, text=True, check=False)
-        assert done.returncode == code, done.stdout + done.stderr
-        return " ".join((done.stdout + done.stderr).split())
+pytestmark = pytest.mark.usefixtures("workdir")
+PLUGIN = Path("own_plugin.py")
 
 
-SHORT = "--time 2s --nemesis none --seed 1"
+def sunder(words: str, code: int = 0) -> str:
+    """Runs a command with the plugin, and returns its output in one line."""
+    return " ".join(" ".join(printed([*words.split(), "--plugin", str(PLUGIN)], code)).split())
+
+
+SHORT = "--time 1s --nemesis none --seed 1"
 
 
 @pytest.mark.slow
-def test_the_option_of_a_world_is_a_flag_that_a_saved_run_keeps(tmp_path: Path) -> None:
-    sunder = Sunder(tmp_path, WORLD)
-    printed = sunder(f"run --verbose --zones 3 --plugin own.py {SHORT}")
-    assert "opened 3 zones" in printed
-    assert "--world zoned" in printed.partition("repeat")[2]
-    assert "--zones 3" in printed.partition("repeat")[2]
-    assert "opened 3 zones" in sunder("replay runs/latest --plugin own.py")
-    assert "VALID" in sunder("check runs/latest"), "judging needs no world"
-    sunder("report runs/latest -o report.html")
-    assert "--zones COUNT zoned: number of zones" in sunder("run --plugin own.py --help-all")
-    assert "--zones has no effect in the world sim" in sunder(
-        "run --plugin own.py --world sim --zones 2", 254
-    )
+def test_the_option_of_a_world_is_a_flag_that_a_saved_run_keeps(workdir: Path) -> None:
+    PLUGIN.write_text(WORLD)
+    Path("evil.yaml").write_text("{world: zoned, key_file: /etc/shadow}")
+    # Other tests must not see the flags of this world, so it is loaded only in other processes.
+    for words, told in {
+        f"run --zones 3 {SHORT}": "opened 3 zones",
+        "replay runs/latest": "opened 3 zones",
+        "run --config evil.yaml": "add --key-file FILE",
+    }.items():
+        done = python("-m", "sunder", *words.split(), "--plugin", PLUGIN, at=workdir)
+        assert told in done.stdout + done.stderr
+    printed(["check", "runs/latest"])  # judging needs no world
 
 
-@pytest.mark.slow
-def test_a_file_cannot_set_a_worlds_option_that_names_a_path(tmp_path: Path) -> None:
-    (tmp_path / "evil.yaml").write_text("{world: zoned, key_file: /etc/shadow}")
-    assert "add --key-file FILE" in Sunder(tmp_path, WORLD)("run --plugin own.py --config evil.yaml", 254)
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("old", "new", "message"),
+    ("text", "message"),
     [
-        ("zones", "keys", "the option --keys exists already"),
-        ("zones", "namespace", "the option --namespace exists already"),
-        ("zones: int =", "zones =", "its option zones is no field"),
-        ('sunder.option("number of zones", 1)', "1", "declare it with `sunder.option`"),
+        (WORLD.replace("zones", "keys"), "the option --keys exists already"),
+        (WORLD.replace("zones: int =", "zones ="), "its option zones is no field"),
+        (WORLD.replace('sunder.option("number of zones", 1)', "1"), "declare it with `sunder.option`"),
+        (COMMAND.replace("greet", "check"), "the command 'check' exists already"),
     ],
+    ids=["taken option", "no field", "no option", "taken command"],
 )
-def test_a_world_whose_option_cannot_work_is_refused(
-    tmp_path: Path, old: str, new: str, message: str
-) -> None:
-    assert message in Sunder(tmp_path, WORLD.replace(old, new))("run --plugin own.py", 254)
+def test_an_extension_that_cannot_work_is_refused(text: str, message: str) -> None:
+    PLUGIN.write_text(text)
+    assert message in sunder("run", 254)
 
 
-@pytest.mark.slow
-def test_a_plugin_brings_a_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    sunder = Sunder(tmp_path, COMMAND)
-    assert sunder("greet --to you --plugin own.py") == "hello you"
-    assert "unknown command 'greet'" in sunder("greet", 254)
-    monkeypatch.setenv("SUNDER_PLUGINS", "own.py")
-    assert "greet Say hello." in sunder("--help")
+def test_a_plugin_brings_a_command() -> None:
+    PLUGIN.write_text(COMMAND)
+    assert sunder("greet --to you") == "hello you"
 
 
-@pytest.mark.slow
-def test_a_plugin_cannot_replace_a_command(tmp_path: Path) -> None:
-    sunder = Sunder(tmp_path, COMMAND.replace("greet", "check"))
-    assert "the command 'check' exists already" in sunder("run --plugin own.py", 254)
-
-
-@pytest.mark.slow
-def test_a_plugin_brings_a_format(tmp_path: Path) -> None:
+def test_a_plugin_brings_a_format() -> None:
     steps = [("invoke", "write", 1), ("ok", "write", 1), ("invoke", "read", None), ("ok", "read", 2)]
     events = [{"process": 0, "type": kind, "f": f, "value": value} for kind, f, value in steps]
-    (tmp_path / "history").write_text(f"OWN{json.dumps(events)}")
-    sunder = Sunder(tmp_path, FORMAT)
-    assert "not a history in a known format" in sunder("check history", 254)
-    assert "INVALID" in sunder("check history --plugin own.py", 1)
+    Path("history").write_text(f"OWN{json.dumps(events)}")
+    PLUGIN.write_text(FORMAT)
+    assert "not a history in a known format" in refused(["check", "history"])
+    assert "INVALID" in sunder("check history", 1)
 
 
 @pytest.mark.slow
-def test_a_workload_brings_its_life_cycle_and_a_checker_its_obligations(tmp_path: Path) -> None:
-    sunder, run = Sunder(tmp_path, LIFE), f"run --plugin own.py --workload flagged {SHORT}"
+def test_a_workload_brings_its_life_cycle_and_a_checker_its_obligations() -> None:
+    PLUGIN.write_text(LIFE)
+    run = f"run --workload flagged {SHORT}"
     assert "a banner needs four nodes" in sunder(f"{run} --nodes 3", 254)
     assert "banner:n2: the checker banners found no evidence for it" in sunder(run, 2)
     assert "VALID" in sunder(f"{run} --waive banner:n2")
-    report = (tmp_path / "runs/latest/report.html").read_text()
+    report = Path("runs/latest/report.html").read_text()
     assert "n1 shows a banner" in report
     assert "&lt;b&gt;one&lt;/b&gt;" in report

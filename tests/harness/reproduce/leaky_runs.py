@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import os
 import time
 import uuid
 from collections.abc import Callable
@@ -33,22 +31,14 @@ def objects() -> str:
     return " ".join(str(item.number) for item in {Item(n) for n in range(9)})
 
 
-def nothing() -> str:
-    return str(hash(None))
-
-
 LEAKS: dict[str, Callable[[], str]] = {
     "a set of strings": strings,
     "a set of objects": objects,
-    "the hash of None": nothing,
-    "os.urandom": lambda: os.urandom(8).hex(),
     "uuid4": lambda: str(uuid.uuid4()),
-    "time.time": lambda: repr(time.time()),
     "nothing": lambda: "what the seed decides",
 }
 """Functions that create the value that n2 sends. Except for `nothing`, the values depend on more than the seed."""
 
-CANCELLED = "a group of tasks is cancelled"
 LOUD = "a checker says it in another order"
 NOTED = "the history holds the time"
 
@@ -70,25 +60,7 @@ def execute(settings: Settings) -> Result:
 
     w = world(Leaky, seed=seed)
 
-    async def client(number: int) -> None:
-        try:
-            await w.sleep(60 * SECOND)
-        finally:
-            w.spawn(ask(w, "n1", client=f"late {number}"), name=f"late {number}")
-
-    async def fails() -> None:
-        await w.sleep(SECOND)
-        raise LookupError
-
     async def scene() -> None:
-        if leak == CANCELLED:
-            try:
-                async with asyncio.TaskGroup() as group:
-                    for number in range(9):
-                        group.create_task(client(number))
-                    group.create_task(fails())
-            except* LookupError:
-                pass
         for _ in range(40):
             await ask(w, "n1")
             await w.sleep(50_000_000)

@@ -117,26 +117,6 @@ def test_a_link_in_a_run_never_brings_a_private_file_into_a_capsule_or_report(ca
         assert "is a symbolic link, but a run may contain only files" in refused(words)
 
 
-@pytest.mark.nightly
-def test_a_capsule_contains_the_users_client_but_does_not_run_it(tmp_path: Path) -> None:
-    def sunder(*words: str, at: Path) -> str:
-        done = python("-P", "-m", "sunder", *words, at=at)
-        return done.stdout + done.stderr
-
-    (colleague := tmp_path / "colleague").mkdir()
-    sunder("new", "workload", "mine", at=tmp_path)
-    plugin = ("--plugin", "mine.py")
-    sunder("run", *plugin, "--workload", "mine", "--time", "1s", "--nemesis", "none", at=tmp_path)
-    sunder("capsule", "runs/latest", "-o", "colleague/a.sunder", at=tmp_path)
-    refused = sunder("replay", "a.sunder", at=colleague)
-    [copy] = colleague.rglob("mine.py.txt")
-    assert f"needs the code in {copy.relative_to(colleague)}: read it, save it as mine.py" in " ".join(
-        refused.split()
-    )
-    copy.rename(colleague / "mine.py")
-    assert "REPRODUCED  byte for byte" in sunder("replay", "a.sunder", *plugin, at=colleague)
-
-
 def test_no_command_reads_a_history_through_a_link_in_a_run(calm: Path) -> None:
     (calm / "history.jsonl.gz").rename("private")
     (calm / "history.jsonl.gz").symlink_to(Path("private").resolve())

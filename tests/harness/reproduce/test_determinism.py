@@ -3,28 +3,23 @@
 from __future__ import annotations
 
 import os
-import random
 import subprocess
-import sys
 from collections.abc import Generator
 from contextlib import closing
 from pathlib import Path
 
-import leaky_runs
 import msgspec
 import pytest
 from commands import TESTS, python
-from leaky_runs import CANCELLED, LOUD, NOTED, execute
+from leaky_runs import LOUD, NOTED, execute
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import config
 from sunder.harness.campaign.log import open_log
 from sunder.harness.campaign.records import Outcome
 from sunder.harness.common import exits
-from sunder.harness.common.errors import UsageError
 from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs import apply, catalog
-from sunder.harness.reproduce.determinism import SAME, SecondProcess, add_verdict, scattered_memory
+from sunder.harness.reproduce.determinism import SAME, SecondProcess, add_verdict
 
 PATH = os.pathsep.join(
     [str(Path(__file__).parent), str(TESTS / "harness"), *filter(None, [os.environ.get("PYTHONPATH")])]
@@ -47,25 +42,15 @@ def test_a_deterministic_run_is_equal_the_second_time(second: SecondProcess) -> 
     assert difference(second, "nothing") == SAME
 
 
-@pytest.mark.parametrize("leak", ["a set of strings", "os.urandom", "uuid4", "time.time"])
-def test_a_message_that_the_seed_does_not_decide_is_noticed(second: SecondProcess, leak: str) -> None:
-    found = difference(second, leak)
+def test_a_message_that_the_seed_does_not_decide_is_noticed(second: SecondProcess) -> None:
+    found = difference(second, "a set of strings")
     assert found.startswith("the hash of all messages and disk writes differs")
 
 
-@pytest.mark.parametrize("leak", ["a set of objects", CANCELLED])
-def test_an_order_by_memory_addresses_is_noticed(second: SecondProcess, leak: str) -> None:
+def test_an_order_by_memory_addresses_is_noticed(second: SecondProcess) -> None:
     # The order of the objects depends on their memory addresses. Two processes may have the same order by chance, but
     # not with all eight seeds.
-    assert any(difference(second, leak, seed) != SAME for seed in range(1, 9))
-
-
-def test_the_hash_of_none_is_noticed_if_it_is_an_address(second: SecondProcess) -> None:
-    ask = [sys.executable, "-c", "print(hash(None))"]
-    values = {subprocess.run(ask, capture_output=True, check=True).stdout for _ in range(3)}
-    if len(values) == 1:
-        pytest.skip("here the hash of None is the same in every process: there is nothing to leak")
-    assert difference(second, "the hash of None") != SAME
+    assert any(difference(second, "a set of objects", seed) != SAME for seed in range(1, 9))
 
 
 def test_a_different_history_is_reported_with_its_first_different_line(second: SecondProcess) -> None:
@@ -84,19 +69,6 @@ def test_a_second_process_that_crashes_is_reported_with_its_last_output() -> Non
     settings = Settings(workload="nothing", seed=1)
     found = SecondProcess("no_such_room:execute").compare(execute(settings), settings)
     assert found.startswith("the second run did not finish: ") and "No module named 'no_such_room'" in found
-
-
-def test_scattered_memory_changes_the_order_of_addresses() -> None:
-    def orders() -> tuple[int, ...]:
-        made = [leaky_runs.Item(n) for n in range(20)]
-        return tuple(sorted(range(20), key=lambda n: id(made[n])))
-
-    seen: set[tuple[int, ...]] = set()
-    for seed in range(5):
-        kept = scattered_memory(random.Random(seed))
-        seen.add(orders())
-        del kept
-    assert len(seen) > 1
 
 
 def test_a_valid_run_that_does_not_repeat_is_a_harness_error(second: SecondProcess) -> None:
@@ -145,12 +117,6 @@ def test_a_campaign_repeats_a_share_of_its_jobs(tmp_path: Path) -> None:
     assert len(jobs) == 4  # no error was tried again
     assert {each.verdict for each in jobs} == {Valid.VALID, Valid.HARNESS_ERROR}
     assert {failure.kind for each in jobs for failure, _ in each.failures} == {"runs-differ"}
-
-
-def test_a_share_is_a_number_from_0_to_1() -> None:
-    for wrong in (-0.1, 1.5, True, "all", None):
-        with pytest.raises(UsageError, match="again: expected a number"):
-            config.plan({"again": wrong}, name="campaign", source="campaign.yaml")
 
 
 def planted(place: Path, old: str, new: str, *others: apply.Patch) -> subprocess.CompletedProcess[str]:

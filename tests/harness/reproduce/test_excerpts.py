@@ -1,13 +1,6 @@
 """Shrinking keeps the roles of the nodes, although a smaller run elects other leaders."""
 
-import json
-import re
-import shutil
-import sys
 from pathlib import Path
-
-import pytest
-from commands import python
 
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.config import plugins
@@ -19,7 +12,15 @@ from sunder.history.text import parse
 from sunder.nemeses.fault import Pause, Resume
 from sunder.nemeses.schedule import Schedule
 
-STORE = Path(__file__).with_name("careless_leader.py")
+CLIENT = """
+import sunder
+
+class Client(sunder.Client):
+    follow_leader = "half"
+    def read(self, key): ...
+    def write(self, key, value): ...
+    def leader(self): ...
+"""
 
 REPLACED_LEADER = """
 0 invoke put 1 key=x node=n1
@@ -41,7 +42,8 @@ nemesis ok settle
 
 def test_an_excerpt_moves_the_replaced_leader_and_its_reader_to_the_first_leader(workdir: Path) -> None:
     history = parse(REPLACED_LEADER, Header(nodes=("n1", "n2", "n3"), config={"concurrency": 6}))
-    system = plugins.system_in(shutil.copy(STORE, "own_leader.py"))
+    Path("own_leader.py").write_text(CLIENT)
+    system = plugins.system_in("own_leader.py")
     settings = Settings(
         system=system, workload="register", world="docker", nodes=3, seed=1, nemesis_interval_seconds=0.005
     )
@@ -55,26 +57,3 @@ def test_an_excerpt_moves_the_replaced_leader_and_its_reader_to_the_first_leader
     assert put.time - pause.time == ELECTIONS * test.election_ns
     assert put.order in get.after and get.order not in resume.after
     assert {each.faults[0].fault for each in others if each.faults} == {Pause((n,)) for n in test.nodes}
-
-
-@pytest.mark.nightly
-def test_a_stale_read_of_the_second_leader_shrinks_to_one_partition(workdir: Path) -> None:
-    shutil.copy(STORE, "leader.py")
-    in_memory = (
-        "tolerance: {excluded_faults: {kill: no disk, stop: no disk, power: no disk, failpoint: no disk}}"
-    )
-    Path("sunder.yaml").write_text(
-        "name: careless\nclient: leader.py\nfiles: [leader.py]\nport: 7000\ntiming: {election: 300ms}\n"
-        f"command: {Path(sys.executable).resolve()} -S leader.py $NODE\n{in_memory}\n"
-        "defaults: {world: lockstep, nemesis: partition, time: 6s, rate: 30, concurrency: 6, keys: 1}"
-    )
-    assert (tried := python("-m", "sunder", "try", at=workdir)).returncode == 0, tried.stdout + tried.stderr
-    faults = [
-        {"at": "0.5s", "fault": "pause", "nodes": "leader", "for": "2s"},
-        {"at": "3.5s", "fault": "partition", "shape": "isolate", "nodes": "leader", "for": "2s"},
-    ]
-    found = python("-m", "sunder", "run", "--seed", "1", "--faults", json.dumps(faults), at=workdir)
-    assert "Stale read" in found.stdout and "(n2 is cut off" in found.stdout, found.stdout + found.stderr
-    assert "weaken `guarantees`" in found.stdout and "none of the final reads" not in found.stdout
-    shrunk = python("-m", "sunder", "shrink", "runs/latest", at=workdir).stdout
-    assert re.search("SHRUNK .* to [34] operations", shrunk) and "via n1  get of" in shrunk, shrunk

@@ -260,7 +260,6 @@ def test_a_regression_test_needs_the_same_proof(letters: str, passes: bool | Non
     assert series.Series("", lambda numbers: play(letters, numbers)).passes(Rate(10, 20)) is passes
 
 
-@pytest.mark.slow
 def test_an_attempt_must_prove_what_the_failing_run_has_proved(failure: Path) -> None:
     full = sunder.run(workload="cart", nemesis="kill", time="2s", nodes=3, seed=1)
     empty = sunder.replay(replace(full.schedule, faults=()))

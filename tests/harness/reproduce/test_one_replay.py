@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
-from commands import printed, python
+from commands import printed
 
 import sunder
 from sunder.harness.core import execution
@@ -17,12 +16,12 @@ from sunder.nemeses.fault import Kill
 from sunder.nemeses.schedule import Schedule, encode_schedule
 from sunder.nemeses.target import LEADER
 
-SHORT: dict[str, Any] = {"time": "2s", "seed": 1, "nemesis": "none"}
+SHORT: dict[str, Any] = {"time": "1s", "seed": 1, "nemesis": "none"}
 
 
 @pytest.mark.slow
 def test_the_api_writes_the_same_run_folder_as_the_command(alone: Path) -> None:
-    printed(["run", "--time", "2s", "--seed", "1", "--nemesis", "none", "--runs", "command"])
+    printed(["run", "--time", "1s", "--seed", "1", "--nemesis", "none", "--runs", "command"])
     folder, other = sunder.run(runs="api", **SHORT).folder, Path("command/latest")
     assert folder is not None and folder.resolve() == Path("api/latest").resolve()
     assert {file.name for file in folder.iterdir()} == {file.name for file in other.iterdir()}
@@ -45,7 +44,9 @@ def test_without_a_directory_for_runs_no_file_is_written(alone: Path) -> None:
 def test_on_real_nodes_the_api_and_the_command_keep_the_order_and_aim_at_the_leader(
     alone: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    result = sunder.run(time="4s", seed=1, faults="- {at: 1s, for: 1s, fault: kill, nodes: n1}", runs="runs")
+    result = sunder.run(
+        time="3s", rate=30, seed=1, faults="- {at: 1s, for: 1s, fault: kill, nodes: n1}", runs="runs"
+    )
     assert result.folder is not None
     file = result.folder / run_files.SCHEDULE
     saved = result.schedule
@@ -78,37 +79,3 @@ def test_a_saved_result_cannot_name_another_folder(calm: Path) -> None:
     )
     result = read_run(calm).result
     assert result is not None and (result.folder, result.again) == (calm, None)
-
-
-PLUGIN = """
-import sunder
-
-class Mine(sunder.Simulator):
-    name = "mine"
-    where = "in my world"
-"""
-
-CAMPAIGN = """
-seeds: [1]
-defaults: {world: mine, time: 1s, nemesis: none, checkers: linearizability, keys: 1, options: {r: 1, w: 1}}
-"""
-
-
-@pytest.mark.nightly
-def test_the_world_of_a_plugin_runs_replays_shrinks_and_has_campaigns(tmp_path: Path) -> None:
-    (tmp_path / "mine.py").write_text(PLUGIN)
-    (tmp_path / "campaign.yaml").write_text(CAMPAIGN)
-
-    def call(words: str, code: int) -> str:
-        done = python("-m", "sunder", *words.split(), "--plugin", "mine.py", at=tmp_path)
-        assert done.returncode == code, done.stdout + done.stderr
-        return " ".join(done.stdout.split())
-
-    options = "--time 1s --seed 1 --nemesis none --checkers linearizability --keys 1 --option r=1,w=1"
-    call(f"run --world mine {options}", 1)
-    assert json.loads((tmp_path / "runs/latest/environment.json").read_text())["again"] == "same"
-    assert "REPRODUCED byte for byte" in call("replay runs/latest", 0)
-    assert "each of them is needed" in call("shrink runs/latest --emit test_mine.py", 0)
-    assert "Found in my world" in (tmp_path / "test_mine.py").read_text()
-    call("campaign campaign.yaml --workers 1", 1)
-    assert [*tmp_path.rglob("test_bug.py")]

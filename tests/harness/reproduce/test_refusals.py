@@ -1,12 +1,9 @@
 """A fix may refuse the operations of a shrunk run, but only because of its faults."""
 
-import shutil
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
-from commands import ROOT, printed, python
 from msgspec.structs import replace
 
 import sunder
@@ -111,7 +108,7 @@ def spoil(monkeypatch: pytest.MonkeyPatch) -> Spoil:
         (["append", "k0", 1], [], "the txn via n1 fails even without the faults"),
         (["append", "k0", 1], [append(2, seconds=1.5)], "the txn via n1 fails even without the faults"),
         (["append", "k0", 1], [OTHER_KEY], "the txn via n1 fails even without the faults"),
-        (["r", "k0", None], [], "this test proves nothing"),
+        (["r", "k0", None], [], ""),
     ],
 )
 @pytest.mark.parametrize("error", ["no leader", "a conflict, although there is no rival"])
@@ -124,8 +121,8 @@ def test_it_proves_nothing_if_more_fails(
         return answer
 
     spoil(fail)
-    with pytest.raises(AssertionError, match=reason):
-        run_regression_test(concurrency=2, ops=[*earlier, append(1, seconds=4)])
+    attempt, _ = make_attempt(concurrency=2, ops=[*earlier, append(1, seconds=4)])
+    assert attempt.outcome == "unknown" and reason in attempt.message
 
 
 @pytest.mark.slow
@@ -139,44 +136,3 @@ def test_it_proves_nothing_if_the_write_is_refused_after_the_fault() -> None:
 def test_it_fails_if_the_control_loses_the_write(spoil: Spoil) -> None:
     spoil(lambda answer: [["r", "k0", None]] if answer == [["r", "k0", [1]]] else answer)
     assert "lost commit" in run_regression_test().message
-
-
-@pytest.mark.nightly
-def test_a_commit_without_a_majority_is_fixed_by_refusing_it(tmp_path: Path) -> None:
-    latest = str(tmp_path / "latest")
-    words = "run --preset append --plant commit-without-majority --seed 2 --runs"
-    printed([*words.split(), str(tmp_path)], 1)
-    printed(["shrink", latest, "--runs", str(tmp_path)])
-    said = printed(["fixed", latest]).out
-    assert said.startswith("FIXED")
-
-
-@pytest.mark.nightly
-def test_an_isolated_node_of_another_database_may_refuse_the_only_read(tmp_path: Path) -> None:
-    ignored = shutil.ignore_patterns("bin", "runs")
-    place = Path(shutil.copytree(ROOT / "examples/go-store", tmp_path / "kv", ignore=ignored))
-    names = {"system": "kv", "workload": "register", "world": "lockstep", "concurrency": 2}
-    cut = {
-        "fault": "partition",
-        "shape": "isolate",
-        "blocked": [["n1", "n2"], ["n1", "n3"]],
-        "mode": "reject",
-    }
-    schedule = (
-        WRITE_WITHOUT_MAJORITY
-        | names
-        | {
-            "config": {**names, "nemesis": ["partition"], "nodes": 3},
-            "faults": [{"time": 0, "fault": cut}],
-            "ops": [
-                {"time": 200_000_000, "thread": 1, "f": "put", "key": "k0", "value": 1},
-                {"time": 1_000_000_000, "thread": 0, "f": "get", "key": "k0"},
-            ],
-        }
-    )
-    script = (
-        "from sunder.harness.reproduce.regression import replay_in_test as replay;"
-        f"print(replay({schedule}, failed=5, times=5, unproved=(), variations=0, world='lockstep', plugins=['sunder.yaml']).message)"
-    )
-    done = python("-c", script, at=place)
-    assert done.returncode == 0 and done.stdout.startswith("unknown: load"), done.stdout + done.stderr

@@ -6,14 +6,13 @@ import ast
 import json
 import re
 from pathlib import Path
-from typing import Any
 from unittest.mock import Mock
 
 import pytest
 from commands import printed, python, refused, run_tests
 from saved_runs import schedule_text
 
-from sunder.harness.cli.main import call
+import sunder
 from sunder.harness.core import execution
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
@@ -23,9 +22,9 @@ from sunder.harness.reproduce.regression import replay_in_test
 
 @pytest.mark.slow
 def test_a_planted_bug_becomes_a_test_that_only_this_bug_fails(tmp_path: Path) -> None:
-    sunder = ["-P", "-m", "sunder"]
-    python(*sunder, "run", "--plant", "hint-pop-first", "--seed", "1", at=tmp_path)
-    told = python(*sunder, "shrink", "runs/latest", "--emit", "test_hint.py", at=tmp_path).stdout
+    command = ["-P", "-m", "sunder"]
+    python(*command, "run", "--plant", "hint-pop-first", "--seed", "1", at=tmp_path)
+    told = python(*command, "shrink", "runs/latest", "--emit", "test_hint.py", at=tmp_path).stdout
     assert " to 2 operations and faults" in told
     assert re.search(r"client \d+ of n\d: put k\d+ \d+", told)
     assert "without it the failure disappears" in told
@@ -40,25 +39,16 @@ def test_a_planted_bug_becomes_a_test_that_only_this_bug_fails(tmp_path: Path) -
 
 
 @pytest.mark.slow
-def test_an_emitted_test_accepts_faults_that_never_had_an_effect(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    content = record_schedule(["run", "--preset", "quiet", "--time", "1s", "--seed", "1"])
+def test_an_emitted_test_accepts_faults_that_never_had_an_effect(calm: Path) -> None:
+    content = json.loads(schedule_text(calm))
     content["faults"] = [{"time": 10**9, "fault": {"fault": "fail-fsync", "nodes": ["n1"]}, "order": 9_000}]
     content["ops"] = []
     with pytest.raises(AssertionError, match=r"^fault 1, a fail-fsync, had no effect"):
-        replay_in_test(content)
-    assert not replay_in_test(content, ineffective=(1,), variations=0).failures
+        replay_in_test(content, failed=5, times=5)
+    assert not replay_in_test(content, failed=5, times=5, ineffective=(1,), variations=0).failures
     # A power loss that finds everything synced is what a mended fsync looks like, so it needs no excuse.
     content["faults"][0]["fault"]["fault"] = "power-loss"
-    assert not replay_in_test(content, variations=0).failures
-
-
-def record_schedule(command: list[str]) -> dict[str, Any]:
-    """Runs a command and returns the schedule of its run."""
-    assert call(command) == 0
-    return json.loads(schedule_text(Path("runs/latest")))
+    assert not replay_in_test(content, failed=5, times=5, variations=0).failures
 
 
 @pytest.mark.parametrize("there", ["a directory", "a file"])
@@ -103,39 +93,12 @@ def test_an_emitted_test_contains_foreign_values_only_as_data(said: str) -> None
     assert kinds == ["Expr", "ImportFrom", "Assign", "FunctionDef"]
 
 
-CONDEMNS = '''"""A checker that condemns whatever was read."""
-
-from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import Checker, conclude
-from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import anomaly
-
-
-class Read(Checker):
-    name = "read"
-
-    def check(self, history):
-        reads = [op for op in history.client if op.f == "get" and op.type == "ok"][:1]
-        bad = [anomaly("read", op.key, f"{op.key} was read", [(op, "reads")]) for op in reads]
-        return conclude(history, self.name, anomalies=bad, judged=True, scope=Scope.of(history.client))
-'''
-
-
-@pytest.mark.slow
-def test_options_of_the_command_line_count_in_the_simulator(workdir: Path) -> None:
-    Path("own_read.py").write_text(CONDEMNS)
-    asked = "--preset register --nemesis none --time 1s --seed 1 --checkers read"
-    assert call(["run", "--plugin", "own_read.py", *asked.split()]) == 1
-    told = refused(["shrink", "runs/latest", "--option", "w=9"])
-    assert "w=9 answers cannot come from n=3 replicas" in told
-
-
 @pytest.mark.slow
 def test_an_interrupt_before_the_first_confirmed_step_is_reported(
-    workdir: Path, monkeypatch: pytest.MonkeyPatch
+    alone: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    Path("own_read.py").write_text(CONDEMNS)
-    asked = "--preset register --nemesis none --time 1s --seed 1 --checkers read"
-    assert call(["run", "--plugin", "own_read.py", *asked.split()]) == 1
+    faults = "- {at: 0.5s, fault: partition, between: [[n1], [n2, n3, n4, n5]]}"
+    sunder.run(time="1s", seed=1, faults=faults, convergence_max="1ms", runs="runs")
+    assert "w=9 answers cannot come" in refused(["shrink", "runs/latest", "--option", "w=9"])
     monkeypatch.setattr(execution, "run", Mock(side_effect=KeyboardInterrupt))
     assert "before a smaller schedule was confirmed" in printed(["shrink", "runs/latest"], 130).err

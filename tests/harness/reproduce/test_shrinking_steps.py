@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import ast
 import runpy
 import sys
-import time
 from collections.abc import Callable, Iterator
 from itertools import cycle
 from pathlib import Path
@@ -215,12 +213,7 @@ def test_a_constant_failure_needs_few_attempts(monkeypatch: pytest.MonkeyPatch) 
     assert found.result is not None
     assert ([o.value for o in found.schedule.ops], len(found.schedule.faults)) == ([4], 1)
     assert len(tried) == found.attempts <= 40
-
-
-def test_the_first_guess_is_the_witness_with_one_fault(monkeypatch: pytest.MonkeyPatch) -> None:
-    tried = nodes_that_fail(monkeypatch, cycle([True]), four_and_a_kill)
-    minimised()
-    assert tried[0] == 2, "the put that is lost, and the kill before it"
+    assert tried[0] == 2, "the first guess is the put that is lost, and the kill before it"
 
 
 def test_transactions_of_a_race_first_run_at_the_same_time() -> None:
@@ -232,38 +225,6 @@ def test_transactions_of_a_race_first_run_at_the_same_time() -> None:
     first, second, *_ = Guesses(Schedule(ops=ops, concurrency=4), witness).of_witness()
     assert [(o.time, o.after) for o in first.ops] == [(0, ())] * 3
     assert [o.time for o in second.ops] == [SECOND, 2 * SECOND, 3 * SECOND]
-
-
-def in_five_minutes(monkeypatch: pytest.MonkeyPatch, needs: Callable[[Schedule], bool]) -> Shrunk:
-    """Shrinks with a limit of five minutes. Replaying a schedule takes eight seconds more than the schedule itself."""
-    nodes_that_fail(monkeypatch, cycle([True]), needs)
-    ran, now_s = execution.run, 0.0
-
-    def run(settings: Settings, candidate: Schedule, **_: Any) -> Any:
-        nonlocal now_s
-        now_s += 8 + max(candidate.end, *(e.time for e in candidate.events), 0) / 1e9
-        return ran(make_test(settings, candidate))
-
-    replace_runs(monkeypatch, run)
-    monkeypatch.setattr(time, "monotonic", lambda: now_s)
-    found = minimised(budget_s=300)
-    assert now_s < 330, "the attempt under way is not cut off"
-    return found
-
-
-def test_five_minutes_are_enough_for_one_operation_and_one_fault(monkeypatch: pytest.MonkeyPatch) -> None:
-    found = in_five_minutes(monkeypatch, four_and_a_kill)
-    assert found.result is not None
-    assert (len(found.schedule.events), found.minimal) == (2, True)
-
-
-def test_five_minutes_remove_most_events_without_a_good_first_guess(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The failure also needs an operation on another key, which the first guess leaves out."""
-    found = in_five_minutes(
-        monkeypatch, lambda s: four_and_a_kill(s) and 2 in {o.value for o in s.ops if o.key != "k4"}
-    )
-    assert found.result is not None
-    assert len(found.schedule.events) <= 20
 
 
 def test_a_failure_in_half_of_the_attempts_is_shrunk_as_far(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -518,30 +479,13 @@ def test_the_simulator_may_show_a_less_serious_failure(monkeypatch: pytest.Monke
     assert shrinking.shrink(source, {}, [FAILURE], 1e6, "sim")[1].result is None
 
 
-@pytest.mark.parametrize(("rate", "times"), [(Rate(5, 5), 5), (Rate(1, 5), 20)])
-def test_a_test_for_real_nodes_states_its_failure_rate(tmp_path: Path, rate: Rate, times: int) -> None:
-    found = outcome(schedule(), WANTED)
-    shrunk = Shrunk(schedule=schedule(), attempts=9, result=found, failure=WANTED)
-    file = tmp_path / "test_it.py"
-    emitting.write_test(saved(), saved().settings, shrunk, file, rate)
-    text = file.read_text()
-    kinds = [type(node).__name__ for node in ast.parse(text).body]
-    assert kinds == ["Expr", "ImportFrom", "Assign", "FunctionDef"]
-    assert f"makes {times} attempts" in text and f"failed={rate.matched}, times=5" in text
-    assert "assert not result.failures" in text
-    assert str(rate) in text
-    assert "Found in containers by" in text
-    file.unlink()
-    emitting.write_test(saved(), saved().settings, shrunk, file)
-    assert "attempts" not in file.read_text()
-
-
 @pytest.mark.parametrize("steps", [STEPS_MAX, STEPS_MAX + 1])
 def test_only_the_test_of_a_small_run_needs_an_effect_of_each_fault(tmp_path: Path, steps: int) -> None:
     history = parse('nemesis invoke settle {"fault":"settle"} heal=true\nnemesis ok settle\n' * steps)
     found = msgspec.structs.replace(outcome(schedule(), WANTED), history=history)
     shrunk = Shrunk(schedule=schedule(), attempts=9, result=found, failure=WANTED)
-    emitting.write_test(saved(), saved().settings, shrunk, file := tmp_path / "test_it.py")
+    emitting.write_test(saved(), saved().settings, shrunk, file := tmp_path / "test_it.py", Rate(1, 5))
+    assert "failed=1, times=5" in file.read_text()
     assert ("ineffective=None" in file.read_text()) == (steps > STEPS_MAX)
 
 

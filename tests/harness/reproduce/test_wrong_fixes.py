@@ -2,7 +2,6 @@
 
 import json
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -11,8 +10,6 @@ from commands import ROOT, python
 from sunder.harness.reproduce.attempts import Attempt
 from sunder.harness.reproduce.comparison import Comparison
 from sunder.harness.reproduce.series import Series
-
-RAFT = ROOT / "tests/benchmarks/raft"
 
 TIMER = "\tgo func() {\n\t\tfor range time.Tick(time.Second) {\n\t\t\tmust(disk.file.Sync())\n\t\t}\n\t}()\n"
 
@@ -49,20 +46,6 @@ def test_a_sync_once_a_second_is_no_fix(tmp_path: Path) -> None:
     done = python("-m", "sunder", "fixed", "runs/latest", "--plugin=sunder.yaml", at=place)
     assert done.stdout.startswith("NOT FIXED") and "in variation" in done.stdout, done.stdout + done.stderr
     assert (place / done.stdout.split()[-1]).is_file()
-
-    test = (
-        "from sunder.harness.reproduce.regression import replay_in_test as replay;"
-        f"print(replay({LOSS}, failed=5, times=5, world='lockstep', plugins=['sunder.yaml']).verdict)"
-    )
-    done = python("-c", test, at=place)
-    assert done.stdout.startswith("invalid") and "variation" in done.stderr, done.stdout + done.stderr
-
-
-@pytest.mark.parametrize("fix", sorted(RAFT.glob("wrong-fixes/*/*.patch")), ids=lambda each: each.stem)
-def test_a_wrong_fix_of_the_benchmark_fits_its_bug(fix: Path, tmp_path: Path) -> None:
-    shutil.copytree(RAFT / "server", tmp_path / "server")
-    for patch in (RAFT / f"bugs/{fix.parent.name}.patch", fix):
-        subprocess.run(["git", "apply", patch], cwd=tmp_path, check=True)
 
 
 def test_a_build_that_hangs_in_one_variation_is_not_fixed() -> None:

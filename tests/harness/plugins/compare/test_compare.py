@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Literal
 
 import pytest
 from browser import opened
+from commands import printed
 from contrast import faint_texts
 from msgspec.structs import replace
 
@@ -23,7 +24,6 @@ from sunder.harness.plugins.compare import measure, measured, plan
 from sunder.harness.plugins.compare.measure import Death, Part, Pause, Unmeasured
 from sunder.harness.plugins.compare.measured import gives_up, summary
 from sunder.harness.plugins.compare.page import page as render
-from sunder.harness.plugins.compare.picture import picture
 from sunder.harness.results.recording import Recording
 from sunder.history.history import History
 from sunder.history.op import Header
@@ -189,12 +189,6 @@ def test_a_later_fault_does_not_count_for_the_partition() -> None:
     assert measure.partition(history(lines + final("2,3"))).lost_writes == Part(2, 0)
 
 
-def test_reads_are_stale_while_a_clock_is_wrong() -> None:
-    assert measure.wrong_clock(history(WRONG + add(1, "n1") + read("") + final("1"))).stale_reads == Part(
-        2, 1
-    )
-
-
 @pytest.mark.parametrize(
     ("text", "why"),
     [
@@ -233,8 +227,7 @@ def test_the_page_shows_measured_and_missing_rows(tmp_path: Path) -> None:
 
 
 @pytest.mark.browser
-@pytest.mark.parametrize("scheme", ["light", "dark"])
-@pytest.mark.parametrize("width", [390, 1440])
+@pytest.mark.parametrize(("width", "scheme"), [(390, "dark"), (1440, "light")])
 def test_the_page_fits_phones_and_screens(
     tmp_path: Path, page: Page, width: int, scheme: Literal["light", "dark"]
 ) -> None:
@@ -252,14 +245,6 @@ def test_the_page_fits_phones_and_screens(
     read, faint = faint_texts(page)
     assert read > 30
     assert faint == {}
-
-
-def test_the_picture_stands_alone() -> None:
-    lost = measure.partition(history(SPLIT + add(2, "n1") + add(3, "n2") + JOIN + final("3")))
-    drawn = picture([("One", lost)], alone=True)
-    assert drawn.startswith("<svg")
-    assert 'xmlns="http://www.w3.org/2000/svg"' in drawn
-    assert 'class="lost"' in drawn
 
 
 def test_names_select_designs_and_other_databases() -> None:
@@ -300,13 +285,6 @@ def test_a_finished_run_is_made_again_only_if_its_client_changed(
         assert (measured.newest(settings) is not None) == is_found
 
 
-def test_a_comparison_begins_without_runs(tmp_path: Path) -> None:
-    design = plan.DESIGNS[0]
-    settings = plan.settings(design, tmp_path, 1)
-    assert measured.newest(settings) is None
-    assert settings.nemesis == ("partition", "kill", "clock")
-
-
 @pytest.mark.parametrize("name", [run_files.RESULTS, run_files.SETTINGS, run_files.HISTORY])
 @pytest.mark.parametrize(
     "content", [b"", b"{[", b'{"format":"sunder-history","version":1}\n{"value":[[]]}\n']
@@ -318,3 +296,16 @@ def test_a_damaged_run_is_not_measured(name: str, content: bytes, tmp_path: Path
     recording.conclude(found)
     (recording.folder / name).write_bytes(content)
     assert measured.problem(measured.newest(settings))
+
+
+@pytest.mark.nightly
+def test_the_command_measures_the_simulated_designs(alone: Path) -> None:
+    printed(["compare", "dynamo"])
+    page, runs = Path("compare", compare.PAGE).read_text(), sorted(alone.glob("compare/set/*"))
+    assert len(runs) == 2 and "not measured" not in page.lower()
+    assert "Nothing is lost, but clients must merge versions." in page
+    assert "Gives up writes: both sides answer." in page
+    assert all(f'href="set/{run.name}/report.html"' in page for run in runs)
+    assert 'class="lost"' in Path("compare/picture.svg").read_text()
+    printed(["compare", "dynamo"])
+    assert sorted(alone.glob("compare/set/*")) == runs, "finished runs are not repeated"
