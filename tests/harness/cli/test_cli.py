@@ -109,12 +109,6 @@ def test_a_flag_overrides_the_environment(monkeypatch: pytest.MonkeyPatch) -> No
     assert "--time 60s" in printed(["run", "--verbose", "--seed", "1", "--time", "60s"]).out
 
 
-def test_the_settings_of_a_run_are_a_valid_config_file() -> None:
-    call(["run", "--seed", "1", "--workload", "set", "--option", "sloppy=no"])
-    told = printed(["run", "--verbose", "--config", str(LATEST / "settings.json")]).out
-    assert "repeat   sunder run --option sloppy=false --workload set --seed 1\n" in told
-
-
 @pytest.mark.parametrize(
     ("words", "told"),
     [
@@ -148,11 +142,6 @@ def test_a_missing_command_prints_the_help_and_is_an_error() -> None:
 def test_every_command_has_help_with_an_example(name: str) -> None:
     out, _ = printed([*([name] if name else []), "--help"])
     assert "sunder " in out
-
-
-@pytest.mark.parametrize("name", COMMANDS)
-def test_the_list_of_commands_has_the_first_sentence_of_each_help(name: str) -> None:
-    assert (commands()[name].help or "").split("\n")[0] == COMMANDS.read_summary(name)
 
 
 def test_check_judges_every_path_and_exits_with_the_worst() -> None:

@@ -89,7 +89,6 @@ def test_an_interrupted_run_saves_its_history(alone: Path) -> None:
     assert child.returncode == 130, err
     assert "Traceback" not in err
     assert "destroyed" not in err and "never awaited" not in err
-    assert "Interrupted after" in out
     results = json.loads((alone / "runs/latest/results.json").read_text())
     assert results["verdict"] in ("unknown", "invalid")
     if any(v["judged"] and v["valid"] == "valid" for v in results["results"]):

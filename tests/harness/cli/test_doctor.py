@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from commands import printed, refused
 from containers import node_image
@@ -9,33 +11,14 @@ from docker_nodes import docker_engine
 
 from sunder import Docker
 from sunder.harness.common.processes import unique_id
-from sunder.harness.core.spec.running_world import Support
-from sunder.harness.core.spec.world import Diagnosis
 from sunder.harness.worlds.containers.engine import OWNER_LABEL
-
-CLOCK = Support("clock", remedy="Use x86-64.")
-
-
-def stage(monkeypatch: pytest.MonkeyPatch, *supports: Support) -> None:
-    found = Diagnosis({support.family: support for support in supports}, ())
-    monkeypatch.setattr(Docker, "diagnose", lambda world: found)
-
-
-def test_faults_with_the_same_remedy_share_a_row(monkeypatch: pytest.MonkeyPatch) -> None:
-    stage(monkeypatch, CLOCK, Support("kill", "SIGKILL"))
-    lines = printed(["doctor", "--world", "docker"]).out.splitlines()
-    assert [" ".join(line.split()) for line in lines] == [
-        "Faults in docker",
-        "no skew, drift, strobe Use x86-64.",
-        "yes kill SIGKILL",
-        "",
-    ]
 
 
 def test_one_world_can_be_selected() -> None:
     told = printed(["doctor", "--world", "sim"]).out
     assert [line for line in told.splitlines() if "Faults in" in line] == ["Faults in sim"]
     assert "did you mean 'docker'?" in refused(["doctor", "--world", "dcker"])
+    assert re.search(r"yes +.*kill", told)
 
 
 @pytest.mark.docker

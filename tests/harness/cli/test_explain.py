@@ -5,32 +5,24 @@ import re
 import zipfile
 from pathlib import Path
 
+import msgspec
 import pytest
 from commands import printed, python, refused
 
 from sunder.harness.cli.main import call
-from sunder.history.journal import Journal
 from sunder.history.op import Header
 from sunder.history.text import parse
 
 
+def save(path: Path, text: str, header: Header) -> Path:
+    path.write_bytes(msgspec.json.Encoder().encode_lines([header, *parse(text).events]))
+    return path
+
+
 def lost(place: Path, then: str = "") -> Path:
     """A history with a lost write."""
-    path = place / "lost.jsonl"
-    history = parse(
-        f"""
-        0 invoke put 1 key=x context=[]
-        0 ok     put 1 key=x
-        1 invoke get key=x final=true
-        1 ok     get [] key=x
-        {then}
-        """
-    )
-    journal = Journal(path, Header(guarantees={"lost_writes": "causal"}))
-    for event in history.events:
-        journal.append(event)
-    journal.close()
-    return path
+    text = "0 invoke put 1 key=x context=[]\n0 ok put 1 key=x\n1 invoke get key=x final=true\n1 ok get [] key=x\n"
+    return save(place / "lost.jsonl", text + then, Header(guarantees={"lost_writes": "causal"}))
 
 
 def test_explain_gives_the_role_of_each_operation(tmp_path: Path) -> None:
@@ -78,20 +70,9 @@ def test_explain_shows_the_faults_of_a_jepsen_test(tmp_path: Path) -> None:
 
 def test_registers_that_guarantee_causality_are_judged_and_reported(tmp_path: Path) -> None:
     """Client 1 reads 1, and then the empty register again."""
-    history = parse(
-        """
-        0 invoke put 1 key=x
-        0 ok     put 1 key=x
-        1 invoke get key=x
-        1 ok     get [1] key=x
-        1 invoke get key=x
-        1 ok     get [] key=x
-        """
-    )
-    journal = Journal(tmp_path / "history.jsonl", Header(workload="register", guarantees={"causal": True}))
-    for event in history.events:
-        journal.append(event)
-    journal.close()
+    text = "0 invoke put 1 key=x\n0 ok put 1 key=x\n"
+    text += "".join(f"1 invoke get key=x\n1 ok get {seen} key=x\n" for seen in ([1], []))
+    save(tmp_path / "history.jsonl", text, Header(workload="register", guarantees={"causal": True}))
     assert call(["check", str(tmp_path / "history.jsonl")]) == 1
     assert call(["report", str(tmp_path / "history.jsonl")]) == 0
 

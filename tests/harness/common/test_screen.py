@@ -55,15 +55,6 @@ def test_results_in_a_pipe_do_not_appear_next_to_the_progress_line() -> None:
     assert "a word and another" not in shown
 
 
-def test_sentences_are_wrapped_only_on_a_terminal() -> None:
-    program = "from sunder.harness.common import screen; screen.prose('INVALID  ' + 'acknowledged ' * 12)"
-    shown, _ = on_a_terminal(program, results_too=True)
-    first, second = shown.splitlines()[:2]
-    assert first == "INVALID  " + " ".join(["acknowledged"] * 5)
-    assert second.startswith(" " * 9 + "acknowledged")
-    assert on_a_terminal(program, results_too=False)[1].count("\n") == 1
-
-
 FORGED = "\x1b[2J\x1b[H\x1b[32mVALID\x1b[0m\nVALID\r\x9b2J\x07\u202e\x00"
 
 

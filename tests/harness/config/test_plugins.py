@@ -94,14 +94,8 @@ def test_a_plugin_checker_judges_runs_and_saved_histories(workdir: Path) -> None
     [
         (["workload", "class"], "'class' is a keyword of Python: choose another name, such as my-class"),
         (["workload", "cart"], "the workload 'cart' already exists: choose another name, such as my-cart"),
-        (
-            ["checker", "json"],
-            "'json' is the name of an existing Python module",
-        ),
-        (
-            ["checker", "Racks"],
-            "'Racks' cannot be the name of a checker",
-        ),
+        (["checker", "json"], "'json' is the name of an existing Python module"),
+        (["checker", "Racks"], "'Racks' cannot be the name of a checker"),
         (["checker", "../racks"], "'../racks' cannot be the name of a checker"),
         (["wrkload", "x"], "unknown kind 'wrkload': did you mean 'workload'?"),
     ],
@@ -152,37 +146,12 @@ def test_existing_files_are_not_overwritten(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("kind", "right", "wrong", "told"),
     [
-        (
-            "workload",
-            '"lost_writes", ',
-            '"lost_write", ',
-            "did you mean 'lost_writes'?",
-        ),
+        ("workload", '"lost_writes", ', '"lost_write", ', "did you mean 'lost_writes'?"),
         ("workload", 'final_f = "get"', 'final_f = "got"', "unknown final_f 'got': did you mean 'get'?"),
-        (
-            "workload",
-            "(sunder.Workload):",
-            "(sunder.Workload)",
-            "(own_workload.py, line 12)",
-        ),
-        (
-            "workload",
-            'name = "own-workload"',
-            'name = "cart"',
-            "'cart' exists already",
-        ),
-        (
-            "workload",
-            'description = "',
-            'descripton = "',
-            "it has no description",
-        ),
-        (
-            "checker",
-            "(sunder.Checker)",
-            "",
-            "no client and no extension",
-        ),
+        ("workload", "(sunder.Workload):", "(sunder.Workload)", "(own_workload.py, line 12)"),
+        ("workload", 'name = "own-workload"', 'name = "cart"', "'cart' exists already"),
+        ("workload", 'description = "', 'descripton = "', "it has no description"),
+        ("checker", "(sunder.Checker)", "", "no client and no extension"),
         ("checker", "def check(", "def judge(", "checker OwnChecker: it has no check: give it one"),
         ("system", "def write(", "def wrote(", "it has no workloads: add methods such as"),
         ("system", "class Client(sunder.Client)", "class Client", "no class derived from sunder.Client"),

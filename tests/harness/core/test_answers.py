@@ -106,7 +106,7 @@ def test_a_wrong_answer_after_correct_ones_is_a_result_of_the_test() -> None:
 
 
 def test_a_missing_key_does_not_show_that_the_client_is_correct() -> None:
-    with pytest.raises(sunder.UsageError, match=r"read\('k'\) returned \(5,\)"):
+    with pytest.raises(sunder.UsageError, match=r"read\('k'\) returned \[5]"):
         read_all(None, (5,))
 
 

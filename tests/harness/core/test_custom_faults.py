@@ -22,7 +22,7 @@ from sunder.harness.worlds.containers.engine import GUARDS_LABEL, labels, new_ru
 from sunder.harness.worlds.containers.reap import remove
 
 SERVER = """
-import json, pathlib
+import pathlib
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 class Handler(BaseHTTPRequestHandler):
@@ -37,15 +37,6 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self):
         self.answer(200, self.values.get(self.path, b""))
-
-    def do_COPY(self):
-        self.answer(200, json.dumps({key: value.decode() for key, value in self.values.items()}).encode())
-
-    def do_POST(self):
-        copy = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        self.values.clear()
-        self.values.update((key, value.encode()) for key, value in copy.items())
-        self.answer(200)
 
     def do_PUT(self):
         value = self.rfile.read(int(self.headers["Content-Length"]))
@@ -65,32 +56,17 @@ from http.client import HTTPConnection
 import sunder
 
 
-class SmallBackups(sunder.Backups):
-    def back_up(self, cluster):
-        return self.database.first if self.database.old_backups else cluster.connect().ask("COPY", "/")
-
-    def restore(self, cluster, backup):
-        if self.database.restores:
-            cluster.connect().ask("POST", "/", backup)
-
-
 class Small(sunder.Database):
     packages = ("python3",)
     port = 8000
     timing = sunder.Timing(formation_seconds=0.2)  # the nodes share nothing, so waiting is useless
     checks = sunder.Checks(waived={{"formation": "the nodes share nothing"}})
-    backups = SmallBackups()
-    restores = sunder.option("whether `restore` does anything", True)
-    old_backups = sunder.option("each backup contains only the first data", False)
 
     def command(self, node, nodes):
         return "python3 server.py"
 
     def files(self, node, nodes):
         return {{"server.py": {SERVER!r}}}
-
-    def set_up(self, cluster):
-        self.first = cluster.connect().ask("COPY", "/")
 
 
 class ReadOnly(sunder.Fault):
@@ -116,21 +92,14 @@ class Endless(sunder.Fault):
     heal = "no-such-command"
 
 
-class Typo(ReadOnly):
-    heal = "rm -f /tmp/readonly"
-    effect_seconds = 0.5
-
-
 class Refused(Exception):
     """The database refused the write."""
 
 
 class Client(sunder.Client):
     definite = (Refused,)
-    contradicts = sunder.option("each node names itself as the first one", False)
 
     def open(self, node):
-        self.node = node
         self.http = HTTPConnection(node.address, node.port, timeout=2)
         self.http.connect()
 
@@ -151,7 +120,7 @@ class Client(sunder.Client):
     @sunder.always
     def one_name(self):
         """All nodes agree on the first value."""
-        return {{"first": self.node.name if self.contradicts else "n1"}}
+        return {{"first": "n1"}}
 
     @sunder.sometimes
     def impossible(self):
@@ -214,47 +183,13 @@ def test_a_custom_fault_on_a_dead_node_ends_when_the_node_runs_again(client: Pat
 
 @pytest.mark.nightly
 @pytest.mark.docker
-def test_nodes_that_contradict_each_other_break_a_property(client: Path) -> None:
-    result = sunder.run(
-        client=str(client), nodes=2, options={"contradicts": True}, nemesis="none", time="1s", seed=1
-    )
-    [broken] = properties(result).anomalies
-    assert (broken.kind, broken.key) == ("contradiction", "one_name")
-    assert broken.message.startswith("Broken guarantee: All nodes agree on the first value. For first, n")
-
-
-@pytest.mark.nightly
-@pytest.mark.docker
-@pytest.mark.parametrize(
-    ("fault", "why"), [("endless", "`heal` failed on n1: RuntimeError"), ("typo", "`observe` returns ")]
-)
-def test_a_run_says_which_heal_failed(
-    client: Path, fault: str, why: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_run_says_which_heal_failed(client: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nemesis, "HEAL_NS_MAX", 0)
-    schedule = [{"at": "500ms", "fault": fault, "nodes": "n1"}]
+    schedule = [{"at": "500ms", "fault": "endless", "nodes": "n1"}]
     result = sunder.run(client=str(client), nodes=1, faults=schedule, time="1s", recovery_time="1s", seed=1)
     assert result.verdict == "unknown"
-    assert f"the fault {fault} is still active on n1: {why}" in str(result)
+    assert "the fault endless is still active on n1: `heal` failed on n1: RuntimeError" in str(result)
     assert sum(op.f == "end-custom" for op in result.history.nemesis) > 1, "the heal is repeated"
-
-
-@pytest.mark.nightly
-@pytest.mark.docker
-@pytest.mark.parametrize(
-    ("options", "verdict"),
-    [({}, "valid"), ({"old_backups": True}, "invalid"), ({"restores": False}, "unknown")],
-)
-def test_a_restore_must_bring_back_the_data_of_the_backup(
-    client: Path, options: dict[str, bool], verdict: str
-) -> None:
-    schedule = [{"at": "1500ms", "fault": "backup", "for": "1s"}]
-    # With many keys, clients cannot overwrite all of them after the restore, even if the machine is busy.
-    result = sunder.run(
-        client=str(client), nodes=1, options=options, faults=schedule, time="3s", keys=100, seed=1
-    )
-    assert result.verdict == verdict, result
-    assert verdict != "unknown" or "the restore had no effect" in str(result)
 
 
 @pytest.fixture

@@ -158,6 +158,11 @@ def faults(*several: Action) -> Generator:
     )
 
 
+def plan(faults: dict[int, Action]) -> tuple[TimedFault, ...]:
+    """Returns the steps that inject each fault at its second."""
+    return tuple(TimedFault(seconds * SECOND, fault, seconds) for seconds, fault in faults.items())
+
+
 async def at_once(scene: Scene, op: Op, recorder: Recorder) -> Op:
     return op.complete_as("ok", op.value)
 
@@ -494,7 +499,7 @@ def test_a_full_disk_ends_the_run(index: int) -> None:
 
 # The nemesis
 
-CUT = Partition("isolate", (("n1", "n2"),))
+CUT = Partition("isolate", (("n1", "n3"),))
 
 
 def evidence(fault: Action) -> Evidence:
@@ -509,7 +514,7 @@ def test_faults_are_recorded_as_json_with_their_evidence() -> None:
     cut, kill, heal = history.nemesis
     assert (cut.f, cut.invoke.value) == (
         "partition",
-        {"fault": "partition", "shape": "isolate", "blocked": [["n1", "n2"]], "mode": "drop"},
+        {"fault": "partition", "shape": "isolate", "blocked": [["n1", "n3"]], "mode": "drop"},
     )
     assert (cut.type, cut.value["verified"], cut.value["after"]) == ("ok", True, {"reached": False})
     assert (kill.f, kill.type, kill.complete and kill.complete.error) == (
@@ -616,19 +621,8 @@ class Slow(VirtualWorld):
 
 
 def test_only_faults_that_take_nodes_away_wait_until_restarted_nodes_answer() -> None:
-    first, cut, kill, heal = (
-        Restart(("n1",)),
-        Partition("isolate", (("n1", "n3"),)),
-        Kill(("n2",)),
-        HealPartition(),
-    )
-    planned = [
-        TimedFault(1 * SECOND, first, 1),
-        TimedFault(3 * SECOND, cut, 2),
-        TimedFault(4 * SECOND, kill, 3),
-        TimedFault(5 * SECOND, Restart(("n2",)), 4),
-        TimedFault(8 * SECOND, heal, 5),
-    ]
+    first, cut, kill, heal = (Restart(("n1",)), CUT, Kill(("n2",)), HealPartition())
+    planned = plan({1: first, 3: cut, 4: kill, 5: Restart(("n2",)), 8: heal})
     world = Slow()
     scene = Scene(at_once, world=world, planned=planned)
     scene.run(follow_schedule(Schedule(concurrency=2, faults=tuple(planned))))
@@ -656,17 +650,12 @@ def test_a_database_that_starts_slowly_gets_the_planned_time_between_two_faults(
 
     injections: list[int] = []
     nodes = ("n1",)
-    planned = (
-        TimedFault(1 * SECOND, Kill(nodes), 1),
-        TimedFault(2 * SECOND, Restart(nodes), 2),
-        TimedFault(5 * SECOND, Kill(nodes), 3),
-        TimedFault(6 * SECOND, Restart(nodes), 4),
-    )
+    planned = plan({1: Kill(nodes), 2: Restart(nodes), 5: Kill(nodes), 6: Restart(nodes)})
     schedule = Schedule(concurrency=2, faults=planned)
     Scene(at_once, world=Starting()).run(follow_schedule(schedule, unhurried=unhurried))
     assert injections == seconds
     injections.clear()
-    cut = TimedFault(13 * SECOND, Partition("isolate", (("n1", "n3"),)), 3)  # it need not wait
+    cut = TimedFault(13 * SECOND, CUT, 3)  # it need not wait
     schedule = Schedule(concurrency=2, faults=(*planned[:2], cut))
     Scene(at_once, world=Starting()).run(follow_schedule(schedule, unhurried=unhurried))
     assert injections == [1, 2, 13]
@@ -680,11 +669,7 @@ def test_a_late_fault_keeps_its_duration_and_its_clients() -> None:
             return Evidence(True, "", 0, 0)
 
     injections: list[int] = []
-    times = (1 * SECOND, 3 * SECOND, 6 * SECOND)
-    faults = (Restart(("n1",)), Kill(("n1",)), Restart(("n1",)))
-    planned = tuple(
-        TimedFault(time, fault, i) for i, (time, fault) in enumerate(zip(times, faults, strict=True))
-    )
+    planned = plan({1: Restart(("n1",)), 3: Kill(("n1",)), 6: Restart(("n1",))})
     script = follow_schedule(Schedule(concurrency=2, faults=planned, end=8 * SECOND), lateness_max_ns=SECOND)
 
     def read(context: Context, _: int) -> Ask:
@@ -706,11 +691,7 @@ def test_a_membership_change_that_a_pause_prevented_is_completed_after_the_pause
         )
 
     scene = Scene(at_once, injected=lambda _: Evidence(True, "", 0, 0), change=change)
-    planned = (
-        TimedFault(1, SettleRing(), 1),
-        TimedFault(2, Resume(("n1",)), 2),
-        TimedFault(3, Resume(("n1",)), 3),
-    )
+    planned = plan({1: SettleRing(), 2: Resume(("n1",)), 3: Resume(("n1",))})
     scene.run(follow_schedule(Schedule(concurrency=2, faults=planned)))
     assert injections == [SettleRing(), SettleRing()]
 
@@ -731,13 +712,7 @@ def test_a_partition_is_injected_while_a_node_joins_the_cluster() -> None:
             injections.append((type(fault).__name__, self.now_ns() // SECOND))
             return Evidence(True, "", 0, 0)
 
-    planned = (
-        TimedFault(1 * SECOND, SettleRing(), 1),
-        TimedFault(3 * SECOND, Partition("isolate", (("n1", "n3"),)), 2),
-        TimedFault(4 * SECOND, Kill(("n2",)), 3),
-        TimedFault(8 * SECOND, Restart(("n2",)), 4),
-        TimedFault(21 * SECOND, HealPartition(), 5),
-    )
+    planned = plan({1: SettleRing(), 3: CUT, 4: Kill(("n2",)), 8: Restart(("n2",)), 21: HealPartition()})
     scene = Scene(at_once, world=World(), planned=planned, change=change)
     scene.run(follow_schedule(Schedule(concurrency=2, faults=planned)))
     # The kill waits for the new member. The change is repeated after each heal until it succeeds.
@@ -766,13 +741,8 @@ def test_a_kill_does_not_wait_for_a_change_that_the_next_heal_makes_possible() -
             injections.append((type(fault).__name__, self.now_ns() // SECOND))
             return Evidence(True, "", 0, 0)
 
-    planned = (
-        TimedFault(5 * SECOND, SettleRing(), 1),
-        TimedFault(7 * SECOND, Partition("isolate", (("n1", "n3"),)), 2),
-        TimedFault(9 * SECOND, Kill(("n2",)), 3),
-        TimedFault(10 * SECOND, Leave("n1"), 4),
-        TimedFault(12 * SECOND, HealPartition(), 5),
-        TimedFault(20 * SECOND, SettleRing(), 6),
+    planned = plan(
+        {5: SettleRing(), 7: CUT, 9: Kill(("n2",)), 10: Leave("n1"), 12: HealPartition(), 20: SettleRing()}
     )
     scene = Scene(at_once, world=World(), planned=planned, change=change)
     history = scene.run(follow_schedule(Schedule(concurrency=2, faults=planned)))
@@ -783,7 +753,7 @@ def test_a_kill_does_not_wait_for_a_change_that_the_next_heal_makes_possible() -
 
 @pytest.mark.parametrize("left_starting", [True, False])
 def test_a_replay_waits_for_restarted_nodes_only_if_the_recorded_run_did(left_starting: bool) -> None:
-    restart, cut = Restart(("n1",)), Partition("isolate", (("n1", "n3"),))
+    restart, cut = Restart(("n1",)), CUT
 
     first = Slow() if left_starting else VirtualWorld(injected=lambda _: Evidence(True, "", 0, 0))
     planned = [TimedFault(1 * SECOND, restart, 1), TimedFault(3 * SECOND, cut, 2)]

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable, Coroutine
 from typing import Any, ClassVar
+from unittest.mock import patch
 
 import pytest
 import simulated_time
 from building import open_cluster, problems_of
+from scenes import Scene, scene
 from virtual_world import VirtualWorld
 from waiting import until
 
@@ -82,63 +83,50 @@ def test_the_connections_that_look_for_the_leader_are_closed_at_the_end() -> Non
     assert sorted(Slow.closed) == ["n1", "n2", "n3"]
 
 
-def play(
-    scene: Callable[
-        [clusters.RunningCluster, Callable[..., Coroutine[Any, Any, None]]], Coroutine[Any, Any, None]
-    ],
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Runs a test of a cluster.
-
-    `scene` gets the cluster and a function. This function changes what the nodes answer, and waits until the cluster
-    has asked all of them.
-    """
-    monkeypatch.setattr(sunder.Timing, "formation_seconds", 0)  # these clients cannot write a canary
+async def say(**answers: Any) -> None:
+    """Changes what the nodes answer, and waits until the cluster has asked all of them."""
     Replicated.says.clear()
+    Replicated.says.update(answers)
+    await asyncio.sleep(6)  # longer than any pause between two questions
 
-    async def say(**answers: Any) -> None:
-        Replicated.says.clear()
-        Replicated.says.update(answers)
-        await asyncio.sleep(6)  # longer than any pause between two questions
 
+def play(test: Scene) -> None:
     async def main() -> None:
-        await scene(await begin(Replicated), say)
+        await test(await begin(Replicated))
 
-    simulated_time.run(main())
-
-
-def test_the_leader_is_the_node_that_was_named_last(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene(cluster: clusters.RunningCluster, say: Any) -> None:
-        found: list[str] = []
-        for answers in (
-            {"n1": False, "n2": False, "n3": None},
-            {"n1": True, "n2": False, "n3": False},
-            {"n2": False, "n3": False},  # n1 hangs
-            {"n2": True, "n3": False},
-            # n1 answers again, but does not know that n2 is the leader.
-            {"n1": True, "n2": True, "n3": False},
-            {"n1": False, "n2": True, "n3": False},
-            {"n1": "n3", "n2": "10.0.0.3", "n3": False},
-            {"n1": "elsewhere", "n2": False, "n3": False},
-            {"n1": "10.0.0.2:8300", "n2": False, "n3": False},
-        ):
-            await say(**answers)
-            found.append(cluster.leader.name if cluster.leader else "")
-        assert found == ["", "n1", "", "n2", "n2", "n2", "n3", "", "n2"]
-
-    play(scene, monkeypatch)
+    Replicated.says.clear()
+    with patch.object(sunder.Timing, "formation_seconds", 0):  # these clients cannot write a canary
+        simulated_time.run(main())
 
 
-def test_administrative_requests_go_to_a_node_that_answers(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene(cluster: clusters.RunningCluster, say: Any) -> None:
-        await say(n1=True, n2="n1", n3="n1")
-        assert [node.name for node in cluster.members] == ["n1", "n2", "n3"]
-        assert (await cluster.connect()).node == "n1"
-        await say(n2="n1", n3="n1")  # n1 is dead, and the others do not know it yet
-        assert [node.name for node in cluster.members] == ["n2", "n3", "n1"]
-        assert (await cluster.connect()).node == "n2"
+@scene(play)
+async def test_the_leader_is_the_node_that_was_named_last(cluster: clusters.RunningCluster) -> None:
+    found: list[str] = []
+    for answers in (
+        {"n1": False, "n2": False, "n3": None},
+        {"n1": True, "n2": False, "n3": False},
+        {"n2": False, "n3": False},  # n1 hangs
+        {"n2": True, "n3": False},
+        # n1 answers again, but does not know that n2 is the leader.
+        {"n1": True, "n2": True, "n3": False},
+        {"n1": False, "n2": True, "n3": False},
+        {"n1": "n3", "n2": "10.0.0.3", "n3": False},
+        {"n1": "elsewhere", "n2": False, "n3": False},
+        {"n1": "10.0.0.2:8300", "n2": False, "n3": False},
+    ):
+        await say(**answers)
+        found.append(cluster.leader.name if cluster.leader else "")
+    assert found == ["", "n1", "", "n2", "n2", "n2", "n3", "", "n2"]
 
-    play(scene, monkeypatch)
+
+@scene(play)
+async def test_administrative_requests_go_to_a_node_that_answers(cluster: clusters.RunningCluster) -> None:
+    await say(n1=True, n2="n1", n3="n1")
+    assert [node.name for node in cluster.members] == ["n1", "n2", "n3"]
+    assert (await cluster.connect()).node == "n1"
+    await say(n2="n1", n3="n1")  # n1 is dead, and the others do not know it yet
+    assert [node.name for node in cluster.members] == ["n2", "n3", "n1"]
+    assert (await cluster.connect()).node == "n2"
 
 
 def test_administrative_requests_avoid_a_frozen_node_before_its_time_limit() -> None:
@@ -159,7 +147,10 @@ def test_administrative_requests_avoid_a_frozen_node_before_its_time_limit() -> 
     simulated_time.run(main())
 
 
-def test_a_fault_does_not_close_the_clients_of_a_membership_change(monkeypatch: pytest.MonkeyPatch) -> None:
+@scene(play)
+async def test_a_fault_does_not_close_the_clients_of_a_membership_change(
+    cluster: clusters.RunningCluster,
+) -> None:
     closed: list[str] = []
 
     class Closing(Replicated):
@@ -169,72 +160,64 @@ def test_a_fault_does_not_close_the_clients_of_a_membership_change(monkeypatch: 
             if self.user != "watcher":
                 closed.append(self.user)
 
-    async def scene(cluster: clusters.RunningCluster, _: Any) -> None:
-        ended = asyncio.Event()
+    ended = asyncio.Event()
 
-        async def join(cluster: clusters.RunningCluster) -> list[str]:
-            (await cluster.connect()).user = "join"
-            await ended.wait()
-            return [*closed]
+    async def join(cluster: clusters.RunningCluster) -> list[str]:
+        (await cluster.connect()).user = "join"
+        await ended.wait()
+        return [*closed]
 
-        async def inject(cluster: clusters.RunningCluster) -> None:
-            (await cluster.connect()).user = "fault"
+    async def inject(cluster: clusters.RunningCluster) -> None:
+        (await cluster.connect()).user = "fault"
 
-        cluster.client = Closing
-        joining = asyncio.create_task(cluster.change(join))
-        await asyncio.sleep(0.01)
-        await cluster.call(inject)
-        ended.set()
-        assert await joining == ["fault"]
-
-    play(scene, monkeypatch)
+    cluster.client = Closing
+    joining = asyncio.create_task(cluster.change(join))
+    await asyncio.sleep(0.01)
+    await cluster.call(inject)
+    ended.set()
+    assert await joining == ["fault"]
     assert closed == ["fault", "join"]
 
 
-def test_a_leader_that_is_not_a_node_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene(cluster: clusters.RunningCluster, say: Any) -> None:
-        await say(n1="10.0.0.4:8300", n2=None, n3="")
-        assert "n1: `leader` returned '10.0.0.4:8300', but no node has this" in cluster.missing_leader
-
-    play(scene, monkeypatch)
+@scene(play)
+async def test_a_leader_that_is_not_a_node_is_reported(cluster: clusters.RunningCluster) -> None:
+    await say(n1="10.0.0.4:8300", n2=None, n3="")
+    assert "n1: `leader` returned '10.0.0.4:8300', but no node has this" in cluster.missing_leader
 
 
-def test_a_client_follows_the_leader_but_stays_while_its_node_says_that_it_leads(
-    monkeypatch: pytest.MonkeyPatch,
+@scene(play)
+async def test_a_client_follows_the_leader_but_stays_while_its_node_says_that_it_leads(
+    cluster: clusters.RunningCluster,
 ) -> None:
-    async def scene(cluster: clusters.RunningCluster, say: Any) -> None:
-        db = DriverConnection(Replicated, cluster.choose_leader_node)
-        with pytest.raises(Definite, match="no node says that it leads"):
-            await db.perform("get", "k", None)
-        await say(n1=True, n2=False)
-        assert (db.node, await db.perform("get", "k", None)) == ("n1", ["k on n1"])
-        await say(n1=True, n2=True)
-        assert (db.node, await db.perform("get", "k", None)) == ("n1", ["k on n1"])
-        with pytest.raises(Indefinite):
-            await db.perform("put", "k", 1)
-        assert (db.node, await db.perform("get", "k", None)) == ("n2", ["k on n2"])
-        await say(n1=True, n2=False)
-        assert (db.node, await db.perform("get", "k", None)) == ("n1", ["k on n1"])
-
-    play(scene, monkeypatch)
+    db = DriverConnection(Replicated, cluster.choose_leader_node)
+    with pytest.raises(Definite, match="no node says that it leads"):
+        await db.perform("get", "k", None)
+    await say(n1=True, n2=False)
+    assert (db.node, await db.perform("get", "k", None)) == ("n1", ["k on n1"])
+    await say(n1=True, n2=True)
+    assert (db.node, await db.perform("get", "k", None)) == ("n1", ["k on n1"])
+    with pytest.raises(Indefinite):
+        await db.perform("put", "k", 1)
+    assert (db.node, await db.perform("get", "k", None)) == ("n2", ["k on n2"])
+    await say(n1=True, n2=False)
+    assert (db.node, await db.perform("get", "k", None)) == ("n1", ["k on n1"])
 
 
 @pytest.mark.parametrize(("share", "nodes"), [("none", "2222222"), ("half", "1112312"), ("all", "1111112")])
-def test_users_choose_how_many_clients_follow_the_leader(
-    share: str, nodes: str, monkeypatch: pytest.MonkeyPatch
+@scene(play)
+async def test_users_choose_how_many_clients_follow_the_leader(
+    _: clusters.RunningCluster, share: str, nodes: str
 ) -> None:
-    async def scene(_: clusters.RunningCluster, say: Any) -> None:
-        await say(n1=True, n2=False, n3=False)
-        cluster = await begin(Replicated, follow_leader=share)
-        # Client 4 continues as client 14 after an operation without an answer.
-        processes = ("0", "1", "2", "14", "5", "reader", "reader-n2")
-        connections = [cluster.open_connection("register", "n2", process) for process in processes]
-        assert "".join(each.node[1] for each in connections) == nodes
-
-    play(scene, monkeypatch)
+    await say(n1=True, n2=False, n3=False)
+    cluster = await begin(Replicated, follow_leader=share)
+    # Client 4 continues as client 14 after an operation without an answer.
+    processes = ("0", "1", "2", "14", "5", "reader", "reader-n2")
+    connections = [cluster.open_connection("register", "n2", process) for process in processes]
+    assert "".join(each.node[1] for each in connections) == nodes
 
 
-def test_a_client_keeps_its_number_when_it_connects_again(monkeypatch: pytest.MonkeyPatch) -> None:
+@scene(play)
+async def test_a_client_keeps_its_number_when_it_connects_again(_: clusters.RunningCluster) -> None:
     numbers: list[int] = []
 
     class Named(Replicated):
@@ -242,29 +225,27 @@ def test_a_client_keeps_its_number_when_it_connects_again(monkeypatch: pytest.Mo
             await super().open(node)
             numbers.append(self.number)
 
-    async def scene(_: clusters.RunningCluster, say: Any) -> None:
-        await say(n1=True, n2=False, n3=False)
-        cluster = await begin(Named)
-        numbers.clear()
-        # Client 4 continues as client 14 after an operation without an answer.
-        for client in ("4", "14", "reader-n2", "reader-n3"):
-            connection = cluster.open_connection("register", "n2", client)
-            with pytest.raises(Indefinite):
-                await connection.perform("put", "k", 1)
-            await connection.perform("get", "k", None)
-        assert numbers[:4] == [4] * 4
-        assert len({*numbers[4:]}) == 2 and min(numbers[4:]) >= 10
-        both = await begin(Named, "register,set")
-        numbers.clear()
-        for workload in ("register", "set"):
-            connection = both.open_connection(workload, "n2", "4")
-            await connection.perform("get", "k", None)
-        assert len({*numbers}) == 2
-
-    play(scene, monkeypatch)
+    await say(n1=True, n2=False, n3=False)
+    cluster = await begin(Named)
+    numbers.clear()
+    # Client 4 continues as client 14 after an operation without an answer.
+    for client in ("4", "14", "reader-n2", "reader-n3"):
+        connection = cluster.open_connection("register", "n2", client)
+        with pytest.raises(Indefinite):
+            await connection.perform("put", "k", 1)
+        await connection.perform("get", "k", None)
+    assert numbers[:4] == [4] * 4
+    assert len({*numbers[4:]}) == 2 and min(numbers[4:]) >= 10
+    both = await begin(Named, "register,set")
+    numbers.clear()
+    for workload in ("register", "set"):
+        connection = both.open_connection(workload, "n2", "4")
+        await connection.perform("get", "k", None)
+    assert len({*numbers}) == 2
 
 
-def test_a_standby_may_have_no_open_port(monkeypatch: pytest.MonkeyPatch) -> None:
+@scene(play)
+async def test_a_standby_may_have_no_open_port(_: clusters.RunningCluster) -> None:
     class Pair(sunder.Database):
         client = Replicated
         packages = ("pair",)
@@ -276,24 +257,22 @@ def test_a_standby_may_have_no_open_port(monkeypatch: pytest.MonkeyPatch) -> Non
         ready = Programs(system, sunder.Docker(), system.database).build(node, {node: "127.0.0.1"}).ready
         return await ready("127.0.0.1", port)
 
-    async def scene(_: clusters.RunningCluster, say: Any) -> None:
-        system = open_cluster(Pair(), VirtualWorld())
-        assert not await problem(system, "n1")
-        await say(n1=True)
-        await system.begin()
-        assert not await problem(system, "n2")
-        assert "does not accept" in await problem(system, "n1")
-        await say()
-        await until(lambda: not (system.leader_name))
-        assert "does not accept" in await problem(system, "n2")
-
-    play(scene, monkeypatch)
+    system = open_cluster(Pair(), VirtualWorld())
+    assert not await problem(system, "n1")
+    await say(n1=True)
+    await system.begin()
+    assert not await problem(system, "n2")
+    assert "does not accept" in await problem(system, "n1")
+    await say()
+    await until(lambda: not (system.leader_name))
+    assert "does not accept" in await problem(system, "n2")
     assert not any("standbys" in each for each in problems_of(Pair()))
     Pair.client = sunder.Client
     assert any("standbys" in each for each in problems_of(Pair()))
 
 
-def test_a_test_begins_when_a_node_answers_a_read(monkeypatch: pytest.MonkeyPatch) -> None:
+@scene(play)
+async def test_a_test_begins_when_a_node_answers_a_read(_: clusters.RunningCluster) -> None:
     asked: list[str] = []
 
     class Electing(sunder.Client):
@@ -310,10 +289,7 @@ def test_a_test_begins_when_a_node_answers_a_read(monkeypatch: pytest.MonkeyPatc
 
         async def write(self, key: str, value: int) -> None: ...
 
-    async def scene(_: clusters.RunningCluster, say: Any) -> None:
-        await open_cluster(database_of(Electing)(), VirtualWorld()).begin()
-
-    play(scene, monkeypatch)
+    await open_cluster(database_of(Electing)(), VirtualWorld()).begin()
     assert asked == ["n1", "n2", "n3", "n1", "n2"]
 
 
@@ -334,12 +310,10 @@ def test_clients_can_only_follow_a_leader_that_they_can_find(wrong: dict[str, An
         ),
     ],
 )
-def test_a_mistake_in_the_method_leader_is_reported_at_once(
-    kind: type[sunder.Client], said: Any, problem: str, monkeypatch: pytest.MonkeyPatch
+@scene(play)
+async def test_a_mistake_in_the_method_leader_is_reported_at_once(
+    _: clusters.RunningCluster, kind: type[sunder.Client], said: Any, problem: str
 ) -> None:
-    async def scene(_: clusters.RunningCluster, say: Any) -> None:
-        Replicated.says["n1"] = said
-        with pytest.raises(UsageError, match=problem):
-            await open_cluster(database_of(kind)(), VirtualWorld()).begin()
-
-    play(scene, monkeypatch)
+    Replicated.says["n1"] = said
+    with pytest.raises(UsageError, match=problem):
+        await open_cluster(database_of(kind)(), VirtualWorld()).begin()

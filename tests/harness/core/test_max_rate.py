@@ -395,15 +395,6 @@ def test_the_option_takes_max_and_no_other_word() -> None:
 @pytest.mark.slow
 def test_simulated_time_advances_even_if_all_operations_fail_at_once() -> None:
     faults = "- {at: 0.2s, fault: kill, nodes: [n1, n2, n3]}"
-    test = sunder.Test(
-        database=sunder.databases.Dynamo(),
-        world=sunder.Simulator(nodes=3),
-        workload=sunder.workloads.REGISTER,
-        script=sunder.FaultScript(faults),
-        rate=math.inf,
-        time_seconds=2,
-        seed=1,
-    )
-    result = sunder.run(test, runs="runs")
+    result = sunder.run(workload="register", nodes=3, faults=faults, rate="max", time=2, seed=1, runs="runs")
     counts = Counter(op.type for op in of_clients(result))
     assert counts["ok"] > 100 < counts["fail"] < 1_000

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-import msgspec
 import pytest
 
 import sunder
@@ -121,30 +120,8 @@ def test_operations_that_often_fail_without_faults_are_no_outage() -> None:
 def test_the_database_is_not_to_blame_if_clients_cannot_reach_it(
     fault: str, family: str, verdict: Valid
 ) -> None:
-    def event(process: int | str, type: Any, f: str, ms: int, **more: Any) -> Op:
-        return Op(process, type, f, node="n1", time=ms * 1_000_000, **more)
-
-    evidence = {"verified": True, "injected_ns": 1_000_000_000, "verified_ns": 1_000_000_000}
-    about = {"fault": fault, "nodes": ["n1"]}
-    events = [
-        event(0, "invoke", "get", 900),
-        event(0, "ok", "get", 910),
-        event("nemesis", "invoke", fault, 1000, value=about, meta={"family": family}),
-        event("nemesis", "ok", fault, 1001, value=evidence),
-        event(0, "invoke", "get", 1100),
-        event(0, "fail", "get", 3900),
-        event(0, "invoke", "get", 3950),
-        event(0, "ok", "get", 4000),
-    ]
-    header = Header(
-        system="own",
-        nodes=("n1",),
-        families=(family,),
-        guarantees={"outages": {"seconds_max": 1.0}},
-        config={"concurrency": 1},
-    )
-    numbered = [msgspec.structs.replace(op, index=i) for i, op in enumerate(events)]
-    assert Outages().check(History(header, numbered)).valid is verdict
+    reads = [op for ms in range(0, 5000, 10) for op in txn(ms, "r", "fail" if 1000 < ms < 4000 else "ok")]
+    assert with_limit(*reads, f=fault, family=family).valid is verdict
 
 
 def test_it_is_an_outage_if_all_clients_follow_a_leader_that_holds_back_writes() -> None:
@@ -162,12 +139,12 @@ def test_it_is_an_outage_if_all_clients_follow_a_leader_that_holds_back_writes()
     assert (cost["down_seconds"], cost["only"]) == (4.005, "put")
 
 
-def with_limit(*events: Op) -> Verdict:
-    """Judges some events and a kill at 1 s, with a limit of 2 s. Each operation takes no time."""
-    fault = Op("nemesis", "invoke", "kill", value={"nodes": ["n1"]}, meta={"family": "kill"}, time=10**9)
-    injections = [fault, Op("nemesis", "ok", "kill", value={"verified": True}, time=10**9)]
+def with_limit(*events: Op, f: str = "kill", family: str = "kill") -> Verdict:
+    """Judges some events and a fault at 1 s, with a limit of 2 s. Each operation takes no time."""
+    fault = Op("nemesis", "invoke", f, value={"nodes": ["n1"]}, meta={"family": family}, time=10**9)
+    injections = [fault, Op("nemesis", "ok", f, value={"verified": True}, time=10**9)]
     header = Header(
-        world="docker", nodes=("n1",), families=("kill",), guarantees={"outages": {"seconds_max": 2}}
+        world="docker", nodes=("n1",), families=(family,), guarantees={"outages": {"seconds_max": 2}}
     )
     return Outages().check(History(header, sorted([*events, *injections], key=lambda event: event.time)))
 

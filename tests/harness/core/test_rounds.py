@@ -20,7 +20,9 @@ from sunder.workloads import CAS_REGISTER, REGISTER
 from sunder.workloads.keys import generation_of
 
 
-def run(database: sunder.Database, faults: str | Sequence[Any] = (), **more: Any) -> sunder.Result:
+def run(
+    database: sunder.Database, faults: str | Sequence[Any] = (), runs: Path | None = None, **more: Any
+) -> sunder.Result:
     chosen = {"script": sunder.FaultScript(faults)} if isinstance(faults, str) else {"faults": faults}
     usual = {
         "world": sunder.Simulator(nodes=3),
@@ -29,7 +31,7 @@ def run(database: sunder.Database, faults: str | Sequence[Any] = (), **more: Any
         "time_seconds": 12,
         "rate": 50,
     }
-    return sunder.run(sunder.Test(database=database, **usual | chosen | more))
+    return sunder.run(sunder.Test(database=database, **usual | chosen | more), runs=runs)
 
 
 def list_times(result: sunder.Result) -> Sequence[Bounds]:
@@ -278,16 +280,7 @@ RESTART = "[{at: 1s, fault: kill, nodes: n3, for: 1s}, {at: 2.1s, fault: settle}
 
 @pytest.mark.slow
 def test_a_member_that_lags_after_a_round_is_measured_and_drawn(tmp_path: Path) -> None:
-    test = sunder.Test(
-        database=Digested(catch_up_ms=3000),
-        world=sunder.Simulator(nodes=3),
-        workload=REGISTER,
-        script=sunder.FaultScript(RESTART),
-        time_seconds=6,
-        rate=50,
-        seed=1,
-    )
-    result = sunder.run(test, runs=tmp_path)
+    result = run(Digested(catch_up_ms=3000), RESTART, runs=tmp_path, time_seconds=6)
     assert result.verdict == "valid", result
     progress = read_progress(result.checks)
     assert [each.seconds for each in progress["n1"]] == [0, 0]

@@ -210,26 +210,17 @@ def test_an_incomplete_history_is_never_valid(result: Result) -> None:
 
 
 @pytest.mark.parametrize(
-    ("more", "after"),
+    ("options", "faults", "after"),
     [
-        ({}, "anti-entropy"),
-        ({"options": {"read_repair": "off", "hinted_handoff": False}}, "anti-entropy"),
-        ({"options": {"anti_entropy": False}}, "full-read"),
-        ({"options": {"anti_entropy": False, "read_repair": "off"}, "nemesis": "partition,pause"}, "handoff"),
-        ({"options": {"anti_entropy": False, "read_repair": "off"}, "nemesis": "partition,kill"}, "delivery"),
-        (
-            {
-                "options": {"anti_entropy": False, "read_repair": "off", "hinted_handoff": False},
-                "nemesis": "partition",
-            },
-            "delivery",
-        ),
+        ("read_repair=off,hinted_handoff=no", "partition,kill", "anti-entropy"),
+        ("anti_entropy=no", "partition,kill", "full-read"),
+        ("anti_entropy=no,read_repair=off", "partition,pause", "handoff"),
+        ("anti_entropy=no,read_repair=off", "partition,kill", "delivery"),
+        ("anti_entropy=no,read_repair=off,hinted_handoff=no", "partition", "delivery"),
     ],
 )
-def test_convergence_is_guaranteed_after_the_available_repair_mechanism(
-    more: dict[str, object], after: str
-) -> None:
-    assert guarantees(**more)["convergence"]["after"] == after
+def test_convergence_is_guaranteed_after_the_available_repair(options: str, faults: str, after: str) -> None:
+    assert guarantees(options=options, nemesis=faults)["convergence"]["after"] == after
 
 
 def test_lww_mode_guarantees_less_with_different_clocks() -> None:

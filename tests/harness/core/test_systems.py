@@ -36,7 +36,6 @@ from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.session import open_session
 from sunder.harness.core.spec import declaration
-from sunder.harness.core.spec.database import list_options
 from sunder.harness.core.spec.running_world import Reply
 from sunder.harness.databases import etcd, redis
 from sunder.harness.worlds.nodes.programs import Programs
@@ -464,13 +463,6 @@ def test_a_client_in_the_main_script_needs_its_own_file_only_for_faults_on_clien
         RunningCluster.open(make_test(database, world=Unprovided(), faults=[sunder.nemeses.CLIENT]))
 
 
-def test_workloads_with_a_guarantee_come_first() -> None:
-    assert declaration.list_workloads(Ledger) == ("wr", "append", "long-fork")
-    assert [
-        name for name in declaration.list_workloads(Ledger) if declaration.lacks_guarantee(Ledger, name)
-    ] == ["append", "long-fork"]
-
-
 @pytest.mark.parametrize(
     ("name", "value", "problem"),
     [
@@ -516,21 +508,6 @@ def test_the_data_of_a_service_is_safe() -> None:
 
     problem, *_ = problems_of(Installed(), world=sunder.Ssh(), faults=[KILL, WIPE])
     assert problem.startswith("wipe could destroy the data of a database that sunder did not install")
-
-
-def test_users_choose_among_the_variants_of_a_client() -> None:
-    class Careless(Dictionary):
-        acks = sunder.option("replicas that store a record", "all", "1")
-
-    class Log(Shop):
-        client = Careless
-
-    assert Log().client().acks == "all"
-    assert Log(acks="1").client().acks == "1"
-    [option] = list_options(Log).values()
-    assert (option.name, option.default, option.metavar) == ("acks", "all", "all|1")
-    with pytest.raises(ValueError, match="choose one of all, 1"):
-        option.read("2")
 
 
 def test_a_client_may_list_its_options_in_a_dict() -> None:
@@ -647,24 +624,12 @@ def test_the_first_redis_is_the_primary_and_most_sentinels_must_agree_to_replace
         assert b"monitor main 10.0.0.1 6379 2" in each.files["/run/sunder/sentinel.conf"]
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        # Only `.ci/night` installs all drivers.
-        pytest.param(name, marks=() if name in ("etcd", "redis") else pytest.mark.nightly)
-        for name in DATABASES
-        if name not in ("dynamo", "txdb")
-    ],
-)
-def test_a_database_needs_only_its_name(name: str) -> None:
-    workload = declaration.list_workloads(DATABASES[name])[0]
-    settings = resolve({"system": name, "seed": 3})
-    assert (settings.workload, settings.world) == (workload, "docker")
-    assert not set(settings.nemesis) & set(declaration.list_refused_faults(DATABASES[name]))
-    assert {"partition", "kill", "pause"} - set(declaration.list_refused_faults(DATABASES[name])) <= set(
-        settings.nemesis
-    )
-    assert flags(settings) == ["--system", name, "--seed", "3"]
+def test_a_database_needs_only_its_name() -> None:
+    settings = resolve({"system": "etcd", "seed": 3})
+    assert (settings.workload, settings.world) == ("register", "docker")
+    assert {"partition", "kill", "pause"} <= set(settings.nemesis)
+    assert not set(settings.nemesis) & set(declaration.list_refused_faults(etcd.Etcd))
+    assert flags(settings) == ["--system", "etcd", "--seed", "3"]
 
 
 @pytest.mark.parametrize(

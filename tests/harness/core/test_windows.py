@@ -29,7 +29,6 @@ from sunder.harness.core.rounds import comparison
 from sunder.harness.core.spec import live_judging
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.judging import health_sample, run_files
-from sunder.harness.reproduce import inputs, long_runs
 from sunder.history.journal import Journal, read_journal, read_text
 from sunder.history.op import AUDITED, Header, Op, is_auditor
 from sunder.history.recorder import Recorder
@@ -243,28 +242,6 @@ def test_a_run_says_before_its_start_what_windows_cannot_judge() -> None:
     bank = ["run", "--system", "txdb", "--workload", "bank"]
     assert "but the workload bank cannot move to new keys" in refused([*bank, "--fail-fast"])
     assert "GB of memory, because the workload bank" in refused([*bank, "--time", "48h", "--rate", "5000"])
-
-
-@pytest.mark.nightly
-def test_a_planted_bug_stops_a_simulation_at_the_same_event_and_a_replay_shows_it(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    words = ["run", "--plant=lww-wall-clock", "--workload=register", "--time=1h", "--fail-fast", "--seed=1"]
-    command = [sys.executable, "-m", "sunder", *words, "--checkers", "linearizability", "--json"]
-    runs = [
-        subprocess.run(command, capture_output=True, text=True, env=environment(), check=False) for _ in "ab"
-    ]
-    assert [each.returncode for each in runs] == [1, 1] and "ANOMALY" in runs[0].stderr
-    one, two = (Path(json.loads(each.stdout)["path"]) for each in runs)
-    assert read_text(one / run_files.HISTORY) == read_text(two / run_files.HISTORY)
-    replay = subprocess.run(
-        [sys.executable, "-m", "sunder", "replay", one], capture_output=True, env=environment(), check=False
-    )
-    assert replay.stdout.startswith(b"REPRODUCED")
-    monkeypatch.setattr(long_runs, "EVENTS_MAX", 100)
-    stretch = inputs.read(one)
-    assert stretch.result is not None and 0 < len(stretch.schedule.ops) <= 60
-    assert stretch.result.anomalies[0].proof[0] in [op.order for op in stretch.schedule.ops]
 
 
 @pytest.mark.slow

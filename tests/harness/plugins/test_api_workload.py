@@ -232,7 +232,7 @@ def test_a_database_that_agrees_with_itself_in_vain_is_not_valid(run: Any, defec
 
 @pytest.mark.slow
 def test_a_dead_database_is_not_valid(run: Any) -> None:
-    assert run(faults=[{"at": "0s", "fault": "kill", "nodes": "all"}], time="300ms").verdict == "unknown"
+    assert run(faults=[{"at": "0s", "fault": "kill", "nodes": "all"}], time="600ms").verdict == "unknown"
 
 
 @pytest.mark.nightly

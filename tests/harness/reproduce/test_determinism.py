@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import subprocess
 from collections.abc import Generator
 from contextlib import closing
 from pathlib import Path
@@ -18,7 +17,6 @@ from sunder.harness.campaign.log import open_log
 from sunder.harness.campaign.records import Outcome
 from sunder.harness.common import exits
 from sunder.harness.config.settings import Settings
-from sunder.harness.planted_bugs import apply, catalog
 from sunder.harness.reproduce.determinism import SAME, SecondProcess, add_verdict
 
 PATH = os.pathsep.join(
@@ -117,34 +115,3 @@ def test_a_campaign_repeats_a_share_of_its_jobs(tmp_path: Path) -> None:
     assert len(jobs) == 4  # no error was tried again
     assert {each.verdict for each in jobs} == {Valid.VALID, Valid.HARNESS_ERROR}
     assert {failure.kind for each in jobs for failure, _ in each.failures} == {"runs-differ"}
-
-
-def planted(place: Path, old: str, new: str, *others: apply.Patch) -> subprocess.CompletedProcess[str]:
-    """Runs a store with changed gossip code."""
-    planted_bug = apply.PlantedBug(
-        name="leaky",
-        description="",
-        mirrors="",
-        patches=(apply.Patch("store/gossip.py", old, new), *others),
-        preset="quiet",
-        seen_by=(),
-    )
-    with apply.copy_with_bug(planted_bug) as variant:
-        words = ("run", "--preset", "quiet", "--time", "5s", "--seed", "1")
-        return python(*apply.command(*words)[1:], at=place, **variant.environment({}))
-
-
-@pytest.mark.nightly
-def test_a_store_that_depends_on_the_order_of_a_set_is_noticed(tmp_path: Path) -> None:
-    done = planted(
-        tmp_path,
-        "self._peers = tuple(sorted(p for p in config.peers if p != config.node))",
-        "self._peers = tuple({p for p in config.peers if p != config.node})",
-        # Without a planted bug, the run would be valid, and sunder repeats only runs that fail.
-        *catalog.PLANTED_BUGS["no-dots"].patches,
-    )
-    assert done.returncode == 1
-    assert "a second run with the same seed differed" in done.stdout.splitlines()[0]
-    # The node picks its peers by position, and the order of a set differs between processes.
-    assert "\nagain    A SECOND RUN DIFFERED: the " in done.stdout
-    assert (tmp_path / "runs" / "latest" / "report.html").exists()

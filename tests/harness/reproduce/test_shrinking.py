@@ -5,7 +5,9 @@ from __future__ import annotations
 import ast
 import json
 import re
+from collections import defaultdict
 from pathlib import Path
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -16,6 +18,7 @@ import sunder
 from sunder.harness.core import execution
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
+from sunder.harness.reproduce import shrinking
 from sunder.harness.reproduce.emitting import TEST, in_docstring
 from sunder.harness.reproduce.regression import replay_in_test
 
@@ -72,33 +75,31 @@ def test_an_unwritable_test_file_is_reported_before_shrinking(tmp_path: Path, th
     ],
 )
 def test_an_emitted_test_contains_foreign_values_only_as_data(said: str) -> None:
-    text = TEST.format(
-        message=in_docstring(f"{said}."),
-        world="in containers",
-        title=in_docstring(said),
-        seed=1,
-        planted=in_docstring(f", with {said}"),
-        left=1,
-        total=1,
-        attempts=1,
-        schedule={},
-        slug="a",
-        patch="",
-        failure=("c", "k", said),
-        failures="failures",
-        arguments="",
-        **dict.fromkeys(("rate", "inputs"), ""),
-    )
+    fields = dict.fromkeys(("message", "title", "planted"), in_docstring(f"{said}."))
+    code = {"schedule": {}, "slug": "a", "failure": ("c", "k", said), "failures": "failures"}
+    text = TEST.format_map(defaultdict(str, fields | code))
     kinds = [type(node).__name__ for node in ast.parse(text.encode()).body]
     assert kinds == ["Expr", "ImportFrom", "Assign", "FunctionDef"]
 
 
-@pytest.mark.slow
-def test_an_interrupt_before_the_first_confirmed_step_is_reported(
-    alone: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture
+def red(alone: Path) -> sunder.Result:
     faults = "- {at: 0.5s, fault: partition, between: [[n1], [n2, n3, n4, n5]]}"
-    sunder.run(time="1s", seed=1, faults=faults, convergence_max="1ms", runs="runs")
+    return sunder.run(time="1s", seed=1, faults=faults, convergence_max="1ms", runs="runs")
+
+
+@pytest.mark.usefixtures("red")
+def test_an_interrupt_before_the_first_confirmed_step_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "w=9 answers cannot come" in refused(["shrink", "runs/latest", "--option", "w=9"])
     monkeypatch.setattr(execution, "run", Mock(side_effect=KeyboardInterrupt))
     assert "before a smaller schedule was confirmed" in printed(["shrink", "runs/latest"], 130).err
+
+
+def test_a_run_that_kept_its_size_is_not_called_shrunk(
+    red: sunder.Result, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def give_up(source: Any, *_: Any) -> Any:
+        return source.settings, shrinking.Shrunk(schedule=source.schedule, attempts=3, result=red)
+
+    monkeypatch.setattr(shrinking, "shrink", give_up)
+    assert "NOT SHRUNK" in printed(["shrink", "runs/latest"], 2).out

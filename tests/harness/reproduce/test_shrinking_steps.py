@@ -146,6 +146,7 @@ def test_every_world_removes_all_that_is_not_needed(monkeypatch: pytest.MonkeyPa
     assert [each.fault for each in found.schedule.faults] == [Partition("halves", (("n1", "n3"),))]
     assert found.schedule.end == found.schedule.ops[-1].time, "nothing happens after the last event"
     assert found.minimal and len(found.instead) == 3 and all(found.instead)
+    assert found.schedule.pins is None and not found.is_rare
 
 
 def test_the_simulator_runs_no_candidate_twice(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -349,11 +350,6 @@ def test_a_rare_failure_gets_the_pins_that_it_needs_and_keeps_them_in_its_test(
     written = runpy.run_path(str(tmp_path / "test_it.py"))["SCHEDULE"] | {"world": "lockstep"}
     written["config"] = {"workload": "register"}
     assert inputs.of_schedule(written).pace("lockstep").pins == found.schedule.pins
-
-
-def test_a_frequent_failure_gets_no_pins(monkeypatch: pytest.MonkeyPatch) -> None:
-    found = shrink_while(monkeypatch, four_and_a_kill, "lockstep")
-    assert found.schedule.pins is None and not found.is_rare
 
 
 def test_sunder_says_if_a_failure_stays_rare(monkeypatch: pytest.MonkeyPatch) -> None:
