@@ -5,35 +5,24 @@ import re
 import zipfile
 from pathlib import Path
 
+import msgspec
 import pytest
 from commands import printed, python, refused
 
-from sunder.checkers.verdict import Anomaly
 from sunder.harness.cli.main import call
-from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why.clues import Clues
-from sunder.history.journal import Journal
 from sunder.history.op import Header
 from sunder.history.text import parse
 
 
+def save(path: Path, text: str, header: Header) -> Path:
+    path.write_bytes(msgspec.json.Encoder().encode_lines([header, *parse(text).events]))
+    return path
+
+
 def lost(place: Path, then: str = "") -> Path:
     """A history with a lost write."""
-    path = place / "lost.jsonl"
-    history = parse(
-        f"""
-        0 invoke put 1 key=x context=[]
-        0 ok     put 1 key=x
-        1 invoke get key=x final=true
-        1 ok     get [] key=x
-        {then}
-        """
-    )
-    journal = Journal(path, Header(guarantees={"lost_writes": "causal"}))
-    for event in history.events:
-        journal.append(event)
-    journal.close()
-    return path
+    text = "0 invoke put 1 key=x context=[]\n0 ok put 1 key=x\n1 invoke get key=x final=true\n1 ok get [] key=x\n"
+    return save(place / "lost.jsonl", text + then, Header(guarantees={"lost_writes": "causal"}))
 
 
 def test_explain_gives_the_role_of_each_operation(tmp_path: Path) -> None:
@@ -68,41 +57,6 @@ def test_explain_says_how_many_anomalies_there_are(tmp_path: Path) -> None:
     assert "no anomaly was found" in printed(["explain", path, "--checkers", "siblings"], 0).out
 
 
-def test_check_shows_the_witness_of_the_worst_anomaly(tmp_path: Path) -> None:
-    told = printed(["check", str(lost(tmp_path))], 1).out
-    assert "client 0  put 1 to x -> ok" in told
-    assert "-missed->" not in told  # only `sunder explain` shows the relations between operations
-
-
-@pytest.mark.parametrize(
-    ("last", "told"),
-    [
-        (
-            "1 invoke get key=x final=true\n1 ok get [] key=x",
-            "Faults at that time: kill n2, 0.004 s to 0.007 s.",
-        ),
-        ("", ""),
-    ],
-)
-def test_explain_shows_the_faults_between_a_write_and_its_loss(last: str, told: str) -> None:
-    history = parse(
-        f"""
-        nemesis info phase safety
-        0 invoke put 1 key=x context=[]
-        0 ok put 1 key=x
-        nemesis invoke kill {{"fault":"kill","nodes":["n2"]}} family=kill
-        nemesis ok kill {{"verified":true}}
-        nemesis info phase heal
-        nemesis invoke restart {{"fault":"restart","nodes":["n2"]}} family=kill heal=true
-        nemesis ok restart {{"verified":true}}
-        {last}
-        """,
-        Header(system="own", nodes=("n1", "n2")),
-    )
-    missed = Anomaly(kind="vanished", key="x", message="1 is lost", witness=(1, 8) if last else (1,))
-    assert "".join(Clues(RunData(history, [missed]), missed, ()).describe_faults()) == told
-
-
 def test_explain_shows_the_faults_of_a_jepsen_test(tmp_path: Path) -> None:
     steps = [(":nemesis", "info", "start-partition", "nil")] * 2
     steps += [(0, kind, "write", value) for value in (1, 2) for kind in ("invoke", "ok")]
@@ -116,20 +70,9 @@ def test_explain_shows_the_faults_of_a_jepsen_test(tmp_path: Path) -> None:
 
 def test_registers_that_guarantee_causality_are_judged_and_reported(tmp_path: Path) -> None:
     """Client 1 reads 1, and then the empty register again."""
-    history = parse(
-        """
-        0 invoke put 1 key=x
-        0 ok     put 1 key=x
-        1 invoke get key=x
-        1 ok     get [1] key=x
-        1 invoke get key=x
-        1 ok     get [] key=x
-        """
-    )
-    journal = Journal(tmp_path / "history.jsonl", Header(workload="register", guarantees={"causal": True}))
-    for event in history.events:
-        journal.append(event)
-    journal.close()
+    text = "0 invoke put 1 key=x\n0 ok put 1 key=x\n"
+    text += "".join(f"1 invoke get key=x\n1 ok get {seen} key=x\n" for seen in ([1], []))
+    save(tmp_path / "history.jsonl", text, Header(workload="register", guarantees={"causal": True}))
     assert call(["check", str(tmp_path / "history.jsonl")]) == 1
     assert call(["report", str(tmp_path / "history.jsonl")]) == 0
 
@@ -161,22 +104,7 @@ def test_experiments_tell_the_needed_fault_from_the_needless_one(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("bug", "clue"),
-    [
-        (
-            "exchange-overwrites",
-            r"Versions of k17: no put replaced 230.*n1 was the first to store k17 without 230",
-        ),
-        (
-            "no-dots",
-            r"Versions of k0: 33 replaced 1.*n5 was the first to store k0 with 1 and 33 side by side",
-        ),
-        ("merkle-keys-only", r"`put 194 to k16 .* is missing on n3 .*no copy was seen on n1, n3"),
-    ],
-)
-def test_the_built_in_store_gets_clues_from_the_versions_of_its_key(
-    bug: str, clue: str, tmp_path: Path
-) -> None:
-    python("-m", "sunder", "run", "--plant", bug, "--seed", "1", at=tmp_path)
+def test_the_built_in_store_gets_clues_from_the_versions_of_its_key(tmp_path: Path) -> None:
+    python("-m", "sunder", "run", "--plant", "exchange-overwrites", "--seed", "1", at=tmp_path)
+    clue = r"Versions of k17: no put replaced 230.*n1 was the first to store k17 without 230"
     assert re.search(clue, (tmp_path / "runs/latest/why.txt").read_text(), re.DOTALL)

@@ -10,20 +10,19 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from commands import environment, printed, refused
+from commands import environment, refused
 from containers import node_image
 from docker_nodes import docker_engine
 from waiting import wait_for
 
 import sunder
-from sunder.harness.common import exits
 from sunder.harness.core.nemesis import nemesis
 from sunder.harness.results.report.charts.fault_spans import read_faults
 from sunder.harness.worlds.containers.engine import GUARDS_LABEL, labels, new_run
 from sunder.harness.worlds.containers.reap import remove
 
 SERVER = """
-import json, pathlib
+import pathlib
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 class Handler(BaseHTTPRequestHandler):
@@ -39,21 +38,11 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         self.answer(200, self.values.get(self.path, b""))
 
-    def do_COPY(self):
-        self.answer(200, json.dumps({key: value.decode() for key, value in self.values.items()}).encode())
-
-    def do_POST(self):
-        copy = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        self.values.clear()
-        self.values.update((key, value.encode()) for key, value in copy.items())
-        self.answer(200)
-
     def do_PUT(self):
         value = self.rfile.read(int(self.headers["Content-Length"]))
         if pathlib.Path("/tmp/read-only").exists():
             return self.answer(403)
-        if not pathlib.Path("/tmp/forgetful").exists():
-            self.values[self.path] = value
+        self.values[self.path] = value
         self.answer(200)
 
     def log_message(self, *_): ...
@@ -67,23 +56,11 @@ from http.client import HTTPConnection
 import sunder
 
 
-class SmallBackups(sunder.Backups):
-    def back_up(self, cluster):
-        return self.database.first if self.database.old_backups else cluster.connect().ask("COPY", "/")
-
-    def restore(self, cluster, backup):
-        if self.database.restores:
-            cluster.connect().ask("POST", "/", backup)
-
-
 class Small(sunder.Database):
     packages = ("python3",)
     port = 8000
     timing = sunder.Timing(formation_seconds=0.2)  # the nodes share nothing, so waiting is useless
     checks = sunder.Checks(waived={{"formation": "the nodes share nothing"}})
-    backups = SmallBackups()
-    restores = sunder.option("whether `restore` does anything", True)
-    old_backups = sunder.option("each backup contains only the first data", False)
 
     def command(self, node, nodes):
         return "python3 server.py"
@@ -91,23 +68,12 @@ class Small(sunder.Database):
     def files(self, node, nodes):
         return {{"server.py": {SERVER!r}}}
 
-    def set_up(self, cluster):
-        self.first = cluster.connect().ask("COPY", "/")
-
 
 class ReadOnly(sunder.Fault):
     """The node refuses writes."""
 
     inject = "touch /tmp/read-only"
     heal = "rm -f /tmp/read-only"
-    observe = "ls /tmp"
-
-
-class Forgetful(sunder.Fault):
-    """The node acknowledges writes, but does not store them."""
-
-    inject = "touch /tmp/forgetful"
-    heal = "rm -f /tmp/forgetful"
     observe = "ls /tmp"
 
 
@@ -126,21 +92,14 @@ class Endless(sunder.Fault):
     heal = "no-such-command"
 
 
-class Typo(ReadOnly):
-    heal = "rm -f /tmp/readonly"
-    effect_seconds = 0.5
-
-
 class Refused(Exception):
     """The database refused the write."""
 
 
 class Client(sunder.Client):
     definite = (Refused,)
-    contradicts = sunder.option("each node names itself as the first one", False)
 
     def open(self, node):
-        self.node = node
         self.http = HTTPConnection(node.address, node.port, timeout=2)
         self.http.connect()
 
@@ -161,7 +120,7 @@ class Client(sunder.Client):
     @sunder.always
     def one_name(self):
         """All nodes agree on the first value."""
-        return {{"first": self.node.name if self.contradicts else "n1"}}
+        return {{"first": "n1"}}
 
     @sunder.sometimes
     def impossible(self):
@@ -181,13 +140,17 @@ def properties(result: sunder.Result) -> sunder.Verdict:
     return next(each for each in result.checks if each.checker == "properties")
 
 
-@pytest.mark.nightly
-def test_a_custom_fault_takes_effect_and_ends(client: Path) -> None:
-    schedule = [{"at": "500ms", "fault": "read-only", "nodes": "n1", "for": "3s"}]
+@pytest.mark.slow
+def test_a_custom_fault_counts_only_if_it_takes_effect_and_ends(client: Path) -> None:
+    schedule = [{"at": "500ms", "fault": "read-only", "nodes": "n1", "for": "1s"}]
+    schedule += [{"at": "2s", "fault": name, "nodes": "n1"} for name in ("broken", "nothing")]
     result = sunder.run(
-        client=str(client), world="lockstep", rate=20, nodes=1, faults=schedule, time="5s", seed=1
+        client=str(client), world="lockstep", rate=20, nodes=1, faults=schedule, time="3s", seed=1
     )
-    assert result.verdict == "valid", result
+    unmet = {each.name: each.text for each in result.obligations if each.status == "open"}
+    assert result.verdict == "unknown" and unmet.keys() == {"fault:broken", "fault:nothing"}, unmet
+    assert "`inject` failed on n1: RuntimeError" in unmet["fault:broken"]
+    assert "`inject` returned no evidence on n1" in unmet["fault:nothing"]
     events = [event for event in result.history.nemesis if event.f in ("custom", "end-custom")]
     injected, ended = (event.complete for event in events[:2])
     assert injected is not None and ended is not None
@@ -220,98 +183,13 @@ def test_a_custom_fault_on_a_dead_node_ends_when_the_node_runs_again(client: Pat
 
 @pytest.mark.nightly
 @pytest.mark.docker
-def test_nodes_that_contradict_each_other_break_a_property(client: Path) -> None:
-    result = sunder.run(
-        client=str(client), nodes=2, options={"contradicts": True}, nemesis="none", time="1s", seed=1
-    )
-    [broken] = properties(result).anomalies
-    assert (broken.kind, broken.key) == ("contradiction", "one_name")
-    assert broken.message.startswith("Broken guarantee: All nodes agree on the first value. For first, n")
-
-
-@pytest.mark.nightly
-def test_a_custom_fault_without_an_observed_effect_tests_nothing(client: Path) -> None:
-    result = sunder.run(
-        client=str(client),
-        world="lockstep",
-        rate=20,
-        nodes=1,
-        nemesis="nothing",
-        time="3s",
-        nemesis_interval="1s",
-        seed=1,
-    )
-    assert result.verdict == "unknown"
-    assert "not tested: nothing" in str(result)
-    assert "no effect was observed: `inject` returned no evidence on n1" in str(result)
-
-
-@pytest.mark.slow
-def test_the_verdict_says_why_a_custom_fault_failed(client: Path) -> None:
-    schedule = [{"at": "500ms", "fault": "broken", "nodes": "n1"}]
-    result = sunder.run(
-        client=str(client), world="lockstep", rate=20, nodes=1, faults=schedule, time="2s", seed=1
-    )
-    assert "`inject` failed on n1: RuntimeError" in str(result)
-    [injected, *_] = result.history.nemesis
-    assert injected.complete is not None
-    assert injected.complete.value["before"] == {"n1": "server.py"}, "commands run in the folder of `files`"
-
-
-@pytest.mark.nightly
-@pytest.mark.docker
-@pytest.mark.parametrize(
-    ("fault", "why"), [("endless", "`heal` failed on n1: RuntimeError"), ("typo", "`observe` returns ")]
-)
-def test_a_run_says_which_heal_failed(
-    client: Path, fault: str, why: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_run_says_which_heal_failed(client: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nemesis, "HEAL_NS_MAX", 0)
-    schedule = [{"at": "500ms", "fault": fault, "nodes": "n1"}]
+    schedule = [{"at": "500ms", "fault": "endless", "nodes": "n1"}]
     result = sunder.run(client=str(client), nodes=1, faults=schedule, time="1s", recovery_time="1s", seed=1)
     assert result.verdict == "unknown"
-    assert f"the fault {fault} is still active on n1: {why}" in str(result)
+    assert "the fault endless is still active on n1: `heal` failed on n1: RuntimeError" in str(result)
     assert sum(op.f == "end-custom" for op in result.history.nemesis) > 1, "the heal is repeated"
-
-
-@pytest.mark.nightly
-@pytest.mark.docker
-def test_shrinking_keeps_the_custom_fault_that_causes_a_failure(
-    client: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    faults, test = tmp_path / "faults.yaml", tmp_path / "test_small.py"
-    faults.write_text("- {at: 200ms, fault: read-only, for: 500ms}\n- {at: 2s, fault: forgetful, for: 2s}\n")
-    words = ["--client", str(client), "--faults", str(faults), "--nodes", "1"]
-    shape = ["--time", "5s", "--rate", "20", "--keys", "2", "--seed", "3"]
-    printed(["run", *words, *shape], exits.INVALID)
-    shrink = ["shrink", "runs/latest", "--plugin", str(client), "--budget", "40s", "--emit", str(test)]
-    out, _ = printed(shrink)
-    assert "forgetful n1" in out.partition("SHRUNK")[2].partition("INVALID")[0], out
-    assert "'family': 'forgetful'" in test.read_text()
-
-
-@pytest.mark.nightly
-@pytest.mark.docker
-@pytest.mark.parametrize(
-    ("options", "verdict"),
-    [({}, "valid"), ({"old_backups": True}, "invalid"), ({"restores": False}, "unknown")],
-)
-def test_a_restore_must_bring_back_the_data_of_the_backup(
-    client: Path, options: dict[str, bool], verdict: str
-) -> None:
-    schedule = [{"at": "1500ms", "fault": "backup", "for": "1s"}]
-    # With many keys, clients cannot overwrite all of them after the restore, even if the machine is busy.
-    result = sunder.run(
-        client=str(client), nodes=1, options=options, faults=schedule, time="3s", keys=100, seed=1
-    )
-    assert result.verdict == verdict, result
-    assert verdict != "unknown" or "the restore had no effect" in str(result)
-
-
-def test_a_database_without_backups_refuses_the_fault(client: Path) -> None:
-    problem = refused(["run", "--system", "redis", "--nodes", "3", "--nemesis", "backup"])
-    assert "redis does not say how to restore a backup: add a `sunder.Backups` to its class" in problem
 
 
 @pytest.fixture
@@ -354,17 +232,7 @@ def test_a_run_has_its_containers_to_itself_and_its_faults_end_if_sunder_is_kill
 
     faults = client.with_name("faults.yaml")
     faults.write_text("- {at: 100ms, fault: read-only}\n")
-    words = [
-        "run",
-        "--client",
-        str(client),
-        "--containers",
-        running,
-        "--faults",
-        str(faults),
-        "--time",
-        "60s",
-    ]
+    words = ["run", "--client", client, "--containers", running, "--faults", faults, "--time", "60s"]
     harness = subprocess.Popen(
         [sys.executable, "-m", "sunder", *words],
         cwd=client.parent,

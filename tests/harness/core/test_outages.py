@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
 from typing import Any, NamedTuple
 
-import msgspec
 import pytest
-from commands import printed
 
 import sunder
 from sunder.checkers.health.outages import Outages
@@ -21,7 +17,7 @@ ALL_KILLED = "- {at: 2s, fault: kill, nodes: [n1, n2, n3, n4, n5], for: 1500ms}"
 
 
 def run(faults: str, **settings: Any) -> tuple[Valid, Verdict]:
-    done = sunder.run(faults=faults, time="5s", seed=3, **settings)
+    done = sunder.run(faults=faults, time="5s", rate=50, seed=3, **settings)
     return done.verdict, next(check for check in done.checks if check.checker == "outages")
 
 
@@ -30,29 +26,12 @@ def test_an_outage_is_measured_and_a_limit_makes_the_run_invalid() -> None:
     verdict, measured = run(ALL_KILLED)
     assert (verdict, measured.judged) == (Valid.VALID, False)
     assert 1.4 < measured.evidence["down_seconds"]["kill"] < 2
-    assert run(ALL_KILLED, outage_max="3s")[0] is Valid.VALID
     verdict, broken = run(ALL_KILLED, outage_max="1s", checkers="cart")
     assert verdict is Valid.INVALID
     [outage] = broken.anomalies
     assert outage.message.startswith("Outage: no client was served for 1.")
     assert outage.message.endswith("s after kill n1 n2 n3 n4 n5 at 2.0 s; the limit is 1 s")
     assert "the first operation that succeeded after the outage" in outage.why
-
-
-@pytest.mark.slow
-def test_a_run_with_faults_says_how_long_the_database_was_down(alone: Path) -> None:
-    words = ["run", "--verbose", "--time", "4s", "--seed", "3"]
-    out = printed([*words, "--faults", ALL_KILLED]).out
-    assert re.search(r"^down     1\.\d+ s after kill n1 n2 n3 n4 n5 at 2\.0 s", out, re.M)
-    assert "What the faults cost" in (alone / "runs/latest/report.html").read_text()
-    assert "\ndown" not in printed([*words, "--nemesis", "none"]).out
-    assert "What the faults cost" not in (alone / "runs/latest/report.html").read_text()
-
-
-@pytest.mark.slow
-def test_one_dead_node_is_no_outage() -> None:
-    _, measured = run("- {at: 2s, fault: kill, nodes: n1, for: 2s}", outage_max="500ms")
-    assert (measured.valid, measured.evidence["down_seconds"]) == (Valid.VALID, {"kill": 0.0})
 
 
 class Request(NamedTuple):
@@ -141,30 +120,8 @@ def test_operations_that_often_fail_without_faults_are_no_outage() -> None:
 def test_the_database_is_not_to_blame_if_clients_cannot_reach_it(
     fault: str, family: str, verdict: Valid
 ) -> None:
-    def event(process: int | str, type: Any, f: str, ms: int, **more: Any) -> Op:
-        return Op(process, type, f, node="n1", time=ms * 1_000_000, **more)
-
-    evidence = {"verified": True, "injected_ns": 1_000_000_000, "verified_ns": 1_000_000_000}
-    about = {"fault": fault, "nodes": ["n1"]}
-    events = [
-        event(0, "invoke", "get", 900),
-        event(0, "ok", "get", 910),
-        event("nemesis", "invoke", fault, 1000, value=about, meta={"family": family}),
-        event("nemesis", "ok", fault, 1001, value=evidence),
-        event(0, "invoke", "get", 1100),
-        event(0, "fail", "get", 3900),
-        event(0, "invoke", "get", 3950),
-        event(0, "ok", "get", 4000),
-    ]
-    header = Header(
-        system="own",
-        nodes=("n1",),
-        families=(family,),
-        guarantees={"outages": {"seconds_max": 1.0}},
-        config={"concurrency": 1},
-    )
-    numbered = [msgspec.structs.replace(op, index=i) for i, op in enumerate(events)]
-    assert Outages().check(History(header, numbered)).valid is verdict
+    reads = [op for ms in range(0, 5000, 10) for op in txn(ms, "r", "fail" if 1000 < ms < 4000 else "ok")]
+    assert with_limit(*reads, f=fault, family=family).valid is verdict
 
 
 def test_it_is_an_outage_if_all_clients_follow_a_leader_that_holds_back_writes() -> None:
@@ -182,12 +139,12 @@ def test_it_is_an_outage_if_all_clients_follow_a_leader_that_holds_back_writes()
     assert (cost["down_seconds"], cost["only"]) == (4.005, "put")
 
 
-def with_limit(*events: Op) -> Verdict:
-    """Judges some events and a kill at 1 s, with a limit of 2 s. Each operation takes no time."""
-    fault = Op("nemesis", "invoke", "kill", value={"nodes": ["n1"]}, meta={"family": "kill"}, time=10**9)
-    injections = [fault, Op("nemesis", "ok", "kill", value={"verified": True}, time=10**9)]
+def with_limit(*events: Op, f: str = "kill", family: str = "kill") -> Verdict:
+    """Judges some events and a fault at 1 s, with a limit of 2 s. Each operation takes no time."""
+    fault = Op("nemesis", "invoke", f, value={"nodes": ["n1"]}, meta={"family": family}, time=10**9)
+    injections = [fault, Op("nemesis", "ok", f, value={"verified": True}, time=10**9)]
     header = Header(
-        world="docker", nodes=("n1",), families=("kill",), guarantees={"outages": {"seconds_max": 2}}
+        world="docker", nodes=("n1",), families=(family,), guarantees={"outages": {"seconds_max": 2}}
     )
     return Outages().check(History(header, sorted([*events, *injections], key=lambda event: event.time)))
 

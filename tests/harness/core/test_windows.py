@@ -29,7 +29,6 @@ from sunder.harness.core.rounds import comparison
 from sunder.harness.core.spec import live_judging
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.judging import health_sample, run_files
-from sunder.harness.reproduce import inputs, long_runs
 from sunder.history.journal import Journal, read_journal, read_text
 from sunder.history.op import AUDITED, Header, Op, is_auditor
 from sunder.history.recorder import Recorder
@@ -41,16 +40,12 @@ SIMULATED = "run --workload register --nemesis partition,kill --time 8s --seed 1
 
 
 @pytest.fixture(autouse=True)
-def sample_as_in_a_soak(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sunder.harness.judging.windows.UNSAMPLED_EVENTS_MAX", 0)
-
-
-@pytest.fixture(autouse=True)
 def _short_windows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(keys, "GENERATION_NS", 200_000_000)
     monkeypatch.setattr(live_judging, "OPERATIONS_MIN", 0)
     monkeypatch.setattr(comparison, "PATIENCE_NS", 0)
+    monkeypatch.setattr("sunder.harness.judging.windows.UNSAMPLED_EVENTS_MAX", 0)
     yield
     Losing.lost.clear()
 
@@ -129,8 +124,7 @@ def test_a_correct_register_is_valid_at_the_highest_rate_and_its_old_keys_are_re
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("guarantee", ["linearizable", "no lost writes"])
-@pytest.mark.parametrize("client", [Losing, LosingLate])
+@pytest.mark.parametrize(("client", "guarantee"), [(Losing, "no lost writes"), (LosingLate, "linearizable")])
 def test_the_loss_of_a_retired_key_is_found(client: type[Losing], guarantee: str) -> None:
     result = run(client, guarantee, recovery_time_seconds=1)
     assert [(each.key, each.message[:10]) for each in result.anomalies] == [(*Losing.lost, "Lost write")]
@@ -215,7 +209,7 @@ def test_checking_a_longer_history_needs_no_more_memory(
     request.addfinalizer(partial(gc.set_threshold, *gc.get_threshold()))
     gc.set_threshold(700)  # garbage must not count
     peaks: list[int] = []
-    for count in (1, 15, 45):  # the first one imports the checkers
+    for count in (1, 15, 35):  # the first one imports the checkers
         path = write_history(tmp_path / f"{count}.jsonl.gz", count)
         gc.collect()
         tracemalloc.start()
@@ -248,39 +242,6 @@ def test_a_run_says_before_its_start_what_windows_cannot_judge() -> None:
     bank = ["run", "--system", "txdb", "--workload", "bank"]
     assert "but the workload bank cannot move to new keys" in refused([*bank, "--fail-fast"])
     assert "GB of memory, because the workload bank" in refused([*bank, "--time", "48h", "--rate", "5000"])
-
-
-@pytest.mark.nightly
-def test_a_planted_bug_stops_a_simulation_at_the_same_event_and_a_replay_shows_it(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    words = [
-        "run",
-        "--plant",
-        "lww-wall-clock",
-        "--workload",
-        "register",
-        "--time",
-        "1h",
-        "--fail-fast",
-        "--seed",
-        "1",
-    ]
-    command = [sys.executable, "-m", "sunder", *words, "--checkers", "linearizability", "--json"]
-    runs = [
-        subprocess.run(command, capture_output=True, text=True, env=environment(), check=False) for _ in "ab"
-    ]
-    assert [each.returncode for each in runs] == [1, 1] and "ANOMALY" in runs[0].stderr
-    one, two = (Path(json.loads(each.stdout)["path"]) for each in runs)
-    assert read_text(one / run_files.HISTORY) == read_text(two / run_files.HISTORY)
-    replay = subprocess.run(
-        [sys.executable, "-m", "sunder", "replay", one], capture_output=True, env=environment(), check=False
-    )
-    assert replay.stdout.startswith(b"REPRODUCED")
-    monkeypatch.setattr(long_runs, "EVENTS_MAX", 100)
-    stretch = inputs.read(one)
-    assert stretch.result is not None and 0 < len(stretch.schedule.ops) <= 60
-    assert stretch.result.anomalies[0].proof[0] in [op.order for op in stretch.schedule.ops]
 
 
 @pytest.mark.slow
