@@ -1,12 +1,12 @@
-"""Hosts inject faults with the same code as containers, through another shell. So they repeat only the proof of each fault."""
+"""Every scene runs in the simulator. Real nodes are expensive, so the marker `also_in` chooses their scenes."""
 
 import pytest
-from worlds import proven_by
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    items[:] = [test for test in items if proven_by(test) or not is_scene_over_ssh(test)]
+    items[:] = [test for test in items if "stage" not in getattr(test, "fixturenames", ()) or is_chosen(test)]
 
 
-def is_scene_over_ssh(test: pytest.Item) -> bool:
-    return "stage" in getattr(test, "fixturenames", ()) and test.get_closest_marker("ssh") is not None
+def is_chosen(scene: pytest.Item) -> bool:
+    worlds = {world for mark in scene.iter_markers("also_in") for world in mark.args}
+    return scene.callspec.params["stage"] in {"sim", *worlds}

@@ -36,11 +36,12 @@ OTHERS = (
 
 
 class Scene(NamedTuple):
-    """A test that runs in every world."""
+    """A test that can run in every world."""
 
     file: str
     name: str
     proves: tuple[str, ...]
+    worlds: tuple[str, ...]
 
     @property
     def message(self) -> str:
@@ -52,15 +53,16 @@ def scenes() -> list[Scene]:
     for path in sorted(HERE.glob("test_*.py")):
         for node in ast.parse(path.read_text()).body:
             if isinstance(node, ast.AsyncFunctionDef):
-                tags = [tag for decorator in node.decorator_list for tag in _proven(decorator)]
-                found.append(Scene(path.name, node.name, tuple(tags)))
+                worlds = ("sim", *_read_marker(node, "also_in"))
+                found.append(Scene(path.name, node.name, _read_marker(node, "proves"), worlds))
     return found
 
 
-def _proven(decorator: ast.expr) -> list[str]:
-    if isinstance(decorator, ast.Call) and ast.unparse(decorator.func) == "pytest.mark.proves":
-        return [ast.literal_eval(argument) for argument in decorator.args]
-    return []
+def _read_marker(test: ast.AsyncFunctionDef, name: str) -> tuple[str, ...]:
+    for decorator in test.decorator_list:
+        if isinstance(decorator, ast.Call) and ast.unparse(decorator.func) == f"pytest.mark.{name}":
+            return tuple(map(ast.literal_eval, decorator.args))
+    return ()
 
 
 def tags() -> list[str]:

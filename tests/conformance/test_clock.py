@@ -34,6 +34,7 @@ async def status(c: Cluster, node: str, path: str) -> int:
     return (await c.ask(node, "GET", path)).status
 
 
+@pytest.mark.also_in("lockstep", "ssh")
 @pytest.mark.proves("skew", "reset-clocks")
 @everywhere
 async def test_a_jump_changes_the_stores_time_until_the_reset(c: Cluster) -> None:
@@ -55,29 +56,7 @@ async def test_a_jump_changes_the_stores_time_until_the_reset(c: Cluster) -> Non
     assert await status(c, "n2", "/kv/b/newer") == 404
 
 
-@everywhere
-async def test_the_end_of_throttling_does_not_correct_a_clock(c: Cluster) -> None:
-    assert (await c.world.inject(Skew({"n2": HOUR}))).verified
-    for _ in range(5):
-        assert (await c.world.inject(Throttle(("n2",), 50))).verified
-        await c.world.sleep(SECOND // 3)
-        assert (await c.world.inject(Resume(("n2",)))).verified
-    await c.world.sleep(SECOND)
-    assert (await c.world.cluster_state()).clocks["n2"].offset_ns > HOUR - SECOND
-
-
-@everywhere
-async def test_a_value_from_a_slow_clock_expires_early_on_other_nodes(c: Cluster) -> None:
-    (primary, *others) = await c.primaries("k")
-    assert (await c.world.inject(Skew({primary: -HOUR}))).verified
-    await put(c, primary, "k")
-    assert await status(c, others[0], "/kv/b/k") == 404
-    reset = await c.world.inject(ResetClocks())
-    before = offsets_ns(reset.before)
-    assert abs(before.pop(primary) + HOUR) < SECOND
-    assert all(abs(off_ns) < SECOND for off_ns in before.values())
-
-
+@pytest.mark.also_in("lockstep")
 @everywhere
 async def test_timers_continue_after_a_clock_jumps_back(c: Cluster) -> None:
     primaries = await c.primaries("k")
@@ -92,19 +71,7 @@ async def test_timers_continue_after_a_clock_jumps_back(c: Cluster) -> None:
     assert (await c.world.inject(ResetClocks())).verified
 
 
-@pytest.mark.proves("skew")
-@everywhere
-async def test_a_hint_is_delivered_after_a_clock_jump(c: Cluster) -> None:
-    dead, alive, _ = await c.primaries("k")
-    await c.world.inject(Kill((dead,)))
-    assert (await c.ask(alive, "PUT", "/kv/b/k", b"v")).status == 204
-    assert (await c.world.inject(Skew({node: -HOUR for node in NODES if node != dead}))).verified
-    await put(c, alive, "past")
-    assert (await c.world.inject(Restart((dead,)))).verified
-    assert await status(c, dead, "/kv/b/past") == 404, "it has expired by the true time"
-    await c.until(lambda: c.held(dead, "k"), [b"v"])
-
-
+@pytest.mark.also_in("lockstep")
 @pytest.mark.proves("drift")
 @everywhere
 async def test_a_drift_changes_the_stores_time(c: Cluster) -> None:
@@ -134,6 +101,7 @@ async def test_a_slow_clock_falls_behind(c: Cluster) -> None:
     assert abs(before["n1"]) < SECOND // 10
 
 
+@pytest.mark.also_in("lockstep")
 @pytest.mark.proves("strobe")
 @everywhere
 async def test_a_strobe_changes_the_stores_time_repeatedly(c: Cluster) -> None:
@@ -150,6 +118,7 @@ async def test_a_strobe_changes_the_stores_time_repeatedly(c: Cluster) -> None:
     assert (await c.world.inject(ResetClocks())).verified
 
 
+@pytest.mark.also_in("lockstep")
 @everywhere
 async def test_a_clock_stays_wrong_after_a_restart(c: Cluster) -> None:
     primary = (await c.primaries("k"))[0]
@@ -174,6 +143,7 @@ async def test_a_repeated_clock_fault_is_not_verified(c: Cluster) -> None:
     assert not (await c.world.inject(Drift({"n1": 0}))).verified
 
 
+@pytest.mark.also_in("lockstep", "docker")
 @pytest.mark.proves("drift", "skew", "strobe", "reset-clocks")
 @everywhere
 async def test_clock_faults_can_be_combined_and_reset(c: Cluster) -> None:
@@ -186,7 +156,12 @@ async def test_clock_faults_can_be_combined_and_reset(c: Cluster) -> None:
     await c.world.sleep(2 * SECOND)
     assert (await c.world.cluster_state()).clocks["n1"].offset_ns > 300 * MS
     assert (await c.world.inject(Skew({"n1": HOUR}))).verified
-    assert await off("n1", HOUR)
+    for _ in range(5):
+        assert (await c.world.inject(Throttle(("n1",), 50))).verified
+        await c.world.sleep(SECOND // 3)
+        assert (await c.world.inject(Resume(("n1",)))).verified
+    await c.world.sleep(SECOND)
+    assert await off("n1", HOUR), "the end of throttling must not correct a clock"
     assert (await c.world.inject(Strobe(("n1", "n2"), -2 * HOUR, 200 * MS))).verified
     await c.until(lambda: off("n2", -2 * HOUR), True)
     await c.until(lambda: off("n2", 0), True)

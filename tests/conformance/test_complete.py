@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
 from table import TESTED, scenes, tags
 from worlds import WORLDS
 
 
-def test_every_fault_has_a_test() -> None:
-    proven = {tag for scene in scenes() for tag in scene.proves}
-    assert [tag for tag in tags() if tag not in proven] == []
+@pytest.mark.parametrize("world", ["sim", "lockstep"])
+def test_every_fault_has_a_scene(world: str) -> None:
+    assert {tag for scene in scenes() if world in scene.worlds for tag in scene.proves} == set(tags())
 
 
-def test_tests_name_only_existing_faults() -> None:
+def test_every_world_can_play_scenes() -> None:
     assert list(WORLDS) == list(TESTED)
-    assert {tag for scene in scenes() for tag in scene.proves} <= set(tags())

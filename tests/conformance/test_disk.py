@@ -80,6 +80,7 @@ async def held_somewhere(c: Cluster, key: str) -> bool:
     return False
 
 
+@pytest.mark.also_in("lockstep", "docker", "ssh")
 @pytest.mark.proves("power-loss")
 @everywhere
 async def test_acknowledged_writes_survive_a_power_loss(c: Cluster) -> None:
@@ -106,6 +107,7 @@ async def test_acknowledged_writes_survive_a_power_loss(c: Cluster) -> None:
         assert await held_somewhere(c, key), key
 
 
+@pytest.mark.also_in("lockstep", "docker")
 @pytest.mark.proves("fail-fsync")
 @everywhere
 async def test_a_node_ends_itself_after_a_failed_fsync_and_keeps_acknowledged_writes(c: Cluster) -> None:
@@ -117,10 +119,9 @@ async def test_a_node_ends_itself_after_a_failed_fsync_and_keeps_acknowledged_wr
 
     async def ended() -> bool:
         try:
-            await c.ask(primaries[0], "GET", "/ping")
-        except (Refused, Silence):
+            return await c.gone(primaries[0])
+        except Silence:
             return True
-        return False
 
     await c.until(ended, True)
     mended = await c.world.inject(MendDisk((primaries[0],)))
@@ -130,6 +131,7 @@ async def test_a_node_ends_itself_after_a_failed_fsync_and_keeps_acknowledged_wr
     assert await c.held(primaries[0], "k") == [b"v"]
 
 
+@pytest.mark.also_in("lockstep", "docker")
 @pytest.mark.proves("slow-fsync", "mend-disk")
 @everywhere
 async def test_slow_fsyncs_delay_writes(c: Cluster) -> None:
@@ -153,6 +155,7 @@ async def test_slow_fsyncs_delay_writes(c: Cluster) -> None:
     assert slow >= 10 * await quickest()
 
 
+@pytest.mark.also_in("lockstep")
 @everywhere
 async def test_disk_faults_without_an_affected_write_are_not_verified(c: Cluster) -> None:
     for fault in (SlowFsync(("n2",), 50), FillDisk(("n2",))):
@@ -164,6 +167,7 @@ async def test_disk_faults_without_an_affected_write_are_not_verified(c: Cluster
         assert not (injected.verified or mended.fired), fault
 
 
+@pytest.mark.also_in("lockstep", "docker")
 @pytest.mark.proves("fill-disk", "mend-disk")
 @everywhere
 async def test_a_node_with_a_full_disk_recovers_after_the_repair(c: Cluster) -> None:
@@ -208,6 +212,20 @@ async def until_all_held(c: Cluster, keys: dict[str, list[str]], value: bytes) -
     await c.until(lambda: lacking(c, keys, value), [], seconds=40)
 
 
+async def find_losses(
+    c: Cluster, start: MendDisk | Restart, keys: dict[str, list[str]], value: bytes
+) -> list[str]:
+    """Starts the dead n1 in isolation, and returns the keys that it has lost. Then it must get them back."""
+    assert await c.gone("n1")
+    assert (await c.world.inject(ALONE)).verified
+    assert (await c.world.inject(start)).verified
+    lost = await lacking(c, keys, value)
+    assert (await c.world.inject(HealPartition())).verified
+    await until_all_held(c, keys, value)
+    return lost
+
+
+@pytest.mark.also_in("lockstep")
 @pytest.mark.proves("rot")
 @everywhere
 async def test_a_node_detects_rot_from_its_downtime_and_repairs_it(c: Cluster) -> None:
@@ -216,12 +234,7 @@ async def test_a_node_detects_rot_from_its_downtime_and_repairs_it(c: Cluster) -
     assert rotten.verified
     assert rotten.fired == 3
     assert process(rotten, "n1") != "running"
-    assert await c.gone("n1")
-    assert (await c.world.inject(ALONE)).verified
-    assert (await c.world.inject(MendDisk(("n1",)))).verified
-    assert await lacking(c, keys, b"v" * 300)
-    assert (await c.world.inject(HealPartition())).verified
-    await until_all_held(c, keys, b"v" * 300)
+    assert await find_losses(c, MendDisk(("n1",)), keys, b"v" * 300)
 
 
 @everywhere
@@ -235,34 +248,27 @@ async def test_a_node_detects_rot_at_its_next_start_and_repairs_it(c: Cluster) -
     await until_all_held(c, keys, b"v" * 300)
 
 
+@pytest.mark.also_in("lockstep", "docker")
 @pytest.mark.proves("rot")
 @everywhere
 async def test_unreadable_sectors_are_repaired(c: Cluster) -> None:
     keys = await filled(c, 60, b"v" * 300)
     # A single sector may hold none of the values, such as the last one of the log.
     assert (await c.world.inject(Rot(("n1",), flips=4, unreadable=True, stopped=True))).verified
-    assert await c.gone("n1")
-    assert (await c.world.inject(ALONE)).verified
-    assert (await c.world.inject(MendDisk(("n1",)))).verified
-    assert await lacking(c, keys, b"v" * 300)
-    assert (await c.world.inject(HealPartition())).verified
-    await until_all_held(c, keys, b"v" * 300)
+    assert await find_losses(c, MendDisk(("n1",)), keys, b"v" * 300)
 
 
+@pytest.mark.also_in("lockstep")
 @pytest.mark.proves("wipe")
 @everywhere
 async def test_a_wiped_node_gets_its_data_back(c: Cluster) -> None:
     keys = await filled(c, 10, b"v")
     assert (await c.world.inject(Wipe(("n1",)))).verified
     assert not (await c.world.inject(Wipe(("n1",)))).verified
-    assert await c.gone("n1")
-    assert (await c.world.inject(ALONE)).verified
-    assert (await c.world.inject(Restart(("n1",)))).verified
-    assert await lacking(c, keys, b"v") == [key for key, primaries in keys.items() if "n1" in primaries] != []
-    assert (await c.world.inject(HealPartition())).verified
-    await until_all_held(c, keys, b"v")
+    assert await find_losses(c, Restart(("n1",)), keys, b"v") == [k for k in keys if "n1" in keys[k]] != []
 
 
+@pytest.mark.also_in("lockstep", "docker", "ssh")
 @pytest.mark.proves("rollback", "snapshot")
 @everywhere
 async def test_a_rolled_back_node_gets_newer_data_back(c: Cluster) -> None:
@@ -273,9 +279,4 @@ async def test_a_rolled_back_node_gets_newer_data_back(c: Cluster) -> None:
     rolled = await c.world.inject(Rollback(("n1",)))
     assert rolled.verified
     assert process(rolled, "n1") != "running"
-    assert await c.gone("n1")
-    assert (await c.world.inject(ALONE)).verified
-    assert (await c.world.inject(Restart(("n1",)))).verified
-    assert await lacking(c, keys, b"v") == [key for key, primaries in keys.items() if "n1" in primaries] != []
-    assert (await c.world.inject(HealPartition())).verified
-    await until_all_held(c, keys, b"v")
+    assert await find_losses(c, Restart(("n1",)), keys, b"v") == [k for k in keys if "n1" in keys[k]] != []

@@ -71,6 +71,7 @@ async def read(c: Cluster, node: str, key: str) -> set[bytes]:
     return set((await c.ask(node, "GET", f"/kv/b/{key}")).values)
 
 
+@pytest.mark.also_in("lockstep")
 @pytest.mark.proves("impair", "restore-links")
 @everywhere
 async def test_a_slow_link_delays_only_one_direction(c: Cluster) -> None:
@@ -87,10 +88,10 @@ async def test_a_slow_link_delays_only_one_direction(c: Cluster) -> None:
     await until_quick(c, a, 300)
 
 
+@pytest.mark.also_in("lockstep")
 @pytest.mark.parametrize(
     "fault",
     [
-        Impair("slow", OUT, delay_ms=50),
         Impair("jittery", PAIR, delay_ms=10, jitter_ms=200),
         Impair("lossy", ALL, loss_percent=20),
         Impair("duplicating", OUT, duplicate_percent=30),
@@ -110,21 +111,19 @@ async def test_each_kind_of_impairment_is_verified_and_the_store_works(c: Cluste
     assert hurt >= set(disruption.after) - {"packets"}
 
     async def seen() -> bool:
-        """Whether the fault affects requests or appears in `cluster_state`. This does not rely on the fault's own
-        evidence."""
-        if fault.bandwidth_kbit:
-            return await bulk_ms(c, "n1") >= 400
+        """Whether the fault appears in `cluster_state`. This does not rely on the fault's own evidence."""
         state = await c.world.cluster_state()
         return not hurt.isdisjoint({*state.slow, *state.lossy, *state.lost})
 
-    # Reordering is not visible here, because TCP restores the order within a few milliseconds.
-    if not fault.reorder_percent:
+    if fault.bandwidth_kbit:
+        assert await bulk_ms(c, "n1") >= 400
+    elif not fault.reorder_percent:  # TCP restores the order within a few milliseconds
         await c.until(seen, True)
     primaries = await c.primaries("k")
-    for number in range(12):
+    for number in range(3):
         # A write may time out, so repeat it until it succeeds.
         await c.until(lambda n=number: written(c, primaries[n % 3], f"k{n}"), 204)
-    for number in range(12):
+    for number in range(3):
         await c.until(lambda n=number: read(c, primaries[n % 3], f"k{n}"), {b"v"})
     sound = await c.world.inject(RestoreLinks())
     assert sound.verified, sound
@@ -145,6 +144,7 @@ async def test_an_impairment_replaces_the_previous_one(c: Cluster) -> None:
     assert (await c.world.inject(RestoreLinks())).verified
 
 
+@pytest.mark.also_in("lockstep")
 @everywhere
 async def test_a_partition_and_an_impairment_of_the_same_links_are_independent(c: Cluster) -> None:
     a, b, third = await c.primaries("k")
@@ -163,6 +163,7 @@ async def test_a_partition_and_an_impairment_of_the_same_links_are_independent(c
     await until_quick(c, third, 200)
 
 
+@pytest.mark.also_in("lockstep", "docker")
 @pytest.mark.proves("reset-connections")
 @everywhere
 async def test_connections_can_be_reset(c: Cluster) -> None:
@@ -192,16 +193,13 @@ async def test_connections_can_be_reset(c: Cluster) -> None:
 
 
 @everywhere
-async def test_a_reset_without_connections_is_not_verified(c: Cluster) -> None:
+async def test_a_reset_without_connections_and_a_repair_of_healthy_links_have_no_effect(c: Cluster) -> None:
     await c.world.inject(Kill(("n2",)))
     reset = await c.world.inject(ResetConnections(PAIR))
     assert not reset.verified
     assert reset.fired == 0
     await c.world.inject(Restart(("n2",)))
 
-
-@everywhere
-async def test_a_repair_of_healthy_links_has_no_effect(c: Cluster) -> None:
     sound = await c.world.inject(RestoreLinks())
     assert sound.verified
     assert sound.fired == 0

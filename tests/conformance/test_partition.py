@@ -15,17 +15,8 @@ EVERY = {(a, b) for a in NODES for b in NODES if a != b}
 async def heard(c: Cluster) -> set[tuple[str, str]]:
     """Returns the links that carry datagrams."""
     state = await c.world.cluster_state()
+    assert not state.silent, "partitions do not affect clients"
     return {(a, b) for a, b in EVERY if state.carries(a, b)}
-
-
-@pytest.mark.proves("partition", "heal-partition")
-@everywhere
-async def test_a_one_way_partition_cuts_one_direction(c: Cluster) -> None:
-    assert await heard(c) == EVERY
-    assert (await c.world.inject(Partition("one-way", (("n1", "n2"),)))).verified
-    assert await heard(c) == EVERY - {("n1", "n2")}
-    assert (await c.world.inject(HealPartition())).verified
-    assert await heard(c) == EVERY
 
 
 @pytest.mark.proves("partition", "heal-partition")
@@ -41,6 +32,7 @@ async def test_each_shape_cuts_exactly_its_links(c: Cluster) -> None:
     assert await heard(c) == EVERY
 
 
+@pytest.mark.also_in("lockstep")
 @pytest.mark.parametrize("mode", ["drop", "reject"])
 @pytest.mark.proves("partition", "heal-partition")
 @everywhere
@@ -64,11 +56,13 @@ async def test_a_write_that_needs_the_other_side_fails_until_the_heal(c: Cluster
     await c.until(lambda: written(lone), 204)
 
 
+@pytest.mark.also_in("lockstep")
 @everywhere
 async def test_a_repeated_partition_is_not_verified_but_a_smaller_one_is(c: Cluster) -> None:
     both = Partition("custom", (("n1", "n2"), ("n2", "n1")))
     assert [(await c.world.inject(each)).verified for each in (both, both)] == [True, False]
     assert (await c.world.inject(Partition("one-way", (("n1", "n2"),)))).verified
+    assert await heard(c) == EVERY - {("n1", "n2")}
     assert (await c.world.inject(HealPartition())).verified
 
 

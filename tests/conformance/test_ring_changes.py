@@ -25,6 +25,7 @@ async def members(c: Cluster, node: str) -> list[str]:
     return sorted(msgspec.json.decode((await c.ask(node, "GET", "/admin/ring")).body)["nodes"])
 
 
+@pytest.mark.also_in("lockstep", "docker")
 @pytest.mark.proves("leave", "join", "replace", "settle-ring")
 @everywhere
 async def test_all_values_survive_a_leave_a_join_and_a_replacement(c: Cluster) -> None:

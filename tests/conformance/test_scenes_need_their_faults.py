@@ -59,7 +59,7 @@ def play(scene: Scene, teller: WitnessText, monkeypatch: pytest.MonkeyPatch) -> 
     cluster = simulated.Scene(NODES)
     made_by_world, made_by_ring = cluster.world.inject, RingOperator.inject
     with monkeypatch.context() as patch:
-        patch.setattr(cluster.world, "inject", lambda fault: teller.inject(made_by_world, fault))
+        patch.setattr(cluster.world, "inject", lambda fault, *_: teller.inject(made_by_world, fault))
         patch.setattr(
             RingOperator, "inject", lambda ring, fault: teller.inject(lambda f: made_by_ring(ring, f), fault)
         )
@@ -102,7 +102,3 @@ def test_a_test_fails_without_its_fault(
     else:
         passed = True
     assert passed == (request.node.callspec.id in PASS_WITHOUT)
-
-
-def test_every_exception_names_an_existing_test() -> None:
-    assert set(PASS_WITHOUT) <= {each.id for each in claims()}

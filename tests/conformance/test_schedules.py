@@ -1,4 +1,4 @@
-"""Complete runs with the same schedule in every world."""
+"""Complete runs with a written schedule."""
 
 from __future__ import annotations
 
@@ -6,23 +6,17 @@ import re
 from pathlib import Path
 from typing import Any
 
-import pytest
-from containers import node_image
-
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.judging.result import Result
 from sunder.history.history import Operation
 
-WORLDS = ["sim", pytest.param("docker", marks=[pytest.mark.nightly, pytest.mark.docker])]
 DOCS = Path(__file__).parents[2] / "docs" / "reference"
 
 
-def execute(world: str, folder: Path, **more: Any) -> Result:
-    if world == "docker":
-        node_image()
-    said = {"world": world, "workload": "register", "time": "10s", "rate": 50, "seed": 5}
+def execute(folder: Path, **more: Any) -> Result:
+    said = {"world": "sim", "workload": "register", "time": "10s", "rate": 50, "seed": 5}
     return run_settings(resolve({**said, **more}), folder=folder)
 
 
@@ -32,12 +26,10 @@ def evidence(op: Operation) -> dict[str, Any]:
     return op.complete.value
 
 
-@pytest.mark.parametrize("world", WORLDS)
-def test_all_faults_of_the_documented_schedule_have_an_effect(world: str, tmp_path: Path) -> None:
+def test_all_faults_of_the_documented_schedule_have_an_effect(tmp_path: Path) -> None:
     found = re.search(r"```yaml\n(- at: .*?)```", (DOCS / "faults.md").read_text(), re.DOTALL)
     assert found is not None
-    # Each restart waits for its node, so on a busy machine the last stop comes some seconds late.
-    outcome = execute(world, tmp_path, faults=found[1], workload="cart", time="18s")
+    outcome = execute(tmp_path, faults=found[1], workload="cart", time="18s")
     assert outcome.verdict is Valid.VALID, outcome.message
     disruptions = [o for o in outcome.history.nemesis if not o.invoke.meta.get("heal")]
     assert [o.f for o in disruptions] == ["partition", "partition", "kill", "pause", "skew", *["stop"] * 5]
@@ -53,9 +45,8 @@ QUIESCED = """
 """
 
 
-@pytest.mark.parametrize("world", WORLDS)
-def test_a_second_node_is_destroyed_only_after_the_replicas_agree(world: str, tmp_path: Path) -> None:
-    outcome = execute(world, tmp_path, faults=QUIESCED, options={"anti_entropy_interval": "500ms"})
+def test_a_second_node_is_destroyed_only_after_the_replicas_agree(tmp_path: Path) -> None:
+    outcome = execute(tmp_path, faults=QUIESCED, options={"anti_entropy_interval": "500ms"})
     assert outcome.verdict is Valid.VALID, outcome.message
     first, second = (o for o in outcome.history.nemesis if o.f == "wipe")
     (quiesce,) = (o for o in outcome.history.nemesis if o.f == "quiesce")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import platform
-from collections.abc import Callable, Coroutine, Generator, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import closing
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -93,26 +93,6 @@ class RealNodes:
         self._runner.close()
 
 
-@contextmanager
-def _simulated(request: pytest.FixtureRequest, folder: Path, families: tuple[str, ...]) -> Generator[Stage]:
-    yield _play_in_simulator
-
-
-@contextmanager
-def _contained(request: pytest.FixtureRequest, folder: Path, families: tuple[str, ...]) -> Generator[Stage]:
-    nodes = RealNodes(lambda: contained(NODES, node_image(), folder, families=families), families)
-    yield nodes.play
-    nodes.close()
-
-
-@contextmanager
-def _over_ssh(request: pytest.FixtureRequest, folder: Path, families: tuple[str, ...]) -> Generator[Stage]:
-    hosts: Hosts = request.getfixturevalue("lent")
-    nodes = RealNodes(lambda: over_ssh(NODES, hosts.lent(), folder, families=families), families)
-    yield nodes.play
-    nodes.close()
-
-
 @cache
 def _start_in_lockstep(folder: Path) -> RealNodes:
     """Returns the only nodes of this process. It must be the controller, as tests/conformance/test_inside_lockstep.py makes it."""
@@ -134,20 +114,13 @@ def _start_in_lockstep(folder: Path) -> RealNodes:
     return RealNodes(lambda: SimulatedNodes(NODES, program, machines, 1, families=families), families)
 
 
-@contextmanager
-def _in_lockstep(request: pytest.FixtureRequest, folder: Path, families: tuple[str, ...]) -> Generator[Stage]:
-    yield _start_in_lockstep(folder.parent).play
-
-
 IS_IN_LOCKSTEP = platform.release().endswith("-lockstep")
 
 WORLDS = {
-    "sim": pytest.param(_simulated, id="sim"),
-    "docker": pytest.param(_contained, id="docker", marks=pytest.mark.docker),
-    "ssh": pytest.param(
-        _over_ssh, id="ssh", marks=[pytest.mark.docker, pytest.mark.ssh, pytest.mark.nightly]
-    ),
-    "lockstep": pytest.param(_in_lockstep, id="lockstep"),
+    "sim": pytest.param("sim"),
+    "docker": pytest.param("docker", marks=pytest.mark.docker),
+    "ssh": pytest.param("ssh", marks=[pytest.mark.docker, pytest.mark.ssh, pytest.mark.nightly]),
+    "lockstep": pytest.param("lockstep"),
 }
 
 
@@ -157,8 +130,21 @@ WORLDS = {
 def stage(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
     """Runs the tests of a module in one world, which is prepared for the faults in the module's FAMILIES."""
     families = getattr(request.module, "FAMILIES", ())
-    with request.param(request, tmp_path_factory.mktemp("nodes"), families) as made:
-        yield made
+    folder = tmp_path_factory.mktemp("nodes")
+
+    def make() -> NodesWorld:
+        if request.param == "docker":
+            return contained(NODES, node_image(), folder, families=families)
+        return over_ssh(NODES, hosts, folder, families=families)
+
+    hosts = request.getfixturevalue("lent").lent() if request.param == "ssh" else ()
+    if request.param == "sim":
+        yield _play_in_simulator
+    elif request.param == "lockstep":
+        yield _start_in_lockstep(folder.parent).play
+    else:
+        with closing(RealNodes(make, families)) as nodes:
+            yield nodes.play
 
 
 @pytest.fixture
@@ -167,15 +153,11 @@ def play(request: pytest.FixtureRequest, stage: Stage) -> Play:
 
     def play(scene: Scene) -> None:
         cluster = stage(scene)
-        assert proven_by(request.node) <= cluster.verified, "a fault that this test should show had no effect"
+        proven = {tag for mark in request.node.iter_markers("proves") for tag in mark.args}
+        assert proven <= cluster.verified, "a fault that this test should show had no effect"
 
     return play
 
 
 everywhere = scenes.scene("play")
-"""Makes a test from an async function. The test runs in every world."""
-
-
-def proven_by(scene: pytest.Item) -> set[str]:
-    """The faults in the test's marker `proves`."""
-    return {tag for mark in scene.iter_markers("proves") for tag in mark.args}
+"""Makes a test from an async function. The test can run in every world: see tests/conformance/conftest.py."""
