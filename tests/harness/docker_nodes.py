@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from containers import contained, node_image, run_id
 
 from sunder.harness.worlds.containers.engine import RUN_LABEL, Engine, engine
 from sunder.harness.worlds.nodes.running import NodesWorld
-
-T = TypeVar("T")
-Run = Callable[[Coroutine[Any, Any, T]], T]
+from sunder.nemeses.fault import Action
 
 ROOT = Path(__file__).parents[2]
-HALF_A_SECOND_NS = 500_000_000
 
 ANSWERS_PINGS = """
 import http.server, sys
@@ -74,3 +72,21 @@ def outside(world: NodesWorld, node: str, command: str) -> None:
     with docker_engine() as client:
         done: Any = client.containers.get(f"sunder-{run_id(world)}-{node}").exec_run(["bash", "-c", command])
     assert done.exit_code == 0, done.output
+
+
+def share(world: NodesWorld, *heals: Action) -> Iterator[Callable[..., None]]:
+    """The body of a fixture that runs many scenes in one world, and heals it after each."""
+
+    def play(scene: Callable[[NodesWorld], Coroutine[Any, Any, None]]) -> None:
+        try:
+            runner.run(scene(world))
+        finally:
+            healed = [runner.run(world.inject(heal)) for heal in heals]
+        assert all(evidence.verified for evidence in healed), healed
+
+    with asyncio.Runner() as runner:
+        try:
+            runner.run(world.start())
+            yield play
+        finally:
+            runner.run(world.stop())

@@ -141,6 +141,7 @@ def test_the_volume_of_a_database_is_its_claim_and_not_a_folder_of_the_machine()
     found = Answering(seen).pod("db-0", 5432)
     assert found is not None
     assert found.volume == "/data"
+    assert (found.container, found.id, found.machine, found.address) == ("db", "abc", "m1", "10.0.0.7")
 
 
 def test_events_may_lack_most_fields() -> None:
@@ -245,12 +246,6 @@ def test_a_process_that_exits_while_it_is_examined_is_not_found(
     monkeypatch.setattr(pods, "in_container", gone)
     pods.find("abc")
     assert capsys.readouterr().out == ""
-
-
-def test_the_container_with_the_port_of_the_database_is_the_node() -> None:
-    found = Answering(pod("db-0")).pod("db-0", 5432)
-    assert found is not None
-    assert (found.container, found.id, found.machine, found.address) == ("db", "abc", "m1", "10.0.0.7")
 
 
 def test_an_exited_container_has_no_id_and_says_how_it_exited() -> None:

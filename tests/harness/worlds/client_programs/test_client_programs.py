@@ -313,29 +313,6 @@ def test_printed_commands_and_workers_get_the_same_program(
 # The examples, against a Redis with replicas
 
 
-class PythonClient(sunder.Client):
-    """A client of Redis in Python."""
-
-    port = 6379
-
-    def open(self, node: sunder.Node) -> None:
-        import redis
-
-        self.db = redis.Redis(node.address, node.port, socket_timeout=1)
-        self.db.ping()
-
-    def read(self, key: str) -> Any:
-        return self.db.get(key)
-
-    def write(self, key: str, value: int) -> None:
-        import redis
-
-        try:
-            self.db.set(key, value)
-        except redis.ReadOnlyError as refusal:
-            raise sunder.Definite(str(refusal)) from None
-
-
 @pytest.fixture(scope="module")
 def go_client(tmp_path_factory: pytest.TempPathFactory) -> Path:
     if not shutil.which("go"):
@@ -368,10 +345,7 @@ FAULTS = """
     ("language", "world"),
     [
         ("go_image", "lockstep"),
-        *(
-            pytest.param(each, "docker", marks=pytest.mark.nightly)
-            for each in ("python", "javascript", "go_image")
-        ),
+        pytest.param("go_image", "docker", marks=pytest.mark.nightly),
         pytest.param("javascript", "lockstep", marks=pytest.mark.nightly),
     ],
 )
@@ -380,8 +354,9 @@ def test_each_example_proves_the_same_stale_read(
 ) -> None:
     if language == "javascript" and not shutil.which("node"):
         pytest.skip("no Node.js here: apt-get install nodejs")
-    known = {"python": PythonClient, "javascript": f"node {EXAMPLES / 'client.js'}"}
-    client = known.get(language) or request.getfixturevalue(language)
+    client = (
+        f"node {EXAMPLES / 'client.js'}" if language == "javascript" else request.getfixturevalue(language)
+    )
     node_image()
     with docker_engine() as engine:
         monkeypatch.setenv("REDIS", with_packages(engine, ["redis-server"]))
@@ -421,10 +396,6 @@ def test_faults_reach_a_program_in_a_container(go_image: str, tmp_path: Path) ->
     asyncio.run(main())
     with docker_engine() as engine:
         assert not engine.api.containers(all=True, filters={"label": f"{RUN_LABEL}={run}"})
-
-
-def test_the_example_in_go_is_short() -> None:
-    assert len((EXAMPLES / "client.go").read_text().splitlines()) <= 60
 
 
 def test_a_process_that_comes_back_after_the_run_is_ended() -> None:

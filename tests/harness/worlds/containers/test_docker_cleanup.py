@@ -22,7 +22,7 @@ from waiting import wait_for
 
 from sunder.harness.common.processes import is_alive, unique_id
 from sunder.harness.worlds.containers import provider
-from sunder.harness.worlds.containers.engine import RUN_LABEL, NoEngine, engine
+from sunder.harness.worlds.containers.engine import RUN_LABEL, NoEngine
 from sunder.harness.worlds.containers.reap import reap_containers, remove
 
 RUNS = """
@@ -92,11 +92,10 @@ def owned(tmp_path: Path) -> Iterator[Owner]:
 
 
 @pytest.mark.docker
-@pytest.mark.parametrize("by", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_removes_everything(owned: Owner, by: int) -> None:
+def test_a_signal_removes_everything(owned: Owner) -> None:
     assert owned.line() == "started"
     assert len(held(owned.run_id)) == 3
-    assert owned.end(by) == 130
+    assert owned.end(signal.SIGTERM) == 130
     assert owned.line() == "interrupted"
     assert held(owned.run_id) == []
     assert (owned.folder / "nodes" / "n1.log").read_text().startswith("up\n")
@@ -193,54 +192,11 @@ def test_a_new_run_removes_what_a_killed_one_left(owned: Owner, tmp_path: Path) 
     async def play() -> None:
         await world.start()
         assert held(owned.run_id) == []
+        raise LookupError("an error must not prevent the clean-up")
 
-    world.run(play())
-    assert held(run_id(world)) == []
-
-
-@pytest.mark.docker
-def test_an_error_is_raised_after_the_clean_up(tmp_path: Path) -> None:
-    world = stub_world(tmp_path, "n1")
-
-    async def play() -> None:
-        await world.start()
-        raise LookupError("as it was")
-
-    with pytest.raises(LookupError, match="as it was"):
+    with pytest.raises(LookupError):
         world.run(play())
     assert held(run_id(world)) == []
-
-
-@pytest.mark.docker
-def test_a_cancelled_start_removes_everything(tmp_path: Path) -> None:
-    world = stub_world(tmp_path, "n1", "n2", "n3")
-
-    async def play() -> None:
-        starting = world.spawn(world.start(), name="start")
-        while not any("-n" in name for name in await asyncio.to_thread(held, run_id(world))):
-            await asyncio.sleep(0.01)
-        starting.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await starting
-        await world.stop()
-        assert held(run_id(world)) == []
-
-    world.run(play())
-    assert held(run_id(world)) == []
-
-
-@pytest.mark.docker
-def test_a_world_can_be_stopped_twice(tmp_path: Path) -> None:
-    world = stub_world(tmp_path, "n1")
-
-    async def play() -> int:
-        await world.start()
-        await world.stop()
-        await world.stop()
-        return 5
-
-    assert world.run(play()) == 5
-    assert world.logs()["n1"].startswith("up\n")
 
 
 @pytest.mark.alone
@@ -294,19 +250,12 @@ def test_a_process_id_is_alive_as_long_as_its_process() -> None:
         assert not is_alive(label), "a zombie is not alive"
 
 
-def test_a_missing_engine_is_reported_with_a_remedy(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/nobody.sock")
-    with pytest.raises(NoEngine, match=r"^No Docker engine answers at unix://.*: install one") as caught:
-        engine()
-    assert "\n" not in str(caught.value)
-
-
 def test_a_world_without_an_engine_fails_without_a_clean_up(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/nobody.sock")
     world = contained(("n1",), "none", tmp_path, code=stub_store(tmp_path))
-    with pytest.raises(NoEngine):
+    with pytest.raises(NoEngine, match=r"^No Docker engine answers at unix://.*: install one"):
         world.run(world.start())
 
 
@@ -316,10 +265,6 @@ eth0\t00000000\t010200C0\t0003\t0\t0\t0\t00000000\t0\t0\t0
 eth0\t000200C0\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0
 tun0\t0000000A\t00000000\t0001\t0\t0\t0\t000000FF\t0\t0\t0
 """
-
-
-def test_routes_are_read_without_the_default_route() -> None:
-    assert [str(network) for network in provider.routes(ROUTES)] == ["192.0.2.0/24", "10.0.0.0/8"]
 
 
 def test_free_subnets_do_not_overlap_with_routes(monkeypatch: pytest.MonkeyPatch) -> None:

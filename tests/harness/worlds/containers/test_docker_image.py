@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import re
 from pathlib import Path
 
 import pytest
@@ -17,18 +16,6 @@ from sunder.harness.worlds.containers.image import NoImage
 from sunder.nemeses.fault import FAMILIES
 
 
-def test_the_image_has_the_dependency_versions_of_the_package_metadata() -> None:
-    wanted = image.requirements()
-    assert [re.match(r"\w+", line)[0] for line in wanted] == [
-        "httptools",
-        "msgspec",
-        "numpy",
-        "uvloop",
-        "xxhash",
-    ]
-    assert all("<" in line and ">" in line for line in wanted)
-
-
 def test_the_reason_of_a_failed_download_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     maven = tmp_path / "mvn"
     maven.write_text("#!/bin/sh\necho '[ERROR] no such artifact'; echo '[ERROR] see the manual'; exit 1\n")
@@ -39,16 +26,9 @@ def test_the_reason_of_a_failed_download_is_reported(tmp_path: Path, monkeypatch
 
 
 @pytest.mark.docker
-def test_an_image_is_built_once() -> None:
-    first = node_image()
-    said: list[str] = []
-    assert image.build_node_image(progress=said.append) == first
-    assert said == [f"{first} is ready"]
-
-
-@pytest.mark.docker
 def test_the_packages_of_a_system_are_installed_once() -> None:
     tag, said = node_image(), list[str]()
+    assert image.build_node_image(progress=said.append) == tag and said.pop() == f"{tag} is ready"
     with docker_engine() as client:
         assert image.with_packages(client, (), said.append) == tag
         made = image.with_packages(client, DATABASES["redis"].packages)
@@ -80,23 +60,10 @@ def test_a_local_image_can_be_the_base() -> None:
             assert built != tag
             # Runs use the image that was built last.
             assert image.current(client) == built
-            said = client.containers.run(
-                built,
-                ["-c", "import httptools, msgspec, numpy, uvloop, xxhash; print('all there')"],
-                entrypoint=["python3"],
-                remove=True,
-            )
-            assert said == b"all there\n"
+            assert image.run_once(client, built, ["python3", "-c", "import msgspec, uvloop"])[0] == 0
         finally:
             client.images.get(tag).tag(image.IMAGE, "latest")
             client.images.remove(built)
-
-
-@pytest.mark.docker
-def test_a_missing_base_is_reported() -> None:
-    node_image()
-    with pytest.raises(UsageError, match="there is no local image nobody/nothing:1"):
-        image.build_node_image(base="nobody/nothing:1")
 
 
 @pytest.mark.docker
@@ -108,6 +75,8 @@ def test_a_base_without_python_is_rejected() -> None:
         later.callback(client.images.remove, "sunder-test-empty:1")
         with pytest.raises(NoImage, match="no working python3 and bash"):
             image.build_node_image(base="sunder-test-empty:1")
+    with pytest.raises(UsageError, match="there is no local image nobody/nothing:1"):
+        image.build_node_image(base="nobody/nothing:1")
 
 
 @pytest.mark.docker

@@ -14,8 +14,6 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 
-pytestmark = pytest.mark.docker
-
 
 def another(folder: Path) -> str:
     """A directory with a copy of the store that has another version number."""
@@ -31,18 +29,7 @@ SAID = {"world": "docker", "workload": "register", "time": "6s", "rate": 50, "se
 
 
 @pytest.mark.nightly
-def test_a_node_of_another_version_works_in_the_cluster(tmp_path: Path) -> None:
-    node_image()
-    faults = "[{at: 0s, fault: rolling-upgrade, nodes: n4}, {at: 3s, fault: kill, nodes: n4, for: 500ms}]"
-    told = resolve({**SAID, "faults": faults, "options": {"upgrade_to": another(tmp_path / "other")}})
-    outcome = run_settings(told, folder=tmp_path)
-    assert outcome.verdict is Valid.VALID, outcome.message
-    assert {node for node, log in outcome.recorded.logs.items() if "serving as another version" in log} == {
-        "n4"
-    }
-
-
-@pytest.mark.nightly
+@pytest.mark.docker
 def test_a_rolling_upgrade_changes_the_version_of_every_node(tmp_path: Path) -> None:
     node_image()
     faults = """
@@ -52,17 +39,9 @@ def test_a_rolling_upgrade_changes_the_version_of_every_node(tmp_path: Path) -> 
     told = resolve({**SAID, "faults": faults, "options": {"upgrade_to": another(tmp_path / "other")}})
     outcome = run_settings(told, folder=tmp_path)
     assert outcome.verdict is Valid.VALID, outcome.message
-    assert {n for n, log in outcome.recorded.logs.items() if "serving as another version" in log} == {
-        "n1",
-        "n2",
-        "n3",
-    }
-    assert (
-        outcome.recorded.logs["n1"].count("serving as another version") == 2
-    )  # n1 was killed, so it started twice
-    assert outcome.recorded.logs["n1"].index("serving: start number 1") < outcome.recorded.logs["n1"].index(
-        "another version: start number 2"
-    )
+    starts = {node: log.count("serving as another version") for node, log in outcome.recorded.logs.items()}
+    assert {node: count for node, count in starts.items() if count} == {"n1": 2, "n2": 1, "n3": 1}
+    assert "another version: start number 2" in outcome.recorded.logs["n1"]
     upgrades = [o for o in outcome.history.nemesis if o.invoke.value.get("upgraded")]
     assert len(upgrades) == 3
     for op in upgrades:

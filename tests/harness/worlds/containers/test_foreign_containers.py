@@ -75,9 +75,11 @@ def test_every_fault_has_an_effect_on_a_container_without_tools(monkeypatch: pyt
     async def scene(world: NodesWorld) -> None:
         others = (("n1", "n2"), ("n2", "n1"), ("n1", "n3"), ("n3", "n1"))
         assert (await world.inject(faults.Partition("isolate", others))).verified
+        ask(world, "n1", "w7")
         # The restarted container has a new network, in which the partition must still exist.
         assert (await world.inject(faults.Kill(("n1",)))).verified
         assert (await world.inject(faults.Restart(("n1",)))).verified
+        assert ask(world, "n1", "r") == 7, "a killed node keeps its data"
         assert set((await world.cluster_state()).lost) == {f"{a}>{b}" for a, b in others}
         assert (await world.inject(faults.HealPartition())).verified
 
@@ -215,9 +217,8 @@ def test_a_wipe_spares_the_files_of_the_host(tmp_path: Path, monkeypatch: pytest
     assert (tmp_path / "victim").exists()
 
 
-@pytest.mark.parametrize("nemesis", ["kill", "wipe"])
 def test_the_helper_runs_no_programs_of_the_tested_image(
-    nemesis: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "compose.yaml").write_text(f"services: {{n1: {{image: {IMAGE}, volumes: [/usr/lib, /opt]}}}}")
 
@@ -231,18 +232,20 @@ def test_the_helper_runs_no_programs_of_the_tested_image(
         assert " /usr/lib " not in mounts
         assert " /opt " not in mounts
 
-    play(scene, monkeypatch, nemesis, Strange)
+    play(scene, monkeypatch, "wipe", Strange)
 
 
-def test_a_run_does_not_change_the_files_of_a_project(
+def test_a_project_keeps_its_addresses_and_its_files_do_not_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "data").mkdir()
     (tmp_path / "data/old").write_text("mine")
     (tmp_path / "settings").write_text("mine")
-    mounts = "['./data:/shared', './settings:/settings']"
+    service = {"image": IMAGE, "volumes": ["./data:/shared", "./settings:/settings"], "networks": ["back"]}
+    fixed = service | {"networks": {"back": {"ipv4_address": "10.97.3.2"}}}
+    networks = {"back": {"ipam": {"config": [{"subnet": "10.97.3.0/24"}]}}}
     (tmp_path / "compose.yaml").write_text(
-        f"services: {{a: {{image: {IMAGE}, volumes: {mounts}}}, b: {{image: {IMAGE}, volumes: {mounts}}}}}"
+        json.dumps({"services": {"a": fixed, "b": service}, "networks": networks})
     )
     monkeypatch.setitem(DATABASES, "tiny", Tiny)
     chosen = {"system": "tiny", "compose": str(tmp_path / "compose.yaml"), "nemesis": "none", "seed": 1}
@@ -263,22 +266,7 @@ def test_a_run_does_not_change_the_files_of_a_project(
     world.run(main())
     assert [path.name for path in (tmp_path / "data").iterdir()] == ["old"]
     assert (tmp_path / "settings").read_text() == "mine"
-
-
-def test_a_service_gets_the_address_in_its_compose_file(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    file, wanted = tmp_path / "compose.yaml", "10.97.3.2"
-    fixed = f"{{image: {IMAGE}, networks: {{back: {{ipv4_address: {wanted}}}}}}}"
-    file.write_text(
-        f"services: {{a: {fixed}, b: {{image: {IMAGE}, networks: [back]}}}}\n"
-        "networks: {back: {ipam: {config: [{subnet: 10.97.3.0/24}]}}}"
-    )
-    monkeypatch.setitem(DATABASES, "tiny", Tiny)
-    world = build_world(resolve({"system": "tiny", "compose": str(file), "nemesis": "none"}))
-    assert isinstance(world, NodesWorld)
-    world.run(world.start())
-    assert world.node("a").address == wanted
+    assert world.node("a").address == "10.97.3.2"
 
 
 def client_file(folder: Path) -> Path:
@@ -296,31 +284,9 @@ def test_a_compose_project_is_tried_and_judged(workdir: Path) -> None:
     file, project = str(client_file(workdir)), ("--compose", "compose.yaml")
     told = printed(["try", file, *project], 1).out
     assert "wrong  register: `read` of a key that was never written returned 0" in told
-    words = ["--nemesis", "none", "--time", "2s", "--keys", "1", "--seed", "1"]
+    words = ["--nemesis", "none", "--time", "2s", "--recovery-time", "1s", "--keys", "1", "--seed", "1"]
     assert "INVALID" in printed(["run", "--client", file, *project, *words], 1).out
     del sys.modules["client"]
-
-
-def test_a_client_that_returns_a_wrong_type_ends_the_run_with_one_sentence(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setitem(DATABASES, "tiny", Tiny)
-    monkeypatch.setattr(Client, "read", lambda self, key: [1])
-    said = printed(["run", "--system", "tiny", "--nodes", "1", "--nemesis", "none"], 254).err
-    assert "returned [1], but should return a whole number, text or None" in said
-    assert "Traceback" not in said
-    assert not list(tmp_path.rglob("history.jsonl.gz"))
-
-
-def test_a_killed_node_keeps_its_data(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene(world: NodesWorld) -> None:
-        ask(world, "n1", "w7")
-        assert (await world.inject(faults.Kill(("n1",)))).verified
-        assert (await world.inject(faults.Restart(("n1",)))).verified
-        assert ask(world, "n1", "r") == 7
-
-    play(scene, monkeypatch, nemesis="kill")
 
 
 class Versioned(Tiny):

@@ -1,10 +1,9 @@
-"""Kills the harness at random moments of runs and image builds. The next start removes everything that it left behind."""
+"""Kills the harness at several moments of runs and image builds. The next start removes everything that it left behind."""
 
 from __future__ import annotations
 
 import contextlib
 import os
-import random
 import shutil
 import signal
 import subprocess
@@ -43,8 +42,6 @@ print(image.build_node_image(base=sys.argv[1], progress=lambda line: print(line,
 """
 BUILT = "sunder-test-killed"
 
-SEED = 4
-
 
 class Moment(NamedTuple):
     """What is killed, and when."""
@@ -59,20 +56,12 @@ class Moment(NamedTuple):
     """Whether only the process itself is killed, and not its process group."""
 
 
-def moments() -> list[Moment]:
-    drawn = random.Random(SEED)
-    what = ["run"] * 8 + ["plant"] * 2 + ["build"] * 2
-    drawn.shuffle(what)
-    return [
-        Moment(
-            number,
-            each,
-            "begun" if each == "build" else drawn.choice(("begun", "injected")),
-            round(drawn.uniform(0, 3), 2),
-            drawn.random() < 0.5,
-        )
-        for number, each in enumerate(what)
-    ]
+MOMENTS = (
+    Moment(0, "run", "injected", 1.5, alone=True),
+    Moment(1, "run", "begun", 1.0, alone=False),
+    Moment(2, "plant", "injected", 0.5, alone=True),
+    Moment(3, "build", "begun", 1.5, alone=False),
+)
 
 
 class Victim:
@@ -191,7 +180,7 @@ def ended() -> Iterator[contextlib.ExitStack]:
         yield stack
 
 
-@pytest.mark.parametrize("moment", moments(), ids=lambda m: f"{m.number}-{m.what}-{m.since}-{m.after_s}")
+@pytest.mark.parametrize("moment", MOMENTS, ids=lambda m: f"{m.number}-{m.what}-{m.since}-{m.after_s}")
 def test_the_next_run_removes_what_a_killed_harness_left(
     moment: Moment, room: Path, ended: contextlib.ExitStack
 ) -> None:

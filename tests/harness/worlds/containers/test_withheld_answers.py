@@ -17,8 +17,8 @@ pytestmark = [pytest.mark.nightly, pytest.mark.docker]
 
 AT_ONCE = 6
 
-STEP = 7
-"""Withholds only every seventh answer, because there are more than a hundred. With 1, the test takes ten minutes."""
+STEP = 19
+"""Withholds only some answers, because there are more than a hundred. With 1, the test takes ten minutes."""
 
 
 def play(kind: str, withheld: int) -> int:

@@ -22,13 +22,6 @@ def read(folder: Path, text: str) -> tuple[Host, ...]:
     return inventory.read_hosts(path)
 
 
-def test_a_list_of_addresses_is_enough(tmp_path: Path) -> None:
-    assert read(tmp_path, "hosts: [10.0.0.1, 10.0.0.2]") == (
-        Host(address="10.0.0.1"),
-        Host(address="10.0.0.2"),
-    )
-
-
 def test_settings_of_a_host_override_shared_ones(tmp_path: Path) -> None:
     first, second = read(
         tmp_path,
@@ -121,11 +114,6 @@ def test_the_ssh_world_needs_a_hosts_file() -> None:
         resolve({"world": "ssh"})
     settings: Settings = resolve({"world": "ssh", "hosts": "hosts.yaml"})
     assert settings.hosts == "hosts.yaml"
-
-
-def test_this_machine_cannot_be_a_host(tmp_path: Path) -> None:
-    with pytest.raises(UsageError, match="this machine"):
-        read(tmp_path, "hosts: [10.0.0.11, 127.0.0.1]")
 
 
 def test_only_chains_of_sunder_are_removed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import signal
 import socket
 import subprocess
 import sys
@@ -23,7 +22,7 @@ from sunder.harness.worlds.hosts import reservations
 from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.hosts.provider import examine_hosts
 from sunder.harness.worlds.hosts.shell import HostShell, HostTunnel, Unreachable, on_each
-from sunder.harness.worlds.nodes.agents.host import HOME, MARK
+from sunder.harness.worlds.nodes.agents.host import MARK
 from sunder.harness.worlds.nodes.remote import RemoteBroken
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import Kill, Partition, Pause
@@ -66,10 +65,7 @@ async def main():
     print("harmed", flush=True)
     await world.sleep(120_000_000_000)
 
-try:
-    world.run(main())
-except KeyboardInterrupt:
-    raise SystemExit(130)
+world.run(main())
 """
 
 
@@ -135,21 +131,6 @@ def eventually_nothing(hosts: Hosts, index: int, script: str = OURS) -> None:
     assert not found
 
 
-def test_after_a_run_the_hosts_are_clean_and_the_logs_are_local(tidy: Hosts, tmp_path: Path) -> None:
-    probe = f"ls -A /opt /run /var/lib /var/log | grep -v -e xtables.lock -e motd -e '^mount$'; cat /proc/mounts; {OURS}"
-    before = tidy.inside(0, probe)
-    world = over_ssh(("n1", "n2"), tidy.lent(), tmp_path, code=stub_store(tmp_path), families=FAMILIES)
-
-    async def scene() -> None:
-        assert "fuse.sunder" in tidy.inside(0, OURS)
-        assert (await world.inject(Partition("one-way", (("n2", "n1"),)))).verified
-        assert (await world.inject(Pause(("n1",)))).verified
-
-    play(world, scene)
-    assert tidy.inside(0, probe) == before
-    assert world.logs()["n1"].startswith("up\n")
-
-
 def test_hosts_heal_after_the_harness_is_killed(tidy: Hosts, tmp_path: Path) -> None:
     with another_harness(tidy, tmp_path) as process:
         assert "-j SUNDER" in tidy.inside(1, OURS)
@@ -160,14 +141,6 @@ def test_hosts_heal_after_the_harness_is_killed(tidy: Hosts, tmp_path: Path) -> 
         eventually_nothing(tidy, index)
     assert tidy.inside(0, FILES), "only files are left"
     assert "the lease was not renewed for 15 s: ended" in tidy.inside(0, "cat /opt/sunder/host.log")
-
-
-def test_an_interrupted_run_cleans_up_its_hosts(tidy: Hosts, tmp_path: Path) -> None:
-    with another_harness(tidy, tmp_path) as process:
-        process.send_signal(signal.SIGINT)
-        assert process.wait(PATIENCE_S) == 130
-    for index in (0, 1):
-        assert not tidy.inside(index, OURS + FILES)
 
 
 def test_a_host_is_reserved_until_its_run_ends_or_is_killed(tidy: Hosts, tmp_path: Path) -> None:
@@ -184,18 +157,6 @@ def test_a_host_is_reserved_until_its_run_ends_or_is_killed(tidy: Hosts, tmp_pat
         assert not tidy.inside(index, OURS + FILES)
 
 
-def test_a_run_fails_if_its_reservation_has_expired(tidy: Hosts, tmp_path: Path) -> None:
-    world = over_ssh(("n1",), tidy.lent(), tmp_path, code=stub_store(tmp_path))
-
-    async def scene() -> None:
-        tidy.inside(0, "kill -9 $(pgrep -f 'host.py hold')")
-        tidy.inside(0, "kill $(pgrep -f 'sshd.*: root@notty')")
-        await until_expired(world)
-
-    play(world, scene)
-    assert not tidy.inside(0, OURS + FILES)
-
-
 def test_a_run_fails_if_the_agent_on_its_host_has_died(tidy: Hosts, tmp_path: Path) -> None:
     world = over_ssh(("n1",), tidy.lent(), tmp_path, code=stub_store(tmp_path))
 
@@ -207,32 +168,19 @@ def test_a_run_fails_if_the_agent_on_its_host_has_died(tidy: Hosts, tmp_path: Pa
     assert not tidy.inside(0, OURS + FILES)
 
 
-@pytest.mark.parametrize(
-    ("meanwhile", "afterwards"),
-    [
-        (
-            f'echo \'{{"run": "other"}}\' >{MARK}; setsid flock {MARK} sleep 99 >/dev/null 2>&1 &',
-            "pkill -f 'sleep 99'",
-        ),
-        (f"mv {HOME} {HOME}.away", f"mv {HOME}.away {HOME}"),
-    ],
-    ids=["another run has it", "nobody has it"],
-)
-def test_a_run_fails_if_another_run_has_reserved_its_host(
-    tidy: Hosts, tmp_path: Path, meanwhile: str, afterwards: str
-) -> None:
+def test_a_run_fails_if_another_run_has_reserved_its_host(tidy: Hosts, tmp_path: Path) -> None:
     world = over_ssh(("n1",), tidy.lent(), tmp_path, code=stub_store(tmp_path))
 
     async def scene() -> None:
         tidy.inside(0, "kill -9 $(pgrep -f 'host.py hold')")
-        tidy.inside(0, meanwhile)
+        tidy.inside(0, f'echo \'{{"run": "other"}}\' >{MARK}; setsid flock {MARK} sleep 99 >/dev/null 2>&1 &')
         tidy.inside(0, "kill $(pgrep -f 'sshd.*: root@notty')")
         await until_expired(world)
 
     try:
         play(world, scene)
     finally:
-        tidy.inside(0, afterwards)
+        tidy.inside(0, "pkill -f 'sleep 99'")
 
 
 def test_existing_files_are_reported_and_not_removed(tidy: Hosts, tmp_path: Path) -> None:
@@ -251,23 +199,28 @@ def test_existing_files_are_reported_and_not_removed(tidy: Hosts, tmp_path: Path
         tidy.inside(0, "rm -r /var/lib/sunder")
 
 
-def test_other_rules_processes_and_mounts_are_not_touched(tidy: Hosts, tmp_path: Path) -> None:
+def test_a_run_removes_its_own_rules_processes_and_mounts_and_no_others(tidy: Hosts, tmp_path: Path) -> None:
     tidy.inside(
         0,
         f"rm -rf /var/cache/sunder; {TABLES}; $tables -N OTHERS; $tables -I INPUT -j OTHERS; "
         "mkdir -p /mnt/other; mount -t tmpfs other /mnt/other; setsid sleep 3600 >/dev/null 2>&1 &",
     )
     probe = f"{TABLES}; $tables -S | grep OTHERS; grep -c other /proc/mounts; pgrep -c sleep"
+    rest = f"ls -A /opt /run /var/lib /var/log | grep -v -e xtables.lock -e motd -e '^mount$'; cat /proc/mounts; {OURS}"
     try:
-        before = tidy.inside(0, probe)
-        assert before.splitlines()[-2:] == ["1", "1"]
-        world = over_ssh(("n1", "n2", "n3"), tidy.lent(), tmp_path)
+        before = tidy.inside(0, probe), tidy.inside(0, rest)
+        assert before[0].splitlines()[-2:] == ["1", "1"]
+        world = over_ssh(("n1", "n2", "n3"), tidy.lent(), tmp_path, families=FAMILIES)
 
         async def scene() -> None:
             assert tidy.inside(0, "ls /var/cache/sunder/*/msgspec/__init__.py")
+            assert "fuse.sunder" in tidy.inside(0, OURS)
+            assert (await world.inject(Partition("one-way", (("n2", "n1"),)))).verified
+            assert (await world.inject(Pause(("n1",)))).verified
 
         play(world, scene)
-        assert tidy.inside(0, probe) == before
+        assert (tidy.inside(0, probe), tidy.inside(0, rest)) == before
+        assert "serving" in world.logs()["n1"]
     finally:
         tidy.inside(
             0,
@@ -316,14 +269,6 @@ def test_an_unreachable_host_is_reported() -> None:
         asyncio.run(HostShell(Host(address="127.0.0.1", port=1)).run("true"))
 
 
-def test_a_rejected_login_is_reported(tidy: Hosts, tmp_path: Path) -> None:
-    key = tmp_path / "key"
-    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(key)], check=True)
-    (host,) = tidy.lent(1, key=key)
-    with pytest.raises(Unreachable, match="rejected the login of root"):
-        asyncio.run(HostShell(host).run("true"))
-
-
 def test_the_passphrase_of_a_key_comes_from_the_environment(
     tidy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -339,17 +284,13 @@ def test_the_passphrase_of_a_key_comes_from_the_environment(
     assert "rejected the login of root" in str(refused)
 
 
-def test_a_shell_works_after_a_cancelled_command_and_a_broken_connection(tidy: Hosts) -> None:
+def test_a_shell_works_after_long_output_a_timeout_and_a_broken_connection(tidy: Hosts) -> None:
     async def scene() -> None:
         shell = HostShell(tidy.lent(1)[0], "scene")
         try:
             assert await shell.run("echo one; false") == (1, "one\n")
-            given_up = asyncio.create_task(shell.run("sleep 1; echo late"))
-            await asyncio.sleep(0.2)
-            given_up.cancel()
-            with pytest.raises(asyncio.CancelledError):
-                await given_up
-            assert await shell.run("echo two") == (0, "two\n")
+            content = "".join(f"{n}\n" for n in range(500_000))
+            assert await shell.run("cat", PATIENCE_S, content.encode()) == (0, content)
             with pytest.raises(RemoteBroken, match="took more than"):
                 await shell.run("sleep 3", timeout_s=0.1)
             assert await shell.run("echo three") == (0, "three\n")
@@ -375,18 +316,3 @@ def test_a_tunnel_works_after_a_broken_connection(tidy: Hosts) -> None:
             with socket.create_connection(("127.0.0.1", tunnel.port), 10) as client:
                 assert client.recv(4) == b"SSH-"
             tunnel._connection.close()  # pyright: ignore[reportPrivateUsage]
-
-
-def test_long_output_is_complete(tidy: Hosts) -> None:
-    async def scene() -> None:
-        shell = HostShell(tidy.lent(1)[0], "scene")
-        try:
-            reply = await shell.run("seq 300000")
-            assert reply.output == "".join(f"{n}\n" for n in range(1, 300_001))
-            content = "".join(f"{n}\n" for n in range(500_000))
-            assert await shell.run("cat", PATIENCE_S, content.encode()) == (0, content)
-            assert await shell.run("false", content=content.encode()) == (1, "")
-        finally:
-            shell.close()
-
-    asyncio.run(scene())

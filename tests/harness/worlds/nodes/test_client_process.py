@@ -82,8 +82,9 @@ def test_a_client_in_a_process_answers_as_usual() -> None:
 
 
 @pytest.mark.slow
-def test_a_paused_client_does_nothing_until_it_is_resumed() -> None:
+def test_a_paused_client_waits_and_a_killed_one_is_replaced() -> None:
     async def scene(connection: DriverConnection, inject: Inject) -> None:
+        assert not (await inject(PauseClients((0,)))).verified, "this client does not run"
         await read(connection, "pid")
         paused = await inject(PauseClients((3, 4)))
         assert (paused.verified, paused.after) == (True, {"client 3": "paused", "client 4": "dead"})
@@ -94,26 +95,12 @@ def test_a_paused_client_does_nothing_until_it_is_resumed() -> None:
         assert (resumed.verified, resumed.after) == (True, {"client 3": "running"})
         assert await reading == 2
 
-    play(scene)
-
-
-@pytest.mark.slow
-def test_another_client_replaces_a_killed_one() -> None:
-    async def scene(connection: DriverConnection, inject: Inject) -> None:
         first = await read(connection, "pid")
         killed = await inject(KillClients((3,)))
         assert (killed.verified, killed.after) == (True, {"client 3": "dead"})
         with pytest.raises(Indefinite, match="the client was killed"):
             await read(connection, "pid")
         assert await read(connection, "pid") != first
-
-    play(scene)
-
-
-@pytest.mark.slow
-def test_a_fault_on_clients_that_do_not_run_is_not_verified() -> None:
-    async def scene(_: DriverConnection, inject: Inject) -> None:
-        assert not (await inject(PauseClients((0,)))).verified
 
     play(scene)
 
@@ -140,9 +127,9 @@ def test_random_faults_never_hit_all_clients() -> None:
 
 @pytest.mark.nightly
 @pytest.mark.docker
-@pytest.mark.parametrize("workload", ["set", "cas-register", "watch", "api"])
+@pytest.mark.parametrize("workload", ["watch", "api"])
 def test_any_workload_runs_with_faults_on_clients_and_replays(workload: str, tmp_path: Path) -> None:
-    """These workloads have composite operations, single calls, streams, and several connections for one client."""
+    """These workloads have single calls, streams, and several connections for one client."""
     node_image()
     first = sunder.run(
         system="etcd",

@@ -10,24 +10,21 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 from agent_requests import Requested
-from containers import contained, node_image
-from docker_nodes import stub_store
+from docker_nodes import stub_world
 from waiting import wait_for
 
-from sunder.harness.core.spec.running_world import Unsupported
 from sunder.harness.worlds.clocks import SLACK_NS
 from sunder.harness.worlds.nodes.agents import clock as agent
-from sunder.harness.worlds.nodes.mechanisms.clocks import Clocks
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.machine.wallclock import TRUE, Deviation
-from sunder.nemeses.fault import Drift, Kill, ResetClocks, Restart, Skew
+from sunder.nemeses.fault import Kill, ResetClocks, Restart, Skew
 
 SECOND = 1_000_000_000
 HOUR = 3600 * SECOND
@@ -190,17 +187,6 @@ http.server.ThreadingHTTPServer(("", 8000), Handler).serve_forever()
 """
 
 
-def play(folder: Path, scene: Callable[[NodesWorld], Coroutine[Any, Any, None]]) -> None:
-    code = stub_store(folder, TELLS_THE_TIME)
-    world = contained(("n1",), node_image(), folder, code=code, families=("clock",))
-
-    async def main() -> None:
-        await world.start()
-        await scene(world)
-
-    world.run(main())
-
-
 async def off_hours(world: NodesWorld) -> float:
     answer = await world.transport("n1", client="scene").request(
         b"GET / HTTP/1.1\r\nHost: n\r\n\r\n", 60 * SECOND
@@ -210,7 +196,10 @@ async def off_hours(world: NodesWorld) -> float:
 
 @pytest.mark.docker
 def test_a_restarted_node_keeps_its_wrong_clock(tmp_path: Path) -> None:
-    async def scene(world: NodesWorld) -> None:
+    world = stub_world(tmp_path, "n1", program=TELLS_THE_TIME, families=("clock",))
+
+    async def scene() -> None:
+        await world.start()
         assert (await world.inject(Skew({"n1": HOUR}))).verified
         assert await off_hours(world) == 1
         await world.inject(Kill(("n1",)))
@@ -232,22 +221,7 @@ def test_a_restarted_node_keeps_its_wrong_clock(tmp_path: Path) -> None:
             while await off_hours(world):
                 await asyncio.sleep(0.1)
 
-    play(tmp_path, scene)
-
-
-@pytest.mark.docker
-def test_an_unsupported_machine_gets_the_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Clocks, "probe", "echo it needs an x86-64 processor, not aarch64")
-
-    async def scene(world: NodesWorld) -> None:
-        assert not world.support("clock").mechanism
-        for fault in (Skew({"n1": HOUR}), Drift({"n1": 1000}), ResetClocks()):
-            with pytest.raises(
-                Unsupported, match="n1: Clock faults do not work: it needs an x86-64 processor"
-            ):
-                await world.inject(fault)
-
-    play(tmp_path, scene)
+    world.run(scene())
 
 
 PREEMPTED = """

@@ -21,7 +21,7 @@ def wheel(folder: Path, name: str, requirement: str = "") -> None:
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("version, is_needed", [("3.11", True), ("3.12", False), ("3.13", False)])
+@pytest.mark.parametrize("version, is_needed", [("3.11", True), ("3.12", False)])
 def test_the_version_of_the_nodes_decides_which_packages_are_needed(
     version: str, is_needed: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

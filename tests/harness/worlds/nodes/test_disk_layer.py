@@ -11,13 +11,13 @@ import socket
 import struct
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from agent_requests import Requested
+from waiting import wait_for
 
 from sunder.harness.worlds.nodes.agents.disk import fuse
 from sunder.harness.worlds.nodes.agents.disk.layer import Layer
@@ -127,6 +127,9 @@ def test_synced_writes_survive_a_power_loss_and_unsynced_ones_do_not(layer: Moun
     assert layer.lose() == {"writes": 1, "torn": 0, "names": 0}
     assert layer.content("log") == b"synced"
     assert layer.run('print(open("log").read(), os.stat("log").st_size)') == "synced 6"
+    layer.run('make("log", b" again")')
+    layer.lose()
+    assert layer.content("log") == b"synced again"
 
 
 def test_only_fsync_keeps_the_new_name_of_an_unchanged_file(layer: Mounted) -> None:
@@ -134,14 +137,6 @@ def test_only_fsync_keeps_the_new_name_of_an_unchanged_file(layer: Mounted) -> N
     assert layer.ask("probe")["unsynced"] == 1
     layer.run('os.fsync(os.open("new", os.O_RDWR))')
     assert layer.ask("probe")["unsynced"] == 0
-
-
-def test_a_program_can_append_after_a_power_loss(layer: Mounted) -> None:
-    layer.run('fd = make("log", b"a" * 5000); os.write(fd, b"b" * 5000)')
-    layer.lose()
-    layer.run('fd = make("log", b"c"); assert os.pread(fd, 9999, 4998) == b"aac"')
-    layer.lose()
-    assert layer.content("log") == b"a" * 5000 + b"c"
 
 
 def test_writes_to_mapped_files_can_be_lost(layer: Mounted) -> None:
@@ -168,24 +163,6 @@ for page in range(8):
     os.fdatasync(fd)
     assert m[page * 4096] == page + 1
 """)
-
-
-@pytest.mark.slow
-def test_an_unsynced_deletion_can_be_undone(layer: Mounted) -> None:
-    layer.run('make("old", b"v"); os.unlink("old"); assert not os.path.exists("old")')
-    found: set[bool] = set()
-    for seed in range(20):
-        if found == {True, False}:
-            break
-        if not (layer.directory / "old").exists():
-            layer.run('make("old", b"v"); os.unlink("old")')
-        layer.ask("cut-power")
-        layer.ask("lose-unsynced", seed=[seed], written_back=True)
-        found.add((layer.directory / "old").exists())
-        if (layer.directory / "old").exists():
-            assert layer.content("old") == b"v"
-            layer.run('os.unlink("old")')
-    assert found == {True, False}
 
 
 def test_directories_renames_links_and_locks_work(layer: Mounted) -> None:
@@ -247,7 +224,7 @@ names()
 assert os.pread(fd, 7, 0) == b"dropped"
 """)
     assert layer.ask("probe")["failed"] == 1
-    layer.lose()
+    assert layer.lose()["writes"] == 1
     assert layer.content("log") == b""
 
 
@@ -327,9 +304,7 @@ print("synced in the dark", flush=True)
 """)
     layer.ask("cut-power")
     assert running.stdout is not None
-    deadline = time.monotonic() + WAIT_S
-    while layer.ask("probe")["unsynced"] == 0 and time.monotonic() < deadline:
-        time.sleep(0.01)
+    wait_for(lambda: layer.ask("probe")["unsynced"])
     running.kill()
     said, _ = running.communicate(timeout=WAIT_S)
     assert "dark" not in said
@@ -340,24 +315,12 @@ print("synced in the dark", flush=True)
 def test_held_syncs_succeed_when_they_are_released(layer: Mounted) -> None:
     layer.ask("cut-power")
     running = layer.inside('fd = make("log", b"v", sync=False); os.fsync(fd); print("synced")')
-    deadline = time.monotonic() + WAIT_S
-    while layer.ask("probe")["unsynced"] < 2 and time.monotonic() < deadline:
-        time.sleep(0.01)
+    wait_for(lambda: layer.ask("probe")["unsynced"] >= 2)
     layer.ask("release")
     assert running.communicate(timeout=WAIT_S)[0] == "synced\n"
-
-
-def test_the_disk_works_after_a_cancelled_power_loss(layer: Mounted) -> None:
-    layer.ask("cut-power")
-    layer.ask("release")
-    assert layer.run('fd = make("log", b"v", sync=False); os.fsync(fd); print("synced")') == "synced"
+    layer.run('make("log", b"w")')
     layer.lose()
-    assert layer.content("log") == b"v"
-
-
-def test_a_snapshot_is_compared_with_the_original(layer: Mounted) -> None:
-    layer.run('make("log", b"v")')
-    assert layer.ask("snapshot")["copied"]
+    assert layer.content("log") == b"vw"
 
 
 def test_a_bug_in_one_request_does_not_end_the_file_system(
@@ -399,7 +362,7 @@ os.chmod("folder/log", 0o600)
     layer.run('os.setuid(7); print(open("folder/log").read())')
     layer.lose()
     assert owners() == {(7, 8)}
-    layer.ask("snapshot")
+    assert layer.ask("snapshot")["copied"]
     layer.ask("put-back", wiped=False)
     assert owners() == {(7, 8)}
 

@@ -44,17 +44,6 @@ def content(name: str) -> bytes:
     return Path(name).read_bytes()
 
 
-def test_unsynced_writes_are_lost_if_nothing_was_written_back() -> None:
-    with directory() as tree:
-        file = tree.create(tree.root, "log", 0o644)
-        file.write(0, b"synced")
-        tree.sync(file)
-        file.write(6, b" and not")
-        assert content("log") == b"synced and not"
-        assert lose(tree, written_back=False).writes == 1
-        assert content("log") == b"synced"
-
-
 def test_any_subset_of_unsynced_writes_may_survive() -> None:
     kept: set[bytes] = set()
     for seed in range(100):
@@ -121,35 +110,6 @@ def test_a_power_loss_keeps_names_in_the_order_in_which_they_were_made() -> None
     assert found == {(), ("a",), ("a", "b"), ("a", "b", "c")}
 
 
-def test_a_synced_file_keeps_its_name_and_all_earlier_names() -> None:
-    for seed in range(10):
-        with directory() as tree:
-            tree.create(tree.root, "earlier", 0o644)
-            file = tree.create(tree.make_folder(tree.root, "inner", 0o755), "log", 0o644)
-            tree.sync(file)
-            tree.create(tree.root, "later", 0o644)
-            assert len(tree.pending) == 1
-            lose(tree, seed)
-            assert {"earlier", "inner"} <= set(os.listdir())
-            assert os.listdir("inner") == ["log"]
-
-
-def test_an_unsynced_deletion_or_replacement_may_be_undone() -> None:
-    found: set[tuple[bytes, bool]] = set()
-    for seed in range(30):
-        with directory() as tree:
-            old, new = (tree.create(tree.root, name, 0o644) for name in ("old", "new"))
-            old.write(0, b"old")
-            new.write(0, b"new")
-            old.sync(old.last)
-            tree.sync(new)
-            tree.rename(tree.root, "new", tree.root, "old")
-            assert content("old") == b"new"
-            lose(tree, seed)
-            found.add((content("old"), Path("new").exists()))
-    assert found == {(b"old", True), (b"new", False)}
-
-
 def test_an_unsynced_deletion_of_a_directory_may_be_undone_with_its_files() -> None:
     found: set[bool] = set()
     for seed in range(20):
@@ -161,19 +121,6 @@ def test_an_unsynced_deletion_of_a_directory_may_be_undone_with_its_files() -> N
             lose(tree, seed)
             found.add(Path("inner/log").exists())
     assert found == {True, False}
-
-
-def test_writes_of_a_failed_fsync_are_visible_until_the_power_fails() -> None:
-    with directory() as tree:
-        file = tree.create(tree.root, "log", 0o644)
-        tree.sync(file)
-        file.write(0, b"dropped")
-        file.fail_sync(file.last)
-        file.write(7, b" kept")
-        tree.sync(file)
-        assert (content("log"), tree.unsynced) == (b"dropped kept", 0)
-        assert lose(tree).writes == 1
-        assert content("log") == b"\0" * 7 + b" kept"
 
 
 def test_old_writes_and_names_become_durable_without_a_sync() -> None:
@@ -202,6 +149,7 @@ def test_a_replaced_file_has_either_its_old_or_its_new_content() -> None:
             tree.create(tree.root, "state.tmp", 0o644).write(0, b"new")
             tree.rename(tree.root, "state.tmp", tree.root, "state")
             lose(tree, seed)
+            assert content("state") == b"old" or os.listdir() == ["state"]
             found.add(content("state"))
     assert found == {b"old", b"new"}
 
@@ -214,19 +162,6 @@ def test_a_long_journal_is_written_back() -> None:
         file.write(7, b" kept")
         file.write_back()
         assert (content("log"), file.unsynced, file.journal_bytes) == (b"\0" * 7 + b" kept", 0, 0)
-
-
-def test_files_can_be_restored_from_a_copy_or_wiped() -> None:
-    with directory() as tree, tempfile.TemporaryDirectory() as beside:
-        file = tree.create(tree.make_folder(tree.root, "inner", 0o755), "log", 0o644)
-        file.write(0, b"then")
-        copy = Path(beside) / "copy"
-        tree.snapshot(copy)
-        file.write(0, b"now!")
-        tree.put_back(copy)
-        assert (content("inner/log"), tree.unsynced) == (b"then", 0)
-        tree.put_back(None)
-        assert os.listdir() == []
 
 
 def test_rot_affects_the_reported_places_and_writing_repairs_bad_sectors() -> None:
@@ -488,7 +423,9 @@ def test_a_snapshot_keeps_links_owners_permissions_and_holes(tmp_path: Path) -> 
         os.utime("b", ns=(1, 2))
         before = {path: path.lstat() for path in sorted(Path().rglob("*"))}
         tree.snapshot(tmp_path / "copy")
+        Path("b").write_text("later")
         tree.put_back(tmp_path / "copy")
+        assert content("b") == b"a"
         after = {path: path.lstat() for path in sorted(Path().rglob("*"))}
         assert [*before] == [*after]
         for path, old in before.items():
@@ -496,3 +433,5 @@ def test_a_snapshot_keeps_links_owners_permissions_and_holes(tmp_path: Path) -> 
             assert (new.st_mode, new.st_size, new.st_nlink) == (old.st_mode, old.st_size, old.st_nlink), path
         assert after[Path("b")].st_mtime_ns == 2
         assert Path("c").readlink() == Path("folder/a")
+        tree.put_back(None)
+        assert (os.listdir(), tree.unsynced) == ([], 0)

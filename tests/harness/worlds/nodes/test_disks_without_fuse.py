@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 from cluster import Cluster
 from containers import contained, node_image
 
 from sunder.harness.core.spec.running_world import Unsupported
+from sunder.harness.worlds.nodes.mechanisms.clocks import Clocks
 from sunder.harness.worlds.nodes.mechanisms.disks import Disks
-from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import (
     DESTRUCTIVE,
     FailFsync,
@@ -22,6 +20,7 @@ from sunder.nemeses.fault import (
     Restart,
     Rollback,
     Rot,
+    Skew,
     SlowFsync,
     Snapshot,
     Wipe,
@@ -32,23 +31,15 @@ pytestmark = pytest.mark.docker
 NODES = ("n1", "n2", "n3")
 
 
-@pytest.fixture
-def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[NodesWorld]:
+def test_faults_work_on_plain_files_or_name_a_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Disks, "devices", ("/dev/there-is-no-such-device",))
-    families = (*DESTRUCTIVE, "power", "disk-full")
-    yield contained(NODES, node_image(), tmp_path, families=families)
+    monkeypatch.setattr(Clocks, "probe", "echo it needs an x86-64 processor, not aarch64")
+    world = contained(NODES, node_image(), tmp_path, families=(*DESTRUCTIVE, "power", "disk-full", "clock"))
 
-
-def play(world: NodesWorld, scene: Any) -> None:
-    async def main() -> None:
-        await world.start()
-        await scene(Cluster(world))
-
-    world.run(main())
-
-
-def test_power_and_fsync_faults_need_fuse(world: NodesWorld) -> None:
     async def scene(c: Cluster) -> None:
+        await world.start()
+        with pytest.raises(Unsupported, match="Clock faults do not work: it needs an x86-64 processor"):
+            await world.inject(Skew({"n1": 1}))
         for family in ("power", "fsync"):
             assert "/dev/fuse" in world.support(family).remedy
         for family in ("wipe", "rollback", "rot", "disk-full"):
@@ -57,11 +48,6 @@ def test_power_and_fsync_faults_need_fuse(world: NodesWorld) -> None:
             with pytest.raises(Unsupported, match="modprobe fuse"):
                 await world.inject(fault)
 
-    play(world, scene)
-
-
-def test_wipe_rollback_and_rot_work_without_fuse(world: NodesWorld) -> None:
-    async def scene(c: Cluster) -> None:
         assert (await c.ask("n1", "PUT", "/kv/b/k?w=3", b"v" * 300)).status == 204
         assert (await world.inject(Snapshot(("n2",)))).verified
         assert (await c.ask("n1", "PUT", "/kv/b/later?w=3", b"v")).status == 204
@@ -77,12 +63,6 @@ def test_wipe_rollback_and_rot_work_without_fuse(world: NodesWorld) -> None:
                 await c.until(lambda key=key: c.held("n2", key), [value], seconds=40)
         assert not (await world.inject(Rollback(("n1",)))).verified
 
-    play(world, scene)
-
-
-def test_a_disk_can_be_filled_and_freed_without_fuse(world: NodesWorld) -> None:
-    async def scene(c: Cluster) -> None:
-        assert (await c.ask("n1", "PUT", "/kv/b/k?w=3", b"v")).status == 204
         filled = await world.inject(FillDisk(("n2",)))
         assert filled.verified
         for number in range(200):
@@ -93,4 +73,4 @@ def test_a_disk_can_be_filled_and_freed_without_fuse(world: NodesWorld) -> None:
         assert (await world.inject(MendDisk(("n2",)))).verified
         assert (await c.ask("n2", "PUT", "/kv/b/after?w=3", b"v")).status == 204
 
-    play(world, scene)
+    world.run(scene(Cluster(world)))

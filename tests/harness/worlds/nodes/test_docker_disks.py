@@ -5,20 +5,22 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from containers import contained, node_image
-from docker_nodes import outside
+from docker_nodes import outside, stub_world
 
 from sunder.harness.common.errors import NodeProblem
-from sunder.nemeses.fault import Kill, Restart
+from sunder.nemeses.fault import FillDisk, Kill, MendDisk, Restart, SlowFsync
 
 pytestmark = pytest.mark.docker
 
 
 def test_a_restart_fails_after_the_fuse_file_system_of_the_node_died(tmp_path: Path) -> None:
-    world = contained(("n1", "n2", "n3"), node_image(), tmp_path, families=("power",))
+    world = stub_world(tmp_path, "n1", families=("power", "slow-disk", "disk-full"))
 
     async def play() -> None:
         await world.start()
+        for fault in (SlowFsync(("n1",), 50), FillDisk(("n1",))):
+            assert not (await world.inject(fault)).verified, "this node writes nothing"
+            assert not (await world.inject(MendDisk(("n1",)))).fired
         world.node("n1").remote.close()
         await world.inject(Kill(("n1",)))
         assert (await world.inject(Restart(("n1",)))).verified

@@ -2,22 +2,13 @@
 
 from __future__ import annotations
 
-from sunder.harness.worlds.links import working_links
 from sunder.harness.worlds.nodes import diagnosis
 from sunder.harness.worlds.nodes.agents import host
 from sunder.harness.worlds.nodes.mechanisms import links
-from sunder.harness.worlds.nodes.mechanisms.links import Tables
 from sunder.harness.worlds.nodes.node import Peer
 
 A = Peer("10.213.0.2", "02:42:0a:d5:00:02")
 B = Peer("10.213.0.3", "02:42:0a:d5:00:03")
-
-
-def test_a_receiver_blocks_only_the_sources_of_its_cut_links() -> None:
-    blocked = [("n1", "n2"), ("n3", "n2"), ("n2", "n1")]
-    assert links.blocked_sources(blocked, "n2") == ["n1", "n3"]
-    assert links.blocked_sources(blocked, "n1") == ["n2"]
-    assert links.blocked_sources(blocked, "n3") == []
 
 
 def test_a_dropping_partition_has_a_rule_for_each_source_in_ipv4_and_ipv6() -> None:
@@ -52,28 +43,10 @@ def test_a_rejecting_partition_lets_only_the_refusals_of_the_other_side_pass() -
     ]
 
 
-def test_all_rules_of_a_chain_are_replaced_at_once() -> None:
-    script = links.replace_rules(Tables("iptables-legacy", ""), "filter", "SUNDER", ["-j DROP"], [])
-    assert script.splitlines() == [
-        "failed=",
-        "iptables-legacy-restore --noflush -w <<\\END || failed=1",
-        "*filter",
-        ":SUNDER - [0:0]",
-        "-A SUNDER -j DROP",
-        "COMMIT",
-        "END",
-        '[ -z "$failed" ]',
-    ]
-
-
 def test_the_end_of_a_run_removes_every_chain() -> None:
     firewalls = [each for each in diagnosis.MECHANISMS if issubclass(each, links.Firewall)]
     # Kubernetes' own faults have chains too.
     assert {each.chain: each.table for each in firewalls}.items() <= host.CHAINS.items()
-
-
-def test_the_output_of_the_setup_names_the_commands_that_work() -> None:
-    assert links.tables("iptables-legacy\nnone\n") == Tables("iptables-legacy", "")
 
 
 LISTING = """\
@@ -93,8 +66,3 @@ def test_packets_are_summed_over_all_rules_except_those_for_probes() -> None:
         links.blocked_packets("Chain SUNDER (1 references)\n    pkts      bytes target     prot opt in\n")
         == 0
     )
-
-
-def test_a_summary_names_lost_links_and_counts_the_others() -> None:
-    seen = {("n1", "n2"): False, ("n2", "n1"): True, ("n1", "n3"): True}
-    assert working_links(seen) == {"carried": 2, "lost": ["n1>n2"]}

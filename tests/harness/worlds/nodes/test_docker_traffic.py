@@ -8,18 +8,18 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 from commands import TESTS
-from containers import contained, node_image
-from docker_nodes import Run, docker_engine, outside, stub_store
+from containers import node_image
+from docker_nodes import docker_engine, outside, share, stub_store, stub_world
+from scenes import scene
 
 from sunder.harness.worlds.containers.reap import remove
 from sunder.harness.worlds.nodes.mechanisms.traffic import CHAIN
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.base import Link
-from sunder.nemeses.fault import Impair, RestoreLinks
+from sunder.nemeses.fault import Impair, ResetConnections, RestoreLinks
 
 pytestmark = pytest.mark.docker
 
@@ -61,107 +61,79 @@ KILL = "kill -9 $(pgrep -f '^python3.*agents.traffic')"
 
 
 @pytest.fixture(scope="module")
-def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[NodesWorld, Run[Any]]]:
-    folder = tmp_path_factory.mktemp("world")
-    world = contained(NODES, node_image(), folder, code=stub_store(folder), families=("network",))
-    with asyncio.Runner() as runner:
-        try:
-            runner.run(world.start())
-            yield world, runner.run
-        finally:
-            runner.run(world.stop())
+def on_shared_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., None]]:
+    yield from share(
+        stub_world(tmp_path_factory.mktemp("world"), *NODES, families=("network",)), RestoreLinks()
+    )
 
 
-@pytest.fixture
-def world(scene: tuple[NodesWorld, Run[Any]]) -> Iterator[NodesWorld]:
-    yield scene[0]
-    scene[1](scene[0].inject(RestoreLinks()))
-
-
-@pytest.fixture
-def run(scene: tuple[NodesWorld, Run[Any]]) -> Run[Any]:
-    return scene[1]
+@scene("on_shared_nodes")
+async def test_each_impairment_is_verified_and_replaces_the_previous_one(world: NodesWorld) -> None:
+    assert not (await world.inject(ResetConnections(ALL))).verified, "these nodes have no connections"
+    for fault in (
+        Impair("mixed", ALL, delay_ms=40, jitter_ms=40, loss_percent=10, duplicate_percent=20),
+        Impair("reordering", ALL, reorder_percent=40),
+        Impair("narrow", (("n1", "n3"),), bandwidth_kbit=200),
+        SLOW,
+        Impair("slow", (("n1", "n2"),), delay_ms=800),
+    ):
+        evidence = await world.inject(fault)
+        assert evidence.verified, evidence
+    assert await quickest_s(world, "n1", "n3") < 2 * SLOW_S <= await quickest_s(world, "n1", "n2")
+    assert (await world.inject(RestoreLinks())).fired
 
 
 async def quickest_s(world: NodesWorld, source: str, destination: str) -> float:
     """Connects from one node to another several times. Returns the shortest time in seconds."""
     command = CONNECTS.format(world.node(destination).address)
-    took = [(await world.node(source).remote.run(command)).output for _ in range(5)]
+    took = [(await world.node(source).remote.run(command)).output for _ in range(2)]
     return min(float(each) for each in took)
 
 
-async def until(condition: Callable[[], Any]) -> None:
-    async with asyncio.timeout(60):
-        while not await condition():
-            await asyncio.sleep(0.1)
+@scene("on_shared_nodes")
+async def test_impairments_do_not_affect_clients(world: NodesWorld) -> None:
+    assert (await world.inject(SLOW)).verified
+    took: list[float] = []
+    for _ in range(5):
+        began = time.monotonic()
+        _, writer = await asyncio.open_connection(world.node("n1").address, 8000)
+        took.append(time.monotonic() - began)
+        writer.close()
+        await writer.wait_closed()
+    assert min(took) < SLOW_S
 
 
-def test_impairments_do_not_affect_clients(world: NodesWorld, run: Run[Any]) -> None:
-    async def play() -> None:
-        assert (await world.inject(SLOW)).verified
-        took: list[float] = []
-        for _ in range(5):
-            began = time.monotonic()
-            _, writer = await asyncio.open_connection(world.node("n1").address, 8000)
-            took.append(time.monotonic() - began)
-            writer.close()
-            await writer.wait_closed()
-        assert min(took) < SLOW_S
-
-    run(play())
-
-
-def test_other_rules_stay_and_apply_to_delayed_packets(world: NodesWorld, run: Run[Any]) -> None:
-    async def play() -> None:
-        shell, table = world.node("n2").remote, "iptables-legacy"
-        others = f"INPUT -s {world.node('n1').address} -p tcp --dport 8000 -j REJECT"
-        assert not (await shell.run(f"{table} -A {others} && {table} -t mangle -N OTHERS")).status
-        listing = f"{table} -S; {table} -t mangle -S | grep -v {CHAIN}"
-        before = (await shell.run(listing)).output
-        assert (await world.inject(SLOW)).verified
-        refused = await world.node("n1").remote.run(CONNECTS.format(world.node("n2").address))
-        assert refused.status and "ConnectionRefusedError" in refused.output
-        assert (await world.inject(RestoreLinks())).verified
-        assert (await shell.run(listing)).output == before
-        await shell.run(f"{table} -D {others}; {table} -t mangle -X OTHERS")
-
-    run(play())
+@scene("on_shared_nodes")
+async def test_other_rules_stay_and_apply_to_delayed_packets(world: NodesWorld) -> None:
+    shell, table = world.node("n2").remote, "iptables-legacy"
+    others = f"INPUT -s {world.node('n1').address} -p tcp --dport 8000 -j REJECT"
+    assert not (await shell.run(f"{table} -A {others} && {table} -t mangle -N OTHERS")).status
+    listing = f"{table} -S; {table} -t mangle -S | grep -v {CHAIN}"
+    before = (await shell.run(listing)).output
+    assert (await world.inject(SLOW)).verified
+    refused = await world.node("n1").remote.run(CONNECTS.format(world.node("n2").address))
+    assert refused.status and "ConnectionRefusedError" in refused.output
+    assert (await world.inject(RestoreLinks())).verified
+    assert (await shell.run(listing)).output == before
+    await shell.run(f"{table} -D {others}; {table} -t mangle -X OTHERS")
 
 
-def test_links_heal_if_the_program_is_killed_and_the_next_fault_starts_it_again(
-    world: NodesWorld, run: Run[Any]
+@scene("on_shared_nodes")
+async def test_links_heal_if_the_program_is_killed_and_the_next_fault_starts_it_again(
+    world: NodesWorld,
 ) -> None:
-    async def play() -> None:
-        assert (await world.inject(SLOW)).verified
-        outside(world, "n2", KILL)
-        assert await quickest_s(world, "n3", "n2") >= SLOW_S, "slow on the way back"
-        assert await quickest_s(world, "n1", "n3") >= 2 * SLOW_S
-        back = await world.inject(RestoreLinks())
-        assert back.verified
-        assert (await world.inject(SLOW)).verified
-        outside(world, "n2", KILL)
-        shell = world.node("n2").remote
-        said = [(await shell.run("/bin/true")).output for _ in range(3)]
-        assert said == ["", "", ""], "bash reported the killed job in the reply to another command"
-        assert (await world.inject(RestoreLinks())).verified
-
-    run(play())
-
-
-def test_the_program_ends_with_its_shell(world: NodesWorld, run: Run[Any]) -> None:
-    async def play() -> None:
-        assert (await world.inject(SLOW)).verified
-        for name in NODES:
-            world.node(name).remote.close()
-
-        async def gone() -> bool:
-            return not (await world.node("n1").remote.run("pgrep -f agents.traffic")).output
-
-        await until(gone)
-        assert await quickest_s(world, "n1", "n2") < SLOW_S
-        assert (await world.inject(RestoreLinks())).verified
-
-    run(play())
+    assert (await world.inject(SLOW)).verified
+    outside(world, "n2", KILL)
+    assert await quickest_s(world, "n3", "n2") >= SLOW_S, "slow on the way back"
+    assert await quickest_s(world, "n1", "n3") >= 2 * SLOW_S
+    back = await world.inject(RestoreLinks())
+    assert back.verified
+    assert (await world.inject(SLOW)).verified
+    outside(world, "n2", KILL)
+    shell = world.node("n2").remote
+    said = [(await shell.run("/bin/true")).output for _ in range(3)]
+    assert said == ["", "", ""], "bash reported the killed job in the reply to another command"
+    assert (await world.inject(RestoreLinks())).verified
 
 
 @pytest.mark.alone

@@ -79,36 +79,20 @@ def test_a_forgotten_transport_can_still_be_closed_by_its_world() -> None:
     assert play(answers(OK), scene) == 1
 
 
-def test_a_connection_stays_open_between_requests() -> None:
-    async def scene(transport: NodeTransport) -> None:
-        assert [await transport.request(ASK, LONG_NS) for _ in range(3)] == [OK] * 3
-
-    assert play(answers(OK), scene) == 1
-
-
-def test_an_answer_in_pieces_is_one_answer() -> None:
-    async def scene(transport: NodeTransport) -> None:
-        assert await transport.request(ASK, LONG_NS) == OK
-        assert await transport.request(ASK, LONG_NS) == OK
-
-    assert play(answers(OK[:10], OK[10:-1], OK[-1:], gap_s=0.01), scene) == 1
-
-
 @pytest.mark.parametrize(
-    "answer",
+    ("pieces", "connections"),
     [
-        b"HTTP/1.1 204 No Content\r\n\r\n",
-        b"HTTP/1.1 304 Not Modified\r\n\r\n",
-        b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n",
-        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
+        ([OK[:10], OK[10:-1], OK[-1:]], 1),
+        ([b"HTTP/1.1 204 No Content\r\n\r\n"], 1),
+        ([b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"], 1),
+        ([OK.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n")], 2),
     ],
 )
-def test_the_end_of_an_answer_follows_from_http(answer: bytes) -> None:
+def test_http_decides_where_an_answer_and_a_connection_end(pieces: list[bytes], connections: int) -> None:
     async def scene(transport: NodeTransport) -> None:
-        assert await transport.request(ASK, LONG_NS) == answer
-        assert await transport.request(ASK, LONG_NS) == answer
+        assert [await transport.request(ASK, LONG_NS) for _ in range(2)] == [b"".join(pieces)] * 2
 
-    assert play(answers(answer), scene) == 1
+    assert play(answers(*pieces, gap_s=0.01), scene) == connections
 
 
 def test_a_closed_port_refuses() -> None:
@@ -169,32 +153,14 @@ def test_a_connection_that_the_node_closed_is_opened_again() -> None:
     assert play(once, scene) == 3
 
 
-def test_the_header_connection_close_is_respected() -> None:
-    closing = OK.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n")
-
-    async def scene(transport: NodeTransport) -> None:
-        # The server announces a close but keeps the connection open.
-        assert await transport.request(ASK, LONG_NS) == closing
-        assert await transport.request(ASK, LONG_NS) == closing
-
-    assert play(answers(closing), scene) == 2
-
-
-def test_an_answer_that_is_not_http_raises_silence() -> None:
-    async def scene(transport: NodeTransport) -> None:
-        with pytest.raises(Silence, match="not HTTP"):
-            await transport.request(ASK, LONG_NS)
-
-    play(answers(b"SSH-2.0-whatever\r\n"), scene)
-
-
-def test_two_answers_to_one_request_are_an_error() -> None:
+@pytest.mark.parametrize(("answer", "problem"), [(b"SSH-2.0\r\n", "not HTTP"), (OK + OK, "more than one")])
+def test_a_malformed_answer_raises_silence(answer: bytes, problem: str) -> None:
     async def scene(transport: NodeTransport) -> None:
         for _ in range(2):
-            with pytest.raises(Silence, match="more than one"):
+            with pytest.raises(Silence, match=problem):
                 await transport.request(ASK, LONG_NS)
 
-    assert play(answers(OK + OK), scene) == 2
+    assert play(answers(answer), scene) == 2
 
 
 def test_unexpected_bytes_close_the_connection() -> None:

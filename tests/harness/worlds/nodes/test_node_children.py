@@ -59,18 +59,6 @@ def _letter(pid: int) -> str:
 
 
 @pytest.mark.slow
-def test_a_kill_includes_child_processes(forking: ShellNode, tmp_path: Path) -> None:
-    async def scene() -> None:
-        await forking.launch()
-        child = await _child(tmp_path)
-        evidence = await processes.kill([forking], lambda: 0)
-        assert evidence.verified
-        assert _letter(child) in ("", "Z")
-
-    play(forking, scene)
-
-
-@pytest.mark.slow
 def test_a_process_that_ignores_sigterm_is_killed(
     forking: ShellNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -91,7 +79,7 @@ def test_a_process_that_ignores_sigterm_is_killed(
 
 
 @pytest.mark.slow
-def test_a_pause_includes_child_processes(forking: ShellNode, tmp_path: Path) -> None:
+def test_a_pause_and_a_kill_include_child_processes(forking: ShellNode, tmp_path: Path) -> None:
     async def scene() -> None:
         await forking.launch()
         child = await _child(tmp_path)
@@ -103,7 +91,8 @@ def test_a_pause_includes_child_processes(forking: ShellNode, tmp_path: Path) ->
             assert resumed.verified
             assert _letter(child) in "SR"  # sleeping or running, but not stopped
         finally:
-            await processes.kill([forking], lambda: 0)
+            killed = await processes.kill([forking], lambda: 0)
+        assert killed.verified and _letter(child) in ("", "Z")
 
     play(forking, scene)
 

@@ -38,6 +38,10 @@ async def test_commands_have_a_status_an_output_and_an_input(shell: LocalShell) 
     assert await shell.run("read line; exit 3", content=b"exit\n" * 100_000) == (3, "")
     assert await shell.run("cat") == (0, "")
     assert await shell.run("echo größer") == (0, "größer\n")  # some characters have two bytes
+    assert await shell.run(f"printf '\\n{'f' * 32} 0\\nend'") == (
+        0,
+        f"\n{'f' * 32} 0\nend",
+    )  # like a delimiter
 
 
 @scene(play)
@@ -48,22 +52,14 @@ async def test_commands_keep_the_language_of_the_machine(
     assert await shell.run("printenv LC_ALL; echo ü") == (0, "C.UTF-8\nü\n")
 
 
-def test_files_are_written_completely(tmp_path: Path) -> None:
+@scene(play)
+async def test_files_are_written_completely(shell: LocalShell, tmp_path: Path) -> None:
     content = os.urandom(200_000)
-
-    async def scene(shell: LocalShell) -> None:
-        await write_file(shell, f"{tmp_path}/new folder/file", content)
-        await write_file(shell, f"{tmp_path}/empty", b"")
-
-    play(scene)
+    await write_file(shell, f"{tmp_path}/new folder/file", content)
+    await write_file(shell, f"{tmp_path}/empty", b"")
     assert (tmp_path / "new folder/file").read_bytes() == content
     assert (tmp_path / "empty").read_bytes() == b""
-
-
-@scene(play)
-async def test_a_written_file_may_be_a_program(shell: LocalShell, tmp_path: Path) -> None:
-    await write_file(shell, f"{tmp_path}/db", b"#!/bin/sh\necho served\n")
-    assert await shell.run(f"{tmp_path}/db") == (0, "served\n")
+    assert os.access(tmp_path / "empty", os.X_OK), "a file may be a program"
 
 
 @scene(play)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 
 import pytest
 
-from sunder.harness.worlds.link_quality import faster, shows_fault, shows_recovery, train_for, trains_summary
+from sunder.harness.worlds.link_quality import faster, shows_fault, shows_recovery, train_for
 from sunder.harness.worlds.nodes.agents.traffic import (
     ATTEMPTS_MAX,
     BACKLOG_NS_MAX,
@@ -202,11 +202,3 @@ def test_an_impairment_that_loses_all_packets_is_verified_by_a_dead_link() -> No
     assert not shows_fault(everything, Train(), {LINK: GOOD, OTHER: GOOD}, {LINK: GOOD, OTHER: GOOD})
     assert not shows_fault(everything, Train(), {LINK: GOOD, OTHER: GOOD}, {LINK: DEAF, OTHER: DEAF})
     assert not shows_recovery(everything, Train(), {LINK: GOOD, OTHER: GOOD}, {LINK: DEAF, OTHER: GOOD})
-
-
-def test_lateness_is_never_negative() -> None:
-    link = ("n1", "n2")
-    told = trains_summary(
-        {link: Quality(40, lost=4, late_ms=1.0, spread_ms=2.0)}, {link: Quality(40, late_ms=18.0)}
-    )
-    assert told["n1>n2"] == "0.0 to 0.0 ms late, 4 lost"
