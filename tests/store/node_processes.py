@@ -156,13 +156,6 @@ class NodeProcesses:
     def get(self, name: str, key: str) -> Reply:
         return self.ask(name, "GET", f"/kv/b/{quote(key, safe='')}")
 
-    def await_up(self, name: str, peer: str) -> None:
-        """Waits until the node considers its peer up."""
-        until = time.monotonic() + START_SECONDS_MAX
-        while not msgspec.json.decode(self.ask(name, "GET", "/status").body)["peers"][peer]["up"]:
-            assert time.monotonic() < until, f"{name} still considers {peer} down"
-            time.sleep(0.02)
-
     def everything(self, bucket: str = "b") -> dict[str, Any]:
         """The records of the bucket on each node: name -> key -> values and clock."""
         return {

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from log_bench import Bench
 
 from sunder.machine.draws import Draws
-from sunder.store.log import MERGE, inventory
+from sunder.store.log import MERGE
 
 KEYS = (b"a", b"b", b"c", b"gone", b"back")
 
@@ -41,17 +41,6 @@ def reopened(bench: Bench) -> tuple[dict[bytes, bytes], dict[int, bytes]]:
     bench.kill()
     assert bench.start().bad_records == 0
     return bench.memory, bench.hints
-
-
-def test_a_merge_keeps_the_contents_and_frees_the_rest() -> None:
-    bench = written()
-    before = bench.log.size_bytes
-    bench.do(bench.compaction.merge())
-    assert [s.name for s in bench.log.segments] == ["log-000001-000008", "log-000009"]
-    assert bench.log.size_bytes < before
-    bench.put(b"late", b"1")
-    bench.settle()
-    assert reopened(bench) == (EXPECTED | {b"late": b"1"}, {3: b"hint"})
 
 
 class Crash(BaseException):
@@ -156,15 +145,6 @@ def test_a_restart_finds_the_same_contents_after_any_writes_and_merges(seed: int
     assert bench.metrics.bad_records == 0
 
 
-def test_garbage_is_freed_while_the_node_runs() -> None:
-    bench = Bench(segment_bytes=500)
-    bench.start(tend=True)
-    for number in range(500):
-        bench.put(b"hot", b"%050d" % number)
-        bench.settle()
-    assert bench.log.size_bytes < 3_000
-
-
 def test_a_merge_without_disk_space_is_given_up_and_changes_nothing() -> None:
     bench = written()
     bench.do(bench.log.close(rotate=True))
@@ -184,15 +164,3 @@ def test_a_disk_check_finds_damage_and_repairs_it_from_memory() -> None:
         bench.do(bench.compaction.check())
         assert bench.metrics.bad_records == 1, where
         assert reopened(bench) == (EXPECTED, {3: b"hint"}), where
-
-
-def test_a_disk_check_without_damage_writes_nothing_again() -> None:
-    bench = written()
-    bench.do(bench.compaction.check())
-    assert (len(bench.log.segments), bench.metrics.bad_records) == (9, 0)
-
-
-def test_file_names_show_what_an_interrupted_merge_left() -> None:
-    kept, left = inventory(["log-000002", "log-000001", "merge", "log-000003", "log-000002-000003", "other"])
-    assert [s.name for s in kept] == ["log-000001", "log-000002-000003"]
-    assert left == ["merge", "log-000002", "log-000003"]

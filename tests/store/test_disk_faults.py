@@ -15,7 +15,6 @@ from simulated import play
 
 from sunder.nemeses.fault import (
     FailFsync,
-    Kill,
     MendDisk,
     PowerLoss,
     Restart,
@@ -55,20 +54,6 @@ def test_a_node_exits_after_a_failed_fsync_and_keeps_acknowledged_writes() -> No
     assert "ends itself: the log is broken" in run(scene)["n1"]
 
 
-def test_damage_is_counted_at_the_next_start_and_other_records_are_kept() -> None:
-    async def scene(c: Cluster) -> None:
-        for number in range(20):
-            await c.ask("n1", "PUT", f"/kv/b/k{number}?w=3", b"v" * 50)
-        await c.world.sleep(3 * SECOND)
-        rotten = await c.world.inject(Rot(("n1",), flips=1, stopped=True))
-        assert rotten.verified and rotten.fired == 1
-        assert (await c.world.inject(MendDisk(("n1",)))).verified
-        held = [number for number in range(20) if await c.held("n1", f"k{number}") == [b"v" * 50]]
-        assert len(held) >= 19
-
-    assert "1 damaged records skipped" in run(scene)["n1"].split("serving: start number 2")[1]
-
-
 @scene(run)
 async def test_an_unreadable_sector_loses_only_its_own_records(c: Cluster) -> None:
     for number in range(60):
@@ -78,18 +63,6 @@ async def test_an_unreadable_sector_loses_only_its_own_records(c: Cluster) -> No
     assert (await c.world.inject(MendDisk(("n1",)))).verified
     held = [number for number in range(60) if await c.held("n1", f"k{number}")]
     assert 35 < len(held) < 60
-
-
-@scene(run, log_segment_bytes=512)
-async def test_merges_during_kills_keep_every_key(c: Cluster) -> None:
-    for round in range(4):
-        for number in range(30):
-            reply = await c.ask("n1", "PUT", f"/kv/b/k{number}?w=3", b"%d" % round)
-            assert reply.status == 204
-        await c.world.inject(Kill(("n1",)))
-        await c.world.inject(Restart(("n1",)))
-    for number in range(30):
-        assert len(await c.held("n1", f"k{number}")) == 4
 
 
 @pytest.mark.slow

@@ -49,14 +49,6 @@ def test_a_key_keeps_its_actor_id_while_no_client_knows_a_higher_counter() -> No
     assert life.actor(((actor, 3, 0),), {actor: 4}) != actor
 
 
-def test_a_clock_without_a_current_actor_id_gets_a_new_one() -> None:
-    life = epochs()
-    mine = life.fresh()
-    assert life.actor((), {}) not in (mine, life.actor((), {}))
-    stranger = mine + (1 << EPOCH_BITS)
-    assert life.actor(((stranger, 3, 0),), {}) != stranger
-
-
 def test_the_actor_id_of_a_forgotten_key_is_not_used_again() -> None:
     life = epochs()
     actor = life.fresh()

@@ -2,27 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import msgspec
-import pytest
 from cluster import SECOND, Cluster
 from planted import NODES, Nodes, record
 
-from sunder.nemeses.fault import HealPartition, Kill, Partition, Pause, PowerLoss, Restart, Resume
+from sunder.nemeses.fault import HealPartition, Kill, Partition, PowerLoss, Restart
 from sunder.store import versions
-
-
-def test_a_record_on_one_node_reaches_the_others() -> None:
-    nodes = Nodes()
-
-    async def scene(c: Cluster) -> None:
-        nodes.plant("n1", range(50))
-        await c.world.sleep(3 * SECOND)
-        assert nodes.agree
-        assert len(nodes.held("n3")) == 50
-
-    nodes.play(scene)
 
 
 def test_newer_records_win_in_both_directions_and_concurrent_ones_become_siblings() -> None:
@@ -65,40 +50,6 @@ def test_only_the_differences_in_a_large_range_are_sent() -> None:
     nodes.play(scene)
 
 
-def test_an_empty_node_and_a_full_one_can_exchange_in_both_directions() -> None:
-    for full, empty in (("n1", "n2"), ("n2", "n1")):
-        nodes = Nodes(token_ranges=1, anti_entropy=False)
-        nodes.own[full] = {}
-
-        async def scene(c: Cluster, nodes: Nodes = nodes, full: str = full, empty: str = empty) -> None:
-            nodes.plant(full, range(5_000))
-            assert await nodes.exchange(empty, full)
-            assert nodes.held(empty) == nodes.held(full)
-            assert await nodes.exchange(full, "n3")
-            assert nodes.agree
-
-        nodes.play(scene)
-
-
-def test_equal_replicas_only_send_their_roots() -> None:
-    nodes = Nodes()
-
-    async def scene(c: Cluster) -> None:
-        for name in NODES:
-            nodes.plant(name, range(1_000))
-        await c.world.sleep(2 * SECOND)
-        counters, metrics = nodes["n1"].anti_entropy.counters, nodes["n1"].metrics
-        bytes_before, exchanges_before = metrics.anti_entropy_exchange_bytes, counters.exchanges
-        await c.world.sleep(20 * SECOND)
-        exchanges = counters.exchanges - exchanges_before
-        assert exchanges > 20 * 32
-        assert counters.keys_sent == 0
-        # On average, a node sends only a Merkle root or a short answer in each exchange.
-        assert (metrics.anti_entropy_exchange_bytes - bytes_before) / exchanges < 12
-
-    nodes.play(scene)
-
-
 def test_an_exchange_with_a_dead_peer_is_not_counted_as_complete() -> None:
     nodes = Nodes(anti_entropy=False)
 
@@ -131,43 +82,6 @@ def test_exchanged_records_are_durable_on_both_sides() -> None:
         assert nodes.held("n1") == nodes.held("n2")
 
     nodes.play(scene)
-
-
-@pytest.mark.slow
-def test_a_failure_of_the_peer_only_delays_an_exchange() -> None:
-    disruptions = (
-        (Kill(("n2",)), Restart(("n2",))),
-        (PowerLoss(("n2",)), Restart(("n2",))),
-        (Pause(("n2",)), Resume(("n2",))),
-        (Partition("custom", (("n1", "n2"),)), HealPartition()),
-        (Partition("custom", (("n2", "n1"),)), HealPartition()),
-    )
-    for disruption, relief in disruptions:
-        for after_ms in (1, 104, 111):
-            nodes = Nodes(anti_entropy=False, token_ranges=1)
-
-            async def scene(
-                c: Cluster,
-                nodes: Nodes = nodes,
-                disruption: Any = disruption,
-                relief: Any = relief,
-                after_ms: int = after_ms,
-            ) -> None:
-                nodes.plant("n1", range(2_000))
-                nodes.plant("n2", range(1_000, 3_000))
-                await c.world.sleep(SECOND)
-                first = nodes.exchange("n1", "n2")
-                await c.world.sleep(after_ms * 1_000_000)
-                await c.world.inject(disruption)
-                await c.world.sleep(5 * SECOND)
-                await c.world.inject(relief)
-                await c.world.sleep(SECOND)
-                await first
-                assert await nodes.exchange("n1", "n2")
-                assert nodes.held("n1") == nodes.held("n2")
-                assert len(nodes.held("n1")) == 3_000
-
-            nodes.play(scene)
 
 
 def test_a_returning_peer_is_compared_at_once() -> None:

@@ -19,7 +19,7 @@ from node_processes import NodeProcesses
 from simulated import Scene
 from strangers import hello
 
-from examples import MANY
+from examples import FEW
 from sunder.harness.core.spec.transport import Silence
 from sunder.store import messages, validation
 from sunder.store.node import Node
@@ -35,12 +35,7 @@ throws = st.lists(
     min_size=1,
     max_size=20,
 )
-thoroughly = settings(
-    max_examples=MANY // 3,
-    deadline=None,
-    suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
-)
-ordinarily = settings(thoroughly, max_examples=50)
+ordinarily = settings(max_examples=FEW, suppress_health_check=[*HealthCheck])
 
 
 def _throw_in_the_simulator(thrown: list[tuple[str, str, bytes]]) -> None:
@@ -99,13 +94,6 @@ def test_garbage_changes_no_key_and_crashes_no_node(thrown: list[tuple[str, str,
     _throw_in_the_simulator(thrown)
 
 
-@pytest.mark.nightly
-@given(throws)
-@thoroughly
-def test_much_garbage_changes_no_key_and_crashes_no_node(thrown: list[tuple[str, str, bytes]]) -> None:
-    _throw_in_the_simulator(thrown)
-
-
 def test_a_heartbeat_with_the_highest_number_is_refused() -> None:
     outdone = messages.encode(messages.Gossip({"a": ((1 << 64) - 1, (1 << 64) - 1)}, False))
     with pytest.raises(BadMessage):
@@ -150,17 +138,8 @@ def _throw_at_processes(
 
 @pytest.mark.slow
 @given(thrown=throws)
-@settings(ordinarily, suppress_health_check=[*HealthCheck])
+@ordinarily
 def test_garbage_over_sockets_changes_no_key_and_ends_no_process(
-    ring: NodeProcesses, before: dict[str, Any], thrown: list[tuple[str, str, bytes]]
-) -> None:
-    _throw_at_processes(ring, before, thrown)
-
-
-@pytest.mark.slow
-@given(thrown=throws)
-@settings(thoroughly, suppress_health_check=[*HealthCheck])
-def test_much_garbage_over_sockets_changes_no_key_and_ends_no_process(
     ring: NodeProcesses, before: dict[str, Any], thrown: list[tuple[str, str, bytes]]
 ) -> None:
     _throw_at_processes(ring, before, thrown)

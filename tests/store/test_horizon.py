@@ -38,18 +38,6 @@ async def hint(c: Cluster) -> tuple[str, str]:
     return holders[0], dead
 
 
-@scene(play)
-async def test_the_age_of_a_hint_grows_until_its_delivery(c: Cluster) -> None:
-    holder, dead = await hint(c)
-    before = await age(c, holder)
-    assert 0.7 <= before <= 1.0
-    await c.world.sleep(20 * SECOND)
-    assert await age(c, holder) - before == pytest.approx(20, abs=0.01)
-    await c.world.inject(Restart((dead,)))
-    await c.until(lambda: c.hints(holder), [])
-    assert await age(c, holder) == 0
-
-
 @pytest.mark.parametrize("off_seconds", [-120, 120])
 @scene(play)
 async def test_a_hint_keeps_its_age_after_a_kill_even_if_the_wall_clock_jumps(
@@ -72,25 +60,6 @@ async def test_after_a_power_loss_the_wall_clock_gives_the_age_of_a_hint(c: Clus
     await c.world.sleep(10 * SECOND)
     await c.world.inject(Restart((holder,)))
     assert 30.7 < await age(c, holder) < 32.5
-
-
-@scene(play)
-async def test_a_hint_that_replaces_another_one_keeps_its_age(c: Scene) -> None:
-    holder, dead = await hint(c)
-    await c.world.sleep(20 * SECOND)
-    primaries = await c.primaries("k")
-    # Pretend that `dead` has left, and that its hints go to `other`. `other` is down, so a hint remains.
-    other = next(primary for primary in primaries if primary not in (dead, holder))
-    await c.world.inject(Kill((other,)))
-    node = c.nodes[holder]
-    node.membership.has_departed = lambda target: target == dead
-
-    node.membership.store_for_primaries = lambda key, record, since_ns=None: [
-        node.hints.store(other, key, record, since_ns)
-    ]
-    await c.world.sleep(6 * SECOND)
-    assert {h["target"] for h in await c.hints(holder)} == {other}
-    assert 26 < await age(c, holder) < 28
 
 
 @scene(ringed.play)

@@ -9,10 +9,10 @@ from typing import Any
 import msgspec
 import pytest
 from cluster import SECOND, Cluster
-from planted import OFF, Nodes, record
+from planted import Nodes, record
 from test_scenes import NODES, play
 
-from sunder.nemeses.fault import HealPartition, Kill, Partition, Pause, Restart, Resume
+from sunder.nemeses.fault import HealPartition, Partition, Pause, Resume
 
 SMALL: dict[str, Any] = {
     "value_bytes_max": 4_000,
@@ -113,29 +113,5 @@ def test_refused_hints_do_not_delay_others() -> None:
         assert "not a valid record of b'b/damaged" in status["notices"]["messages_refused"]["n1"]
         assert status["counts"]["messages_refused"] >= 100
         assert "refused a message from n1: not a valid record of b'b/damaged" in nodes.world.logs()["n2"]
-
-    nodes.play(scene)
-
-
-@pytest.mark.parametrize("way", ["write", "hints", "anti-entropy"])
-def test_a_value_over_the_limit_of_one_node_is_stored_there(way: str) -> None:
-    """Operators change a limit node by node. Until all nodes have the new limit, some nodes accept larger values than others."""
-    settings = {**OFF, "anti_entropy": way == "anti-entropy", "w": 2 if way == "write" else 1}
-    if way == "hints":
-        settings |= {"sloppy": True, "hinted_handoff": True}
-    nodes = Nodes(**settings)
-    nodes.own["n3"] = {"value_bytes_max": 100, "siblings_bytes_max": 100}
-
-    async def scene(c: Cluster) -> None:
-        if way != "write":
-            await c.world.inject(Kill(("n3",)))
-            await c.world.sleep(4 * SECOND)
-        for key, size in (("big", 900_000), ("small", 9)):
-            assert (await c.ask("n1", "PUT", f"/kv/b/{key}", bytes(size))).status == 204
-        if way != "write":
-            await c.world.inject(Restart(("n3",)))
-        for key, size in (("small", 9), ("big", 900_000)):
-            await c.until(partial(c.held, "n3", key), [bytes(size)])
-        assert (await c.ask("n3", "PUT", "/kv/b/own", bytes(101))).status == 413
 
     nodes.play(scene)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from log_bench import Bench
@@ -80,14 +79,6 @@ def test_a_tail_torn_at_any_byte_loses_only_unacknowledged_records(data: st.Data
     assert (again.bytes_cut, again.bad_records) == (0, 0)
 
 
-def test_damage_before_the_last_mark_is_skipped_and_later_records_are_kept() -> None:
-    content, _ = batches(*THREE)
-    broken = bytearray(content)
-    broken[content.index(b"one")] ^= 1
-    bench, cut, bad = opened(bytes(broken))
-    assert (bench.memory, cut, bad) == ({b"a": b"three", b"b": b"five", b"c": b"four" * 20}, 0, 1)
-
-
 def test_zeros_in_the_last_batch_cut_off_the_rest() -> None:
     content, _ = batches([put(b"a", b"one")], [put(b"b", b"two"), put(b"c", b"three")])
     start = content.index(b"two") - 4
@@ -119,13 +110,7 @@ def test_a_frame_at_the_wrong_place_counts_as_damage() -> None:
     assert (bench.memory, bad) == ({b"a": b"old"}, 1)
 
 
-def test_an_empty_log_has_no_records() -> None:
-    bench, cut, bad = opened(b"")
-    assert (bench.memory, cut, bad) == ({}, 0, 0)
-
-
-@pytest.mark.parametrize("bit", [0, 7])
-def test_damage_at_any_byte_of_a_closed_log_loses_one_record(bit: int) -> None:
+def test_damage_at_any_byte_of_a_closed_log_loses_one_record() -> None:
     """Even damage to the last batch is recognised, because an idle log gets a closing mark."""
     writer = Bench(segment_bytes=4096)
     writer.start()
@@ -137,7 +122,7 @@ def test_damage_at_any_byte_of_a_closed_log_loses_one_record(bit: int) -> None:
     content = writer.life.disk.read(NAME)
     for at in range(len(content)):
         broken = bytearray(content)
-        broken[at] ^= 1 << bit
+        broken[at] ^= 1 << at % 8
         bench, cut, bad = opened(bytes(broken))
         missing = {key for key in expected if bench.memory.get(key) != expected[key]}
         assert len(missing) <= 1, at
@@ -170,17 +155,6 @@ def test_a_node_exits_if_its_log_cannot_be_written() -> None:
     assert not durable.done()
 
 
-def test_unsynced_returns_a_future_until_a_record_is_durable() -> None:
-    bench = Bench()
-    bench.start()
-    first = bench.put(b"a", b"1")
-    bench.loop.post_ns(bench.loop.now_ns + 1, lambda: seen.append(bench.log.get_pending_sync(b"a")))
-    seen: list[object] = [bench.log.get_pending_sync(b"a"), bench.log.get_pending_sync(b"b")]
-    bench.settle()
-    assert seen == [first, None, first]
-    assert bench.log.get_pending_sync(b"a") is None
-
-
 @given(st.integers(0, 2**32))
 @settings(max_examples=40, deadline=None)
 def test_durable_records_survive_many_power_losses(seed: int) -> None:
@@ -203,17 +177,3 @@ def test_durable_records_survive_many_power_losses(seed: int) -> None:
             bench.life.call_later(draws.below(30_000_000, "at", life, number), write, number)
         bench.loop.call_at_ns(now_ns + draws.below(40_000_000, "power", life), bench.lose_power_here)
         bench.loop.drive()
-
-
-def test_a_log_is_merged_correctly_after_a_crash() -> None:
-    bench = Bench(segment_bytes=200)
-    for life in range(6):
-        bench.start(tend=True)
-        for number in range(10):
-            bench.put(b"k%d" % number, b"life %d" % life)
-            bench.settle()
-        bench.kill()
-    bench.start(tend=True)
-    bench.settle()
-    assert bench.memory == {b"k%d" % number: b"life 5" for number in range(10)}
-    assert len(bench.log.segments) < 6

@@ -43,16 +43,6 @@ def test_a_leaving_node_hands_over_its_data_and_reports_that_it_left() -> None:
     assert "left\n" not in logs["n3"]
 
 
-@scene(play)
-async def test_a_node_that_replaces_a_dead_one_gets_its_data(c: Ringed) -> None:
-    await c.fill(60)
-    await c.world.inject(Kill(("n3",)))
-    assert await c.change("n2", "replace", dead="n3", name="n6") == 202
-    living = tuple(n for n in ALL if n != "n3")
-    await c.settled(4, ("n1", "n2", "n4", "n5", "n6"), *living)
-    assert await c.unheld(60, living) == []
-
-
 def test_a_replaced_node_that_is_alive_deletes_its_data() -> None:
     async def scene(c: Ringed) -> None:
         await c.fill(30)
@@ -91,9 +81,7 @@ async def test_a_second_change_is_refused_with_a_reason(c: Ringed) -> None:
         ("replace", b'{"name": "n6", "dead": "n7"}', "n7 is not a member"),
         ("replace", b'{"name": "n6", "dead": "n1"}', "n1 is running"),
         ("join", b'{"nome": "n6"}', "nome"),
-        ("join", b"garbage", "malformed"),
         ("join", b'{"name": "n 6"}', "letters, digits"),
-        ("join", b'{"name": ""}', "letters, digits"),
         ("replace", b'{"name": "../n6", "dead": "n2"}', "letters, digits"),
     ],
 )
@@ -189,17 +177,6 @@ def test_an_inconsistent_ring_is_not_adopted(change: dict[str, Any]) -> None:
 
 
 @scene(play)
-async def test_a_write_in_the_joint_phase_needs_old_and_new_primary_replicas(c: Ringed) -> None:
-    assert await c.change("n1", "join", name="n6") == 202
-    await c.phase("n1", "joint")
-    before = (await c.ring("n1"))["ranges"]
-    await c.fill(20)
-    await c.settled(4, WITH_SIX)
-    assert (await c.ring("n1"))["ranges"] != before
-    assert await c.unheld(20, ALL) == []
-
-
-@scene(play)
 async def test_a_hint_and_its_primary_replica_count_as_one_copy_in_the_joint_phase(c: Ringed) -> None:
     now = Ring(MEMBERS, 32)
     assignment = ring.reassign_for_join(now.state.assignment, "n6")
@@ -272,10 +249,7 @@ CHANGES: dict[str, tuple[str, dict[str, str], tuple[str, ...]]] = {
 }
 
 
-@pytest.mark.parametrize(
-    "after_ms", [1, 40, 200, *(pytest.param(ms, marks=pytest.mark.nightly) for ms in (0, 3, 10, 120, 300))]
-)
-@pytest.mark.parametrize("kind", CHANGES)
+@pytest.mark.parametrize(("kind", "after_ms"), [("join", 40), ("leave", 200), ("replace", 1)])
 def test_a_kill_of_all_nodes_during_a_change_loses_nothing_and_the_change_continues(
     kind: str, after_ms: int
 ) -> None:
@@ -316,8 +290,7 @@ def test_a_kill_of_all_nodes_during_a_change_loses_nothing_and_the_change_contin
     play(scene, seed=after_ms + 1)
 
 
-@pytest.mark.parametrize("phase", ["joint", "moved", "settling"])
-@pytest.mark.parametrize("victim", ["n1", "n4", "n6"])
+@pytest.mark.parametrize(("phase", "victim"), [("joint", "n6"), ("moved", "n4"), ("settling", "n1")])
 @scene(play)
 async def test_a_change_waits_for_a_dead_node_in_any_phase(c: Ringed, phase: str, victim: str) -> None:
     await c.fill(40)

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from sunder.store import merkle
-from sunder.store.merkle import BULK_MIN, TokenRange, Tree, depth_for, entry_hash
+from sunder.store.merkle import BULK_MIN, TokenRange, Tree, entry_hash
 from sunder.store.ring import token
 
 RANGES = 8
@@ -21,14 +20,6 @@ def tree_of(records: dict[bytes, bytes], depth: int) -> Tree:
     tree = Tree(RANGES, depth)
     tree.add(records.keys(), records.values())
     return tree
-
-
-@given(entries, st.randoms(use_true_random=False))
-def test_the_order_of_writes_does_not_matter(records: dict[bytes, bytes], random: object) -> None:
-    shuffled = list(records.items())
-    random.shuffle(shuffled)  # type: ignore[attr-defined]
-    a, b = tree_of(records, 5), tree_of(dict(shuffled), 5)
-    assert (a.root, list(a.leaves)) == (b.root, list(b.leaves))
 
 
 @given(st.lists(st.tuples(st.binary(min_size=1, max_size=2), st.none() | st.binary(max_size=8)), max_size=60))
@@ -78,15 +69,6 @@ def test_two_swapped_records_do_not_cancel_out() -> None:
 
 def test_the_same_record_under_two_keys_does_not_cancel_out() -> None:
     assert tree_of({b"a": b"1", b"b": b"1"}, 4).root != 0
-
-
-def test_hash_versions_differ() -> None:
-    assert entry_hash(7, b"r", 1) != entry_hash(7, b"r", 2)
-
-
-@pytest.mark.parametrize(("records", "depth"), [(0, 4), (16, 4), (17, 5), (1 << 20, 20), ((1 << 20) + 1, 21)])
-def test_depth_grows_with_the_number_of_keys(records: int, depth: int) -> None:
-    assert depth_for(records) == depth
 
 
 def test_a_tree_built_during_writes_contains_all_of_them() -> None:

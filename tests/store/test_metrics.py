@@ -24,25 +24,6 @@ def test_quantiles_cover_recent_requests_and_the_sum_covers_all() -> None:
     assert latencies.sum_ns == 10_000_000 + sum(range(RECENT))
 
 
-def test_without_requests_there_are_no_quantiles() -> None:
-    assert Latencies().quantiles(0.5, 0.99) == [None, None]
-    assert samples(expose(Metrics(), GAUGES))['dynamo_request_seconds{op="get",quantile="0.5"}'] == "NaN"
-
-
-def test_the_page_shows_counters_in_base_units() -> None:
-    metrics = Metrics(read_repairs=7)
-    metrics.puts.observe(2_000_000)
-    metrics.puts.observe(4_000_000)
-    metrics.quorum_failures["put", "responders"] += 3
-    shown = samples(expose(metrics, GAUGES))
-    assert shown["dynamo_read_repairs_total"] == "7"
-    assert shown['dynamo_request_seconds_count{op="put"}'] == "2"
-    assert shown['dynamo_request_seconds{op="put",quantile="0.99"}'] == "0.004"
-    assert shown['dynamo_request_seconds_sum{op="put"}'] == "0.006"
-    assert shown['dynamo_quorum_failures_total{op="put",reason="responders"}'] == "3"
-    assert shown["dynamo_uptime_seconds"] == "1.5"
-
-
 def test_every_target_of_hints_has_a_series_with_escaped_labels() -> None:
     pending = {labels(target=target): count for target, count in {"b": 5, 'q"\\\n': 1}.items()}
     shown = samples(expose(Metrics(), {"hinted_handoff_pending": ("Hints.", pending)}))

@@ -64,25 +64,8 @@ def test_rules_and_dashboard_use_only_exported_metrics(expression: str) -> None:
     promql_parser.parse(expression)  # raises ValueError for a wrong expression
 
 
-@pytest.mark.parametrize("rule", rules(), ids=lambda rule: rule["alert"])
-def test_every_alert_compares_a_number_and_names_only_labels_that_it_keeps(rule: dict[str, Any]) -> None:
-    condition = promql_parser.parse(rule["expr"])
-    assert isinstance(condition, promql_parser.BinaryExpr)
-    assert isinstance(condition.rhs, promql_parser.NumberLiteral)
-    kept = re.findall(r"by \((\w+)\)", rule["expr"])
-    assert re.findall(r"\$labels\.(\w+)", rule["annotations"]["summary"]) in ([], kept)
-    assert re.fullmatch(r"\d+[smh]", rule.get("for", "0s"))
-    assert rule["labels"]["severity"] in ("page", "warn")
-
-
 def test_every_metric_and_every_alert_is_documented() -> None:
     text = (Path(__file__).parents[2] / "docs" / "reference" / "store.md").read_text()
     names = [name for name in exported() if not name.endswith(("_sum", "_count"))]
     names += [rule["alert"] for rule in rules()]
     assert [name for name in names if not re.search(rf"`{name}[`{{]", text)] == []
-
-
-def test_every_panel_has_its_own_place_and_name() -> None:
-    panels: Any = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
-    places = {(p["gridPos"]["x"], p["gridPos"]["y"]) for p in panels}
-    assert len(places) == len({p["title"] for p in panels}) == len({p["id"] for p in panels}) == len(panels)

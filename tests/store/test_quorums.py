@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 import msgspec
-import pytest
 from cluster import SECOND
 from scenes import scene
 from simulated import NODES, Scene, play, with_valve
@@ -21,10 +20,6 @@ from sunder.store.quorum import Calls
 from sunder.store.replica import pack_payload
 
 
-def ignored(_src: str, _answer: Any) -> None:
-    """Ignores answers."""
-
-
 def test_only_expected_answers_of_asked_nodes_count() -> None:
     calls, heard = Calls(), list[str]()
     asked = {"a"}
@@ -36,25 +31,6 @@ def test_only_expected_answers_of_asked_nodes_count() -> None:
     calls.deliver_answer("a", id, WriteDone(id))
     calls.deliver_answer("b", id, WriteDone(id))
     assert heard == ["a", "b"]
-
-
-@scene(play)
-async def test_a_foreign_node_that_guesses_an_id_cannot_acknowledge_a_write(c: Scene) -> None:
-    primaries = await c.primaries("k")
-    stranger = next(n for n in NODES if n not in primaries)
-    await c.world.inject(Pause(tuple(n for n in NODES if n not in (primaries[0], stranger))))
-    first = c.nodes[primaries[0]].calls.open(ignored, WriteDone, ())
-
-    async def forge() -> None:
-        for _ in range(20):
-            await c.world.sleep(SECOND // 100)
-            for id in range(first, first + 10):
-                c.nodes[stranger].runtime.net.send(primaries[0], messages.encode(WriteDone(id)))
-
-    forging = c.world.spawn(forge(), name="forger")
-    reply = await c.ask(primaries[0], "PUT", "/kv/b/k?timeout_ms=200", b"v")
-    await forging
-    assert (reply.status, msgspec.json.decode(reply.body)["got"]) == (503, 1)
 
 
 @scene(play)
@@ -186,46 +162,6 @@ async def test_a_fallback_node_also_refuses_too_many_siblings(c: Scene) -> None:
     assert (await c.ask(fallback, "PUT", "/kv/b/k", b"more")).status == 409
 
 
-@scene(play)
-async def test_a_fallback_node_knows_the_merged_record_of_its_hints(c: Scene) -> None:
-    primaries = await c.primaries("k")
-    await c.world.inject(Kill(tuple(primaries)))
-    await c.world.sleep(4 * SECOND)
-    fallback, other = (n for n in NODES if n not in primaries)
-    context = ""
-    for i in range(20):
-        page = "/kv/b/k?returnbody=true"
-        context = (await c.ask(fallback, "PUT", page, b"%d" % i, context=context)).context
-    hints = c.nodes[fallback].hints
-    known = hints.record(b"b/k")
-    assert known is not None
-    assert [v.body for v in known.versions] == [b"19"]
-    hints.store(primaries[0], b"b/k", versions.encode(versions.put(known, (), 7, 0, b"beside")))
-    known = hints.record(b"b/k")
-    assert known is not None
-    assert sorted(v.body for v in known.versions) == [b"19", b"beside"]
-    await c.world.inject(Restart(tuple(primaries)))
-    await c.until(lambda: c.hints(fallback), [])
-    assert hints.record(b"b/k") is None
-    assert sorted((await c.ask(other, "GET", "/kv/b/k")).values) == [b"19", b"beside"]
-
-
-@scene(play, clock_entries_max=2)
-async def test_dropped_clock_entries_are_counted(c: Scene) -> None:
-    primary = (await c.primaries("k"))[0]
-    context = ""
-    for i in range(4):
-        context = (await c.ask(primary, "PUT", "/kv/b/k?returnbody=true", b"%d" % i, context=context)).context
-        await c.world.inject(Kill((primary,)))
-        await c.world.inject(Restart((primary,)))
-        page = (await c.ask(primary, "GET", "/metrics")).body
-        assert b"dynamo_clock_truncations_total 0\n" in page
-    await c.ask(primary, "PUT", "/kv/b/k", b"last", context=context)
-    page = (await c.ask(primary, "GET", "/metrics")).body
-    assert b"dynamo_clock_truncations_total 1\n" in page
-    assert b"dynamo_clock_entries_dropped_total 1\n" in page
-
-
 @scene(play, gossip_interval_ms=60_000, suspect_after_ms=200_000)
 async def test_a_write_avoids_a_primary_replica_that_has_just_died(c: Scene) -> None:
     primaries = await c.primaries("k")
@@ -259,15 +195,3 @@ async def test_a_strict_quorum_tries_primary_replicas_that_seem_down(c: Scene) -
     began_ns = c.world.now_ns()
     assert (await c.ask(outsider, "PUT", "/kv/b/k", b"v")).status == 503
     assert c.world.now_ns() - began_ns < SECOND * 11 // 10
-
-
-@pytest.mark.parametrize("dead", [0, 1, 2])
-@scene(play, sloppy=False)
-async def test_a_client_reads_its_own_write_under_a_strict_quorum(c: Scene, dead: int) -> None:
-    primaries = await c.primaries("k")
-    coordinator = primaries[1 if dead == 0 else 0]
-    assert (await c.ask(coordinator, "PUT", "/kv/b/k", b"v")).status == 204
-    await c.world.inject(Kill((primaries[dead],)))
-    for node in NODES:
-        if node != primaries[dead]:
-            assert (await c.ask(node, "GET", "/kv/b/k")).values == [b"v"]

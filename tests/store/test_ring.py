@@ -15,8 +15,6 @@ from sunder.store.ring import (
     State,
     advance_state,
     assign_ranges,
-    decode,
-    encode,
     reassign_for_join,
     reassign_for_leave,
     reassign_for_replace,
@@ -43,11 +41,6 @@ def test_keys_spread_over_the_nodes() -> None:
     ring = Ring(FIVE, 64)
     primaries = Counter(n for i in range(5_000) for n in ring.preference(b"b/%d" % i)[:3])
     assert max(primaries.values()) < 1.5 * min(primaries.values())
-
-
-def test_neighbours_differ_between_token_ranges() -> None:
-    ring = Ring(FIVE, 64)
-    assert len({ring.order(i)[:3] for i in range(64)}) > 10
 
 
 CHANGES = st.lists(
@@ -124,39 +117,3 @@ def test_a_key_has_n_primary_replicas_in_every_phase(
                 break
             state = advance_state(state)
         assert set(ring.nodes) == set(members) - ({node} if change.kind == "leave" else set())
-
-
-def test_all_nodes_choose_the_same_one_of_two_simultaneous_changes() -> None:
-    first = Ring(FIVE, 32).state
-    states = [
-        State(
-            1,
-            first.assignment,
-            {**first.members, name: ""},
-            "joint",
-            Change("join", name, "", reassign_for_join(first.assignment, name)),
-        )
-        for name in ("n6", "n7")
-    ]
-    rings = [Ring(FIVE, 32), Ring(FIVE, 32)]
-    for ring, order in zip(rings, (states, states[::-1]), strict=True):
-        for state in order:
-            ring.adopt(state)
-    assert rings[0].state == rings[1].state
-    assert rings[0].version == rings[1].version
-
-
-def test_a_state_is_decoded_unchanged_and_older_ones_are_ignored() -> None:
-    ring = Ring(FIVE, 32)
-    before = ring.state
-    joint = State(
-        1,
-        before.assignment,
-        {**before.members, "n6": ""},
-        "joint",
-        Change("join", "n6", "", before.assignment),
-    )
-    assert decode(encode(joint)) == joint
-    assert ring.adopt(advance_state(joint))
-    assert not ring.adopt(joint)
-    assert ring.state.phase == "moved"

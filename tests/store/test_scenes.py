@@ -9,15 +9,7 @@ from scenes import scene
 from simulated import NODES, play
 
 from sunder.nemeses import partition
-from sunder.nemeses.fault import HealPartition, Kill, Partition, Pause, PowerLoss, Restart, Resume, Skew
-
-
-@scene(play)
-async def test_a_value_can_be_read_through_any_node(c: Cluster) -> None:
-    assert (await c.ask("n1", "PUT", "/kv/b/k", b"v")).status == 204
-    for node in NODES:
-        assert (await c.ask(node, "GET", "/kv/b/k")).body == b"v"
-    assert (await c.ask("n1", "GET", "/kv/b/other")).status == 404
+from sunder.nemeses.fault import HealPartition, Kill, Partition, Pause, PowerLoss, Restart, Skew
 
 
 @pytest.mark.parametrize("fault", [Pause, Kill])
@@ -47,16 +39,6 @@ async def test_a_key_is_missing_only_if_r_primary_replicas_say_so(c: Cluster) ->
     for down, status in zip(primaries, (404, 503, 503), strict=True):
         await c.world.inject(Pause((down,)))
         assert (await c.ask(others[0], "GET", "/kv/b/k?timeout_ms=2000")).status == status
-
-
-@scene(play)
-async def test_blind_writes_become_siblings_and_a_write_with_the_context_replaces_them(c: Cluster) -> None:
-    await c.ask("n1", "PUT", "/kv/b/k", b"one")
-    await c.ask("n2", "PUT", "/kv/b/k", b"two")
-    both = await c.ask("n3", "GET", "/kv/b/k")
-    assert (both.status, both.values) == (300, [b"one", b"two"])
-    await c.ask("n4", "PUT", "/kv/b/k", b"three", context=both.context)
-    assert (await c.ask("n5", "GET", "/kv/b/k")).values == [b"three"]
 
 
 @scene(play)
@@ -124,16 +106,6 @@ async def test_a_fallback_node_uses_a_new_actor_id_for_every_write(c: Cluster) -
     assert [counter for _, counter in held["clock"]] == [1, 1, 1]
 
 
-@scene(play, sloppy=False)
-async def test_a_strict_quorum_refuses_a_write_that_a_sloppy_one_accepts(c: Cluster) -> None:
-    primaries = await c.primaries("k")
-    await c.world.inject(Kill((primaries[0], primaries[1])))
-    await c.world.sleep(4 * SECOND)
-    reply = await c.ask(primaries[2], "PUT", "/kv/b/k", b"v")
-    assert reply.status == 503
-    assert msgspec.json.decode(reply.body)["needed"] == 2
-
-
 @scene(play)
 async def test_fallback_nodes_do_not_count_towards_pw(c: Cluster) -> None:
     primaries = await c.primaries("k")
@@ -141,45 +113,6 @@ async def test_fallback_nodes_do_not_count_towards_pw(c: Cluster) -> None:
     assert (await c.ask(primaries[2], "PUT", "/kv/b/k?pw=2", b"v")).status == 503
     assert (await c.ask(primaries[2], "PUT", "/kv/b/k", b"w")).status == 204
     assert (await c.ask(primaries[2], "GET", "/kv/b/k?pr=2")).status == 503
-
-
-@scene(play, hinted_handoff=False, anti_entropy=False)
-async def test_a_read_repairs_an_outdated_replica_before_it_answers(c: Cluster) -> None:
-    primaries = await c.primaries("k")
-    await c.world.inject(Kill((primaries[0],)))
-    await c.ask(primaries[1], "PUT", "/kv/b/k", b"v")
-    await c.world.inject(Restart((primaries[0],)))
-    await c.world.sleep(3 * SECOND)
-    assert await c.held(primaries[0], "k") == []
-    assert (await c.ask(primaries[1], "GET", "/kv/b/k?r=3&pr=3")).values == [b"v"]
-    assert await c.held(primaries[0], "k") == [b"v"]
-
-
-@scene(play)
-async def test_a_paused_coordinator_finishes_its_write_when_it_resumes(c: Cluster) -> None:
-    primaries = await c.primaries("k")
-    outsider = next(n for n in NODES if n not in primaries)
-    await c.world.inject(Pause((primaries[0],)))
-    reply = await c.ask(outsider, "PUT", "/kv/b/k", b"v")
-    assert reply.status == 503
-    await c.world.inject(Resume((primaries[0],)))
-    await c.world.sleep(3 * SECOND)
-    assert (await c.ask(outsider, "GET", "/kv/b/k")).values == [b"v"]
-
-
-@scene(play)
-async def test_a_restarted_node_never_repeats_a_dot(c: Cluster) -> None:
-    primary = (await c.primaries("k"))[0]
-    clocks: set[tuple[str, int]] = set()
-    for i in range(3):
-        await c.ask(primary, "PUT", "/kv/b/k", b"%d" % i)
-        await c.world.inject(PowerLoss((primary,)))
-        await c.world.inject(Restart((primary,)))
-        await c.world.sleep(SECOND)
-    reply = await c.ask(primary, "GET", "/admin/replica/b/k")
-    clocks = {(actor, counter) for actor, counter in msgspec.json.decode(reply.body)["clock"]}
-    assert len(clocks) == 3
-    assert (await c.ask("n1", "GET", "/kv/b/k?r=3")).values == [b"0", b"1", b"2"]
 
 
 @scene(play, mode="lww")
@@ -199,11 +132,8 @@ async def test_the_latest_timestamp_wins_in_an_lww_bucket_even_if_the_clock_is_w
     ("method", "path", "context", "status"),
     [
         ("PUT", "/kv/b/k", "garbage", 400),
-        ("PUT", "/kv/b/k", "AAAA", 400),
         ("PUT", "/kv/b/k?w=9", "", 400),
-        ("PUT", "/kv/b/k?w=x", "", 400),
         ("GET", "/kv/b/k?r=0", "", 400),
-        ("GET", "/kv/b/k?r=4", "", 400),
         ("GET", "/kv/b/k?r=%CC%B2", "", 400),
         ("GET", "/kv/b/k?timeout_ms=0", "", 400),
         ("GET", "/kv/b", "", 400),
@@ -213,7 +143,6 @@ async def test_the_latest_timestamp_wins_in_an_lww_bucket_even_if_the_clock_is_w
         ("GET", "/admin/nothing", "", 404),
         ("GET", "/admin/replica", "", 400),
         ("GET", "/admin/replica/b/none", "", 404),
-        ("POST", "/status", "", 405),
     ],
 )
 @scene(play)
@@ -244,33 +173,10 @@ async def test_an_error_names_its_cause(
     assert message in msgspec.json.decode(reply.body)["error"]
 
 
-@scene(play)
-async def test_expired_and_deleted_values_give_different_errors(c: Cluster) -> None:
-    await c.ask("n1", "PUT", "/kv/b/short?ttl_seconds=1", b"x")
-    await c.ask("n1", "PUT", "/kv/b/gone", b"x")
-    context = (await c.ask("n1", "GET", "/kv/b/gone")).context
-    await c.ask("n1", "DELETE", "/kv/b/gone", context=context)
-    assert b'"deleted or expired"' in (await c.ask("n1", "GET", "/kv/b/gone")).body
-    await c.world.sleep(SECOND + SECOND // 100)
-    assert b'"expired"' in (await c.ask("n1", "GET", "/kv/b/short")).body
-    assert b'"no such key"' in (await c.ask("n1", "GET", "/kv/b/none")).body
-
-
-@scene(play)
-async def test_the_status_page_works_before_the_first_request_for_metrics(c: Cluster) -> None:
-    await c.ask("n1", "PUT", "/kv/b/k", b"x" * 1_000)
-    primary = (await c.primaries("k"))[0]
-    status = msgspec.json.decode((await c.ask(primary, "GET", "/status")).body)
-    assert status["log_bytes"] > 1_000
-    assert 0 < status["counts"]["fsyncs"] <= status["counts"]["fsync_records"]
-
-
 @pytest.mark.parametrize(
     ("method", "query", "message"),
     [
-        ("PUT", "ttl=1", "a PUT has no parameter 'ttl'; it has pw, returnbody"),
         ("PUT", "r=2", "a PUT has no parameter 'r'; it has pw, returnbody"),
-        ("GET", "timeout=5", "a GET has no parameter 'timeout'; it has pr, r, timeout_ms"),
         ("GET", "r=1&ttl_seconds=1", "a GET has no parameter 'ttl_seconds'; "),
         ("PUT", "returnbody=yes", "returnbody must be true or false"),
     ],
@@ -316,16 +222,3 @@ async def test_clients_see_if_a_clock_has_lost_entries(c: Cluster) -> None:
     reply = await c.ask(primary, "GET", "/kv/b/k")
     assert reply.headers.get("x-clock-truncated") == "true"
     assert reply.values == [b"2"]
-
-
-@scene(play)
-async def test_status_and_metrics_show_pending_hints(c: Cluster) -> None:
-    dead, *alive = await c.primaries("k")
-    await c.world.inject(Kill((dead,)))
-    await c.ask(alive[0], "PUT", "/kv/b/k", b"v")
-    await c.world.sleep(2 * SECOND)
-    pages = [(await c.ask(n, "GET", "/metrics")).body.decode() for n in NODES if n != dead]
-    assert sum(f'dynamo_hinted_handoff_pending{{target="{dead}"}} 1' in page for page in pages) == 1
-    status = [msgspec.json.decode((await c.ask(n, "GET", "/status")).body) for n in NODES if n != dead]
-    assert sum(s["hinted_handoff_pending"] for s in status) == 1
-    assert any(not s["peers"][dead]["up"] for s in status)

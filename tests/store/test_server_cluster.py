@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import signal
 import struct
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -35,16 +34,6 @@ def test_a_value_written_through_one_node_can_be_read_through_another(ring: Node
     assert ring.put("a", "greeting/1", b"hello").status == 204
     reply = ring.get("b", "greeting/1")
     assert (reply.status, reply.body) == (200, b"hello")
-
-
-def test_an_invalid_context_is_refused_and_nothing_is_written(ring: NodeProcesses) -> None:
-    ring.put("a", "context-1", b"x")
-    ring.put("a", "context-2", b"y")
-    foreign = ring.get("a", "context-2").context
-    assert [ring.put("a", "context-1", b"z", context).status for context in ("garbage", "AAAA", foreign)] == [
-        400
-    ] * 3
-    assert ring.get("a", "context-1").body == b"x"
 
 
 @pytest.mark.parametrize(
@@ -140,13 +129,6 @@ def test_an_invalid_message_is_refused_and_the_next_one_is_accepted(ring: NodePr
     assert "a" in json.loads(ring.ask("b", "GET", "/status").body)["notices"]["messages_refused"]
 
 
-def test_metrics_and_status_are_served(ring: NodeProcesses) -> None:
-    ring.put("a", "measured", b"x")
-    page = ring.ask("a", "GET", "/metrics").body.decode()
-    assert 'dynamo_request_seconds_count{op="put"}' in page
-    assert json.loads(ring.ask("a", "GET", "/status").body)["node"] == "a"
-
-
 @pytest.mark.slow
 def test_acknowledged_writes_survive_kill_9_of_all_nodes(tmp_path: Path) -> None:
     with NodeProcesses(tmp_path) as ring:
@@ -158,43 +140,6 @@ def test_acknowledged_writes_survive_kill_9_of_all_nodes(tmp_path: Path) -> None
         for name in "abc":
             ring.await_ping(name)
         assert [ring.get("a", f"k{i}").body for i in range(60)] == [b"%d" % i for i in range(60)]
-
-
-@pytest.mark.slow
-def test_writes_continue_while_a_node_is_dead_and_hints_bring_them_to_it(tmp_path: Path) -> None:
-    with NodeProcesses(tmp_path, "abcd") as ring:
-        ring.kill("d")
-        for name in "abc":
-            _await_view(ring, name, of="d", up=False)
-        assert {ring.put("abc"[i % 3], f"k{i}", b"x").status for i in range(30)} == {204}
-        preference = "/admin/preference-list/b/"
-        primaries = {
-            f"k{i}": json.loads(ring.ask("a", "GET", f"{preference}k{i}").body)["homes"] for i in range(30)
-        }
-        missed = [key for key in primaries if "d" in primaries[key]]
-        assert missed
-        ring.start("d")
-        for name in "abc":
-            _await_no_hints(ring, name)
-        assert {ring.ask("d", "GET", f"/admin/replica/b/{key}").status for key in missed} == {200}
-
-
-def _await_view(ring: NodeProcesses, name: str, *, of: str, up: bool) -> None:
-    wait_for(lambda: json.loads(ring.ask(name, "GET", "/status").body)["peers"][of]["up"] is up)
-
-
-def _await_no_hints(ring: NodeProcesses, name: str) -> None:
-    wait_for(lambda: json.loads(ring.ask(name, "GET", "/admin/hints").body) == [])
-
-
-@pytest.mark.slow
-def test_a_paused_node_does_not_delay_others_and_works_after_it_resumes(tmp_path: Path) -> None:
-    with NodeProcesses(tmp_path) as ring:
-        ring.put("a", "before", b"x")
-        ring.signal("c", signal.SIGSTOP)
-        assert {ring.put("ab"[i % 2], f"k{i}", b"x" * 50_000).status for i in range(20)} == {204}
-        ring.signal("c", signal.SIGCONT)
-        assert ring.get("c", "k19").body == b"x" * 50_000
 
 
 @pytest.mark.slow

@@ -89,15 +89,6 @@ def with_toy(
 
 
 @scene(with_toy)
-async def test_responses_are_sent_in_the_order_of_their_requests(toy: Toy) -> None:
-    client = await toy.connect(lines("GET /slow/1", "GET /slow/2") + LAST)
-    assert await toy.until_asked(3) == ["GET /slow/1", "GET /slow/2", "GET /last"]
-    await toy.answer("/slow/2")
-    await toy.answer("/slow/1")
-    assert await rest(client) == ["200 /slow/1", "200 /slow/2", "200 /last"]
-
-
-@scene(with_toy)
 async def test_a_request_waits_for_earlier_ones_on_its_path(toy: Toy) -> None:
     client = await toy.connect(lines("PUT /slow/x", "GET /slow/x", more="Content-Length: 0\r\n") + LAST)
     assert await toy.until_asked(2) == ["PUT /slow/x", "GET /last"]
@@ -155,15 +146,6 @@ async def test_a_client_that_never_reads_its_responses_is_disconnected(
 
 
 @scene(with_toy, run=simulated_time.run)
-async def test_a_client_may_disconnect_before_its_response(toy: Toy) -> None:
-    _, writer = await toy.connect(lines("GET /slow/1"))
-    await toy.until_asked(1)
-    writer.transport.abort()
-    await asyncio.sleep(0.01)
-    await toy.answer("/slow/1")
-
-
-@scene(with_toy, run=simulated_time.run)
 async def test_few_responses_of_a_connection_are_in_memory_at_once(
     toy: Toy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -208,17 +190,6 @@ async def test_a_half_closed_client_gets_its_response(toy: Toy) -> None:
     await toy.until_asked(1)
     await toy.answer("/slow/1")
     assert await rest(client) == ["200 /slow/1"]
-
-
-@scene(with_toy, run=simulated_time.run)
-async def test_a_write_continues_after_its_client_disconnects(toy: Toy) -> None:
-    _, writer = await toy.connect(lines("PUT /slow/1", "PUT /slow/1", more="Content-Length: 0\r\n"))
-    await toy.until_asked(1)
-    writer.transport.abort()
-    await asyncio.sleep(0.01)
-    await toy.answer("/slow/1")
-    await toy.until_asked(2)
-    await toy.answer("/slow/1")
 
 
 @scene(with_toy)

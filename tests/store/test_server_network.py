@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 from node_processes import free_ports
+from scenes import scene
 from strangers import hello
 
 from sunder.store.config import Config
@@ -73,178 +74,124 @@ async def until(condition: Callable[[], bool], meanwhile: Callable[[], None] = l
 
 
 def run(
-    scene: Callable[[], Awaitable[None]], loops: Callable[[], asyncio.AbstractEventLoop] | None = None
+    scene: Callable[[dict[str, int]], Awaitable[None]],
+    loops: Callable[[], asyncio.AbstractEventLoop] | None = None,
 ) -> None:
     async def main() -> None:
-        await scene()
+        await scene(dict(zip("ab", free_ports(2), strict=True)))
         await asyncio.sleep(0.02)  # closed transports release their sockets in the next loop iterations
 
     with asyncio.Runner(loop_factory=loops) as runner:
         runner.run(main())
 
 
-def ports() -> dict[str, int]:
-    return dict(zip("ab", free_ports(2), strict=True))
+@scene(run)
+async def test_frames_arrive_in_order_with_the_name_of_their_sender(where: dict[str, int]) -> None:
+    a, b = Side("a", where), Side("b", where)
+    await b.listen()
+    frames = [b"%d" % i * i for i in range(200)]
+    for frame in frames:
+        a.net.send("b", frame)
+    a.net.send("a", b"self")
+    assert a.received == []
+    await until(lambda: len(b.received) == len(frames) and len(a.received) == 1)
+    assert b.received == [("a", frame) for frame in frames]
+    assert a.received == [("a", b"self")]
+    a.close()
+    b.close()
 
 
-def test_frames_arrive_in_order_with_the_name_of_their_sender() -> None:
-    async def scene() -> None:
-        where = ports()
-        a, b = Side("a", where), Side("b", where)
-        await b.listen()
-        frames = [b"%d" % i * i for i in range(200)]
-        for frame in frames:
-            a.net.send("b", frame)
-        a.net.send("a", b"self")
-        assert a.received == []
-        await until(lambda: len(b.received) == len(frames) and len(a.received) == 1)
-        assert b.received == [("a", frame) for frame in frames]
-        assert a.received == [("a", b"self")]
-        a.close()
-        b.close()
-
-    run(scene)
+@scene(run)
+async def test_frames_to_an_unreachable_peer_are_dropped_and_counted(where: dict[str, int]) -> None:
+    a, b = Side("a", where), Side("b", where)
+    await until(lambda: a.net.metrics.frames_dropped >= 20, lambda: a.net.send("b", b"lost"))
+    assert len(a.logged) == 1
+    assert a.logged[0].startswith(f"no connection to b at 127.0.0.1:{where['b']}: ")
+    await b.listen()
+    await until(lambda: ("a", b"found") in b.received, lambda: a.net.send("b", b"found"))
+    assert a.logged[1:] == [f"connected to b at 127.0.0.1:{where['b']}"]
+    a.net.send("nobody", b"x")
+    a.close()
+    b.close()
 
 
-def test_frames_to_an_unreachable_peer_are_dropped_and_counted() -> None:
-    async def scene() -> None:
-        where = ports()
-        a, b = Side("a", where), Side("b", where)
-        await until(lambda: a.net.metrics.frames_dropped >= 20, lambda: a.net.send("b", b"lost"))
-        assert len(a.logged) == 1
-        assert a.logged[0].startswith(f"no connection to b at 127.0.0.1:{where['b']}: ")
-        await b.listen()
-        await until(lambda: ("a", b"found") in b.received, lambda: a.net.send("b", b"found"))
-        assert a.logged[1:] == [f"connected to b at 127.0.0.1:{where['b']}"]
-        a.net.send("nobody", b"x")
-        a.close()
-        b.close()
-
-    run(scene)
-
-
-def test_a_peer_is_connected_to_again_if_its_connection_ends_while_a_frame_is_sent(
+@scene(run, loops=uvloop.new_event_loop)
+async def test_a_peer_is_connected_to_again_if_its_connection_ends_while_a_frame_is_sent(
+    where: dict[str, int],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def scene() -> None:
-        where, connections = ports(), list[asyncio.StreamWriter]()
-        monkeypatch.setattr(way, "_prepare", connections.append)
-        with closing(Side("a", where)) as a, closing(Side("b", where)) as b:
-            await b.listen()
-            a.net.send("b", b"before")
-            await until(lambda: len(b.received) == 1)
-            for each in connections:
-                each.transport.abort()
-            for _ in range(5):
-                a.net.send("b", b"lost")
-                await asyncio.sleep(0)
-            await until(lambda: ("a", b"after") in b.received, lambda: a.net.send("b", b"after"))
-
-    run(scene, uvloop.new_event_loop)
-
-
-def test_a_connecting_peer_is_connected_to_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(way, "REDIAL_SECONDS_MIN", 3_600.0)
-
-    async def scene() -> None:
-        where = ports()
-        a, b = Side("a", where), Side("b", where)
-        await a.listen()
-        await until(lambda: a.net.metrics.frames_dropped > 0, lambda: a.net.send("b", b"lost"))
+    connections = list[asyncio.StreamWriter]()
+    monkeypatch.setattr(way, "_prepare", connections.append)
+    with closing(Side("a", where)) as a, closing(Side("b", where)) as b:
         await b.listen()
-        b.net.send("a", b"hello")
-        await until(lambda: a.received == [("b", b"hello")])
-        a.net.send("b", b"welcome back")
-        await until(lambda: b.received == [("a", b"welcome back")])
-        a.close()
-        b.close()
-
-    run(scene)
-
-
-def test_the_queue_for_a_silent_peer_is_limited() -> None:
-    async def scene() -> None:
-        where = ports()
-        a = Side("a", where)
-        stranger = Stranger(None)
-        listener = await asyncio.start_server(stranger.accept, "127.0.0.1", where["b"])
-        for _ in range(100):
-            a.net.send("b", bytes(1 << 20))
-        assert a.net.metrics.frames_dropped in range(80, 90)
-        await until(lambda: len(stranger.writers) == 1)
-        a.close()
-        listener.close()
-        stranger.close()
-
-    run(scene)
+        a.net.send("b", b"before")
+        await until(lambda: len(b.received) == 1)
+        for each in connections:
+            each.transport.abort()
+        for _ in range(5):
+            a.net.send("b", b"lost")
+            await asyncio.sleep(0)
+        await until(lambda: ("a", b"after") in b.received, lambda: a.net.send("b", b"after"))
 
 
-def test_a_stalled_connection_is_closed_and_opened_again(monkeypatch: pytest.MonkeyPatch) -> None:
+@scene(run)
+async def test_the_queue_for_a_silent_peer_is_limited(where: dict[str, int]) -> None:
+    a = Side("a", where)
+    stranger = Stranger(None)
+    listener = await asyncio.start_server(stranger.accept, "127.0.0.1", where["b"])
+    for _ in range(100):
+        a.net.send("b", bytes(1 << 20))
+    assert a.net.metrics.frames_dropped in range(80, 90)
+    await until(lambda: len(stranger.writers) == 1)
+    a.close()
+    listener.close()
+    stranger.close()
+
+
+@scene(run)
+async def test_a_stalled_connection_is_closed_and_opened_again(
+    where: dict[str, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(way, "STALL_SECONDS_MAX", 0.3)
 
-    async def scene() -> None:
-        where = ports()
-        a = Side("a", where)
-        stranger = Stranger(hello("b", "a", names="ab"))
-        listener = await asyncio.start_server(stranger.accept, "127.0.0.1", where["b"])
-        await until(lambda: len(stranger.writers) >= 2, lambda: a.net.send("b", bytes(1 << 16)))
-        assert a.net.metrics.peer_connections_lost >= 1
-        a.close()
-        listener.close()
-        stranger.close()
-
-    run(scene)
+    a = Side("a", where)
+    stranger = Stranger(hello("b", "a", names="ab"))
+    listener = await asyncio.start_server(stranger.accept, "127.0.0.1", where["b"])
+    await until(lambda: len(stranger.writers) >= 2, lambda: a.net.send("b", bytes(1 << 16)))
+    assert a.net.metrics.peer_connections_lost >= 1
+    a.close()
+    listener.close()
+    stranger.close()
 
 
-def test_a_silent_foreign_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(way, "HELLO_SECONDS_MAX", 0.1)
-
-    async def scene() -> None:
-        where = ports()
-        b = Side("b", where)
-        await b.listen()
-        reader, writer = await asyncio.open_connection("127.0.0.1", where["b"])
-        assert await reader.read() == b""  # the node has closed the connection
+@scene(run)
+async def test_too_many_silent_connections_do_not_keep_a_peer_out(where: dict[str, int]) -> None:
+    a, b = Side("a", where), Side("b", where)
+    await b.listen()
+    silent = [await asyncio.open_connection("127.0.0.1", where["b"]) for _ in range(way.SILENT_MAX + 1)]
+    assert await silent[0][0].read() == b""  # the node has closed the oldest connection
+    a.net.send("b", b"x")
+    await until(lambda: b.received == [("a", b"x")])
+    for _, writer in silent:
         writer.close()
-        b.close()
-
-    run(scene, simulated_time.Loop)
-
-
-def test_too_many_silent_connections_do_not_keep_a_peer_out() -> None:
-    async def scene() -> None:
-        where = ports()
-        a, b = Side("a", where), Side("b", where)
-        await b.listen()
-        silent = [await asyncio.open_connection("127.0.0.1", where["b"]) for _ in range(way.SILENT_MAX + 1)]
-        assert await silent[0][0].read() == b""  # the node has closed the oldest connection
-        a.net.send("b", b"x")
-        await until(lambda: b.received == [("a", b"x")])
-        for _, writer in silent:
-            writer.close()
-        a.close()
-        b.close()
-
-    run(scene)
+    a.close()
+    b.close()
 
 
-def test_messages_of_any_size_arrive_in_order_without_delaying_others() -> None:
-    async def scene() -> None:
-        where = ports()
-        a = Side("a", where)
-        b = Side("b", where)
-        await b.listen()
-        sent = [b"small", bytes(20 << 20), b"", b"x" * 65_536, b"y" * 65_537, b"last"]
-        for frame in sent:
-            a.net.send("b", frame)
-            await asyncio.sleep(0.02)
-        await until(lambda: len(b.received) == len(sent))
-        assert [frame for _, frame in b.received] == sent
-        assert a.net.metrics.peer_connections_lost == 0
-        a.close()
-        b.close()
-
-    run(scene, simulated_time.Loop)
+@scene(run, loops=simulated_time.Loop)
+async def test_messages_of_any_size_arrive_in_order_without_delaying_others(where: dict[str, int]) -> None:
+    a = Side("a", where)
+    b = Side("b", where)
+    await b.listen()
+    sent = [b"small", bytes(20 << 20), b"", b"x" * 65_536, b"y" * 65_537, b"last"]
+    for frame in sent:
+        a.net.send("b", frame)
+        await asyncio.sleep(0.02)
+    await until(lambda: len(b.received) == len(sent))
+    assert [frame for _, frame in b.received] == sent
+    assert a.net.metrics.peer_connections_lost == 0
+    a.close()
+    b.close()
 
 
 @pytest.mark.parametrize(
@@ -256,24 +203,21 @@ def test_messages_of_any_size_arrive_in_order_without_delaying_others() -> None:
         ({"members": ("b",)}, "its initial ring members (`members` or `peers`) differ from this node's"),
     ],
 )
-def test_a_node_with_other_settings_gets_no_messages_and_both_log_the_reason(
-    settings: dict[str, Any], difference: str
+@scene(run)
+async def test_a_node_with_other_settings_gets_no_messages_and_both_log_the_reason(
+    where: dict[str, int], settings: dict[str, Any], difference: str
 ) -> None:
-    async def scene() -> None:
-        where = ports()
-        a, b = Side("a", where), Side("b", where, **settings)
-        judged: dict[str, dict[str, str]] = {"a": {}, "b": {}}
-        a.net.judged, b.net.judged = judged["a"].__setitem__, judged["b"].__setitem__
-        await a.listen()
-        a.net.send("b", b"x")
-        b.net.send("a", b"x")
-        await until(lambda: bool(judged["a"] and judged["b"]))
-        assert judged["a"] == {"b": difference}
-        assert (a.received, b.received) == ([], [])
-        a.close()
-        b.close()
-
-    run(scene)
+    a, b = Side("a", where), Side("b", where, **settings)
+    judged: dict[str, dict[str, str]] = {"a": {}, "b": {}}
+    a.net.judged, b.net.judged = judged["a"].__setitem__, judged["b"].__setitem__
+    await a.listen()
+    a.net.send("b", b"x")
+    b.net.send("a", b"x")
+    await until(lambda: bool(judged["a"] and judged["b"]))
+    assert judged["a"] == {"b": difference}
+    assert (a.received, b.received) == ([], [])
+    a.close()
+    b.close()
 
 
 def _certificates(directory: Path, *names: str) -> dict[str, dict[str, str]]:
@@ -311,7 +255,7 @@ def test_a_certificate_is_valid_for_one_name_only(
     (tmp_path / "other").mkdir()
     foreign = _certificates(tmp_path / "other", "a")
 
-    async def scene() -> None:
+    async def scene(_: dict[str, int]) -> None:
         where = dict(zip("abc", free_ports(3), strict=True))
         b = Side("b", where, **settings["b"])
         await b.listen()

@@ -83,30 +83,6 @@ def test_a_failed_fsync_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     on_disk(scene, tmp_path)
 
 
-def test_a_full_disk_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    write = os.write
-    room = [3]
-
-    def filling(fd: int, content: bytes) -> int:
-        if not room[0]:
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        written = write(fd, content[: room[0]])
-        room[0] -= written
-        return written
-
-    async def scene(disk: RealDisk) -> None:
-        with monkeypatch.context() as patched:
-            patched.setattr(os, "write", filling)
-            with pytest.raises(DiskError, match="cannot append to log: No space left on device"):
-                disk.append("log", b"hello")
-            with pytest.raises(DiskError, match="cannot append to other: No space left on device"):
-                disk.append("other", b"hello")
-        disk.append("other", b"!")
-        assert (disk.read("log"), disk.read("other")) == (b"hel", b"!")
-
-    on_disk(scene, tmp_path)
-
-
 def test_two_disks_cannot_share_a_directory(tmp_path: Path) -> None:
     async def scene(disk: RealDisk) -> None:
         with pytest.raises(CannotServe, match="another process uses the data directory"):

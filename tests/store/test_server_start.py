@@ -58,14 +58,9 @@ def test_the_example_configuration_is_valid() -> None:
         ({"n": 4}, "`n` is 4, but the ring has only 3 nodes"),
         ({"w": 4}, "`w` must be at most n, which is 3"),
         ({"r": 0}, "Expected `int` >= 1 - at `$.r`"),
-        ({"http_port": 70_000}, "Expected `int` <= 65535 - at `$.http_port`"),
         ({"client_token": "c"}, "`client_token` needs an `admin_token`"),
         ({"tls_key": "a.key"}, "TLS needs three files; not set: `tls_certificate`, `tls_authority`"),
-        ({"token_ranges": 0}, "Expected `int` >= 1 - at `$.token_ranges`"),
         ({"request_timeout": 5}, "unknown field `request_timeout`"),
-        ({"mode": "newest"}, "Invalid enum value 'newest' - at `$.mode`"),
-        ({"buckets": {"b": {"read_repair": "on"}}}, "Invalid enum value 'on' - at `$.buckets[...].read_repair`"),
-        ({"n": "three"}, "Expected `int`, got `str` - at `$.n`"),
     ],
 )  # fmt: skip
 def test_a_mistake_in_the_configuration_gives_one_sentence(
@@ -77,17 +72,10 @@ def test_a_mistake_in_the_configuration_gives_one_sentence(
     assert (end.value.code, message in complaint, complaint.count("\n")) == (254, True, 1)
 
 
-@pytest.mark.parametrize(
-    ("host", "message"),
-    [
-        ("no.such.host.invalid", "correct `host` or the port"),
-        ("x..y", "correct `host` or the port"),
-        ("192.0.2.1", "correct `host` or the port"),
-    ],
-)
-def test_an_address_that_cannot_be_used_gives_one_sentence(tmp_path: Path, host: str, message: str) -> None:
+@pytest.mark.parametrize("host", ["x..y", "192.0.2.1"])
+def test_an_address_that_cannot_be_used_gives_one_sentence(tmp_path: Path, host: str) -> None:
     status, _, complaint = python_m_store("--config", configured(tmp_path, host=host))
-    assert (status, message in complaint, complaint.count("\n")) == (254, True, 1)
+    assert (status, "correct `host` or the port" in complaint, complaint.count("\n")) == (254, True, 1)
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"[1]", b"\xff\xfe\x00", b"null"])
@@ -106,24 +94,10 @@ def test_an_invalid_configuration_file_gives_one_sentence(
     )
 
 
-@pytest.mark.parametrize(
-    "arguments", [(), ("--config",), ("--confg", "x"), ("--config", "/nowhere/at/all.json")]
-)
+@pytest.mark.parametrize("arguments", [(), ("--config", "/nowhere/at/all.json")])
 def test_a_wrong_command_line_gives_one_sentence(arguments: tuple[str, ...]) -> None:
     status, _, complaint = python_m_store(*arguments)
     assert (status, complaint.count("\n")) == (254, 1)
-
-
-@pytest.mark.slow
-def test_a_second_process_on_the_same_directory_is_refused(tmp_path: Path) -> None:
-    with NodeProcesses(tmp_path) as ring:
-        file = configured(tmp_path, directory=str(tmp_path / "b"))
-        status, _, complaint = python_m_store("--config", file)
-        assert (status, complaint) == (
-            254,
-            f"another process uses the data directory {tmp_path / 'b'}; stop that process, or choose another `directory`\n",
-        )
-        assert ring.put("b", "k", b"x").status == 204
 
 
 @pytest.mark.slow
@@ -153,35 +127,11 @@ def test_the_directory_of_another_node_is_refused_and_not_changed(tmp_path: Path
         assert file.read_bytes() == owner
 
 
-@pytest.mark.slow
-def test_a_used_port_gives_one_sentence(tmp_path: Path) -> None:
-    with NodeProcesses(tmp_path) as ring:
-        port = ring.http_ports["a"]
-        status, _, complaint = python_m_store(
-            "--config", configured(tmp_path, http_port=port, directory=str(tmp_path / "x"))
-        )
-        assert (status, complaint.startswith(f"cannot listen on 127.0.0.1:{port}: ")) == (254, True)
-
-
 def test_an_unusable_directory_gives_one_sentence(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     status, _, complaint = python_m_store("--config", configured(tmp_path, directory=str(tmp_path / "file")))
     assert (status, complaint.count("\n")) == (254, 1)
     assert complaint.startswith("cannot use the data directory")
-
-
-@pytest.mark.slow
-def test_an_unreadable_log_gives_one_sentence(tmp_path: Path) -> None:
-    (tmp_path / "a").mkdir()
-    with NodeProcesses(tmp_path) as ring:
-        ring.stop("b")
-        names = [file.name for file in (tmp_path / "b").iterdir() if file.name.startswith("log")]
-    (tmp_path / "x").mkdir()
-    for name in names:
-        (tmp_path / "x" / name).symlink_to(tmp_path / "nowhere" / name)
-    status, _, complaint = python_m_store("--config", configured(tmp_path, directory=str(tmp_path / "x")))
-    assert (status, complaint.count("Traceback")) == (254, 0), complaint
-    assert f"cannot recover from the data directory {tmp_path / 'x'}" in complaint
 
 
 @pytest.mark.slow

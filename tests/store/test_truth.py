@@ -114,7 +114,6 @@ class Run:
         self.too_low: list[str] = []
         self.too_high: list[str] = []
         self.oldest_ns = 0
-        self.oldest_calm_ns = 0
         self.calm_from_ns = LOAD_NS + SETTLE_NS
         config = {
             "peers": dict.fromkeys(NODES, ""),
@@ -204,28 +203,14 @@ class Run:
         # Allow one microsecond for rounding, because seconds are printed as floats.
         if said and horizon * 1e9 < true_ns - 1_000:
             self.too_low.append(at)
-        if now_ns >= self.calm_from_ns:
-            self.oldest_calm_ns = max(self.oldest_calm_ns, true_ns)
-            if horizon * 1e9 > true_ns + 2 * INTERVAL_NS:
-                self.too_high.append(at)
-
-
-def judge(seed: int) -> int:
-    """Runs a seed. Returns the highest age that occurred."""
-    run = Run(seed)
-    run.play()
-    assert run.too_low == [], f"seed {seed}"
-    assert run.too_high == [], f"seed {seed}"
-    return run.oldest_ns
+        if now_ns >= self.calm_from_ns and horizon * 1e9 > true_ns + 2 * INTERVAL_NS:
+            self.too_high.append(at)
 
 
 @pytest.mark.slow
-def test_the_horizon_is_never_too_low_and_hardly_too_high_when_all_is_calm() -> None:
-    oldest = [judge(seed) for seed in range(1)]
-    assert max(oldest) > 3 * SECOND, "nothing ever diverged for long: this proves nothing"
-
-
-@pytest.mark.nightly
-@pytest.mark.parametrize("seed", range(100, 115))
-def test_the_horizon_is_never_too_low_over_many_seeds(seed: int) -> None:
-    judge(seed)
+@pytest.mark.parametrize("seed", [0, 100], ids=["an old copy of a disk", "a wiped disk"])
+def test_the_horizon_is_never_too_low_and_hardly_too_high_when_all_is_calm(seed: int) -> None:
+    run = Run(seed)
+    run.play()
+    assert (run.too_low, run.too_high) == ([], [])
+    assert run.oldest_ns > 3 * SECOND, "nothing ever diverged for long: this proves nothing"

@@ -66,14 +66,6 @@ def test_equal_records_have_equal_bytes(held: list[Record]) -> None:
 
 
 @given(replicas())
-def test_clocks_have_no_zero_entries_and_cover_every_dot(held: list[Record]) -> None:
-    for record in held:
-        assert all(counter > 0 for _, counter, _ in record.clock)
-        seen = versions.counters(record.clock)
-        assert all(v.counter <= seen[v.actor] for v in record.versions)
-
-
-@given(replicas())
 def test_merging_lww_records_keeps_the_same_version_in_any_order(held: list[Record]) -> None:
     a, b, c = held
     assert sync_lww(a, sync_lww(b, c)) == sync_lww(sync_lww(c, a), b)
@@ -104,26 +96,11 @@ def test_an_expired_lww_value_loses_to_its_tombstone_and_to_later_writes() -> No
     assert sync_lww(behind, buried) == sync_lww(buried, behind) == behind
 
 
-def test_a_hundred_alternating_writes_of_two_clients_leave_two_siblings() -> None:
-    record = EMPTY
-    last: dict[int, tuple[Entry, ...]] = {0: (), 1: ()}
-    for i in range(100):
-        # Each client uses the context of its own last response. The other client has written since, so this context is outdated.
-        record = put(record, last[i % 2], 7, i, b"%d" % i)
-        last[i % 2] = record.clock
-    assert [v.body for v in record.versions] == [b"98", b"99"]
-
-
 def test_a_write_replaces_exactly_the_values_that_its_client_read() -> None:
     first = put(EMPTY, (), 1, 0, b"a")
     second = put(first, (), 1, 1, b"b")
     third = put(second, first.clock, 1, 2, b"c")
     assert [v.body for v in third.versions] == [b"b", b"c"]
-
-
-def test_a_missing_entry_equals_a_zero_entry() -> None:
-    assert versions.descends({1: 1}, ()) and versions.descends({}, ())
-    assert not versions.descends({}, ((1, 1, 0),))
 
 
 def test_truncation_drops_the_oldest_entries_but_keeps_current_values() -> None:

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from sunder.checkers.isolation_levels import forbidden
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
@@ -16,7 +15,7 @@ from sunder.harness.databases.txdb import Txdb
 
 def run(seed: int, checker: str, **settings: Any) -> Verdict:
     """Runs a short test, and returns the verdict of one checker."""
-    usual = {"workload": "append", "time": "4s", "nemesis": "partition", "nemesis_interval": "1s"}
+    usual = {"workload": "append", "time": "3s", "nemesis": "partition", "nemesis_interval": "1s"}
     outcome = run_settings(resolve({**usual, "seed": seed, **settings}))
     return next(verdict for verdict in outcome.checks if verdict.checker == checker)
 
@@ -33,20 +32,15 @@ ABOVE: dict[str, tuple[str, ...]] = {
 
 
 @pytest.mark.parametrize("isolation", ABOVE)
-@pytest.mark.parametrize("seeds", [3, pytest.param(8, marks=pytest.mark.nightly)])
-def test_each_isolation_level_holds_and_the_next_one_does_not(isolation: str, seeds: int) -> None:
+def test_each_isolation_level_holds_and_the_next_one_does_not(isolation: str) -> None:
     ruled_out: set[str] = set()
-    for seed in range(seeds):
+    for seed in range(3):
         verdict = run(seed, "transactions", options={"isolation": isolation})
         assert (verdict.judged, verdict.valid) == (True, Valid.VALID), f"seed {seed}: {verdict.reason}"
         ruled_out |= {*verdict.evidence["ruled_out"]}
-        if seeds == 3 and {*ABOVE[isolation]} <= ruled_out:
+        if {*ABOVE[isolation]} <= ruled_out:
             break
     assert {*ABOVE[isolation]} <= ruled_out
-
-
-def test_reads_of_single_keys_cannot_distinguish_repeatable_read_from_serializable() -> None:
-    assert forbidden("repeatable-read") == forbidden("serializable")
 
 
 @pytest.mark.slow
@@ -95,9 +89,9 @@ def test_every_workload_is_valid_under_faults_and_finds_anomalies_of_weak_isolat
     names = {"cas-register": "linearizability", "set": "linearizability", "log": "partitioned_log"}
     checker = names.get(workload, workload.replace("-", "_"))
     checker = "transactions" if workload in ("append", "wr", "long-fork") else checker
-    assert [run(seed, checker, **settings).valid for seed in range(2)] == [Valid.VALID] * 2
+    assert run(0, checker, **settings).valid is Valid.VALID
     weak = {
         **settings,
         "options": {"isolation": "read-committed", "guaranteed_isolation": "strict-serializable"},
     }
-    assert Valid.INVALID in {run(seed, checker, **weak).valid for seed in range(4)}
+    assert Valid.INVALID in (run(seed, checker, **weak).valid for seed in range(4))

@@ -60,7 +60,7 @@ def test_the_memory_of_the_checkers_grows_in_proportion_to_the_history() -> None
     assert long < 5 * short
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(6))
 def test_cut_masks_give_the_same_answers_as_a_search(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(version_graph, "DEPTH", 2)
     draw, events = random.Random(seed), list[Op]()

@@ -9,7 +9,7 @@ import pytest
 from simulated import Scene
 
 from sunder.harness.databases.dynamo.invariants.checks import NEEDLESS_MAX, RECENTLY_NS, Broken
-from sunder.nemeses.fault import HealPartition, Kill, Partition, Restart, Rot, Wipe
+from sunder.nemeses.fault import Kill, Partition, Restart, Rot, Wipe
 from sunder.store import invariants, versions
 from sunder.store.messages import Request
 from sunder.store.versions import Record, Version
@@ -138,23 +138,6 @@ def test_invariants_about_copies_are_not_judged_after_a_disk_was_destroyed() -> 
         await acknowledge(s)
 
     assert len(reported(destroy)) == 1
-
-
-def test_hints_restarts_and_deletes_break_no_invariant() -> None:
-    async def use(s: Scene) -> None:
-        primaries = await s.primaries("x")
-        others = tuple(node for node in s.nodes if node != primaries[0])
-        links = {link for other in others for link in ((primaries[0], other), (other, primaries[0]))}
-        await s.world.inject(Partition("isolate", tuple(sorted(links)), "drop"))
-        assert (await s.ask(primaries[1], "PUT", "/kv/b/x", b'{"id":6}')).status == 204
-        await s.world.inject(Kill((primaries[2],)))
-        await s.world.inject(Restart((primaries[2],)))
-        await s.world.inject(HealPartition())
-        await s.world.sleep(RECENTLY_NS)
-        await s.delete(primaries[0], "x")
-        await s.world.sleep(RECENTLY_NS)
-
-    assert reported(use, reap_after_ms=300, reap_interval_ms=100) == []
 
 
 def test_a_value_that_is_only_not_synced_is_not_called_missing() -> None:

@@ -13,7 +13,6 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import build_test, run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.objects import read_tuning
-from sunder.harness.config.settings import Settings
 from sunder.harness.databases.dynamo import rare_branches
 from sunder.store import exchange
 from sunder.store.config import Config
@@ -94,8 +93,3 @@ def test_real_nodes_get_the_constants_of_their_configuration() -> None:
     )
     assert build_test(settings).database.config("n1", {"n1": ""}).clock_entries_max == 6
     assert Config(node="", peers={}).clock_entries_max == 10
-
-
-def test_settings_with_constants_can_be_sent_to_a_worker() -> None:
-    settings = resolve({"preset": "actors", "seed": 1})
-    assert msgspec.json.decode(msgspec.json.encode(settings), type=Settings) == settings

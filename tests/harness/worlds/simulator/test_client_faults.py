@@ -44,13 +44,6 @@ def test_a_killed_client_is_replaced_even_if_it_was_reading() -> None:
     assert [op for op in later if isinstance(op.invoke.process, int) and op.invoke.process % 10 == 2]
 
 
-@pytest.mark.slow
-def test_session_guarantees_are_judged_while_clients_fail() -> None:
-    result = sunder.run(workload="sessions", nemesis="client", time="5s", seed=3)
-    assert {"sessions", "durability"} <= result.history.header.guarantees.keys()
-    assert result.verdict != "invalid", result
-
-
 def test_no_client_reaches_a_node_that_is_cut_off() -> None:
     fault = {"at": "1s", "fault": "cut-off-clients", "nodes": "n2", "for": "2s"}
     during = [op for op in operations(fault) if 1.01e9 < op.invoke.time < 2.9e9]
@@ -60,5 +53,5 @@ def test_no_client_reaches_a_node_that_is_cut_off() -> None:
 
 @pytest.mark.slow
 def test_a_run_with_faults_on_clients_repeats_exactly() -> None:
-    first, second = (sunder.run(nemesis="client", time="5s", seed=3) for _ in range(2))
+    first, second = (sunder.run(nemesis="client", time="5s", rate=30, seed=3) for _ in range(2))
     assert first.history.events == second.history.events

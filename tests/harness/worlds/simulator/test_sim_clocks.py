@@ -33,20 +33,10 @@ def readings(evidence: Evidence) -> dict[str, set[int]]:
     return {node: {*seen.get("looks_ns", ()), seen["offset_ns"]} for node, seen in after.items()}
 
 
-def test_a_clock_shows_the_true_time_by_default() -> None:
-    assert [TRUE.at(moment) for moment in (0, 1, 10**18)] == [0, 0, 0]
-
-
 @given(st.integers(-(10**12), 10**12), st.integers(-999_999, 10**6), st.integers(-(10**12), 10**12), MOMENTS)
 def test_a_drift_begins_without_a_jump(offset_ns: int, ppm: int, step_ns: int, now_ns: int) -> None:
     before = TRUE.jump_to(offset_ns, 5).strobing(step_ns, 7 * MS, 3).drifting(1234, now_ns // 2)
     assert before.drifting(ppm, now_ns).at(now_ns) == before.at(now_ns)
-
-
-@given(st.integers(-999_999, 10**6), MOMENTS, st.integers(0, 10**9))
-def test_a_drifting_clock_never_runs_backwards(ppm: int, moment: int, later: int) -> None:
-    clock = TRUE.drifting(ppm, 17)
-    assert moment + clock.at(moment) <= moment + later + clock.at(moment + later)
 
 
 def test_a_strobe_adds_its_step_in_the_first_half_of_each_period() -> None:

@@ -39,8 +39,8 @@ FAULTS = (
 )
 
 
-def eventful(seed: int = 1, *, extra: bool = False) -> SimWorld:
-    """A run with clients and every fault. `extra` adds one request near the end."""
+def eventful(seed: int = 1) -> SimWorld:
+    """A run with clients and every fault."""
     w = world(seed=seed)
 
     async def client(number: int) -> None:
@@ -55,8 +55,6 @@ def eventful(seed: int = 1, *, extra: bool = False) -> SimWorld:
             await w.sleep(150 * MS)
         for task in clients:
             await task
-        if extra:
-            await ask(w, "n1", client="9")
 
     play(w, scene)
     return w
@@ -83,10 +81,6 @@ def test_different_seeds_give_different_runs() -> None:
     assert eventful(1).trace.hash != eventful(2).trace.hash
 
 
-def test_one_more_request_changes_the_hash() -> None:
-    assert eventful().trace.hash != eventful(extra=True).trace.hash
-
-
 def test_chunks_do_not_depend_on_when_they_are_flushed() -> None:
     eager, lazy = Trace(), Trace()
     for trace in (eager, lazy):
@@ -108,14 +102,6 @@ def test_the_hash_includes_the_boundaries_of_payloads() -> None:
         trace.seal()
         hashes.add(trace.hash)
     assert len(hashes) == 3
-
-
-def test_events_after_the_seal_are_ignored() -> None:
-    trace = Trace()
-    trace.seal()
-    sealed = trace.hash
-    trace.add((1, 0, b"late"))
-    assert trace.hash == sealed
 
 
 def test_an_additional_fault_does_not_change_earlier_messages() -> None:

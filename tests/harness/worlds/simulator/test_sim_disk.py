@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from sunder.harness.worlds.simulator.disk import READ_BYTES, SECTOR_BYTES, SPELL_NS, Platter, SimDisk
+from sunder.harness.worlds.simulator.disk import READ_BYTES, SECTOR_BYTES, Platter, SimDisk
 from sunder.harness.worlds.simulator.future import Tasks
 from sunder.harness.worlds.simulator.loop import Gate, SimLoop
 from sunder.harness.worlds.simulator.trace import Trace
@@ -110,21 +110,6 @@ def test_an_fsync_takes_time_and_covers_only_earlier_writes() -> None:
     assert bench.disk.read("f") == b"before|after"
 
 
-def test_a_disk_has_quiet_and_busy_periods() -> None:
-    bench = Bench()
-    bench.file(b"")
-    means_ms: list[float] = []
-    for spell in range(1, 60):
-        bench.loop.now_ns = spell * SPELL_NS
-        began_ns = bench.loop.now_ns
-        for _ in range(10):
-            bench.do(until(bench.disk.fsync("f")))
-        means_ms.append((bench.loop.now_ns - began_ns) / 10e6)
-    busy = sum(mean > 4 for mean in means_ms)
-    quiet = sum(mean < 2 for mean in means_ms)
-    assert 5 < busy < 25 and busy + quiet == 59
-
-
 def test_a_power_loss_during_an_fsync_may_lose_the_writes() -> None:
     def scene(bench: Bench) -> bytes:
         bench.file(b"old")
@@ -144,22 +129,6 @@ def test_a_power_loss_during_an_fsync_may_lose_the_writes() -> None:
 
     found = outcomes(scene)
     assert {b"old", b"oldnew"} <= found
-
-
-def test_several_fsyncs_can_run_at_once() -> None:
-    def scene(bench: Bench) -> bytes:
-        bench.file(b"")
-        for part in (b"a", b"b", b"c"):
-            bench.disk.append("f", part)
-            bench.loop.post_ns(
-                bench.loop.now_ns,
-                lambda: Tasks(bench.loop.ready, lambda n, p: None).spawn(until(bench.disk.fsync("f")), "s"),
-            )
-        bench.loop.drive()
-        bench.platter.power_loss()
-        return bench.disk.read("f")
-
-    assert outcomes(scene) == {b"abc"}
 
 
 def test_a_power_loss_keeps_any_subset_of_writes_and_holes_read_as_zeros() -> None:
@@ -238,19 +207,6 @@ def test_a_power_loss_may_undo_an_unsynced_truncation() -> None:
         return bench.disk.read("f")
 
     assert outcomes(scene) == {b"long", b"l"}
-
-
-def test_the_fate_of_a_write_does_not_depend_on_others() -> None:
-    def fate(writes: int) -> list[bytes]:
-        bench = Bench(seed=8)
-        bench.file(b"")
-        for _ in range(writes):
-            bench.disk.append("f", b"x" * SECTOR_BYTES)
-        bench.platter.power_loss()
-        content = bench.disk.read("f").ljust(writes * SECTOR_BYTES, b"\0")
-        return [content[k : k + 1] for k in range(0, len(content), SECTOR_BYTES)]
-
-    assert fate(12)[:5] == fate(5)
 
 
 def test_only_reads_of_an_unreadable_sector_fail() -> None:

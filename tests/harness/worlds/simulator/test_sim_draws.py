@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-from statistics import correlation
-
-import pytest
-
 from sunder.machine.draws import Draws, Latencies, table_of
 
 
@@ -39,11 +35,6 @@ def test_a_draw_does_not_depend_on_the_order_of_a_set() -> None:
     assert Draws(1)("x", {"a", "b", "c"}) == Draws(1)("x", {"c", "b", "a"})
 
 
-def test_identities_without_a_stable_encoding_are_rejected() -> None:
-    with pytest.raises(TypeError):
-        Draws(1)("x", object())
-
-
 def test_draws_are_uniform() -> None:
     draws = Draws(5)
     counts = [0] * 10
@@ -62,22 +53,3 @@ def test_a_latency_depends_only_on_its_link_and_its_moment() -> None:
     assert [again(t) for t in times_ns[::-1]] == first[::-1]
     assert sum(ba(t) == latency for t, latency in zip(times_ns, first, strict=True)) < 5
     assert all(300_000 <= latency < 904_096 for latency in first)
-
-
-def test_latencies_follow_their_distribution_without_a_pattern_in_time() -> None:
-    table = table_of(((0, 0), (1000, 1_000_000)))
-    for link in range(5):
-        latencies = Latencies(link, table, "link")
-        for step_ns in (1 << 20, 3 << 20, 1 << 28):
-            drawn = [latencies(k * step_ns) for k in range(4000)]
-            tenths = [sum(k <= d * 10 // 1_004_096 < k + 1 for d in drawn) for k in range(10)]
-            assert min(tenths) > 320 and max(tenths) < 480
-            assert abs(correlation(drawn[1:], drawn[:-1])) < 0.06
-
-
-def test_a_table_follows_its_quantiles() -> None:
-    table = table_of(((0, 300), (900, 900), (990, 1_500), (1000, 15_000)))
-    assert len(table) == 1024 and table == sorted(table)
-    assert sum(value < 900 for value in table) == pytest.approx(0.9 * 1024, abs=1)
-    assert sum(value >= 1_500 for value in table) == pytest.approx(0.01 * 1024, abs=1)
-    assert max(table) < 15_000

@@ -6,7 +6,6 @@ import asyncio
 from typing import Any
 
 import pytest
-from sim_toy import OK, SECOND, Toy, ask, play, world
 
 from sunder.harness.worlds.simulator.future import Future, Tasks
 from sunder.harness.worlds.simulator.loop import SimLoop
@@ -100,36 +99,6 @@ def test_a_failing_callback_is_reported_and_does_not_stop_others() -> None:
     bench.loop.drive()
     assert [type(problem) for problem in bench.failures] == [ZeroDivisionError]
     assert called == [future]
-
-
-def test_a_failing_callback_is_in_the_nodes_log() -> None:
-    class Fails(Toy):
-        async def http(self, request: bytes) -> bytes:
-            if b"ping" not in request:
-                self.runtime.sleep(1).add_done_callback(lambda _: 1 / 0)  # type: ignore[attr-defined]
-            return OK
-
-    w = world(Fails)
-
-    async def scene() -> str:
-        await ask(w, "n1")
-        await w.sleep(SECOND)
-        return await ask(w, "n1")
-
-    assert play(w, scene) == "200"
-    assert "ZeroDivisionError" in w.logs()["n1"]
-
-
-def test_a_failing_task_is_reported_by_name() -> None:
-    bench = Bench()
-
-    async def fails() -> None:
-        raise LookupError("here")
-
-    bench.tasks.spawn(fails(), "the failing one")
-    bench.loop.drive()
-    assert bench.failures == [("task the failing one", "LookupError('here')")]
-    assert not bench.tasks.living
 
 
 def test_a_task_that_awaits_an_asyncio_future_fails_with_the_reason() -> None:

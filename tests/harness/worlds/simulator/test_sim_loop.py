@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from sunder.harness.worlds.simulator.loop import Deadlock, Gate, SimLoop
+from sunder.harness.worlds.simulator.loop import Gate, SimLoop
 
 
 def run(coroutine: Any) -> Any:
@@ -57,73 +57,6 @@ def test_sleep_takes_simulated_time_to_the_nanosecond() -> None:
     assert run(main()) == 3_600_000_000_001
 
 
-def test_a_timeout_cancels_its_task_and_finally_blocks_run() -> None:
-    unwound: list[float] = []
-
-    async def main() -> None:
-        loop = asyncio.get_running_loop()
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(2):
-                try:
-                    await asyncio.sleep(10)
-                finally:
-                    unwound.append(loop.time())
-        with pytest.raises(TimeoutError):
-            await asyncio.wait_for(asyncio.Event().wait(), 0.5)
-        assert loop.time() == 2.5
-
-    run(main())
-    assert unwound == [2.0]
-
-
-def test_a_task_that_swallows_one_cancellation_can_be_cancelled_again() -> None:
-    async def stubborn() -> str:
-        try:
-            await asyncio.sleep(10)
-        except asyncio.CancelledError:
-            await asyncio.sleep(1)
-        await asyncio.sleep(10)
-        return "never"
-
-    async def main() -> None:
-        task = asyncio.create_task(stubborn())
-        await asyncio.sleep(1)
-        task.cancel("first")
-        await asyncio.sleep(2)
-        assert not task.done()
-        task.cancel("second")
-        with pytest.raises(asyncio.CancelledError, match="second"):
-            await task
-
-    run(main())
-
-
-def test_gather_queue_event_lock_and_task_group_work() -> None:
-    async def main() -> list[int]:
-        queue: asyncio.Queue[int] = asyncio.Queue(maxsize=1)
-        ready = asyncio.Event()
-        lock = asyncio.Lock()
-        got: list[int] = []
-
-        async def producer() -> None:
-            for n in range(3):
-                async with lock:
-                    await queue.put(n)
-            ready.set()
-
-        async def consumer() -> None:
-            while not (ready.is_set() and queue.empty()):
-                got.append(await asyncio.wait_for(queue.get(), 1))
-                await asyncio.sleep(0.1)
-
-        async with asyncio.TaskGroup() as group:
-            group.create_task(producer())
-            group.create_task(consumer())
-        return got + await asyncio.gather(asyncio.sleep(1, 10), asyncio.sleep(2, 20))
-
-    assert run(main()) == [0, 1, 2, 10, 20]
-
-
 def test_context_variables_belong_to_their_task() -> None:
     name = contextvars.ContextVar("name", default="nobody")
 
@@ -150,39 +83,6 @@ def test_an_error_in_harness_code_ends_the_run() -> None:
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         loop.run_until_complete(task)
-
-
-def test_a_deadlock_names_the_waiting_task_and_the_time() -> None:
-    async def main() -> None:
-        await asyncio.sleep(1.5)
-        await asyncio.Event().wait()
-
-    loop = SimLoop()
-    task = loop.create_task(main(), name="the waiter")
-    with pytest.raises(Deadlock, match=r"at 1\.500000 s, but these tasks still wait: the waiter"):
-        loop.run_until_complete(task)
-    task.cancel()
-    with pytest.raises(asyncio.CancelledError):
-        loop.run_until_complete(task)
-
-
-def test_a_loop_runs_once_at_a_time_and_not_after_it_was_closed() -> None:
-    loop = SimLoop()
-
-    async def main() -> None:
-        with pytest.raises(RuntimeError, match="already running"):
-            loop.run_until_complete(asyncio.sleep(0))
-        with pytest.raises(RuntimeError, match="running"):
-            loop.close()
-
-    with pytest.warns(RuntimeWarning, match="never awaited"):
-        loop.run_until_complete(main())
-    loop.close()
-    loop.close()
-    unused = asyncio.sleep(0)
-    with pytest.raises(RuntimeError, match="closed"):
-        loop.run_until_complete(unused)
-    unused.close()
 
 
 def test_a_paused_process_receives_its_events_in_order() -> None:

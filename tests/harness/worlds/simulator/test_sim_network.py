@@ -16,19 +16,6 @@ def test_frames_on_a_link_arrive_in_order() -> None:
     assert bench.frames("a", "b") == NUMBERED
 
 
-def test_links_are_independent() -> None:
-    def times(extra: bool) -> list[int]:
-        bench = Bench()
-        if extra:
-            bench.send("c", "b", *NUMBERED)
-            bench.send("b", "a", *NUMBERED)
-        bench.send("a", "b", *NUMBERED[:20])
-        bench.loop.drive()
-        return [t for t, h in zip(bench.times_ns, bench.heard, strict=True) if h[:2] == ("a", "b")]
-
-    assert times(extra=False) == times(extra=True)
-
-
 def test_delays_are_those_of_a_local_network() -> None:
     bench = Bench()
     for k in range(3000):

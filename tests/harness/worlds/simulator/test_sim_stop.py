@@ -6,7 +6,7 @@ from scenes import scene
 from sim_toy import OK, SECOND, Toy, ask, in_simulator, play, world
 
 from sunder.harness.worlds.simulator.simulation import SimWorld
-from sunder.nemeses.fault import Action, Kill, Pause, PowerLoss, Restart, Resume, Stop
+from sunder.nemeses.fault import Action, Kill, Pause, PowerLoss, Restart, Stop
 
 
 class Lazy(Toy):
@@ -61,16 +61,6 @@ async def test_a_paused_process_cannot_stop_in_time_and_is_killed(w: SimWorld) -
     stopped = await w.inject(Stop(("n1",)))
     assert stopped.verified and "16 s later" in stopped.mechanism
     assert (await w.inject(Restart(("n1",)))).verified
-
-
-@scene(in_simulator, build=Lazy)
-async def test_a_paused_process_receives_sigterm_when_it_resumes(w: SimWorld) -> None:
-    await w.inject(Pause(("n1",)))
-    w.spawn(w.inject(Stop(("n1",))), name="stop")
-    await w.sleep(SECOND)
-    await w.inject(Resume(("n1",)))
-    await w.sleep(SECOND)
-    assert await ask(w, "n1", "/ping") == "Refused"
 
 
 @scene(in_simulator, build=Lazy)

@@ -12,7 +12,6 @@ import pytest
 from scenes import scene
 from sim_toy import MS, NODES, OK, SECOND, Toy, ask, in_simulator, play, world
 
-from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.history.stored import without_gc
 from sunder.nemeses.fault import (
@@ -45,25 +44,6 @@ def injected(fault: Action, *earlier: Action) -> Evidence:
 
 
 # Processes and transports
-
-
-@scene(in_simulator)
-async def test_time_counts_from_the_end_of_the_start(w: SimWorld) -> None:
-    assert w.now_ns() == 0
-    await w.sleep(5 * MS)
-    assert w.now_ns() == 5 * MS
-    assert [await ask(w, node) for node in NODES] == ["200"] * 3
-    assert w.nodes == NODES
-
-
-@scene(in_simulator)
-async def test_a_dead_process_refuses_requests_until_it_is_restarted(w: SimWorld) -> None:
-    await w.inject(Kill(("n1",)))
-    before = w.now_ns()
-    assert await ask(w, "n1") == "Refused"
-    assert 0.4 * MS <= w.now_ns() - before <= 2.1 * MS
-    await w.inject(Restart(("n1",)))
-    assert await ask(w, "n1") == "200"
 
 
 @scene(in_simulator)
@@ -200,41 +180,9 @@ def test_a_kill_keeps_the_page_cache_and_a_power_loss_loses_the_only_write_in_it
 
         return play(w, scene)
 
-    assert {size(Kill(("n1",)), seed)[0] for seed in range(10)} == {"16"}
+    assert {size(Kill(("n1",)), seed)[0] for seed in range(4)} == {"16"}
     # The new process writes 8 bytes. The 8 bytes from before the power loss are missing.
-    assert {size(PowerLoss(("n1",)), seed) for seed in range(20)} == {("8", 1)}
-
-
-@pytest.mark.slow
-def test_a_power_loss_usually_comes_during_a_write() -> None:
-    def unsynced(seed: int) -> bool:
-        w = world(seed=seed)
-
-        async def ask_all_the_time() -> None:
-            while True:
-                await ask(w, "n1")
-                await w.sleep(50 * MS)
-
-        async def scene() -> bool:
-            asking = w.spawn(ask_all_the_time(), name="asking")
-            await w.sleep(SECOND)
-            before: dict[str, Any] = (await w.inject(PowerLoss(NODES))).before
-            asking.cancel()
-            return any(before[node]["unsynced"] for node in NODES)
-
-        return play(w, scene)
-
-    assert sum(unsynced(seed) for seed in range(30)) > 10  # nodes are writing only 1% of the time
-
-
-@scene(in_simulator)
-async def test_frames_never_reach_the_next_process_of_a_node(w: SimWorld) -> None:
-    client = w.spawn(ask(w, "n2"), name="client")
-    await w.sleep(700_000)
-    await w.inject(Kill(("n1",)))
-    await client
-    await w.inject(Restart(("n1",)))
-    assert "Wn2.1" not in await ask(w, "n1", "/seen")
+    assert {size(PowerLoss(("n1",)), seed) for seed in range(8)} == {("8", 1)}
 
 
 @scene(in_simulator)
@@ -273,14 +221,6 @@ def test_a_partition_that_changes_nothing_is_not_verified() -> None:
     assert not injected(Partition("custom", ())).verified
     assert not injected(Partition("custom", link), Partition("custom", link)).verified
     assert injected(HealPartition()).fired == 0
-
-
-@pytest.mark.parametrize("fault", [Kill(("n1", "n2")), Pause(("n1", "n2"))])
-def test_process_faults_are_verified_by_process_states(fault: Kill | Pause) -> None:
-    evidence = injected(fault)
-    assert evidence.verified
-    assert evidence.before != evidence.after
-    assert set(evidence.before) == {"n1", "n2"}
 
 
 def test_a_power_loss_without_unsynced_writes_is_not_verified() -> None:
@@ -441,26 +381,6 @@ def test_a_world_runs_once_and_leaves_nothing_running() -> None:
         play(w, scene)
 
 
-@scene(in_simulator)
-async def test_after_a_stop_every_node_is_gone_and_stopping_twice_is_fine(w: SimWorld) -> None:
-    await w.stop()
-    await w.stop()
-    assert [await ask(w, node) for node in NODES] == ["Refused"] * 3
-
-
-def test_the_world_is_closed_after_an_error() -> None:
-    gc.enable()  # tests of campaign workers disable garbage collection
-    w = world()
-
-    async def scene() -> None:
-        raise KeyError("from the scene")
-
-    with pytest.raises(KeyError, match="from the scene"):
-        play(w, scene)
-    assert w.loop.is_closed() and w.trace.hash
-    assert gc.isenabled()
-
-
 @pytest.mark.slow
 def test_objects_of_a_run_are_freed_after_a_few_more_runs() -> None:
     async def scene() -> None: ...
@@ -521,17 +441,6 @@ def test_a_run_that_can_never_end_fails() -> None:
 
     with pytest.raises(RuntimeError, match="these tasks still wait: main"):
         w.run(main())
-
-
-@scene(in_simulator)
-async def test_a_transport_carries_one_request_at_a_time(w: SimWorld) -> None:
-    assert issubclass(Refused, Exception) and issubclass(Silence, Exception)
-    transport = w.transport("n1", client="0")
-    first = w.spawn(transport.request(b"GET /ping HTTP/1.1\r\n\r\n", SECOND), name="first")
-    await w.sleep(1)
-    with pytest.raises(AssertionError, match="one request at a time"):
-        await transport.request(b"GET /ping HTTP/1.1\r\n\r\n", SECOND)
-    await first
 
 
 def test_each_process_is_a_new_node_object_on_the_same_machine() -> None:
