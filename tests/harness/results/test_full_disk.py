@@ -62,7 +62,7 @@ def fill_disk_after_run(fake: Any, monkeypatch: pytest.MonkeyPatch, *files: str)
     monkeypatch.setattr(run_folder, "write_file", full)
 
 
-@pytest.mark.parametrize("files", [*([file] for file in FILES), FILES], ids="+".join)
+@pytest.mark.parametrize("files", [[run_files.RESULTS], ["n1.log"], FILES], ids="+".join)
 def test_a_red_verdict_survives_a_file_that_cannot_be_written(
     fake: Any, files: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:

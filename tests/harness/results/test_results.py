@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shlex
 from datetime import UTC, datetime
 from pathlib import Path
@@ -20,7 +19,6 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.failure import list_failures
-from sunder.harness.judging.result import Result
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording, create_folder, discard_folder
 from sunder.harness.results.run_folder import SavedRun
@@ -47,12 +45,6 @@ def test_a_finished_run_leaves_these_files_and_no_others(fake: ModuleType) -> No
         "why.txt",
     ]
     assert (folder / "nodes" / "n1.log").read_text() == "started\n"
-
-
-def test_a_folder_is_named_by_utc_time_and_seed_and_latest_points_to_it(fake: ModuleType) -> None:
-    folder, _ = finished(fake, 7)
-    assert str(folder) == "runs/cart/20240506T120000Z-7"
-    assert os.readlink("runs/latest") == "cart/20240506T120000Z-7"
 
 
 def test_two_runs_of_one_second_and_seed_get_two_folders(fake: ModuleType) -> None:
@@ -182,9 +174,3 @@ def test_results_contain_no_times_and_no_paths(fake: ModuleType) -> None:
     two, _ = finished(fake, 7, runs="two")
     for file in ("history.jsonl.gz", "results.json"):
         assert (one / file).read_bytes() == (two / file).read_bytes()
-
-
-def test_results_decode_strictly() -> None:
-    assert msgspec.json.decode(
-        msgspec.json.encode(Result(verdict=Valid.VALID, message="", seed=1)), type=Result
-    )

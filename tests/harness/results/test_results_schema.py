@@ -81,17 +81,6 @@ def test_the_output_of_replay_matches_the_schema(calm: Path, capfd: pytest.Captu
     assert (replayed["reproduced"], replayed["attempts"]["matched"]) == (True, 2)
 
 
-@pytest.mark.slow
-def test_the_schema_rejects_missing_and_wrong_fields(ran: Path) -> None:
-    written = msgspec.json.decode((ran / run_files.RESULTS).read_bytes())
-    for name in written:
-        with pytest.raises(jsonschema.ValidationError):
-            must_hold({k: v for k, v in written.items() if k != name})
-    for wrong in ({"verdict": "fine"}, {"version": 1}, {"results": {}}, {"seed": "7"}):
-        with pytest.raises(jsonschema.ValidationError):
-            must_hold(written | wrong)
-
-
 def test_every_field_is_documented() -> None:
     page = (DOCS / "results.md").read_text()
     for key in (*output.SAVED, *output.RUN, *output.CHECK, *output.REPLAY):

@@ -127,9 +127,6 @@ def history(
             if any(at == asked for asked, _ in plan):
                 _cluster_state(add, at + 2 * MS, plan)
         _cluster_state(add, end + 2 * SECOND, [])
-        for step in range(1, seconds * 4 + 16):
-            for node in NODES:
-                _probe(add, step * 250 * MS, node, disruptions, end)
     ordered = [msgspec.structs.replace(op, time=at) for at, _, op in sorted(events, key=lambda e: e[:2])]
     header = Header(
         name="register",
@@ -240,31 +237,6 @@ def _operation(
         latest[key].append(i + 1)
         add(at + took, Op(process, "ok", f, key, value, node=node, meta={"returned": [i + 1]}))
     return process, took
-
-
-def _probe(add: Any, at: int, node: str, disruptions: list[tuple[int, int, str]], end: int) -> None:
-    standing = next(((a, t) for a, b, t in disruptions if a <= at < b), None)
-    recent = next(
-        (b for _, b, t in reversed(disruptions) if t == "partition" and b <= at < b + 2 * SECOND), None
-    )
-    at += NODES.index(node) * MS
-    if standing is not None and standing[1] == "kill" and node == "n2":
-        for f in ("hints", "digest"):
-            add(at, Op(PROBE, "invoke", f, node=node))
-            add(at, Op(PROBE, "fail", f, None, None, "connection refused", node))
-        return
-    pending = 0
-    if standing is not None and standing[1] in ("partition", "kill") and node in ("n3", "n5", "n1"):
-        pending = (at - standing[0]) // (60 * MS)
-    elif recent is not None and node == "n3":
-        pending = (recent + 2 * SECOND - at) // (80 * MS)
-    add(at, Op(PROBE, "invoke", "hints", node=node))
-    add(at, Op(PROBE, "ok", "hints", None, [["n2", "k1", [i]] for i in range(pending)], node))
-    apart = (standing is not None and standing[1] == "partition") or recent is not None
-    version = at // SECOND if apart and node in ("n1", "n2") else "same"
-    digest = {str(r): f"{drawn(1 << 60, r, version if r % 3 == 0 else 'same'):016x}" for r in range(32)}
-    add(at, Op(PROBE, "invoke", "digest", node=node))
-    add(at, Op(PROBE, "ok", "digest", None, digest, node))
 
 
 def logs(h: History) -> dict[str, str]:

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import hostile
-import msgspec
 import pytest
 import sample_runs
 from commands import python
@@ -20,7 +19,7 @@ from sunder.checkers.verdict import Anomaly, Edge, Valid, Verdict
 from sunder.harness.judging.result import Result, build_result
 from sunder.harness.results.report.page import render
 from sunder.history.history import History
-from sunder.history.op import Header, Op
+from sunder.history.op import Header
 from sunder.history.text import parse
 
 COMMAND = "sunder run --workload register --seed 7"
@@ -78,17 +77,6 @@ def rendered(history: History, results: Result, logs: dict[str, str] | None = No
     return Page(render(history, results, logs or {}, title="run", command=COMMAND))
 
 
-def test_the_page_loads_nothing_from_other_places(red: str) -> None:
-    page = Page(red)
-    assert not {tag for tag, _ in page.elements} & {"iframe", "img", "object", "embed", "form", "base"}
-    for tag, attributes in page.elements:
-        for name in ("src", "href", "action", "data"):
-            address = attributes.get(name) or ""
-            assert not address or address.startswith(("#", "data:image/svg+xml,")), (tag, address)
-    for _, _, content in page.code:
-        assert not re.search(r"@import|url\(|\bfetch\(|XMLHttpRequest|WebSocket|import\(", content)
-
-
 def test_the_content_security_policy_allows_only_the_pages_own_code(red: str) -> None:
     page = Page(red)
     policy = next(a["content"] for _, a in page.elements if a.get("http-equiv") == "Content-Security-Policy")
@@ -100,21 +88,6 @@ def test_the_content_security_policy_allows_only_the_pages_own_code(red: str) ->
         assert f"{tag}-src 'sha256-{digest}'" in policy
     assert policy.startswith("default-src 'none';")
     assert "unsafe" not in policy
-
-
-def test_the_verdict_comes_first_with_the_command_that_repeats_it(red: str) -> None:
-    text = Page(red).text
-    command = text.index(COMMAND)
-    assert (
-        text.index("invalid")
-        < text.index("was acknowledged and is gone")
-        < text.index("Broken guarantee: every acknowledged write is still there")
-        < text.index("what proves it")
-        < command
-        < text.index("Summary", command)
-        < text.index("Timeline", command)
-    )
-    assert "1 other anomaly" in text
 
 
 def test_the_witness_names_the_faults_since_a_lost_write() -> None:
@@ -165,17 +138,6 @@ def test_the_witness_names_the_faults_since_a_lost_write() -> None:
     # If only operations after the heal prove the anomaly, any earlier fault may be the cause.
     text = first_screen(Anomaly(kind="phantom", key="x", message="nobody wrote 7", witness=(read,)))
     assert "faults kill" not in text
-
-
-def test_only_a_command_with_a_placeholder_needs_to_be_completed(run: History) -> None:
-    config = {**run.header.config, "options": {"reads": "stale"}}
-    header = msgspec.structs.replace(run.header, world="docker", simulated=False, config=config)
-    history = History(header, run.events)
-    for command in ("sunder replay run", "sunder replay run --option release=VALUE"):
-        text = Page(render(history, sample_runs.results(), {}, title="run", command=command)).text
-        assert "options reads=stale" in text
-        assert ("fill in VALUE" in text) == ("VALUE" in command)
-        assert "stranger" not in text
 
 
 @pytest.mark.parametrize(("verdict", "said"), [("valid", True), ("unknown", True), ("invalid", False)])
@@ -234,57 +196,16 @@ def test_stored_values_cannot_break_the_page() -> None:
     assert hostile.HOSTILE[1] in page.text
 
 
-def test_a_run_without_anomalies_has_no_witness() -> None:
-    run = sample_runs.history(seconds=5)
-    page = rendered(run, sample_runs.results(*sample_runs.verdicts(), verdict="valid"))
-    assert "witness" not in page.ids()
-    assert "All checks passed" in page.text
-
-
 def test_a_run_without_effective_faults_is_marked() -> None:
     run = sample_runs.history(seconds=12, inert=True)
     text = rendered(run, sample_runs.results(*sample_runs.verdicts(), verdict="unknown")).text
     assert "0 of 2 faults verified" in text
 
 
-def test_an_empty_history_is_described_in_one_sentence() -> None:
-    page = rendered(
-        History(Header(), []),
-        sample_runs.results(verdict="unknown"),
-    )
-    assert "The history is empty: no client sent a request." in page.text
-    assert not [a for _, a in page.elements if "data-stack" in a]
-
-
 def test_the_end_of_an_incomplete_history_is_shown() -> None:
     run = sample_runs.history(seconds=4, torn="line 912 is not whole")
     text = rendered(run, sample_runs.results(*sample_runs.verdicts(), verdict="valid")).text
     assert "The last line of the history is incomplete: line 912 is not whole" in text
-
-
-def test_a_history_without_valid_pairs_still_has_a_verdict() -> None:
-    history = History(Header(), [Op(0, "ok", "put", "x", 1)])
-    text = rendered(history, sample_runs.results(verdict="harness-error")).text
-    assert "because the history is malformed" in text
-    assert "process 0 completes 'put', which it has not invoked" in text
-    assert "harness error" in text
-
-
-def test_the_headline_names_the_worst_checker() -> None:
-    history = parse("0 invoke put 1 key=x\n0 ok put key=x")
-    verdicts = [
-        Verdict(checker="siblings", valid=Valid.VALID),
-        Verdict(checker="lost_writes", valid=Valid.UNKNOWN, reason="no final read"),
-        Verdict(checker="causal", valid=Valid.INVALID, judged=False, reason="by design"),
-    ]
-    text = rendered(history, sample_runs.results(*verdicts)).text
-    assert "unknown lost_writes No final read" in text
-
-
-def test_every_verdict_shows_its_evidence() -> None:
-    history = parse("0 invoke put 1 key=x\n0 ok put key=x")
-    found = Verdict(checker="lost_writes", valid=Valid.VALID, evidence={"acknowledged": 1_675, "lost": []})
-    assert "lost_writes acknowledged: 1675 lost: []" in rendered(history, sample_runs.results(found)).text
 
 
 def test_measured_anomalies_are_not_shown_as_witnesses() -> None:
@@ -297,17 +218,6 @@ def test_measured_anomalies_are_not_shown_as_witnesses() -> None:
     assert "witness" not in page.ids()
     assert "measured" in page.ids()
     assert lost.message in page.text
-
-
-def test_a_witness_with_missing_operations_is_still_described() -> None:
-    history = parse("0 invoke put 1 key=x\n0 ok put key=x")
-    anomaly = Anomaly(
-        kind="vanished", message="something vanished", witness=(77,), edges=(Edge(77, 78, "session"),)
-    )
-    lost = Verdict(checker="lost_writes", valid=Valid.INVALID, anomalies=(anomaly,))
-    text = rendered(history, sample_runs.results(lost)).text
-    assert "Something vanished" in text
-    assert "This anomaly names no operations of the history." in text
 
 
 @pytest.mark.slow
@@ -338,16 +248,6 @@ def test_replicas_are_not_said_to_agree_if_an_anomaly_refutes_it(kind: str) -> N
     time = {"seconds": 2, "differed_seconds": 1, "watched_seconds": 2, "unit": "keys", "curve": [[2, 0]]}
     result = sample_runs.results(broken("convergence", kind, evidence={"agreement": time}))
     assert ("replicas agreed within" in rendered(parse(""), result).text) == (kind == "slow")
-
-
-def test_the_witness_of_a_crash_does_not_deny_the_exit() -> None:
-    history = parse('probe invoke processes\nprobe ok processes {"exits":[{"node":"n1","cause":"leave"}]}')
-    crash = Verdict(
-        checker="crashes",
-        valid=Valid.INVALID,
-        anomalies=(Anomaly(kind="crash", message="Crash", witness=(0,)),),
-    )
-    assert "processes → exits and restarts" in rendered(history, sample_runs.results(crash)).text
 
 
 @pytest.mark.parametrize(

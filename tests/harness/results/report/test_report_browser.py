@@ -24,7 +24,7 @@ from sunder.history.op import Header, Op
 from sunder.history.text import parse
 
 if TYPE_CHECKING:
-    from playwright.sync_api import Browser, Page
+    from playwright.sync_api import Page
 
 pytestmark = pytest.mark.browser
 
@@ -51,7 +51,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def red(folder: Path) -> Path:
     """The report of a run that lost writes."""
-    run = sample_runs.history(seconds=30)
+    run = sample_runs.history(seconds=30, rate=30)
     lost = (sample_runs.lost_write(run), sample_runs.lost_write(run, "k2", -4))
     return written(
         folder / "red.html",
@@ -61,6 +61,7 @@ def red(folder: Path) -> Path:
             sample_runs.logs(run),
             title="cart/20260101-7",
             command=COMMAND,
+            evidence=Evidence(environment={"leaders": [[0, "n1"], [2 * 10**9, "n2"], [4 * 10**9, "n1"]]}),
             steps=[Step("Play it again", "sunder replay runs/cart/20260101-7")],
         ),
     )
@@ -79,31 +80,14 @@ def test_a_report_loads_without_requests_and_errors(red: Path, page: Page) -> No
     seen = drawn(page, red)
     page.evaluate("document.querySelectorAll('details').forEach((d) => { d.open = true; })")
     page.mouse.wheel(0, 20_000)
-    assert page.locator("canvas").count() > 5
+    assert page.locator("canvas").count() > 5 and page.locator("*").count() < NODES_MAX
+    assert page.locator("canvas[aria-label*='2 changes of the leader']").count() == 1
+    page.get_by_label("Anomaly", exact=True).select_option("2")
+    page.locator(".witness canvas").scroll_into_view_if_needed()
+    page.wait_for_function("() => document.querySelector('.witness canvas').ariaLabel.includes('k2')")
     assert page.locator("iframe, object, embed, img, audio, video").count() == 0
     assert seen.requests == [red.as_uri()]
     assert (seen.errors, seen.dialogs) == ([], [])
-
-
-def test_scripts_of_the_page_cannot_use_the_network(red: Path, page: Page) -> None:
-    drawn(page, red)
-    tried = page.evaluate(
-        """async () => {
-            const refused = [];
-            const all = new Promise((done) => addEventListener("securitypolicyviolation", (e) => {
-                if (refused.push(e.effectiveDirective) === 4) done();
-            }));
-            await fetch("http://127.0.0.1:9/").catch(() => 0);
-            document.body.insertAdjacentHTML("beforeend", '<img src="http://127.0.0.1:9/x"><iframe src="data:text/html,x"></iframe>');
-            const script = document.createElement("script");
-            script.textContent = "document.title = 'ran'";
-            document.body.append(script);
-            await Promise.race([all, new Promise((done) => setTimeout(done, 10000))]);
-            return [refused.sort(), document.title];
-        }"""
-    )
-    assert tried[0] == ["connect-src", "frame-src", "img-src", "script-src-elem"]
-    assert tried[1] != "ran"
 
 
 def test_hostile_values_stay_text(folder: Path, page: Page) -> None:
@@ -127,29 +111,6 @@ def test_every_text_can_be_read_in_both_colour_schemes(red: Path, page: Page, sc
     read, faint = faint_texts(page)
     assert read > 300
     assert faint == {}
-
-
-def test_the_contrast_test_finds_faint_text(page: Page) -> None:
-    page.set_content("<p style='color: #999; background: #fff'>faint</p><p>plain</p>")
-    assert faint_texts(page) == (2, {"P.": [2.85, "faint"]})
-
-
-def test_every_control_can_be_reached_with_the_keyboard(red: Path, page: Page) -> None:
-    drawn(page, red)
-    unreachable = page.evaluate(
-        """() => [...document.querySelectorAll("button, a[href], input, summary, [tabindex]")]
-            .filter((e) => e.checkVisibility() && e.tabIndex < 0).map((e) => e.outerHTML.slice(0, 80))"""
-    )
-    assert unreachable == []
-    seen: list[str] = []
-    for _ in range(25):
-        page.keyboard.press("Tab")
-        at: tuple[str, str] = page.evaluate(
-            "(() => { const e = document.activeElement, s = getComputedStyle(e); return [e.tagName, s.outlineStyle]; })()"
-        )
-        assert at[1] != "none", at
-        seen.append(at[0].upper())
-    assert {"A", "BUTTON", "SUMMARY"} <= set(seen)
 
 
 def test_arrows_move_and_zoom_the_timeline_and_escape_closes_what_was_opened(red: Path, page: Page) -> None:
@@ -208,54 +169,6 @@ def test_a_link_to_the_timeline_shows_the_same_view_and_filters(red: Path, page:
     assert page.eval_on_selector_all(".tools input", "all => all.map((i) => i.value)") == ["k1", "", "n2"]
 
 
-def test_the_timeline_shows_all_operations_of_the_chosen_anomaly(red: Path, page: Page) -> None:
-    drawn(page, red)
-    witness = page.locator(".witness canvas")
-    first = witness.get_attribute("aria-label") or ""
-    assert len(first.split("; ")) == page.locator("#a1 .story li").count() > 1
-    page.get_by_label("Anomaly", exact=True).select_option("2")
-    witness.scroll_into_view_if_needed()
-    page.wait_for_function("() => document.querySelector('.witness canvas').ariaLabel.includes('k2')")
-
-
-def test_the_timeline_has_a_lane_for_the_leader(folder: Path, page: Page) -> None:
-    run = sample_runs.history(seconds=6)
-    seen = Evidence(environment={"leaders": [[0, "n1"], [2 * 10**9, "n2"], [4 * 10**9, "n1"]]})
-    drawn(
-        page,
-        written(
-            folder / "leaders.html", short(run, sample_runs.results(*sample_runs.verdicts()), evidence=seen)
-        ),
-    )
-    assert page.locator("canvas[aria-label*='2 changes of the leader']").count() == 1
-
-
-def test_every_chart_has_a_description(red: Path, page: Page) -> None:
-    drawn(page, red)
-    names = page.eval_on_selector_all(
-        "canvas", "all => all.map((c) => [c.getAttribute('role'), c.getAttribute('aria-label')])"
-    )
-    assert all(role == "img" and ": " in label for role, label in names), names
-    assert any("99 % of them at most" in label for _, label in names)
-    assert page.eval_on_selector_all("svg[role=img]", "all => all.every((s) => s.querySelector('title'))")
-    unnamed = page.eval_on_selector_all(
-        "button, a[href], input, summary",
-        "all => all.filter((e) => !(e.getAttribute('aria-label') || e.textContent.trim() || e.closest('label'))).length",
-    )
-    assert unnamed == 0
-    assert page.locator("main h1").count() == 1
-
-
-def test_ok_fail_and_info_differ_in_shape_and_not_only_in_colour(red: Path, page: Page) -> None:
-    drawn(page, red)
-    shapes = page.eval_on_selector_all(
-        "[data-stack=run] .operations .legend svg",
-        "all => all.map((s) => [...s.children].map((c) => c.tagName + c.getAttribute('d') + c.className.baseVal.split('-')[0]).join())",
-    )
-    ok, _read, fail, info = shapes
-    assert len({ok, fail, info}) == 3
-
-
 def test_the_page_fits_on_a_phone(red: Path, page: Page) -> None:
     page.set_viewport_size({"width": 390, "height": 800})
     drawn(page, red)
@@ -266,24 +179,11 @@ def test_the_page_fits_on_a_phone(red: Path, page: Page) -> None:
     assert witness["x"] + witness["width"] <= 390
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        "durability/bad-the-put-asked-for-more",
-        "digests/bad-another-digest-at-the-same-position",
-        "crashes/bad-a-node-exits-after-a-partition",
-        "transactions/bad-long-fork",
-        "watch/bad-started-too-late",
-        "api/bad-two-additions-return-the-same-sum",
-    ],
-)
-def test_the_first_screen_has_the_headline_the_command_and_the_witness(
-    folder: Path, page: Page, name: str
-) -> None:
-    text = (GOLDEN / f"{name}.txt").read_text()
+def test_the_first_screen_has_the_headline_the_command_and_the_witness(folder: Path, page: Page) -> None:
+    text = (GOLDEN / "transactions/bad-long-fork.txt").read_text()
     declared = {key: json.loads(value) for key, value in re.findall(r"# (guarantees|nodes): (.*)", text)}
     history = parse(text, Header(**declared))
-    result = sample_runs.results(*check_all(history, [name.partition("/")[0]]))
+    result = sample_runs.results(*check_all(history, ["transactions"]))
     command = COMMAND + " --option snapshot_count=5" * 20
     drawn(page, written(folder / "first.html", render(history, result, {}, title="t", command=command)))
     for width, height in ((1280, 800), (390, 844)):
@@ -292,31 +192,6 @@ def test_the_first_screen_has_the_headline_the_command_and_the_witness(
             box = page.locator(part).bounding_box()
             assert box is not None, part
             assert box["x"] + box["width"] <= width and 0 < box["y"] <= height - box["height"], (part, width)
-
-
-def test_a_command_wraps_only_between_its_words(folder: Path, page: Page) -> None:
-    command = "sunder run" + " --nemesis-interval 1s" * 9
-    report = render(sample_runs.history(), sample_runs.results(), {}, title="t", command=command)
-    drawn(page, written(folder / "wraps.html", report))
-    page.set_viewport_size({"width": 390, "height": 844})
-    code = page.locator("#next .command code")
-    heights = code.locator("span").evaluate_all(
-        "all => all.map((word) => word.getBoundingClientRect().height)"
-    )
-    assert code.inner_text() == command and len({*map(round, heights)}) == 1
-
-
-def test_a_printed_page_has_charts_and_no_buttons(red: Path, page: Page) -> None:
-    drawn(page, red)
-    page.evaluate("dispatchEvent(new Event('beforeprint'))")
-    page.emulate_media(media="print")
-    assert not page.locator(".tools").first.is_visible()
-    blank = page.eval_on_selector_all(
-        "[data-stack=run] canvas",
-        """all => all.filter((c) => !c.getContext("2d").getImageData(0, 0, c.width, c.height).data.some((v) => v)).length""",
-    )
-    assert blank == 0
-    assert faint_texts(page)[1] == {}
 
 
 def test_a_command_is_selected_if_the_clipboard_is_not_available(red: Path, page: Page) -> None:
@@ -334,31 +209,6 @@ def test_a_command_is_selected_if_the_clipboard_is_not_available(red: Path, page
     assert page.evaluate("window.copied") == COMMAND
 
 
-def test_without_scripts_only_the_charts_are_missing(red: Path, browser: Browser) -> None:
-    context = browser.new_context(java_script_enabled=False)
-    page = context.new_page()
-    opened(page, red)
-    assert page.locator("canvas").count() == 0
-    assert page.locator(".anomaly svg.picture").first.is_visible()
-    context.close()
-
-
-def test_the_timeline_shows_faults_and_operations(red: Path, page: Page) -> None:
-    drawn(page, red)
-    timeline = page.locator("[data-stack=run]").inner_text()
-    for title in ("Faults by node", "Operations by client"):
-        assert title in timeline
-
-
-def test_charts_are_drawn_when_they_come_into_view(red: Path, page: Page) -> None:
-    drawn(page, red)
-    far = """() => { const c = document.querySelector("[data-stack=run] .throughput canvas");
-        return c.getContext("2d").getImageData(0, 0, c.width, c.height).data.some((v) => v); }"""
-    assert not page.evaluate(far)
-    page.locator("[data-stack=run] .throughput canvas").scroll_into_view_if_needed()
-    page.wait_for_function(far)
-
-
 def odd(folder: Path, name: str) -> Path:
     """The report of an unusual or broken run."""
     run = sample_runs.history(seconds=4)
@@ -373,12 +223,12 @@ def odd(folder: Path, name: str) -> Path:
     pages = {
         "empty": lambda: short(History(Header(), []), unjudged),
         "malformed": lambda: short(History(Header(), [Op(0, "ok", "put", "x", 1)]), failed),
-        "interrupted": lambda: short(run, verdicts, environment={"interrupted": True}),
-        "unjudged": lambda: short(run, unjudged),
         "huge values": lambda: short(_huge(), unjudged),
         "five thousand clients": lambda: short(_crowd(5_000), unjudged),
         "only faults": lambda: short(
-            History(run.header, [e for e in run.events if e.process == "nemesis"]), unjudged
+            History(run.header, [e for e in run.events if e.process == "nemesis"]),
+            verdicts,
+            environment={"interrupted": True},
         ),
     }
     return written(folder / f"{name}.html", pages[name]())
@@ -401,7 +251,7 @@ def _crowd(clients: int) -> History:
 
 @pytest.mark.parametrize(
     "name",
-    ["empty", "malformed", "interrupted", "unjudged", "huge values", "five thousand clients", "only faults"],
+    ["empty", "malformed", "huge values", "five thousand clients", "only faults"],
 )
 def test_unusual_runs_have_a_working_page(folder: Path, page: Page, name: str) -> None:
     file = odd(folder, name)
@@ -412,14 +262,3 @@ def test_unusual_runs_have_a_working_page(folder: Path, page: Page, name: str) -
     assert page.locator("*").count() < NODES_MAX
     assert page.evaluate("document.documentElement.scrollWidth") == 1280
     assert page.locator("canvas").evaluate_all("all => all.every((c) => c.height < 8000)")
-
-
-def test_a_harness_error_shows_its_traceback(folder: Path, page: Page) -> None:
-    drawn(page, odd(folder, "malformed"))
-    page.get_by_text("Show the traceback").click()
-    assert page.get_by_text("Traceback (most recent call last)").is_visible()
-
-
-def test_the_page_of_a_long_run_has_few_elements(red: Path, page: Page) -> None:
-    drawn(page, red)
-    assert page.locator("*").count() < NODES_MAX

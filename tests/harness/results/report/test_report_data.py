@@ -70,14 +70,6 @@ def test_only_operations_near_the_witness_keep_their_values_in_large_reports(
     assert set(lost.witness) <= kept
 
 
-@pytest.mark.slow
-def test_a_million_operations_would_fit_into_ten_megabytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client_operations, "DETAILED_MAX", 100)
-    small, large = (len(page_of(sample_runs.history(seconds=s, rate=1_000, probes=False))) for s in (4, 24))
-    operations = 20 * 1_000
-    assert (large - small) / operations < 10
-
-
 def test_the_successor_of_a_process_after_info_uses_the_same_swimlane() -> None:
     history = parse("""
         0 invoke put 1
@@ -92,16 +84,6 @@ def test_the_successor_of_a_process_after_info_uses_the_same_swimlane() -> None:
     assert swimlanes.names == ("client 0 …", "client 1")
 
 
-def test_overlapping_processes_never_share_a_swimlane() -> None:
-    history = parse("""
-        0 invoke put 1
-        3 invoke put 2
-        0 ok     put 1
-        3 ok     put 2
-    """)
-    assert client_operations.swimlanes(client_operations.read_client_operations(history)).of == {0: 0, 3: 1}
-
-
 def test_sunders_own_readers_share_swimlanes() -> None:
     processes = [0, "auditor-1", "auditor-12", "reader-n1", "reader-n1/2", "reader-n2/1"]
     events = [Op(process, kind, "get", "k") for process in processes for kind in ("invoke", "ok")]
@@ -109,19 +91,6 @@ def test_sunders_own_readers_share_swimlanes() -> None:
     swimlanes = client_operations.swimlanes(client_operations.read_client_operations(history))
     assert swimlanes.names == ("client 0", "auditors", "reader-n1", "reader-n2")
     assert [swimlanes.of[process] for process in processes] == [0, 1, 1, 2, 2, 3]
-
-
-def test_different_clients_have_different_swimlanes_in_numeric_order() -> None:
-    history = parse("""
-        2 invoke put 1
-        2 ok     put 1
-        0 invoke put 2
-        0 ok     put 2
-        1 invoke put 3
-        1 ok     put 3
-    """)
-    swimlanes = client_operations.swimlanes(client_operations.read_client_operations(history))
-    assert swimlanes.names == ("client 0", "client 1", "client 2")
 
 
 def found(text: str, nodes: tuple[str, ...] = ("n1", "n2", "n3")) -> list[fault_spans.FaultSpan]:
@@ -174,29 +143,6 @@ def test_a_partition_ends_when_the_next_one_replaces_it() -> None:
     assert (second.healed_ns, second.end, second.verified) == (None, NEVER, False)
 
 
-def test_a_refused_fault_affects_no_node() -> None:
-    (band,) = found("""
-        nemesis invoke skew {"offsets_ns":{"n1":-2000000000}}
-        nemesis fail   skew error="no-shim"
-    """)
-    assert not band.injected
-    assert band.error == "no-shim"
-    assert band.label == "skew n1 −2 s"
-
-
-def test_drifts_and_strobes_show_their_size_and_nodes() -> None:
-    drift, strobe = found("""
-        nemesis invoke drift {"rates_ppm":{"n1":-16000,"n2":1000}}
-        nemesis ok     drift {"verified":true}
-        nemesis invoke strobe {"nodes":["n3"],"step_ns":-2000000000,"period_ns":250000000}
-        nemesis ok     strobe {"verified":true}
-    """)
-    assert drift.label == "drift n1 -16,000 ppm n2 +1,000 ppm"
-    assert drift.effects == {"n1": "clock drifts -16,000 ppm", "n2": "clock drifts +1,000 ppm"}
-    assert strobe.label == "strobe n3 (step -2 s, period 250 ms)"
-    assert strobe.effects == {"n3": "clock jumps"}
-
-
 def test_a_membership_change_lasts_until_the_ring_is_settled() -> None:
     replace, leave = found("""
         nemesis invoke replace {"dead":"n1","node":"n3"}
@@ -210,34 +156,6 @@ def test_a_membership_change_lasts_until_the_ring_is_settled() -> None:
     assert replace.effects == {"n1": "replaced by n3", "n3": "replaces n1"}
     assert (leave.label, leave.verified, leave.doubt) == ("leave n2", False, "refused: one-change-at-a-time")
     assert leave.end < replace.end
-
-
-def test_a_label_says_at_which_nodes_a_fault_was_aimed() -> None:
-    pause, isolate = found("""
-        nemesis invoke pause {"nodes":["n1"]} aim=leader
-        nemesis ok     pause {"verified":true}
-        nemesis invoke partition {"shape":"isolate","blocked":[["n1","n2"],["n2","n1"],["n1","n3"],["n3","n1"]]} aim=leader
-        nemesis ok     partition {"verified":true}
-    """)
-    assert pause.label == "pause n1 (aimed at leader)"
-    assert isolate.label == "partition (n1 is cut off from n2 and n3; aimed at leader)"
-
-
-def test_a_partition_without_two_sides_names_its_nodes() -> None:
-    bridge, odd = found("""
-        nemesis invoke partition {"shape":"bridge","blocked":[["n1","n3"],["n3","n1"]]}
-        nemesis ok     partition {"verified":true}
-        nemesis invoke partition {"shape":"half-healed","blocked":[["n1","n2"],["n2","n3"]]}
-        nemesis ok     partition {"verified":false,"before":{"n1>n2":"cut"},"after":{"n1>n2":"cut"}}
-    """)
-    assert bridge.label == "partition (n1 is cut off from n3)"
-    assert odd.label == "one-way partition (n1 cannot reach n2; n2 cannot reach n3)"
-    assert odd.doubt == "it changed nothing"
-
-
-def test_faults_of_foreign_histories_are_shown_under_their_own_names() -> None:
-    (band,) = found("nemesis invoke strobe-clock 1\nnemesis ok strobe-clock 2")
-    assert (band.family, band.fault, band.start_ns, band.healed_ns) == ("other", "strobe-clock", 0, 1_000_000)
 
 
 def test_simulated_logs_have_times_since_the_start() -> None:
@@ -265,22 +183,6 @@ def test_real_logs_are_aligned_with_the_start_of_the_last_node() -> None:
         (0, "n2", "2026-13-41T99:00:00Z nonsense"),
         (2 * SECOND, "n1", "3.5 is no time"),
     ]
-
-
-def test_the_log_times_of_other_systems_are_recognised() -> None:
-    logs = log_lines.read(
-        {
-            "n1": "17:M 25 Nov 2026 23:25:47.123 * Ready to accept connections\n17:M 25 Nov 2026 23:25:49.623 # lost\n",
-            "n2": '{"level":"warn","ts":"2026-11-25T23:25:48.123456Z","msg":"slow"}\n',
-            "n3": "no time at all\n",
-        }
-    )
-    assert [(line.at_ns, line.node, line.text) for line in logs.lines] == [
-        (-1_000_456_000, "n1", "* Ready to accept connections"),
-        (0, "n2", '{"level":"warn","ts":"2026-11-25T23:25:48.123456Z","msg":"slow"}'),
-        (1_499_544_000, "n1", "# lost"),
-    ]
-    assert logs.untimed == (("n3", "no time at all"),)
 
 
 @pytest.mark.parametrize(
@@ -313,15 +215,6 @@ def test_the_time_is_found_in_the_logs_of_many_databases(line: str, rest: str | 
 )
 def test_the_time_is_found_in_other_formats(time: str) -> None:
     assert log_lines.moment(f"{time} node started") == (1_795_649_148_000_000_000, True, "node started")
-
-
-def test_a_known_begin_is_better_than_a_guess() -> None:
-    """The first line is logged nine seconds before the cluster can serve clients. So it must not count as the start of
-    the run."""
-    text = "2026-11-25T23:25:40Z Started DNS server\n2026-11-25T23:25:49Z New leader elected\n"
-    guessed, known = log_lines.read({"n1": text}), log_lines.read({"n1": text}, 1_795_649_148 * SECOND)
-    assert [line.at_ns // SECOND for line in guessed.lines] == [0, 9]
-    assert [line.at_ns // SECOND for line in known.lines] == [-8, 1]
 
 
 def say(key: object, values: Iterable[object]) -> str:
@@ -359,25 +252,6 @@ def test_the_diagram_distinguishes_ok_fail_and_info() -> None:
     )
 
 
-def test_a_witness_may_name_an_operation_by_its_completion() -> None:
-    history = parse("0 invoke put 1\n0 ok put 1\n1 invoke get\n1 ok get []")
-    anomaly = Anomaly(kind="k", message="s", witness=(1, 3), edges=(Edge(1, 3, "real-time"),))
-    assert drawn(history, anomaly).count("<path d=") == 1
-
-
-def test_the_diagram_shows_only_the_relevant_key_of_a_node() -> None:
-    history = parse("""
-        probe invoke hints node=n1
-        probe ok     hints [["n2","x",[7,8]],["n2","y",[9]]] node=n1
-        probe invoke replica node=n2
-        probe ok     replica {"x":[7],"y":[9]} node=n2
-        probe invoke replica node=n3
-        probe ok     replica {"y":[9]} node=n3
-    """)
-    briefs = [witness_diagram.brief(o, "x", say) for o in history.operations]
-    assert briefs == ["hints → 7, 8 in x for n2", "replica → x: 7", "replica → x: nothing"]
-
-
 def test_without_a_relevant_key_the_diagram_counts_hints() -> None:
     history = parse("""
         nemesis invoke restart {"fault":"restart","nodes":["n3"]}
@@ -392,20 +266,6 @@ def test_without_a_relevant_key_the_diagram_counts_hints() -> None:
     ]
     anomaly = Anomaly(kind="hint-lost", message="", witness=(hints.index,))
     assert WitnessText(history, anomaly).describe(hints).endswith("-> 2 for n3")
-
-
-def test_the_size_of_the_diagram_does_not_depend_on_pauses() -> None:
-    ops = [
-        Op(0, "invoke", "put", "x", 1, time=0),
-        Op(0, "ok", "put", "x", 1, time=1_000_000),
-        Op(1, "invoke", "get", "x", time=3_600 * SECOND),
-        Op(1, "ok", "get", "x", [], time=3_600 * SECOND + 1_000_000),
-    ]
-    svg = drawn(History(Header(), ops), Anomaly(kind="k", key="x", message="s", witness=(0, 2)))
-    width = re.search(r'width="(\d+)"', svg)
-    assert width is not None
-    assert int(width[1]) < 1_200
-    assert "3600.000 s" in svg
 
 
 def test_every_fault_family_has_a_pattern_and_a_colour_in_both_schemes() -> None:

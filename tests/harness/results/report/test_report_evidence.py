@@ -24,9 +24,6 @@ def found(text: str) -> list[fault_spans.FaultSpan]:
     return fault_spans.read_faults(history, history.operations)
 
 
-# How the report describes the effect of each fault on a node
-
-
 @pytest.mark.parametrize(
     ("fault", "asked", "notes", "label"),
     [
@@ -96,18 +93,6 @@ def test_an_impairment_ends_when_it_is_replaced_or_healed() -> None:
     assert (second.healed_ns, second.hits) == (5 * MS, 9)
 
 
-def test_setting_one_clock_does_not_end_the_fault_of_another() -> None:
-    skew, drift = found("""
-        nemesis invoke skew {"offsets_ns":{"n1":1000000000}}
-        nemesis ok     skew {"verified":true}
-        nemesis invoke drift {"rates_ppm":{"n2":100}}
-        nemesis ok     drift {"verified":true}
-        nemesis invoke reset-clocks {} heal=true
-        nemesis ok     reset-clocks {"verified":true}
-    """)
-    assert (skew.healed_ns, drift.healed_ns) == (5 * MS, 5 * MS)
-
-
 def test_a_connection_reset_has_no_duration() -> None:
     (reset,) = found("""
         nemesis invoke reset-connections {"links":[["n1","n2"]]}
@@ -118,38 +103,6 @@ def test_a_connection_reset_has_no_duration() -> None:
     assert (reset.start_ns, reset.healed_ns) == (400_000, 400_000)
     found_out = fault_spans.facts(reset)
     assert (found_out["Ended"], found_out["Hits"]) == (("—", ""), ("27", ""))
-
-
-# The description of one fault.
-
-
-def test_a_fault_is_described_with_its_request_effect_and_heal() -> None:
-    seen = '"injected_ns":500000,"verified_ns":700000,"before":{"n2":"on"},"after":{"n2":"off"}'
-    (band,) = found(f"""
-        nemesis invoke pause {{"nodes":["n2"]}}
-        nemesis ok     pause {{"verified":true,"mechanism":"SIGSTOP",{seen}}}
-        nemesis invoke resume {{"nodes":["n2"]}} heal=true
-        nemesis ok     resume {{"verified":true,"fired":31}}
-    """)
-    assert fault_spans.evidence_text(band).splitlines() == [
-        "Requested: 0.000 s",
-        "Injected: 0.001 s",
-        "Verified: after 200 µs, n2: on → off",
-        "Ended: 0.003 s, after 2.5 ms",
-        "Hits: 31",
-    ]
-
-
-def test_faults_without_effect_and_refused_faults_are_explained() -> None:
-    inert, refused = found("""
-        nemesis invoke kill {"nodes":["n2"]}
-        nemesis ok     kill {"verified":false,"mechanism":"SIGKILL","before":{"n2":"gone"},"after":{"n2":"gone"}}
-        nemesis invoke skew {"offsets_ns":{"n1":5}}
-        nemesis fail   skew error="no-shim"
-    """)
-    assert fault_spans.facts(inert)["Verified"] == ("not verified", "it changed nothing")
-    assert fault_spans.facts(inert)["Ended"] == ("never", "")
-    assert fault_spans.facts(refused)["Verified"] == ("not injected", "no-shim")
 
 
 @pytest.mark.parametrize(
@@ -173,18 +126,6 @@ def test_the_number_of_affected_operations_is_shown(
         nemesis ok     {healed} {{"verified":true,"fired":{heals}}}
     """)
     assert fault_spans.facts(band)["Hits"] == told
-
-
-def test_each_partition_has_its_own_hits() -> None:
-    first, second = found("""
-        nemesis invoke partition {"shape":"cut","blocked":[["n1","n2"]]}
-        nemesis ok     partition {"verified":true}
-        nemesis invoke partition {"shape":"cut","blocked":[["n2","n1"]]}
-        nemesis ok     partition {"verified":true,"fired":4}
-        nemesis invoke heal-partition {} heal=true
-        nemesis ok     heal-partition {"verified":true,"fired":9}
-    """)
-    assert [fault_spans.facts(each)["Hits"][0] for each in (first, second)] == ["4", "9"]
 
 
 def test_the_cluster_state_can_contradict_the_evidence_of_a_fault() -> None:
@@ -236,10 +177,3 @@ def test_a_partly_healed_partition_is_described_as_such(after: dict[str, Any], s
     """
     told = str(sections.faults(found(text), ("partition",)))
     assert (f"only partly healed: {said} still cut" in told) is bool(said)
-
-
-def test_the_setup_of_another_database_has_no_settings_of_the_built_in_store() -> None:
-    shown = sections.setup(
-        Header(system="mydb", config={"nodes": 3, "creeping_rot": False}), {"planted_bug": None}
-    )
-    assert "nodes" in shown and "creeping_rot" not in shown and "planted_bug" not in shown

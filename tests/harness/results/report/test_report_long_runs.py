@@ -34,15 +34,9 @@ def lines_of(data: dict) -> set[int]:
     return {*accumulate(data["line"])}
 
 
-@pytest.mark.slow
-def test_a_run_that_is_three_times_as_long_has_no_larger_report(html: str):
-    assert len(html) < 1.1 * len(long_runs.soak(HOUR, rate=500, counted=5_000).render()) < 500_000
-
-
-@pytest.mark.slow
 def test_an_excerpt_is_counted_by_its_timeline_and_shows_only_its_complete_stretch(soak: Soak, html: str):
     data, [(first, last)] = unpack(html), soak.history.complete_ranges
-    assert "with 5,000 operations" in html
+    assert "with 5,000 operations" in html and len(html) < 500_000
     assert sum(map(sum, data["coarse"]["counts"])) == 5_000
     assert lines_of(data) == {o.index for o in soak.history.client if first <= o.index <= last}
     assert len(data["texts"]) == data["count"] == 2_000

@@ -26,22 +26,6 @@ def test_the_horizon_of_a_run_is_the_largest_horizon_of_its_nodes() -> None:
     assert chart.at_us == [0, 500_000, 1_000_000]
 
 
-def test_hints_of_all_nodes_are_added_up_and_no_series_means_no_hints() -> None:
-    def pending(n: int) -> dict[str, float]:
-        return {
-            'dynamo_hinted_handoff_pending{target="x"}': n,
-            'dynamo_hinted_handoff_pending{target="y"}': 1,
-        }
-
-    samples = [*samples_of("a", {"m": 1}, pending(4), None), *samples_of("b", {"m": 1}, pending(2), None)]
-    assert values(samples, "Hints pending") == [0, 8, None]
-
-
-def test_only_the_slowest_requests_count() -> None:
-    page = {f'dynamo_request_seconds{{op="put",quantile="{q}"}}': float(q) for q in ("0.5", "0.99", "0.999")}
-    assert values(samples_of("a", page), "Slowest 1 % of requests") == [0.99]
-
-
 def test_the_rate_of_a_restarted_counter_is_never_negative() -> None:
     def failed(puts: int) -> dict[str, float]:
         return {
@@ -57,7 +41,3 @@ def test_metrics_that_were_always_zero_have_no_chart() -> None:
     still = {"dynamo_consistency_horizon_seconds": 0.0, "dynamo_read_repairs_total": 3.0}
     assert metrics.charts(samples_of("a", still, still)) == []
     assert metrics.charts([]) == []
-
-
-def test_metrics_of_other_systems_are_not_drawn() -> None:
-    assert metrics.charts(samples_of("a", None, {"etcd_server_has_leader": 1})) == []

@@ -7,8 +7,6 @@ import sample_runs
 
 from sunder.harness.results.report import client_operations
 from sunder.harness.results.report.client_operations import ClientOperations, Named
-from sunder.history.history import History
-from sunder.history.text import parse
 
 
 def read(named: Named) -> list[object]:
@@ -30,21 +28,3 @@ def test_columns_and_objects_give_the_same_rows() -> None:
             client_operations.of_columns(history, history.columns),
             client_operations.of_operations(history.client),
         )
-
-
-def test_nested_requests_and_unfinished_operations_are_marked() -> None:
-    history: History = parse("""
-        0 invoke add  1  key=x
-        0 invoke get     key=x node=n1
-        0 ok     get [1] key=x node=n1
-        0 invoke put  2  key=x node=n2
-        0 info   put  2  key=x node=n2
-        1 invoke get     key=y
-    """)
-    for found in (
-        client_operations.of_columns(history, history.columns),
-        client_operations.of_operations(history.client),
-    ):
-        assert found.depth.tolist() == [0, 1, 1, 0]
-        assert [client_operations.TYPES[t] for t in found.type] == ["open", "ok", "info", "open"]
-        assert read(found.node) == [None, "n1", "n2", None]

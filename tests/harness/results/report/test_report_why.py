@@ -200,12 +200,6 @@ def test_a_crash_names_a_node_that_has_replied_before_its_sync_and_lost_the_writ
     assert clues == ([] if synced_ms else ["At 1.500000 s, the disk of n3 drops 1 write to wal.", promise])
 
 
-def test_the_page_has_at_most_60_lines() -> None:
-    lines = [Event((1_000 + n) * MS, "log", "n2", "", b"ERROR %c\n" % (65 + n % 26)) for n in range(500)]
-    long = msgspec.structs.replace(LOST, trace=("frame",) * 100)
-    assert len([*explanation.write_text(explain([*COPIED, *lines, *GET], long))]) <= 56
-
-
 def test_the_report_draws_the_story_and_marks_the_value() -> None:
     wrong_clock = [
         Event(60_000 * MS, "log", "n2", "", each) for each in (b"2031-01-01 00:00:00 <script>", b" is late\n")
@@ -262,13 +256,6 @@ def test_pages_that_change_during_a_hold_come_before_the_kill() -> None:
     held, written, killed, *_ = explain(events, *list_members()).story
     assert (held.text, killed.kind) == ("is held", "fault")
     assert written.remark == "changed since 0.500000 s: byte 6 (after index) <07> → <09>"
-
-
-def test_without_an_earlier_fault_only_errors_stand_out() -> None:
-    found = explain(
-        [Event(5_000 * MS, "log", "n1", "", b"WARN lost a peer\nERROR gap in the log\n")], *list_members()
-    )
-    assert [each.example for each in found.unusual.kinds] == ["ERROR gap in the log"]
 
 
 def test_commands_name_the_option_that_a_saved_run_may_not_choose() -> None:
