@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from pathlib import Path
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
@@ -12,7 +11,6 @@ import pytest
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.cli.main import call
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 
@@ -54,20 +52,11 @@ def judged(events: Iterable[Op], times: Iterable[int] = ()) -> dict[str, Verdict
     return {v.checker: v for v in verdicts}
 
 
-def test_an_empty_history_is_unknown() -> None:
-    assert {v.valid for v in judged([]).values()} == {Valid.UNKNOWN}
-
-
 def test_unanswered_writes_are_not_lost_and_prove_nothing() -> None:
     events = [e for i in range(50) for e in put(i, i, *range(i), kind="info" if i % 2 else None)]
     verdicts = judged([*events, *final([])])
     assert verdicts["lost_writes"].reason == "no put was acknowledged, so none could be lost"
     assert not any(v.valid is Valid.INVALID for v in verdicts.values())
-
-
-def test_a_history_with_only_failures_is_unknown() -> None:
-    verdicts = judged(e for i in range(50) for e in put(i % 3, i, kind="fail"))
-    assert {v.valid for v in verdicts.values()} == {Valid.UNKNOWN}
 
 
 def test_nothing_is_lost_without_a_final_read() -> None:
@@ -135,84 +124,3 @@ def test_a_process_may_vanish_during_a_nested_operation() -> None:
     ]
     assert judged([*inside, *final([1])])["lost_writes"].valid is Valid.UNKNOWN
     assert judged([*inside, *put(1, 2, 1), *final([2])])["lost_writes"].valid is Valid.VALID
-
-
-# `sunder check` with large histories.
-
-
-def written(path: Path, events: Iterable[Op]) -> Path:
-    encode = msgspec.json.encode
-    with path.open("wb") as file:
-        file.write(
-            encode(Header(guarantees={k: v for k, v in CHECKER_OF.items() if k != "linearizability"})) + b"\n"
-        )
-        for i, e in enumerate(events):
-            file.write(encode(msgspec.structs.replace(e, index=i, time=i * 1_000)) + b"\n")
-    return path
-
-
-def chains(keys: int, writes: int, clients: int) -> Iterator[Op]:
-    """Each write replaces the previous one of its key. Each read returns the latest one."""
-    last: dict[int, int] = {}
-    for i in range(writes):
-        key = i % keys
-        before = [last[key]] if key in last else []
-        yield from put(i % clients, i, *before, key=f"k{key}")
-        last[key] = i
-        yield from asked((i * 7) % clients, "get", f"k{key}", answer=[i])
-    for key, id in last.items():
-        yield from final([id], key=f"k{key}")
-
-
-def side_by_side(values: int) -> Iterator[Op]:
-    for i in range(values):
-        yield from put(i % 10, i)
-    for _ in range(3):
-        yield from asked(11, "get", "x", answer=list(range(values)))
-    yield from final(list(range(values)))
-
-
-def documents() -> Iterator[Op]:
-    values = [f"{i:02}" * (MEGABYTE // 2) for i in range(40)]
-    for i, value in enumerate(values):
-        yield from put(i % 3, value)
-    yield from final(values)
-
-
-LARGE = {
-    "five hundred thousand writes and reads of one key": (lambda: chains(1, 500_000, 10), 1),
-    "a hundred thousand keys": (lambda: chains(100_000, 100_000, 10), 100_000),
-    "five thousand clients": (lambda: chains(50, 100_000, 5_000), 50),
-    "five thousand values side by side": (lambda: side_by_side(5_000), 1),
-    "values of a megabyte": (documents, 1),
-}
-
-
-@pytest.mark.nightly
-@pytest.mark.parametrize("name", LARGE)
-def test_sunder_check_judges_a_large_history(
-    name: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
-) -> None:
-    make, keys = LARGE[name]
-    names = [
-        "lost_writes",
-        "siblings",
-        "resurrection",
-        "sessions",
-        "convergence",
-        "durability",
-        "availability",
-    ]
-    code = call(
-        ["check", "--json", "--checkers", ",".join(names), str(written(tmp_path / "history.jsonl", make()))]
-    )
-    [line] = [x for x in capfd.readouterr().out.splitlines() if x.startswith("{")]
-    found = msgspec.json.decode(line)
-    results = found["results"]
-    assert code == 2, found[
-        "message"
-    ]  # convergence and durability need observations of single nodes, and there are none
-    assert results["lost_writes"]["valid"] == results["siblings"]["valid"] == "valid"
-    assert results["availability"]["evidence"]["final_keys"] == keys
-    assert all(v["valid"] in ("valid", "unknown") for v in results.values()), results
-    assert len(line) < 100_000

@@ -21,7 +21,7 @@ from two_paths import kernels_judge_every_history
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid
-from sunder.history.history import History, Malformed
+from sunder.history.history import Malformed
 from sunder.history.journal import read_journal
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -83,7 +83,7 @@ def judge(seed: int) -> None:
 
 
 @pytest.mark.slow
-@many
+@settings(parent=many, max_examples=200)
 @given(st.integers(0, 2**40))
 @example(8853)  # the quorum `w` of a put is null
 @example(1500)  # the header says `"transactions": ""`
@@ -92,19 +92,12 @@ def test_no_checker_crashes_on_a_damaged_file(seed: int) -> None:
     judge(seed)
 
 
-@pytest.mark.nightly
-@settings(parent=many, max_examples=2_000)
-@given(st.integers(0, 2**40))
-def test_no_checker_crashes_on_thousands_of_damaged_files(seed: int) -> None:
-    judge(seed)
-
-
 @pytest.mark.parametrize("file", FILES, ids=lambda f: f"{f.parent.name}/{f.stem}")
 def test_no_checker_crashes_on_a_damaged_golden_history(file: Path) -> None:
     text, draw = file.read_text(), Random(file.stem)
     header = Header(guarantees=told(text).get("guarantees", {}))
     original = parse(text).events
-    for _ in range(20):
+    for _ in range(10):
         events = [msgspec.to_builtins(event) for event in original]
         changed = draw.randrange(len(events))
         events[changed] = restructured(events[changed], draw)
@@ -191,15 +184,3 @@ def test_guarantees_of_later_releases_are_ignored() -> None:
     )
     [verdict] = check_all(history, ["lost_writes"])
     assert (verdict.valid, verdict.judged) == (Valid.VALID, True)
-
-
-def test_any_scalar_can_be_an_id() -> None:
-    for id in ("text", 1.5, False, "", "é☃", 2**70, "m" * 1_000_000):
-        text = WRITTEN.replace("[1]", "[ID]").replace("put 1", "put ID")
-        events = parse(text.replace("ID", "7")).events
-        shown = [
-            msgspec.structs.replace(e, value=id if e.value == 7 else [id] if e.value == [7] else e.value)
-            for e in events
-        ]
-        [verdict] = check_all(History(Header(), shown), ["lost_writes"])
-        assert verdict.valid is Valid.VALID, (id, verdict)

@@ -74,9 +74,8 @@ def compare(
     assert all(seen[level, right] > count / 20 for level in definitions for right in (True, False)), seen
 
 
-@pytest.mark.parametrize("count", [400, pytest.param(2_000, marks=pytest.mark.nightly)])
-def test_the_checker_rules_out_exactly_the_impossible_levels(count: int) -> None:
-    compare(random_transactions.history, impossible, DEFINITIONS, count)
+def test_the_checker_rules_out_exactly_the_impossible_levels() -> None:
+    compare(random_transactions.history, impossible, DEFINITIONS, 1_000)
 
 
 def test_each_level_forbids_more_than_weaker_levels() -> None:

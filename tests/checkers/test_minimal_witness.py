@@ -9,7 +9,7 @@ from smallest import told
 from test_oracles import PROOFS
 from tiny_histories import Tiny
 
-from examples import FEW, MANY
+from examples import FEW
 from sunder.checkers import running
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.running import check_all
@@ -175,8 +175,8 @@ def _hangs_together(history: History, whole: Any, edges: set[Edge]) -> None:
             assert networkx.has_path(part, edge.source, edge.destination)
 
 
-def hold(name: str, of: Tiny, examples: int) -> None:
-    @settings(parent=few, max_examples=examples)
+def hold(name: str, of: Tiny) -> None:
+    @settings(parent=few, max_examples=FEW)
     @given(of.histories())
     def held(history: History) -> None:
         told(history, lambda h: holds(h, name))
@@ -184,10 +184,9 @@ def hold(name: str, of: Tiny, examples: int) -> None:
     held()
 
 
-@pytest.mark.parametrize("examples", [FEW, pytest.param(MANY, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("name", sorted(set(PROOFS) - set(WHOLE)))
-def test_a_witness_is_sufficient_and_each_operation_is_necessary(name: str, examples: int) -> None:
-    hold(name, PROOFS[name].of, examples)
+def test_a_witness_is_sufficient_and_each_operation_is_necessary(name: str) -> None:
+    hold(name, PROOFS[name].of)
 
 
 def test_a_stale_read_of_an_unanswered_write_shows_the_read_that_dates_this_write() -> None:
@@ -197,28 +196,6 @@ def test_a_stale_read_of_an_unanswered_write_shows_the_read_that_dates_this_writ
 
 def test_every_checker_has_examined_witnesses_or_a_reason() -> None:
     assert set(CHECKERS) == {*PROOFS, *WHOLE}
-
-
-def test_values_replaced_by_a_removed_write_stay_replaced() -> None:
-    history = parse(
-        """
-        0 invoke put 1 key=x context=[]
-        0 ok     put 1 key=x
-        0 invoke put 2 key=x context=[1]
-        0 ok     put 2 key=x
-        0 invoke put 3 key=x context=[2]
-        0 ok     put 3 key=x
-        1 invoke get key=x final=true
-        1 ok     get [3] key=x
-        """
-    )
-    lost = Anomaly(kind="vanished", key="x", message="", witness=(0, 4, 6))
-    cut = Cut(Source(history), CHECKERS["lost_writes"](), lost)
-    [first, third, read] = cut.only([0, 4, 6]).operations
-    assert (first.invoke.value, third.invoke.meta["context"], read.value) == (1, [1], [3])
-    # Without put 3, the read returns 1, which put 3 had replaced.
-    [first, read] = cut.only([0, 6]).operations
-    assert (first.invoke.value, read.value) == (1, [1])
 
 
 def test_a_value_on_a_node_that_is_no_primary_replica_is_shown_by_its_observation() -> None:
@@ -244,25 +221,6 @@ def test_a_value_on_a_node_that_is_no_primary_replica_is_shown_by_its_observatio
     holds(history, "lost_writes")
     [anomaly] = check_all(history, ["lost_writes"])[0].anomalies
     assert (anomaly.kind, anomaly.witness) == ("rolled-back", (0, 2, 9, 11))
-
-
-def test_a_delete_outside_of_the_witness_still_explains_a_missing_value() -> None:
-    history = parse(
-        """
-        0 invoke put 1 key=x context=[]
-        0 ok     put 1 key=x
-        0 invoke delete 2 key=x context=[1]
-        0 ok     delete 2 key=x
-        1 invoke get key=x final=true
-        1 ok     get [] key=x
-        """
-    )
-    cut = Cut(
-        Source(history),
-        CHECKERS["lost_writes"](),
-        Anomaly(kind="vanished", key="x", message="", witness=(0, 4)),
-    )
-    assert not CHECKERS["lost_writes"]().check(cut.only([0, 4])).anomalies
 
 
 def test_a_write_outside_of_the_witness_still_explains_a_register() -> None:

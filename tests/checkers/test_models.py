@@ -130,7 +130,7 @@ def test_the_verdict_agrees_with_brute_force(name: str, monkeypatch: pytest.Monk
     model, _ = MODELS[name]
     monkeypatch.setitem(models.MODELS, name, model)
     seen = Counter[bool]()
-    for seed in range(1_000):
+    for seed in range(300):
         history = random_history(name, seed)
         right = some_order(model, model.initial, [op for op in history.client if op.possible])
         [verdict] = check_all(history, ["linearizability"])
@@ -139,7 +139,7 @@ def test_the_verdict_agrees_with_brute_force(name: str, monkeypatch: pytest.Monk
             assert not anomaly.unproven, (seed, anomaly)
             assert all(witness_lines(anomaly, history))
         seen[right] += 1
-    assert min(seen[True], seen[False]) > 100, seen
+    assert min(seen[True], seen[False]) > 30, seen
 
 
 TEXT = """

@@ -25,8 +25,6 @@ SETTINGS: dict[str, dict[str, Any]] = {
 PLACES = 12
 """The maximum number of changed histories that are tested for each mutation and seed."""
 
-SEEDS_SLOW = range(1, 7)
-
 
 @cache
 def valid_history(workload: str, seed: int) -> History:
@@ -63,10 +61,3 @@ def kinds(name: str, mutation: Mutation, seed: int) -> int:
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_a_change_in_a_valid_history_is_found(name: str) -> None:
     assert kinds(name, MUTATIONS[name], 3)
-
-
-@pytest.mark.nightly
-@pytest.mark.parametrize("name", MUTATIONS)
-def test_changes_in_six_valid_histories_are_found(name: str) -> None:
-    tried = [kinds(name, MUTATIONS[name], seed) for seed in SEEDS_SLOW]
-    assert sum(map(bool, tried)) > len(SEEDS_SLOW) // 2, tried

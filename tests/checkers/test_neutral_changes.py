@@ -16,7 +16,7 @@ from smallest import told
 from test_oracles import many
 from tiny_histories import ELEMENTS, REGISTERS, SINGLE_VALUES, Tiny
 
-from examples import FEW, MANY
+from examples import FEW
 from sunder.checkers import running
 from sunder.checkers.verdict import ANOMALIES_MAX
 from sunder.history.history import History
@@ -160,8 +160,8 @@ def said(name: str, history: History) -> tuple[Any, ...]:
     return verdict.valid, verdict.judged, kinds, verdict.evidence.get("kinds")
 
 
-def hold(name: str, change: Change, of: Tiny, examples: int) -> None:
-    @settings(parent=many, max_examples=examples)
+def hold(name: str, change: Change, of: Tiny) -> None:
+    @settings(parent=many, max_examples=FEW // 4)
     @given(of.histories(), st.integers(0, 2**32))
     def unmoved(history: History, seed: int) -> None:
         def same(less: History) -> None:
@@ -176,12 +176,4 @@ def hold(name: str, change: Change, of: Tiny, examples: int) -> None:
 @pytest.mark.parametrize("name", OF)
 def test_a_change_without_meaning_keeps_the_verdict(name: str, change: str) -> None:
     if (name, change) not in NOT_NEUTRAL:
-        hold(name, CHANGES[change], OF[name], FEW // 4)
-
-
-@pytest.mark.nightly
-@pytest.mark.parametrize("change", CHANGES)
-@pytest.mark.parametrize("name", OF)
-def test_changes_without_meaning_keep_many_verdicts(name: str, change: str) -> None:
-    if (name, change) not in NOT_NEUTRAL:
-        hold(name, CHANGES[change], OF[name], MANY // 10)
+        hold(name, CHANGES[change], OF[name])

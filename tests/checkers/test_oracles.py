@@ -17,7 +17,7 @@ from oracles import Expected
 from smallest import told
 from tiny_histories import ELEMENTS, FAULTS, REGISTERS, SINGLE_VALUES, Tiny
 
-from examples import FEW, MANY
+from examples import FEW
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import (
     ANOMALIES_MAX,
@@ -185,16 +185,17 @@ class FaultsWithoutHeals(Checker):
         return conclude(history, self, undecided="" if effects else found.reason, proofs=effects)
 
 
-def judge(name: str, history: History) -> None:
+def judge(name: str, history: History) -> Expected:
     proof = PROOFS[name]
     expected = proof.definition(history)
     verdict = agree(FaultsWithoutHeals() if name == "faults" else CHECKERS[name](), history, expected)
     if len(expected.found) <= ANOMALIES_MAX:
         proof.evidence(verdict, history, expected)
+    return expected
 
 
-def hold(name: str, of: Tiny, examples: int) -> None:
-    @settings(parent=many, max_examples=examples)
+def hold(name: str, of: Tiny) -> None:
+    @many
     @given(of.histories())
     def agreed(history: History) -> None:
         told(history, partial(judge, name))
@@ -202,15 +203,13 @@ def hold(name: str, of: Tiny, examples: int) -> None:
     agreed()
 
 
-@pytest.mark.parametrize("examples", [FEW, pytest.param(MANY, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("name", PROOFS)
-def test_a_checker_agrees_with_its_definition(name: str, examples: int) -> None:
-    hold(name, PROOFS[name].of, examples)
+def test_a_checker_agrees_with_its_definition(name: str) -> None:
+    hold(name, PROOFS[name].of)
 
 
-@pytest.mark.parametrize("examples", [FEW, pytest.param(MANY, marks=pytest.mark.nightly)])
-def test_linearizability_finds_siblings_that_no_register_returns(examples: int) -> None:
-    hold("linearizability", REGISTERS, examples)
+def test_linearizability_finds_siblings_that_no_register_returns() -> None:
+    hold("linearizability", REGISTERS)
 
 
 def test_every_checker_has_a_definition_or_another_test() -> None:
@@ -224,7 +223,7 @@ def test_the_histories_give_every_verdict_and_every_anomaly(name: str) -> None:
     verdicts: Counter[Valid] = Counter()
     kinds: set[str] = set()
     for seed in range(DRAWN):
-        expected = proof.definition(proof.of.drawn(seed))
+        expected = judge(name, proof.of.drawn(seed))
         verdicts[expected.valid] += 1
         kinds |= {kind for kind, _, _ in expected.found}
     for valid in {Valid.VALID, Valid.INVALID, Valid.UNKNOWN} - set(proof.never):

@@ -15,16 +15,9 @@ from sunder.history.text import parse
 
 
 @pytest.mark.slow
-@settings(parent=many, max_examples=400)
-@given(register_model_histories())
-def test_every_model_agrees_with_its_definition(history: History) -> None:
-    agree(Linearizability(), history, oracles.linearizability(history))
-
-
-@pytest.mark.slow
 @settings(parent=many, max_examples=MANY)
-@given(register_model_histories(28))
-def test_every_model_agrees_with_its_definition_on_many_histories(history: History) -> None:
+@given(register_model_histories() | register_model_histories(28))
+def test_every_model_agrees_with_its_definition(history: History) -> None:
     agree(Linearizability(), history, oracles.linearizability(history))
 
 

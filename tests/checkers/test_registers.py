@@ -8,7 +8,6 @@ from typing import Any
 
 import isolation_oracle as oracle
 import msgspec
-import pytest
 import random_transactions
 from test_isolation import anomalies, compare
 
@@ -123,6 +122,5 @@ def ruled_out(found: list[Transaction]) -> tuple[str, ...]:
     return levels.ruled_out(names.union(f.name for f in more))
 
 
-@pytest.mark.parametrize("count", [300, pytest.param(2_000, marks=pytest.mark.nightly)])
-def test_the_checker_rules_out_levels_without_a_valid_order(count: int) -> None:
-    compare(random_registers, ruled_out, LEVELS, count)
+def test_the_checker_rules_out_levels_without_a_valid_order() -> None:
+    compare(random_registers, ruled_out, LEVELS, 600)

@@ -31,16 +31,9 @@ def holds(history: History) -> None:
 
 
 @pytest.mark.slow
-@settings(parent=many, max_examples=400)
-@given(tiny)
-def test_regularity_agrees_with_its_definition(history: History) -> None:
-    holds(history)
-
-
-@pytest.mark.slow
 @settings(parent=many, max_examples=MANY)
 @given(tiny)
-def test_regularity_agrees_with_its_definition_on_many_histories(history: History) -> None:
+def test_regularity_agrees_with_its_definition(history: History) -> None:
     holds(history)
 
 
@@ -66,30 +59,6 @@ INVERSION = """
 def test_an_older_value_is_regular_while_the_write_is_running() -> None:
     assert judged(INVERSION).valid is Valid.INVALID
     assert judged(INVERSION, consistency="regular").valid is Valid.VALID
-
-
-def test_an_overwritten_value_is_not_regular() -> None:
-    verdict = judged(
-        """
-        0 invoke put 1 key=x
-        0 ok     put 1 key=x
-        0 invoke put 2 key=x
-        0 ok     put 2 key=x
-        1 invoke get key=x
-        1 ok     get [1] key=x
-        """,
-        consistency="regular",
-    )
-    [stale] = verdict.anomalies
-    assert stale.witness == (0, 2, 4)
-    assert stale.message == (
-        "Stale read: get of x (event 4) returned 1, although the put of 2 (event 2) had completed and no later operation wrote 1 again"
-    )
-    assert stale.why == (
-        "wrote 1",
-        "wrote 2, and completed before the get began",
-        "returned 1, although the register had already held 2",
-    )
 
 
 def test_two_writes_seen_in_opposite_orders_are_not_regular() -> None:

@@ -5,11 +5,10 @@ from typing import Any
 import oracles
 import pytest
 from causal_histories import REPLICAS
-from hypothesis import given, reject, settings
+from hypothesis import given, reject
 from test_oracles import many
 from tiny_histories import REGISTERS, Tiny
 
-from examples import FEW, MANY
 from sunder.checkers.registers.staleness import Staleness
 from sunder.checkers.registers.version_graph import ReusedId
 from sunder.checkers.verdict import Valid
@@ -17,10 +16,9 @@ from sunder.history.history import History
 from sunder.history.op import Header, Op
 
 
-@pytest.mark.parametrize("examples", [FEW, pytest.param(MANY, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("of", [REGISTERS, REPLICAS], ids=["siblings", "single-values"])
-def test_missing_writes_are_counted(of: Tiny, examples: int) -> None:
-    @settings(parent=many, max_examples=examples)
+def test_missing_writes_are_counted(of: Tiny) -> None:
+    @many
     @given(of.histories())
     def counted(history: History) -> None:
         try:

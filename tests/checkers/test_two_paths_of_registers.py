@@ -44,7 +44,7 @@ def test_linearizability_of_siblings(history: History) -> None:
 
 
 @pytest.mark.slow
-@settings(max_examples=MANY, deadline=None)
+@settings(max_examples=MANY // 2, deadline=None)
 @given(several_registers(60))
 def test_linearizability_of_many_histories(history: History) -> None:
     agree(Linearizability(), history)

@@ -9,19 +9,9 @@ from examples import MANY
 from sunder.checkers.collections.set_full import SetFull
 from sunder.history.history import History
 
-some = settings(max_examples=200, deadline=None, suppress_health_check=list(HealthCheck))
-many = settings(parent=some, max_examples=MANY)
-
 
 @pytest.mark.slow
-@some
-@given(element_histories())
-def test_sets(history: History) -> None:
-    agree(SetFull(), history)
-
-
-@pytest.mark.slow
-@many
+@settings(max_examples=MANY, suppress_health_check=list(HealthCheck))
 @given(element_histories())
 def test_many_sets(history: History) -> None:
     agree(SetFull(), history)

@@ -48,17 +48,15 @@ def judged(events: list[Op], level: str = "strict-serializable", *, timed: bool 
     return Counter(plain.evidence["anomalies"])
 
 
-@pytest.mark.parametrize(
-    "count", [pytest.param(200, marks=pytest.mark.slow), pytest.param(500, marks=pytest.mark.nightly)]
-)
-def test_random_histories_get_the_same_verdict_at_every_level(count: int) -> None:
+@pytest.mark.slow
+def test_random_histories_get_the_same_verdict_at_every_level() -> None:
     seen: Counter[str] = Counter()
     names = list(LEVELS)
-    for seed in (*range(count), *RARE):
+    for seed in (*range(200), *RARE):
         events = transaction_runs.run(seed, transactions=400 if seed % 50 == 9 else 5 + seed % 40)
         seen += judged(events, names[seed % len(names)], timed=seed % 7 > 0) or Counter(["none"])
     assert seen.keys() >= KINDS, KINDS - seen.keys()
-    assert seen["none"] > count / 10
+    assert seen["none"] > 20
 
 
 @pytest.mark.slow

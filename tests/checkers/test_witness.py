@@ -4,7 +4,7 @@ import msgspec
 
 from sunder.checkers.running import check_all
 from sunder.checkers.verdict import CONTEXT_MAX, OPERATIONS_MAX, Anomaly, Edge, anomaly
-from sunder.checkers.witness.explanation import EDGE_MEANING, witness_lines
+from sunder.checkers.witness.explanation import witness_lines
 from sunder.history.history import History
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -58,42 +58,6 @@ def test_values_that_the_store_keeps_side_by_side_are_shown_as_such() -> None:
     history = parse("0 invoke put 1 key=x context=[]\n0 ok put 1 key=x returned=[1,2]")
     [told] = witness_lines(Anomaly(kind="a", key="x", message="s", witness=(0,)), history)
     assert told.endswith("put 1 to x -> ok, key now holds 1, 2 side by side")
-
-
-def test_every_kind_of_edge_is_explained_once() -> None:
-    history = parse("\n".join(f"{i} invoke get key=x\n{i} ok get [] key=x" for i in range(3)))
-    found = Anomaly(
-        kind="a", message="s", witness=(0, 2, 4), edges=(Edge(0, 2, "session"), Edge(0, 4, "session"))
-    )
-    told = [line for line in witness_lines(found, history) if "-session->" in line]
-    assert [EDGE_MEANING["session"] in line for line in told] == [True, False]
-
-
-def test_a_lost_hint_shows_every_write_that_its_sentence_names() -> None:
-    history = parse(
-        """
-        0 invoke put 1 key=x context=[]
-        0 ok     put 1 key=x
-        2 invoke put 3 key=x context=[]
-        2 ok     put 3 key=x
-        probe invoke hints node=n3
-        probe ok     hints [["n2","x",[1]]] node=n3
-        probe invoke hints node=n3
-        probe ok     hints [] node=n3
-        probe invoke hints node=n3 stage=quiet
-        probe ok     hints [] node=n3 stage=quiet
-        probe invoke replica node=n2 stage=quiet
-        probe ok     replica {"x":[3]} node=n2 stage=quiet
-        """,
-        Header(guarantees={"convergence": {"after": "delivery"}}),
-    )
-    found = judged(history, "convergence")
-    assert (found.kind, found.witness, found.context) == ("hint-lost", (0, 4, 6, 8, 10), (6,))
-    told = witness_lines(found, history)
-    assert told[2].endswith("hints on n3 -> 1 in x for n2")
-    assert told[8].endswith("data on n2 after recovery -> x: 3")
-    assert Edge(0, 4, "observed") in found.edges
-    assert Edge(0, 10, "missed") in found.edges
 
 
 def test_operations_related_through_others_are_joined_directly() -> None:

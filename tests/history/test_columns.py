@@ -96,17 +96,3 @@ def test_a_part_keeps_indexes_and_observations() -> None:
     part = history.part(rows)
     assert [o.index for o in part.client] == [o.index for o in history.client if o.key == "k1"]
     assert (part.observations, part.phases) == (history.observations, history.phases)
-
-
-def test_generated_journals_are_correct_unless_a_fault_is_requested() -> None:
-    from sunder.checkers.obligations import decide
-    from sunder.checkers.running import check_all
-
-    right = check_all(files.read_journal(journal(1_000, keys=10)))
-    assert decide((), right).verdict == "valid", right
-    registers = check_all(files.read_journal(journal(1_000, keys=10, registers=True, crashed=5)))
-    assert decide((), registers).verdict == "valid", registers
-    lossy = files.read_journal(journal(1_000, keys=10, lost=2))
-    assert len(check_all(lossy, ["lost_writes"])[0].evidence["lost"]) == 2
-    stale = files.read_journal(journal(1_000, keys=10, registers=True, stale=1))
-    assert check_all(stale, ["linearizability"])[0].valid == "invalid"

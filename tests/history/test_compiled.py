@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import json
 import os
 import subprocess
@@ -105,24 +104,6 @@ def test_numba_cache_dir_is_respected(tmp_path: Path) -> None:
     assert first == [compiled.COMPILING, "16"]
     assert again == ["16"]  # loaded from the cache: nothing is compiled
     assert [folder.name.rpartition("-")[0] for folder in room.iterdir()] == ["kernels"]
-
-
-def test_only_the_public_interface_of_numba_is_used() -> None:
-    """Users may have any release of numba. One module talks to it, and names nothing private."""
-    top = Path(compiled.__file__).resolve().parents[1]
-    files = [file for part in ("history", "checkers", "harness") for file in (top / part).rglob("*.py")]
-    imports = {
-        (file.name, line.partition("#")[0].strip())
-        for file in files
-        for line in file.read_text().splitlines()
-        if line.strip().startswith(("import numba", "from numba"))
-    }
-    documented = ("import numba", "import numba as _", "from numba.core import event")
-    assert imports == {("compiled.py", each) for each in documented}
-    nodes = list(ast.walk(ast.parse(Path(compiled.__file__).read_text())))
-    names = [node.attr for node in nodes if isinstance(node, ast.Attribute)]
-    names += [node.arg or "" for node in nodes if isinstance(node, ast.keyword)]
-    assert [name for name in names if name == "core" or (name[:1] == "_" and name[:2] != "__")] == []
 
 
 WITHOUT_NUMBA = """

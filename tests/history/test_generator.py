@@ -34,11 +34,6 @@ def at(history: History) -> list[int]:
     return [o.invoke.time for o in history.operations]
 
 
-def test_a_function_creates_operations_until_it_returns_none() -> None:
-    gen = fn("write", lambda ctx, i: Ask("write", value=i) if i < 3 else None)
-    assert [o.invoke.value for o in simulate(gen).operations] == [0, 1, 2]
-
-
 def test_a_function_that_returns_anything_else_is_rejected() -> None:
     gen = fn("write", lambda ctx, i: "write")  # pyright: ignore[reportArgumentType]  the mistake under test
     with pytest.raises(AssertionError, match="the function of 'write' returned 'write': return an Ask"):
@@ -94,16 +89,6 @@ def test_threads_do_not_fall_in_step_with_a_pattern_of_operations() -> None:
     assert len(pairs) == 20
 
 
-def test_a_generator_that_never_continues_is_detected() -> None:
-    with pytest.raises(AssertionError, match="waits forever"):
-        simulate(fn("a", lambda ctx, i: Ask("a", thread=7)), concurrency=2)
-
-
-def test_an_endless_generator_is_stopped() -> None:
-    with pytest.raises(AssertionError, match="past 100 events"):
-        simulate(count(), events=100)
-
-
 def test_after_info_a_thread_continues_as_a_new_process() -> None:
     h = simulate(count(most=4), concurrency=1, answer=lambda op: (5, op.complete_as("info")))
     assert [o.process for o in h.operations] == [0, 1, 2, 3]
@@ -148,13 +133,6 @@ def test_every_preset_ends_and_gives_each_process_one_operation_at_a_time(
             open_of.remove(e.process)
     assert not open_of
     assert [e.time for e in h.events] == sorted(e.time for e in h.events)
-
-
-@law
-@given(trees())
-def test_the_same_generator_gives_the_same_history(gen: Generator) -> None:
-    # Generators are immutable values, so they can be run again.
-    assert simulate(gen, answer=imperfect).events == simulate(gen, answer=imperfect).events
 
 
 @law

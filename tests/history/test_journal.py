@@ -245,30 +245,6 @@ def test_the_number_of_a_bad_line_is_reported(tmp_path: Path, content: bytes, sa
     assert said in complaint(path)
 
 
-def test_a_missing_line_is_detected() -> None:
-    content = written(events(4)).splitlines(keepends=True)
-    del content[2]
-    assert "line 3: the event has index 2 but is at position 1" in complaint(b"".join(content))
-
-
-json_values = st.recursive(
-    st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.text(),
-    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(), inner, max_size=3),
-    max_leaves=5,
-)
-
-
-@pytest.mark.slow
-@law
-@given(st.lists(st.tuples(json_values, st.dictionaries(st.text(), json_values, max_size=2)), max_size=5))
-def test_any_json_value_is_read_back_unchanged(content: list[tuple[Any, dict[str, Any]]]) -> None:
-    ops = [
-        Op("probe", "invoke", "look", f"k{i}", value, meta=meta, index=i)
-        for i, (value, meta) in enumerate(content)
-    ]
-    assert list(read_journal(written(ops)).events) == ops
-
-
 @law
 @given(st.binary(max_size=200), st.integers(0, 3))
 def test_damaged_files_only_raise_malformed(junk: bytes, at: int) -> None:

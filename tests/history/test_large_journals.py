@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -15,6 +14,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from large import journal as large_journal
+from mutated_files import mutated
 from test_columns import agrees
 from tiny_histories import element_histories, register_histories, single_value_histories
 
@@ -188,20 +188,8 @@ class Scribe:
                 op = stack.pop()
                 kind: Any = self.random.choice(["ok", "ok", "ok", "fail", "info"])
                 value = self.ids() if op.f == "get" or self.random.random() < 0.5 else self.id()
-                events.append(
-                    Op(
-                        process,
-                        kind,
-                        op.f,
-                        op.key,
-                        value,
-                        "why" if kind != "ok" else None,
-                        node,
-                        self.meta(),
-                        time,
-                        index,
-                    )
-                )
+                error = None if kind == "ok" else "why"
+                events.append(Op(process, kind, op.f, op.key, value, error, node, self.meta(), time, index))
                 continue
             f = self.random.choice(NAMES)
             key = self.random.choice(ODD_KEYS) if self.deviates() else self.random.choice(KEYS)
@@ -231,51 +219,6 @@ def test_random_events_get_the_same_columns_or_none(seed: int, size: int, odd: i
         agrees(History(Header(), events))
 
 
-def differently(random: Random, line: bytes) -> bytes:
-    """Changes the spelling or the content of a line, or removes it."""
-    match random.randrange(11):
-        case 0:
-            return line.replace(b":", b": ")
-        case 1:
-            fields = list(msgspec.json.decode(line).items())
-            random.shuffle(fields)
-            return msgspec.json.encode(dict(fields))
-        case 2:
-            return re.sub(rb'"([a-z])', lambda m: b'"\\u00%02x' % m[1][0], line, count=random.choice([1, 0]))
-        case 3:
-            return (
-                line[:-1]
-                + b',"'
-                + random.choice([b'key":"z"', b'process":1', b'index":0', b'other":[{}]'])
-                + b"}"
-            )
-        case 4:
-            return re.sub(
-                rb"\d+",
-                random.choice([b"9" * 25, b"007", b"-0", b"1.0", b"1e2", b"-9223372036854775808"]),
-                line,
-                count=1,
-            )
-        case 5:
-            return re.sub(rb'"meta":\{', rb'"meta":{"final":true,"context":[5],"r":1,', line)
-        case 6:
-            at = random.randrange(len(line))
-            return line[:at] + bytes([random.randrange(256)]) + line[at + random.randrange(2) :]
-        case 7:
-            return line[: random.randrange(len(line))]
-        case 8:
-            return line + random.choice([b" ", b"\r", b"}", b"\n", b"\n" + line])
-        case 9:
-            return (
-                line.replace(b"null", b"nul")
-                .replace(b"true", b"1")
-                .replace(b"[", b"[ ")
-                .replace(b",", b",,", 1)
-            )
-        case _:
-            return line.replace(b'"index"', b'"key":[1],"index"')
-
-
 @law
 @given(seeds, st.integers(1, 30), st.sampled_from([0, 2, 20]), st.integers(0, 6), st.booleans())
 def test_damaged_journals_give_the_same_history_or_error(
@@ -285,7 +228,7 @@ def test_damaged_journals_give_the_same_history_or_error(
     content = bytes_of(Scribe(seed, odd).events(size)).splitlines()
     head, *lines = content
     for at in random.sample(range(len(lines)), min(mangled, len(lines))):
-        lines[at] = differently(random, lines[at])
+        lines[at] = mutated(lines[at], random).rstrip(b"\n")
     if random.random() < 0.1:
         random.shuffle(lines)
     content = [head, *lines]

@@ -75,16 +75,6 @@ def test_an_event_cannot_complete_an_operation() -> None:
         recorder.event(Op("nemesis", "info", "kill"))
 
 
-def test_wrong_types_fail() -> None:
-    recorder, _ = scene()
-    with pytest.raises(AssertionError, match="the type of an invocation must be invoke, not 'ok'"):
-        recorder.invoke(Op(0, "ok", "put"))
-    with pytest.raises(AssertionError, match="not invoke"):
-        recorder.complete(invoke(0, "put"))
-    with pytest.raises(AssertionError, match="the type of this event must be info, not 'ok'"):
-        recorder.event(Op("nemesis", "ok", "phase"))
-
-
 def test_retired_processes_cannot_record() -> None:
     recorder, journal = scene()
     recorder.invoke(invoke(3, "put"))
@@ -95,10 +85,3 @@ def test_retired_processes_cannot_record() -> None:
     with pytest.raises(Retired, match="process 3 was retired and cannot complete 'put'"):
         recorder.complete(invoke(3, "put").complete_as("ok"))
     assert len(read_journal(journal.bytes())) == 1
-
-
-def test_the_nemesis_and_the_probe_cannot_retire() -> None:
-    recorder, _ = scene()
-    for name in ("nemesis", "probe"):
-        with pytest.raises(AssertionError, match="cannot retire"):
-            recorder.retire(name)

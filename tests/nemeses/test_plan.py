@@ -349,15 +349,15 @@ def test_no_other_node_fails_while_a_node_of_a_small_cluster_is_away(seed: int) 
 @pytest.mark.slow
 @given(st.integers(0, 2**32))
 def test_protected_nodes_only_lose_their_links(seed: int) -> None:
-    scope = Scope(nodes=FIVE, protected=("n1", "n2"))
+    scope = Scope(nodes=FIVE, protected=("a", "b"))
     families = ("partition", "kill", "pause", "clock", "disk-full")
     events = scheme(dict.fromkeys(families, 1), scope, [(0, 60 * SECOND)], 2 * SECOND, Draws(seed))
     disruption = [event.fault for event in events if isinstance(event.fault, Disruption)]
     assert {fault.family for fault in disruption} == set(families)
     for fault in disruption:
         links = isinstance(fault, Partition)
-        assert ("'n1'" in str(fault)) <= links
-        assert ("'n2'" in str(fault)) <= links
+        assert ("'a'" in str(fault)) <= links
+        assert ("'b'" in str(fault)) <= links
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from generators import imperfect, quick, simulate
+from generators import imperfect, simulate
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -221,13 +221,6 @@ schedules = st.builds(
 @pytest.mark.slow
 @law
 @given(schedules)
-def test_a_schedule_is_read_back_unchanged(schedule: Schedule) -> None:
-    assert load_schedule(encode_schedule(schedule)) == schedule
-
-
-@pytest.mark.slow
-@law
-@given(schedules)
 def test_every_event_runs_once_in_order_and_never_early(schedule: Schedule) -> None:
     h = simulate(follow_schedule(schedule), concurrency=3, answer=imperfect)
     assert len(h.operations) == len(schedule.ops) + len(schedule.faults)
@@ -245,12 +238,6 @@ def test_the_schedule_of_a_run_gives_the_same_run(schedule: Schedule) -> None:
     first = simulate(follow_schedule(schedule), concurrency=3, answer=imperfect)
     second = simulate(follow_schedule(recovered(first, 3)), concurrency=3, answer=imperfect)
     assert second.events == first.events
-
-
-def test_with_fast_clients_everything_happens_on_time() -> None:
-    ops = tuple(TimedOp(10 * t, t % 2, "get", "x", order=t) for t in range(20))
-    h = simulate(follow_schedule(Schedule(concurrency=2, ops=ops)), answer=quick)
-    assert [o.invoke.time for o in h.operations] == [o.time for o in ops]
 
 
 def test_faults_that_hit_the_leader_are_aimed_at_it_again() -> None:

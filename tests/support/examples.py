@@ -3,8 +3,7 @@
 import os
 
 FRESH = os.environ.get("CI_EXAMPLES") == "fresh"
-"""Whether each run draws new examples. `.ci/night fresh-examples` does so, and draws more of them. All other runs use the same examples
-every time."""
+"""With `CI_EXAMPLES=fresh`, each run draws new examples, and more of them. CI and the night always use the same ones."""
 
 FEW = 500 if FRESH else 50
 MANY = 5_000 if FRESH else 500

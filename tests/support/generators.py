@@ -26,11 +26,6 @@ Answer = Callable[[Op], tuple[int, Op]]
 """Maps an invocation to its latency in nanoseconds and its completion."""
 
 
-def quick(op: Op) -> tuple[int, Op]:
-    """Succeeds at once."""
-    return 0, op.complete_as("ok", op.value)
-
-
 def perfect(op: Op) -> tuple[int, Op]:
     """Lets each operation succeed after 10 ns."""
     return 10, op.complete_as("ok", op.value)

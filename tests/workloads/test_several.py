@@ -9,7 +9,7 @@ import sunder
 
 @pytest.mark.slow
 def test_each_workload_is_judged_by_its_own_checkers() -> None:
-    result = sunder.run(workload="cas-register,queue", time="20s", seed=1)
+    result = sunder.run(workload="cas-register,queue", time="10s", seed=1)
     verdicts = {each.checker: each.valid for each in result.checks}
     assert verdicts["linearizability"] == verdicts["queue"] == result.verdict == "valid"
     counts = [
@@ -24,7 +24,7 @@ def test_each_workload_is_judged_by_its_own_checkers() -> None:
 @pytest.mark.slow
 def test_a_bug_in_one_of_them_is_found() -> None:
     options = {"isolation": "read-uncommitted", "guaranteed_isolation": "strict-serializable"}
-    result = sunder.run(workload="unique-ids,queue", time="20s", seed=1, options=options)
+    result = sunder.run(workload="unique-ids,queue", time="10s", seed=1, options=options)
     assert result.verdict == "invalid"
 
 

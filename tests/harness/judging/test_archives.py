@@ -54,9 +54,15 @@ def _here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.mark.parametrize("name", ["run.zip", "run.tar.gz", "run.tar", "run.tar.xz", "run.tar.bz2"])
 @pytest.mark.parametrize(
-    "path", [f"{STORE}/history.edn", "history.edn", "mine/my-history.edn", "deep/history.edn.xz"]
+    ("name", "path"),
+    [
+        ("run.zip", f"{STORE}/history.edn"),
+        ("run.tar.gz", "history.edn"),
+        ("run.tar", "deep/history.edn.xz"),
+        ("run.tar.xz", "mine/my-history.edn"),
+        ("run.tar.bz2", f"{STORE}/history.edn"),
+    ],
 )
 def test_every_command_reads_a_history_in_an_archive(name: str, path: str) -> None:
     content = lzma.compress(BAD) if path.endswith(".xz") else BAD

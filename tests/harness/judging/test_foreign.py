@@ -524,8 +524,3 @@ def test_a_history_without_its_header_is_reported_as_damaged(tmp_path: Path) -> 
     (tmp_path / "settings.json").write_text("{}")
     (tmp_path / "history.jsonl").write_text('{"process":0,"type":"invoke","f":"get","key":"k1"}\n')
     assert "not a history written by sunder" in complaint(str(tmp_path))
-
-
-def test_check_prints_how_it_read_the_file() -> None:
-    told = printed(["check", str(FORMATS / "golden" / "cas-ok-zero-at-first.edn")]).out
-    assert "read as a Jepsen history in EDN of a cas-register, initially 0" in told

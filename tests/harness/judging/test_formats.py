@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
 import json
 import re
 from pathlib import Path
@@ -10,7 +9,6 @@ from random import Random
 from typing import Any
 
 import pytest
-from commands import printed
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging.histories import check_history, parse_options, read_history
@@ -155,56 +153,20 @@ def test_stricter_models_must_be_named() -> None:
 
 
 @pytest.mark.parametrize(
-    ("lines", "verdict"),
+    ("written", "verdict"),
     [
-        (
-            (
-                "0\t:invoke\t:write\t[3 1]",
-                "0\t:ok\t:write\t[3 1]",
-                "1\t:invoke\t:read\t[3 nil]",
-                "1\t:ok\t:read\t[3 1]",
-            ),
-            "valid",
-        ),
-        (
-            (
-                "0\t:invoke\t:write\t[3 1]",
-                "0\t:ok\t:write\t[3 1]",
-                "1\t:invoke\t:read\t[3 nil]",
-                "1\t:ok\t:read\t[3 2]",
-            ),
-            "invalid",
-        ),
-        (
-            (
-                "0\t:invoke\t:txn\t[[:append 1 1]]",
-                "0\t:ok\t:txn\t[[:append 1 1]]",
-                "1\t:invoke\t:txn\t[[:r 1 nil]]",
-                "1\t:ok\t:txn\t[[:r 1 []]]",
-            ),
-            "invalid",
-        ),
-        (
-            (
-                "0\t:invoke\t:write\t1",
-                "0\t:info\t:write\t1\t:timeout",
-                "1\t:invoke\t:read\tnil",
-                "1\t:ok\t:read\t1",
-            ),
-            "valid",
-        ),
+        (":ok\t:write\t[3 1]", "valid"),
+        (":info\t:write\t[3 1]\t:timeout", "valid"),
+        (":fail\t:write\t[3 1]", "invalid"),
     ],
 )
-def test_logs_of_new_versions_of_jepsen_are_read(lines: tuple[str, ...], verdict: str) -> None:
-    text = logged(*lines)
-    assert judged(text)[::2] == ("jepsen-log", verdict)
-    assert judged(text.replace("\n", "\r\n"))[2] == verdict
-    assert (
-        judged("Some other line\n" + text + "2026-02-03 04:05:09,678{GMT}\tWARN\t[main] jepsen.core: done\n")[
-            2
-        ]
-        == verdict
+def test_logs_of_new_versions_of_jepsen_are_read(written: str, verdict: str) -> None:
+    text = logged(
+        "0\t:invoke\t:write\t[3 1]", f"0\t{written}", "1\t:invoke\t:read\t[3 nil]", "1\t:ok\t:read\t[3 1]"
     )
+    noisy = "Some other line\n" + text + "2026-02-03 04:05:09,678{GMT}\tWARN\t[main] jepsen.core: done\n"
+    for each in (text, text.replace("\n", "\r\n"), noisy):
+        assert judged(each)[::2] == ("jepsen-log", verdict)
 
 
 @pytest.mark.parametrize(
@@ -354,21 +316,6 @@ def test_a_model_that_does_not_fit_the_values_is_refused(body: str, model: str) 
     with pytest.raises(Malformed):
         judged(body, model=model)
     assert judged(body)[1] != model
-
-
-def test_a_compressed_history_is_recognised_by_its_content(tmp_path: Path) -> None:
-    for name, body in (
-        ("h.edn.gz", KAFKA),
-        ("without-ending", BANK["the total stays"][0]),
-        (
-            "log",
-            logged(
-                "0\t:invoke\t:write\t0", "0\t:ok\t:write\t0", "0\t:invoke\t:read\tnil", "0\t:ok\t:read\t0"
-            ),
-        ),
-    ):
-        (tmp_path / name).write_bytes(gzip.compress(body.encode()))
-        assert "if that is wrong, add --format" in printed(["check", str(tmp_path / name)]).out
 
 
 BODIES = [

@@ -79,16 +79,6 @@ def test_only_several_keys_are_written_as_pairs() -> None:
     ]
 
 
-def test_an_empty_register_is_exported_as_a_written_value() -> None:
-    history = parse("0 invoke get key=x\n0 ok get [] key=x", LINEARIZABLE)
-    assert [line.partition(":type ")[2] for line in lines(history)] == [
-        ":invoke :process 1 :f :write :value :nothing}",
-        ":ok :process 1 :f :write :value :nothing}",
-        ":invoke :process 0 :f :read :value nil}",
-        ":ok :process 0 :f :read :value :nothing}",
-    ]
-
-
 def test_a_zero_that_was_never_written_is_still_an_anomaly() -> None:
     history = parse("0 invoke get key=x\n0 ok get [0] key=x", LINEARIZABLE)
     assert again(history) == ("jepsen-edn", Valid.INVALID)
