@@ -184,7 +184,8 @@ def test_a_world_with_fixed_addresses_refuses_new_ones(tmp_path: Path) -> None:
 # Processes that end
 
 
-@in_both_worlds
+@pytest.mark.docker
+@pytest.mark.parametrize("world", [pytest.param("docker", marks=pytest.mark.nightly), "lockstep"])
 def test_the_crash_of_a_service_without_faults_counts_but_not_the_end_of_a_job(
     tmp_path: Path, world: str
 ) -> None:

@@ -170,18 +170,22 @@ def test_maintenance_must_work_unless_a_fault_hinders_it(
     ],
 )
 def test_any_kind_of_data_can_cross_a_partition(write: tuple[str, Any], read: tuple[str, Any]) -> None:
-    def has_crossed(*blocked: str, writes: int = 1, outcome: str = "ok") -> bool:
+    def has_crossed(*blocked: str, writes: int = 1, outcome: str = "ok", late: int = 0) -> bool:
         history = tell(
             observe(0, "connections", {"direct": True}),
             pair(0, 2, "get"),
             pair(1, 0, write[0], value=write[1], key="x", node="n1") * writes,
             pair(2, 1, read[0], outcome, read[1], key="x", node="n2"),
         )
-        return partition_leaks.find(history, [("n1", each) for each in blocked], 0, len(history)) is not None
+        return (
+            partition_leaks.find(history, [("n1", each) for each in blocked], 0, len(history) - late)
+            is not None
+        )
 
     assert has_crossed("n2", "n3")
     assert not has_crossed("n2"), "it may have passed through n3"
     assert not has_crossed("n2", "n3", writes=2)
+    assert not has_crossed("n2", "n3", late=1), "the answer came after the heal"
     assert not has_crossed("n2", "n3", outcome="fail")
 
 

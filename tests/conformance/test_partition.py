@@ -28,6 +28,8 @@ async def test_each_shape_cuts_exactly_its_links(c: Cluster) -> None:
         assert (await c.world.inject(Partition(shape, cut, mode))).verified, shape
         # Each partition replaces the previous one.
         assert await heard(c) == EVERY - set(cut), shape
+    assert not (await c.world.inject(Partition(shape, cut, mode))).verified, "it changes nothing"
+    assert (await c.world.inject(Partition(shape, cut, "drop" if mode == "reject" else "reject"))).verified
     assert (await c.world.inject(HealPartition())).verified
     assert await heard(c) == EVERY
 

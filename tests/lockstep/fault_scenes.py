@@ -71,6 +71,30 @@ def bytes_wait_for_the_retransmission_after_the_heal(ask):
 
 
 @scene
+def held_bytes_arrive_at_the_heal_whichever_way_is_cut(ask):
+    def send_twice(link):
+        client = connect()
+        ask("partition", links=[link], mode="hold")
+        heal_after(ask, 4)
+        client.send(b"x")
+        time.sleep(1)
+        client.sendall(bytes(50_000))
+        return time_call(client.makefile("rb").read, 50_001)[1]
+
+    return [*map(send_twice, BOTH_WAYS)]
+
+
+@scene
+def a_slow_link_delays_a_datagram(ask):
+    ask("impair", fault={"kind": "delay", "links": [["a", "b"]], "delay_ms": 700})
+    (udp := socket.socket(type=socket.SOCK_DGRAM)).connect(ECHO)
+    udp.send(b"x")
+    refusal = time_call(udp.recv, 1)
+    ask("impair", fault=None)
+    return refusal
+
+
+@scene
 def sending_times_out(ask):
     client = connect(TCP_USER_TIMEOUT=5000)
     ask("partition", links=BOTH_WAYS)
@@ -189,6 +213,13 @@ def a_timer_file_follows_a_jump_of_the_wall_clock(ask):
     libc.timerfd_settime(cancelled, 3, due, None)
     ask("set_clock", node="a", deviation={"offset_ns": 60 * 10**9})
     return time_call(os.read, cancelled, 8), time_call(os.read, absolute, 8)[1]
+
+
+@scene
+def a_sleep_ends_when_the_wall_clock_jumps_past_its_end(ask):
+    threading.Timer(1, ask, ["set_clock"], {"node": "a", "deviation": {"offset_ns": 10**12}}).start()
+    due = struct.pack("qq", int(time.time()) + 100, 0)
+    return time_call(ctypes.CDLL(None).clock_nanosleep, time.CLOCK_REALTIME, 1, due, None)
 
 
 def ask_disk(ask, do, **details):

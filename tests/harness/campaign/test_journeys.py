@@ -56,7 +56,8 @@ def test_a_bug_is_shrunk_traced_fixed_and_closed(tmp_path: Path) -> None:
     project = Project(tmp_path, "tiny", "", POWER_LOSSES)
     project.commit("Tidy up")
     guilty = project.commit("Write faster", "no-sync")
-    project.commit("Tidy up again")
+    project.commit("Break the build", "'")
+    project.commit("Mend the build", "no-sync")
     assert "tiny shows 1 new bug." in project.campaign(code=1).said
     [bug] = project.entries
     assert (bug["conditions"]["faults"], bug["commit"]["id"], bug["jobs"]) == (["power-loss"], guilty, 3)

@@ -98,3 +98,13 @@ def test_a_search_resumed_with_another_budget_replaces_its_errors() -> None:
     again = Planner(long, 1, [error], Counter()).choose(())
     assert again
     assert passes(again).key == error.key
+
+
+def test_a_job_whose_worker_was_lost_gets_as_many_retries_as_the_file_says() -> None:
+    planner = Planner(
+        config.plan({"workloads": "cart", "retries": 2}, name="a", source="a"), 1, [], Counter()
+    )
+    job = planner.choose(())
+    assert job
+    lost = replace(job, folder="nowhere").judge(NoAnswer("lost", "it was killed"))
+    assert [planner.retry(job, lost) for _ in range(3)] == [True, True, False]

@@ -163,14 +163,15 @@ def test_a_custom_fault_counts_only_if_it_takes_effect_and_ends(client: Path) ->
     assert properties(result).evidence["never"] == ["Something impossible happened"]
 
 
-@pytest.mark.nightly
-@pytest.mark.docker
+@pytest.mark.slow
 def test_a_custom_fault_on_a_dead_node_ends_when_the_node_runs_again(client: Path) -> None:
     schedule = [
         {"at": "500ms", "fault": "read-only", "nodes": "n1", "for": "2s"},
         {"at": "1500ms", "fault": "kill", "nodes": "n1", "for": "3s"},
     ]
-    result = sunder.run(client=str(client), nodes=1, faults=schedule, time="8s", seed=1)
+    result = sunder.run(
+        client=str(client), world="lockstep", rate=10, nodes=1, faults=schedule, time="6s", seed=1
+    )
     ends = [event.complete for event in result.history.nemesis if event.f == "end-custom"]
     dead, ended = (event.value for event in ends[:2] if event is not None)
     assert (dead["verified"], dead["after"]) == (False, {"n1": "dead", "unhealed": ["n1"]})

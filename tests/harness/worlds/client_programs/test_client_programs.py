@@ -336,6 +336,7 @@ def go_image(go_client: Path) -> Iterator[str]:
 FAULTS = """
 - {at: 0.5s, fault: partition, between: [[redis1, redis2], [redis3]], for: 3s}
 - {at: 2s, fault: kill-clients, clients: [1]}
+- {at: 2.5s, fault: cut-off-clients, nodes: redis1, for: 0.5s}
 """
 
 
@@ -364,6 +365,9 @@ def test_each_example_proves_the_same_stale_read(
     result = sunder.run(client=client, compose=compose, world=world, faults=FAULTS, time="4s", keys=2, seed=1)
     assert {failure[:2] for failure in result.failures} == {("linearizability", "stale-read")}, result
     assert re.search(r"via redis[23]  get of", str(result))
+    if world == "lockstep":
+        during = [op for op in result.history.client if op.invoke.time > 2.55e9 and op.node == "redis1"]
+        assert during and all(op.end_ns > 3e9 for op in during if op.type == "ok")
     # A very slow machine leaves out the second fault.
     assert all(
         op.value["verified"] for op in result.history.events if (op.type, op.f) == ("ok", "kill-clients")

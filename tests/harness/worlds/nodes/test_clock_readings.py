@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-import pytest
+from unittest.mock import AsyncMock
 
-from sunder.harness.worlds.clocks import ClockReading, ClockReport, shows_clock_fault
+import pytest
+import simulated_time
+from msgspec.structs import replace
+
+from sunder.harness.worlds.clocks import ClockFaults, ClockReading, ClockReport, shows_clock_fault
 from sunder.machine.wallclock import TRUE, Deviation
 from sunder.nemeses.fault import Drift, ResetClocks, Skew, Strobe
 
@@ -78,3 +82,11 @@ def test_a_strobe_is_verified_if_the_readings_show_exactly_its_two_values() -> N
 def test_a_reset_is_verified_if_the_clock_is_right_and_steady(left: Deviation) -> None:
     assert shows_clock_fault(ResetClocks(), {"n": at(left, 20)}, {"n": at(TRUE, 30)})
     assert not shows_clock_fault(ResetClocks(), {"n": at(left, 20)}, {"n": at(left, 20)})
+
+
+@pytest.mark.parametrize("unreachable", [{}, {7: "it is traced already"}])
+def test_a_fault_is_verified_only_if_it_reaches_every_process(unreachable: dict[int, str]) -> None:
+    after = {"n1": at(JUMPED, 20), "n2": replace(at(JUMPED, 20), unreachable=unreachable)}
+    clocks = ClockFaults("", int, AsyncMock(side_effect=[dict.fromkeys(after, RIGHT), after]), AsyncMock())
+    evidence = simulated_time.run(clocks.inject(Skew(dict.fromkeys(after, -SECOND)), after))
+    assert evidence.verified == (not unreachable)
