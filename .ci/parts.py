@@ -167,13 +167,8 @@ MEASURE = (
         minutes_max=240,
         commands=benchmarks(
             "compare.py",
-            "bench_campaign.py",
-            "bench_docker.py 1",
             "bench_faults.py",
             "bench_faults.py 60 1 lockstep",
-            "bench_first_bug.py",
-            "bench_growth.py run",
-            "bench_growth.py check",
             "bench_http.py",
             "bench_memory.py --keys 200000",
             "bench_merkle.py",

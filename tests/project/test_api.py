@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pydoc
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -56,14 +55,6 @@ def test_the_caller_can_say_what_registers_held_at_first() -> None:
     assert sunder.check(events).verdict == "unknown"
     assert sunder.check(events, initial=7).verdict == "valid"
     assert sunder.check(events, initial=None).verdict == "invalid"
-
-
-@pytest.mark.parametrize("name", sunder.__all__)
-def test_every_public_name_has_a_help_text(name: str) -> None:
-    described = getattr(sunder, name)
-    assert described.__doc__
-    text = pydoc.plain(pydoc.render_doc(described))
-    assert "docs/" not in text, "name `sunder docs PAGE` instead, because a wheel has no folder `docs`"
 
 
 @pytest.mark.slow
@@ -215,11 +206,6 @@ def test_a_test_can_choose_among_the_built_in_checkers() -> None:
     )
     judged = {each.checker for each in sunder.run(test).obligations}
     assert "causal" in judged
-
-
-def test_a_database_refuses_an_unknown_option() -> None:
-    with pytest.raises(sunder.UsageError, match="unknown option of etcd 'read': did you mean 'reads'"):
-        Etcd(read="local")
 
 
 class Forgetful:

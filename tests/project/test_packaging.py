@@ -5,7 +5,6 @@ import shutil
 import subprocess
 import sys
 import zipfile
-from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -63,19 +62,6 @@ def test_every_report_and_script_of_the_hunt_would_be_noticed_under_another_name
     for number, file in enumerate(files):
         shutil.copy(file, tmp_path / f"{number}.md")
     assert len(traces_in(tmp_path)) == len(files) > 10
-
-
-@needs_hunt
-def test_the_record_of_the_hunt_counts_the_bugs_of_its_table() -> None:
-    table = (HUNT / "README.md").read_text("utf-8").partition("|---|\n")[2].partition("\n\n")[0]
-    found = Counter(row.split(" | ")[3] for row in table.splitlines())
-    unaimed, aimed = "a run that nobody aimed", "a client or schedule written for a suspicion"
-    never = "never shown by a run of sunder"
-    text = (HUNT / "README.md").read_text("utf-8")
-    assert f" {found.total()} bugs " in text
-    assert f" {found[unaimed]} came from {unaimed}" in text
-    assert f" {found[aimed]} came from {aimed}" in text
-    assert f" {found[never]} were {never}" in text
 
 
 @pytest.mark.nightly

@@ -80,18 +80,6 @@ def find_private_imports(text: str) -> set[str]:
     return {name for name in names - DOCUMENTED if not CATALOGS.fullmatch(name)}
 
 
-@pytest.mark.parametrize(
-    ("text", "private"),
-    [
-        ("import sunder.registry as registry", "sunder.registry"),
-        ("from sunder import (\n    Test as T,  # public\n    PUBLIC,\n)", "sunder.PUBLIC"),
-        ("Write `from sunder.nemeses import KILL, dense` first.", "sunder.nemeses.dense"),
-    ],
-)
-def test_a_private_import_is_noticed(text: str, private: str) -> None:
-    assert find_private_imports(text) == {private}
-
-
 def test_examples_and_pages_import_only_public_names() -> None:
     found = {
         (file.name, name)

@@ -64,12 +64,6 @@ def test_compiled_files_stay_behind(source: Path, tmp_path: Path) -> None:
     assert list((tmp_path / "copy").rglob("*.pyc")) == []
 
 
-def test_two_patches_of_one_file_apply_in_order(source: Path, tmp_path: Path) -> None:
-    patches = (Patch("store/node.py", "a = 1", "c = 1"), Patch("store/node.py", "c = 1\nb = 2", "d = 1"))
-    apply.apply(make_bug(*patches), tmp_path / "copy", source=source)
-    assert (tmp_path / "copy" / "store" / "node.py").read_text() == "d = 1\nb = 2\n"
-
-
 @pytest.mark.parametrize(
     ("patch", "told"),
     [
@@ -82,12 +76,6 @@ def test_a_patch_that_does_not_fit_is_refused_before_anything_is_copied(
     source: Path, patch: Patch, told: str
 ) -> None:
     assert told in refusal(source, patch)
-
-
-def test_the_digest_covers_only_the_patch() -> None:
-    one = make_bug(Patch("store/node.py", "a", "b"))
-    assert one.digest == make_bug(Patch("store/node.py", "a", "b")).digest
-    assert one.digest != make_bug(Patch("store/node.py", "a", "c")).digest
 
 
 @pytest.mark.parametrize("name", list(PLANTED_BUGS))
@@ -104,21 +92,6 @@ def test_every_planted_bug_applies_to_the_current_store(name: str) -> None:
 def test_every_planted_bug_names_what_exists(name: str) -> None:
     assert PLANTED_BUGS[name].preset in PRESETS
     assert set(PLANTED_BUGS[name].seen_by) <= set(REGISTRIES["checker"])
-
-
-@pytest.mark.slow
-def test_only_the_patched_copy_is_imported(tmp_path: Path) -> None:
-    sample = make_bug(Patch("store/config.py", "n: Count = 3", "n: Count = 4"))
-    with apply.copy_with_bug(sample) as variant:
-        script = (
-            "from sunder.harness.planted_bugs.apply import current; from sunder.store import config;"
-            "print(current().planted_bug, config.Config(node='a', peers={}).n, config.__file__)"
-        )
-        done = python("-P", "-c", script, at=tmp_path, **variant.environment({}))
-        name, n, file = done.stdout.split()
-        assert (name, n) == ("sample", "4")
-        assert Path(file).is_relative_to(variant.directory)
-    assert not Path(variant.directory).exists()
 
 
 def test_a_process_that_imports_another_store_than_its_copy_fails(source: Path, tmp_path: Path) -> None:

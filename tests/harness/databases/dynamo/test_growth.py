@@ -1,6 +1,6 @@
 """Simulated runs and the checkers of the built-in store cost in proportion to the length of a run.
 
-These tests count bytes, because time depends on the machine. tests/benchmarks/bench_growth.py measures time.
+These tests count bytes, because time depends on the machine.
 """
 
 import random
