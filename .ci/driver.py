@@ -1,6 +1,6 @@
 """Runs the parts of `.ci/run`, `.ci/night` or `.ci/measure`, and keeps their logs and a summary in build/ci.
 
-The exit code is 1 if a test fails, hangs or is skipped. Nothing is tried twice.
+The exit code is 1 if a test fails, hangs or is skipped. No failed test runs again.
 
 Tests in containers mostly wait. So they run in one lane, and all other tests use the spare CPU in a second one.
 """
@@ -91,7 +91,7 @@ def choose_parts(tier: str, arguments: Sequence[str]) -> list[Part]:
 def run_parts(parts: Sequence[Part], folder: Path, *, in_lanes: bool) -> list[Result]:
     """Installs everything first, because a run in lockstep repeats only while the machine stays the same."""
     needs = " ".join(sorted({need for part in parts for need in part.needs.split()}))
-    installation = Part("install", "what the parts need", commands=(f".ci/install {needs}",), minutes_max=60)
+    installation = Part("install", "what the parts need", commands=(f".ci/install {needs}",))
     if (installed := run_part(installation, folder)).failures:
         return [installed]
     with ThreadPoolExecutor(1) as first, ThreadPoolExecutor(1) as second:

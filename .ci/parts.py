@@ -43,7 +43,7 @@ class Part:
     tests: Suite | None = None
     needs: str = ""
     """Arguments for `.ci/install`."""
-    minutes_max: int = 40
+    minutes_max: int = 60
     """A part that still runs after this time hangs. It is interrupted, and has not passed."""
     commands: tuple[str, ...] = ()
     """They run before the tests."""
@@ -92,9 +92,8 @@ NIGHT = (
     ),
     Part(
         "fooling",
-        "an attempt to fool sunder with each defect",
+        "an attempt to fool sunder with each defect that lockstep can have",
         Suite("nightly", "tests/fooling", "--dist worksteal"),
-        minutes_max=60,
     ),
     Part(
         "simulation",
@@ -106,7 +105,7 @@ NIGHT = (
     Part(
         "suites",
         "tests of Go and CPython pass in lockstep as on Linux",
-        commands=('python .ci/suites.py "$CI_CACHE/suites"',),
+        commands=('python .ci/suites.py "$CI_FOLDER/suites"',),
     ),
     Part("ssh", "hosts over SSH", Suite("nightly docker ssh"), "drivers engine"),
     Part(
@@ -142,14 +141,12 @@ NIGHT = (
         "the known answers of the shipped databases",
         Suite("nightly docker", "tests/harness/databases", "-n 0"),
         "drivers engine",
-        minutes_max=60,
     ),
     Part(
         "more-containers",
         "the long tests in containers",
         Suite("nightly docker", options="--dist worksteal"),
         "compose drivers engine",
-        minutes_max=60,
     ),
     Part(
         "more-alone",

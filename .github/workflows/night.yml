@@ -19,7 +19,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: .github/in-debian .ci/night
+      - run: .github/in-debian timeout 5h .ci/night
         timeout-minutes: 350 # leaves time to keep the logs
       - name: Show the summary
         if: always()

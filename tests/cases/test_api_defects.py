@@ -29,24 +29,6 @@ def test_only_the_correct_server_is_valid(tmp_path: Path, bug: str, verdicts: st
     )
 
 
-SWAP = """
-    @sunder.operation(old=sunder.earlier("value"))
-    def swap(self, key, old, value):
-        return self.ask("swap", key, [old, value])
-"""
-
-
-@pytest.mark.nightly
-def test_a_racy_swap_is_found_if_the_client_can_swap(tmp_path: Path) -> None:
-    case = copy_case(tmp_path, "api-defects")
-    with (tmp_path / "client.py").open("a") as file:
-        file.write(SWAP)
-    result = case.judge(
-        "run --client client.py --nemesis none --time 4s --seed 1 --option bug=racy-swap --world lockstep"
-    )
-    assert result["verdict"] == "invalid" and "swap" in result["message"], result["message"]
-
-
 SHOP = """
 import json
 

@@ -1,6 +1,7 @@
 """Every scene runs in the simulator. Real nodes are expensive, so the marker `also_in` chooses their scenes."""
 
 import pytest
+from worlds import WORLDS
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -9,4 +10,5 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def is_chosen(scene: pytest.Item) -> bool:
     worlds = {world for mark in scene.iter_markers("also_in") for world in mark.args}
+    assert worlds <= {*WORLDS}, scene.nodeid
     return scene.callspec.params["stage"] in {"sim", *worlds}

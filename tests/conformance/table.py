@@ -43,6 +43,10 @@ class Scene(NamedTuple):
     proves: tuple[str, ...]
     worlds: tuple[str, ...]
 
+    @property
+    def message(self) -> str:
+        return self.name.removeprefix("test_").replace("_", " ")
+
 
 def scenes() -> list[Scene]:
     found: list[Scene] = []

@@ -71,7 +71,7 @@ async def read(c: Cluster, node: str, key: str) -> set[bytes]:
     return set((await c.ask(node, "GET", f"/kv/b/{key}")).values)
 
 
-@pytest.mark.also_in("lockstep")
+@pytest.mark.also_in("lockstep", "ssh")
 @pytest.mark.proves("impair", "restore-links")
 @everywhere
 async def test_a_slow_link_delays_only_one_direction(c: Cluster) -> None:

@@ -63,7 +63,7 @@ def test_judging_loads_no_world_no_runner_no_command_line_and_no_yaml() -> None:
     loaded = subprocess.run([sys.executable, "-c", judge], capture_output=True, text=True, check=True)
     modules = set(loaded.stdout.split())
     assert "sunder.harness.judging.histories" in modules
-    needless = ("cli", "config.settings", "run.runner", "run.plugins", "systems", "worlds")
+    needless = ("cli", "config.settings", "core.runner", "config.plugins", "databases", "worlds")
     assert modules.isdisjoint({"asyncio", "click", "numpy", "yaml", "sunder.nemeses", "sunder.store"})
     assert modules.isdisjoint(f"sunder.harness.{name}" for name in needless)
 

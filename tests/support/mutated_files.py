@@ -29,16 +29,14 @@ from random import Random
 from typing import Any
 
 import msgspec
+from commands import TESTS
+from saved_runs import schedule_text
 
-TESTS = Path(__file__).resolve().parents[1]
-
-from saved_runs import schedule_text  # noqa: E402  the path above leads to it
-
-from sunder.harness.cli.main import call  # noqa: E402
-from sunder.harness.judging import run_files  # noqa: E402
-from sunder.harness.reproduce import capsule  # noqa: E402
-from sunder.harness.results import environment  # noqa: E402
-from sunder.history import compiled  # noqa: E402
+from sunder.harness.cli.main import call
+from sunder.harness.judging import run_files
+from sunder.harness.reproduce import capsule
+from sunder.harness.results import environment
+from sunder.history import compiled
 
 SECONDS_MAX = 10.0
 BYTES_MAX = 2_000_000_000

@@ -1,4 +1,4 @@
-"""Runs the same tests in every world, because the effect of a fault must not depend on the world."""
+"""Runs the same tests in several worlds, because the effect of a fault must not depend on the world."""
 
 from __future__ import annotations
 
@@ -149,7 +149,7 @@ def stage(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 
 @pytest.fixture
 def play(request: pytest.FixtureRequest, stage: Stage) -> Play:
-    """Runs a scene in every world. Fails if a fault in the test's marker `proves` had no effect, according to the world's evidence."""
+    """Runs a scene in each of its worlds. Fails if a fault in the test's marker `proves` had no effect, according to the world's evidence."""
 
     def play(scene: Scene) -> None:
         cluster = stage(scene)

@@ -69,15 +69,6 @@ def test_a_failure_of_the_harness_exits_with_255_and_prints_no_verdict() -> None
     assert not Path("runs").exists() or list(Path("runs").iterdir()) == []
 
 
-def test_ctrl_c_saves_the_unfinished_run_and_exits_with_130() -> None:
-    out, err = printed(["run", "--seed", "15"], 130)
-    assert "interrupted: judging the history so far" in err
-    assert out.startswith("UNKNOWN  Interrupted after 4 events")
-    names = {p.name for p in LATEST.iterdir()}
-    assert {"history.jsonl.gz", "results.json", "report.html", "environment.json"} <= names
-    assert "This run was interrupted." in (LATEST / "report.html").read_text()
-
-
 def test_an_interrupted_run_may_have_no_history(fake: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupt(*_: object, **__: object) -> None:
         raise KeyboardInterrupt

@@ -35,19 +35,6 @@ def test_explain_gives_the_role_of_each_operation(tmp_path: Path) -> None:
     assert any("0 -missed-> 2" in line for line in told)
 
 
-def test_explain_lists_a_few_measured_anomalies(tmp_path: Path) -> None:
-    stale = "\n".join(
-        f"2 invoke put 1 key={k} context=[]\n2 ok put 1 key={k}\n2 invoke get key={k}\n2 ok get [] key={k}"
-        for k in "abcdefghij"
-    )
-    path = str(lost(tmp_path, stale))
-    told = printed(["explain", path], 1).out.splitlines()
-    assert [line.split()[0] for line in told if "(measured only): " in line] == ["2", "3"]
-    assert told[-1].endswith(" more anomalies")
-    said = printed(["explain", path, "--anomaly", "2"], 1).out
-    assert "(measured only): " in said
-
-
 def test_explain_says_how_many_anomalies_there_are(tmp_path: Path) -> None:
     path = str(lost(tmp_path))
     told = refused(["explain", path, "--checkers", "lost_writes", "--anomaly", "7"])

@@ -1,4 +1,7 @@
-"""Child processes end with their parent, even after SIGKILL, and `sunder reap` removes what is left."""
+"""Child processes end with their parent, even after SIGKILL, and `sunder reap` removes what is left.
+
+Each run in containers ends all orphans of the machine, so the tests that watch one run `alone`.
+"""
 
 from __future__ import annotations
 
@@ -81,7 +84,8 @@ def started_by(label: str) -> list[int]:
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.docker
+@pytest.mark.alone
 def test_a_run_of_a_planted_bug_ends_when_its_command_is_killed(room: Path) -> None:
     command = ["run", "--plant", "no-dots", "--time", "10m", "--seed", "1", "--runs", str(room / "runs")]
     with subprocess.Popen(
@@ -96,7 +100,8 @@ def test_a_run_of_a_planted_bug_ends_when_its_command_is_killed(room: Path) -> N
     assert scratch.remove_orphans() == [left]
 
 
-@pytest.mark.slow
+@pytest.mark.docker
+@pytest.mark.alone
 def test_workers_end_when_their_campaign_is_killed(room: Path) -> None:
     (room / "campaign.yaml").write_text("{defaults: {time: 10m}, seeds: 4, workers: 2}")
     with subprocess.Popen(
@@ -118,6 +123,8 @@ def test_workers_end_when_their_campaign_is_killed(room: Path) -> None:
     assert list(room.glob("sunder-*")) == []
 
 
+@pytest.mark.docker
+@pytest.mark.alone
 def test_orphans_that_did_not_notice_the_death_of_their_parent_are_ended(room: Path) -> None:
     program = "import os, subprocess, sys; from sunder.harness.common.processes import child_environment\n"
     program += "print(subprocess.Popen(['sleep', '60'], env=child_environment(os.environ), stdout=2).pid)"

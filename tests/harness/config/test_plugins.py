@@ -190,3 +190,13 @@ def test_an_installed_package_need_not_be_named(tmp_path: Path) -> None:
     path = os.pathsep.join([str(ROOT), str(tmp_path)])
     done = sunder("run", "--list", into=tmp_path, PYTHONPATH=path)
     assert "own-workload" in done.stdout, done.stderr
+
+
+@pytest.mark.nightly
+def test_reading_a_run_never_loads_a_plugin_that_its_folder_names(tmp_path: Path) -> None:
+    written("workload", tmp_path)
+    sunder("run", "--plugin", "own_workload.py", "--workload", "own-workload", *QUICK, into=tmp_path)
+    (tmp_path / "own_workload.py").write_text("raise SystemExit('run!')")
+    done = sunder("check", "runs/latest", into=tmp_path)
+    assert "run!" not in done.stderr
+    assert "the workload own-workload is unknown" in done.stderr

@@ -120,7 +120,7 @@ class Client(sunder.Client):
     @sunder.always
     def one_name(self):
         """All nodes agree on the first value."""
-        return {{"first": "n1"}}
+        return {{"first": self.http.host}}
 
     @sunder.sometimes
     def impossible(self):
@@ -262,3 +262,11 @@ def test_a_wrong_custom_fault_is_reported(tmp_path: Path, code: str, problem: st
     file = tmp_path / f"wrong_{abs(hash(code))}.py"
     file.write_text(f"import sunder\n\n{code}\n")
     assert problem in refused(["run", "--plugin", str(file)])
+
+
+@pytest.mark.nightly
+def test_nodes_that_contradict_each_other_break_a_property(client: Path) -> None:
+    result = sunder.run(
+        client=str(client), world="lockstep", rate=20, nodes=2, nemesis="none", time="1s", seed=1
+    )
+    assert [(each.kind, each.key) for each in properties(result).anomalies] == [("contradiction", "one_name")]

@@ -27,6 +27,8 @@ def hit(fault: str, nodes: str, at_s: int, for_s: int) -> dict[str, str]:
 COMES_BACK = {"at": "3s", "fault": "leave", "node": "n2", "for": "10s"}
 """n2 leaves the cluster, and joins it again with an empty disk. If it does not, the verdict is unknown."""
 
+RESTARTS_TOO = {"faults": [hit("kill", "n3", 2, 1), COMES_BACK | {"at": "35s"}], "time": "55s"}
+
 ONE_BY_ONE = [hit("partition", "n1", 2, 4), hit("kill", "n2", 8, 4), hit("pause", "n3", 14, 4)]
 """Two nodes are always healthy, and have time to elect a leader."""
 
@@ -51,10 +53,10 @@ def run(system: str, settings: dict[str, Any]) -> Result:
 VALID = {
     "etcd": {"workload": "set", "faults": ONE_BY_ONE, "time": "20s"},
     "nats": {"faults": [COMES_BACK]},
-    "rabbitmq": {"faults": [COMES_BACK]},
-    "cassandra": {"faults": [COMES_BACK], "rate": 20},
+    "rabbitmq": RESTARTS_TOO,
+    "cassandra": RESTARTS_TOO | {"rate": 20},
     "zookeeper": {"faults": [hit("kill", "leader", 1, 3), COMES_BACK | {"at": "12s"}], "time": "30s"},
-    "kafka": {"faults": [COMES_BACK]},
+    "kafka": RESTARTS_TOO,
     "patroni": {"faults": [COMES_BACK | {"at": "10s", "for": "40s"}], "time": "60s"},  # a failover takes 20 s
     "dynamodb": CLOUD | {"workload": "append"},
     "bigtable": CLOUD | {"workload": "counter"},

@@ -1,4 +1,4 @@
-"""In lockstep, a seed gives the same history, logs, system calls and data, for each database that has nodes."""
+"""In lockstep, a seed gives the same history, logs, system calls and data."""
 
 from pathlib import Path
 
@@ -25,7 +25,7 @@ HEAVY = {"nodes": 2, "faults": BRIEF}
 
 CLUSTERS = {
     "rabbitmq": HEAVY,
-    "etcd": LIGHT,
+    "etcd": LIGHT | {"workload": "watch"},
     "galera": HEAVY,
     "nats": LIGHT,
     "redis": LIGHT,

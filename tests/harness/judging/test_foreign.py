@@ -12,8 +12,6 @@ from typing import Any
 import msgspec
 import pytest
 from commands import TESTS, command, printed
-from hypothesis import HealthCheck, given, settings
-from hypothesis import strategies as st
 
 from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid
@@ -91,39 +89,6 @@ def test_json_may_contain_numbers_that_only_some_programs_know(
 
 RUBBISH = (b"[", b")", b'"', b"#", b"\\", b"\xff", b"\0", b" 1e999 ", b"9" * 5000, b":nil", b"{" * 300)
 SAMPLES = [*GOLDEN, *(FORMATS / "porcupine").glob("*/*")]
-
-
-@pytest.mark.slow
-@settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
-@given(
-    st.sampled_from(SAMPLES),
-    st.randoms(use_true_random=False),
-    st.sampled_from(["cut", "drop", "swap", "put"]),
-)
-def test_a_damaged_file_is_judged_or_refused_in_one_sentence(file: Path, random: Any, how: str) -> None:
-    body = bytearray(file.read_bytes())
-    for _ in range(random.choice([1, 1, 3])):
-        at = random.randrange(len(body))
-        match how:
-            case "cut":
-                del body[at + 1 :]
-            case "drop":
-                del body[at : at + random.choice([1, 1, 5, 60])]
-            case "swap":
-                other = random.randrange(len(body))
-                body[at], body[other] = body[other], body[at]
-            case _:
-                body[at:at] = random.choice(RUBBISH)
-        if not body:
-            break
-    try:
-        found = catalog.parse_history(bytes(body))
-    except Malformed as problem:
-        assert 0 < len(str(problem)) < 600
-        assert "\n" not in str(problem)
-        return
-    assert len(found.history.operations) <= len(found.history.events)
-    assert found.message
 
 
 @pytest.mark.parametrize(

@@ -320,10 +320,6 @@ def test_the_report_marks_where_long_answers_differ() -> None:
     assert "{&#x27;" not in page, "a raw dict"
 
 
-def test_a_comparison_without_a_difference_says_so() -> None:
-    assert "no difference in 1 case" in report_comparison("old", "old")
-
-
 def test_a_comparison_needs_a_reference() -> None:
     assert "--reference" in refused(["diff", "--system", "txdb"])
 

@@ -182,3 +182,23 @@ def test_a_capsule_has_the_small_files_for_the_nodes_and_names_the_others(calm: 
     client = sources.open_source(Path("a.sunder")) / "client"
     copies = {str(file.relative_to(client)) for file in client.rglob("*.txt")}
     assert copies == {"mine.py.txt", "server.py.txt", "conf/db.toml.txt"}
+
+
+@pytest.mark.nightly
+def test_a_capsule_contains_the_users_client_but_does_not_run_it(tmp_path: Path) -> None:
+    def sunder(*words: str, at: Path) -> str:
+        done = python("-P", "-m", "sunder", *words, at=at)
+        return done.stdout + done.stderr
+
+    (colleague := tmp_path / "colleague").mkdir()
+    sunder("new", "workload", "mine", at=tmp_path)
+    plugin = ("--plugin", "mine.py")
+    sunder("run", *plugin, "--workload", "mine", "--time", "1s", "--nemesis", "none", at=tmp_path)
+    sunder("capsule", "runs/latest", "-o", "colleague/a.sunder", at=tmp_path)
+    refused = sunder("replay", "a.sunder", at=colleague)
+    [copy] = colleague.rglob("mine.py.txt")
+    assert f"needs the code in {copy.relative_to(colleague)}: read it, save it as mine.py" in " ".join(
+        refused.split()
+    )
+    copy.rename(colleague / "mine.py")
+    assert "REPRODUCED  byte for byte" in sunder("replay", "a.sunder", *plugin, at=colleague)

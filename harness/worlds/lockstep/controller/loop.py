@@ -20,7 +20,7 @@ _ppoll = ctypes.CDLL(None).ppoll
 
 
 class Loop(asyncio.SelectorEventLoop):
-    """Makes tasks and futures from classes in Python, which `number_objects` can change."""
+    """Makes tasks and futures from classes in Python, which `hide_addresses` can change."""
 
     def __init__(self) -> None:
         super().__init__(_Selector())

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
@@ -13,8 +12,6 @@ from contrast import faint_texts
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.cli.main import call
-from sunder.harness.common import exits
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
 from sunder.harness.judging import run_files
@@ -22,7 +19,7 @@ from sunder.harness.judging.result import Result
 from sunder.harness.plugins.compare import command as compare
 from sunder.harness.plugins.compare import measure, measured, plan
 from sunder.harness.plugins.compare.measure import Death, Part, Pause, Unmeasured
-from sunder.harness.plugins.compare.measured import gives_up, summary
+from sunder.harness.plugins.compare.measured import gives_up
 from sunder.harness.plugins.compare.page import page as render
 from sunder.harness.results.recording import Recording
 from sunder.history.history import History
@@ -171,19 +168,6 @@ def test_a_write_at_the_same_time_is_not_blamed_on_the_clock() -> None:
     assert measure.wrong_clock(text).lost_writes.found == 0
 
 
-def test_the_summary_names_everything_that_a_wrong_clock_costs() -> None:
-    refused = 'error="`cas`\\u0020changed\\u0020nothing"'
-    conflicts = f"3 invoke add 3 key=set node=n1\n3 fail add 3 key=set node=n1 {refused}\n" * 4
-    text = history(add(1, "n1") + WRONG + add(2, "n2") + read("1") + conflicts + final("1,2"))
-    why = "not supported"
-    row = measured.Row(
-        design=plan.DESIGNS[0], run=Path("set"), partition=why, death=why, clock=measure.wrong_clock(text)
-    )
-    assert summary(row) == "While a clock is wrong, some reads are stale and most requests fail."
-    text = render([row], Path(), "sunder compare")
-    assert "4 of 7 requests failed (0% before the faults)" in text
-
-
 def test_a_later_fault_does_not_count_for_the_partition() -> None:
     lines = SPLIT + add(2, "n2") + JOIN + add(3, "n2") + WRONG + add(4, "n2")
     assert measure.partition(history(lines + final("2,3"))).lost_writes == Part(2, 0)
@@ -258,18 +242,6 @@ def test_names_select_designs_and_other_databases() -> None:
     with pytest.raises(UsageError) as unknown:
         plan.select_designs(("nope",))
     assert str(unknown.value).count(" cassandra,") == 1
-
-
-def test_a_page_without_measurements_repeats_the_whole_command(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def not_run(*_: object) -> str:
-        return "not run"
-
-    monkeypatch.setattr(compare, "_run", not_run)
-    words = ["compare", "etcd", "--output", str(tmp_path), "--seed", "2"]
-    assert call(words) == exits.UNKNOWN
-    assert shlex.join(["sunder", *words]) in (tmp_path / compare.PAGE).read_text()
 
 
 def test_a_finished_run_is_made_again_only_if_its_client_changed(

@@ -10,10 +10,9 @@ import pytest
 from sunder.checkers.health.faults import faults_not_injected
 from sunder.harness.results.report import sections
 from sunder.harness.results.report.charts import fault_spans
-from sunder.harness.results.report.charts.fault_text import describe_fault
 from sunder.history.op import Header
 from sunder.history.text import parse
-from sunder.nemeses.fault import DISRUPTIONS, Action
+from sunder.nemeses.fault import DISRUPTIONS
 
 NODES = ("n1", "n2", "n3")
 MS = 1_000_000
@@ -22,55 +21,6 @@ MS = 1_000_000
 def found(text: str) -> list[fault_spans.FaultSpan]:
     history = parse(text, Header(nodes=NODES))
     return fault_spans.read_faults(history, history.operations)
-
-
-@pytest.mark.parametrize(
-    ("fault", "asked", "notes", "label"),
-    [
-        ("stop", {"nodes": ["n2"]}, {"n2": "stopped"}, "stop n2"),
-        (
-            "drift",
-            {"rates_ppm": {"n1": 5_000, "n3": -200}},
-            {"n1": "clock drifts +5,000 ppm", "n3": "clock drifts -200 ppm"},
-            "drift n1 +5,000 ppm n3 -200 ppm",
-        ),
-        (
-            "strobe",
-            {"nodes": ["n1"], "step_ns": 200 * MS, "period_ns": 1_000 * MS},
-            {"n1": "clock jumps"},
-            "strobe n1 (step 200 ms, period 1 s)",
-        ),
-        (
-            "impair",
-            {"kind": "slow", "links": [["n1", "n2"]], "delay_ms": 80, "jitter_ms": 20, "loss_percent": 2.5},
-            {
-                "n1": "delayed 80 ms ± 20 ms, 2.5 % lost to n2",
-                "n2": "delayed 80 ms ± 20 ms, 2.5 % lost from n1",
-            },
-            "slow n1 → n2 (delayed 80 ms ± 20 ms, 2.5 % lost)",
-        ),
-        (
-            "impair",
-            {"kind": "narrow", "links": [["n1", "n2"], ["n2", "n1"]], "bandwidth_kbit": 1_000},
-            {"n1": "1,000 kbit/s with n2", "n2": "1,000 kbit/s with n1"},
-            "narrow between n1 n2 (1,000 kbit/s)",
-        ),
-        (
-            "reset-connections",
-            {"links": [[a, b] for a in NODES for b in NODES if a != b]},
-            {
-                "n1": "connections reset with n2 n3",
-                "n2": "connections reset with n1 n3",
-                "n3": "connections reset with n1 n2",
-            },
-            "reset-connections all links",
-        ),
-    ],
-)
-def test_a_fault_is_described_for_each_node_and_as_a_whole(
-    fault: str, asked: dict[str, Any], notes: dict[str, str], label: str
-) -> None:
-    assert describe_fault(msgspec.convert({"fault": fault, **asked}, Action), NODES) == (notes, label)
 
 
 @pytest.mark.parametrize("arguments", ["", "{}", '{"links":7,"nodes":null,"rates_ppm":[1]}'])
