@@ -59,6 +59,11 @@ def test_unanswered_writes_are_not_lost_and_prove_nothing() -> None:
     assert not any(v.valid is Valid.INVALID for v in verdicts.values())
 
 
+def test_a_history_with_only_failures_is_unknown() -> None:
+    verdicts = judged(e for i in range(50) for e in put(i % 3, i, kind="fail"))
+    assert {v.valid for v in verdicts.values()} == {Valid.UNKNOWN}
+
+
 def test_nothing_is_lost_without_a_final_read() -> None:
     verdict = judged([*put(0, 1), *put(0, 2, 1)])["lost_writes"]
     assert verdict.valid is Valid.UNKNOWN

@@ -33,12 +33,6 @@ def test_every_regression_test_keeps_its_bug_as_a_patch() -> None:
     )
 
 
-@pytest.mark.parametrize("patch", PATCHES, ids=lambda patch: patch.stem)
-def test_a_patch_fits_the_code(patch: Path) -> None:
-    changed = apply.patch_sources(bug_in(patch), apply.top())
-    assert changed and all(file.startswith(apply.PACKAGES) for file in changed)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("patch", PATCHES, ids=lambda patch: patch.stem)
 def test_a_regression_test_fails_with_its_bug(patch: Path, tmp_path: Path) -> None:

@@ -149,7 +149,7 @@ def stage(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 
 @pytest.fixture
 def play(request: pytest.FixtureRequest, stage: Stage) -> Play:
-    """Runs a scene in each of its worlds. Fails if a fault in the test's marker `proves` had no effect, according to the world's evidence."""
+    """Runs a scene in each of its worlds. Fails if a fault in the test's marker `proves` had no effect."""
 
     def play(scene: Scene) -> None:
         cluster = stage(scene)

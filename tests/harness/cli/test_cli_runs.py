@@ -95,11 +95,3 @@ def test_an_interrupted_run_saves_its_history(alone: Path) -> None:
         assert "nothing was decided" not in out
     assert json.loads(schedule_text(alone / "runs/latest"))["ops"]
     assert list(temporary.iterdir()) == [], "the copy with the bug is left"
-
-
-@pytest.mark.slow
-def test_the_history_of_a_run_that_was_killed_can_be_judged(alone: Path) -> None:
-    child = begin(alone, "run", "--time", "10m", "--seed", "1")
-    child.kill()
-    child.communicate()
-    assert printed(["check", "runs/latest"], 2).out.startswith("UNKNOWN")

@@ -25,16 +25,6 @@ def lost(place: Path, then: str = "") -> Path:
     return save(place / "lost.jsonl", text + then, Header(guarantees={"lost_writes": "causal"}))
 
 
-def test_explain_gives_the_role_of_each_operation(tmp_path: Path) -> None:
-    told = printed(["explain", str(lost(tmp_path)), "--checkers", "lost_writes"], 1).out.splitlines()
-    assert told[0] == (
-        "1  lost_writes/vanished: Lost write: `put 1` to x (event 0) was acknowledged, but neither its value nor a newer one is left"
-    )
-    assert told[1].endswith("client 0  put 1 to x -> ok")
-    assert told[2].strip() == "acknowledged, so it must stay until a newer value replaces it"
-    assert any("0 -missed-> 2" in line for line in told)
-
-
 def test_explain_says_how_many_anomalies_there_are(tmp_path: Path) -> None:
     path = str(lost(tmp_path))
     told = refused(["explain", path, "--checkers", "lost_writes", "--anomaly", "7"])

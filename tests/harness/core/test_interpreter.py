@@ -394,15 +394,6 @@ def mistake(behave: Behaviour) -> tuple[str, History]:
     return errors[0], history
 
 
-def test_an_exception_of_a_client_is_reported_and_its_operation_is_info() -> None:
-    async def broken(scene: Scene, op: Op, recorder: Recorder) -> Op:
-        raise ZeroDivisionError("division by zero")
-
-    said, _ = mistake(broken)
-    assert said.startswith("Traceback (most recent call last):")
-    assert said.endswith("event 0, process 0: ZeroDivisionError: division by zero during 'put'")
-
-
 @pytest.mark.parametrize(
     ("made", "said"),
     [

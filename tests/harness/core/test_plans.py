@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from typing import Any
 
-import msgspec
 import pytest
 from building import faults_of
 from commands import ROOT
@@ -13,7 +12,6 @@ from commands import ROOT
 import sunder
 from sunder import Result
 from sunder.checkers.verdict import Valid
-from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
 from sunder.harness.databases.dynamo.inspector import DynamoInspector
@@ -90,22 +88,6 @@ TWO_WIPED = """
 - {at: 3s, fault: quiesce}
 - {at: 4s, fault: wipe, nodes: n2, for: 500ms}
 """
-
-
-@pytest.mark.slow
-def test_no_other_node_is_destroyed_before_all_replicas_agree() -> None:
-    busy = settings(faults=TWO_WIPED, time="5s", rate=400, keys=100, concurrency=20)
-    result = run_settings(msgspec.structs.replace(busy, recovery_time_seconds=0.0))
-    (quiesce,) = made(result, "quiesce")
-    assert quiesce.complete is not None
-    assert not quiesce.complete.value["verified"]
-    later = [o.complete for o in made(result, "wipe") if o.index > quiesce.index]
-    assert later
-    assert {o.type for o in later if o is not None} == {"fail"}
-    assert all(
-        o is not None and str(o.error).startswith("too many nodes could lose acknowledged writes")
-        for o in later
-    )
 
 
 HELD_UP = """

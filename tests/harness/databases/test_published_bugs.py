@@ -66,8 +66,4 @@ def test_a_command_of_the_page_ends_as_the_page_says(command: str, code: int, tm
         )
         if ended.returncode not in (exits.VALID, exits.UNKNOWN) or not attempts_left:
             break
-    if ended.returncode == exits.USAGE and re.search(
-        "No module named|needs the Python package", ended.stderr
-    ):
-        pytest.skip(ended.stderr)
     assert ended.returncode == code, ended.stdout + ended.stderr
