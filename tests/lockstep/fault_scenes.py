@@ -217,7 +217,11 @@ def a_timer_file_follows_a_jump_of_the_wall_clock(ask):
 
 @scene
 def a_sleep_ends_when_the_wall_clock_jumps_past_its_end(ask):
-    threading.Timer(1, ask, ["set_clock"], {"node": "a", "deviation": {"offset_ns": 10**12}}).start()
+    def jump():
+        ask("set_clock", node="a", deviation={"offset_ns": 10**12})
+        time.sleep(5)  # the end of a thread would wake the sleeper too
+
+    threading.Timer(1, jump).start()
     due = struct.pack("qq", int(time.time()) + 100, 0)
     return time_call(ctypes.CDLL(None).clock_nanosleep, time.CLOCK_REALTIME, 1, due, None)
 

@@ -1,16 +1,12 @@
 """Random histories of runs in windows, and the comparison of their two verdicts: in windows, and at once.
 
-    python tests/support/window_histories.py [COUNT]
-
 A small database answers the operations. Sometimes it loses a write, answers from an old state, or invents a value. Auditors
 come on time, early, late, twice or never, and some clients use a window long after it has retired.
 """
 
 from __future__ import annotations
 
-import sys
-import tempfile
-from collections import Counter, defaultdict
+from collections import defaultdict
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -164,17 +160,3 @@ def compare(seed: int, folder: Path) -> tuple[str, str, str]:
     [in_windows] = (each for each in judge_windows(path).decision.checks if each.checker == checker)
     [at_once] = running.check_all(read_journal(path), [checker], witnesses=False)
     return checker, in_windows.valid, at_once.valid
-
-
-def main(count: int = 5_000) -> int:
-    with tempfile.TemporaryDirectory() as folder:
-        outcomes = {seed: compare(seed, Path(folder)) for seed in range(count)}
-    for (checker, in_windows, at_once), times in sorted(Counter(outcomes.values()).items()):
-        print(f"{checker:16} in windows {in_windows:8} at once {at_once:8} {times:6,}")
-    differing = [seed for seed, (_, in_windows, at_once) in outcomes.items() if in_windows != at_once]
-    print(f"{count - len(differing):,} of {count:,} agree", *differing[:20])
-    return bool(differing)
-
-
-if __name__ == "__main__":
-    sys.exit(main(*map(int, sys.argv[1:])))

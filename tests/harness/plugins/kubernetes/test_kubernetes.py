@@ -118,7 +118,10 @@ def ask(world: NodesWorld, node: str, text: str) -> int:
 def write_client(folder: Path) -> None:
     (folder / "client.py").write_text(
         f"import sys; sys.path.append({str(TESTS / 'support')!r})\nimport foreign_image\n"
-        f"class Own(foreign_image.Client): port = {PORT}\n"
+        "class Own(foreign_image.Client):\n"
+        "    values = {}  # the server has only one register, and sunder refuses a client that confuses keys\n"
+        "    def read(self, key): super().read(key); return self.values.get(key)\n"
+        "    def write(self, key, value): super().write(key, value); self.values[key] = value\n"
     )
 
 

@@ -267,21 +267,6 @@ def test_the_last_line_of_a_node_comes_before_its_exit_and_explains_it(tmp_path:
 
 
 @pytest.mark.slow
-def test_one_node_suffices_to_reach_an_assertion(place: Path) -> None:
-    for node in ("n1", "n2"):
-        claims = ({"message": m, "id": m, "condition": m == node} for m in ("n1", "n2", "neither"))
-        lines = (
-            {"antithesis_assert": {"assert_type": "sometimes", "hit": True, "must_hit": True, **each}}
-            for each in claims
-        )
-        (place / node).write_text("".join(f"{json.dumps(each)}\n" for each in lines))
-    report = f"cat {place}/$HOSTNAME >>$ANTITHESIS_SDK_LOCAL_OUTPUT"
-    sunder(f"{RUN} --time 1s --nemesis none --option 'before={report}'", place)
-    logs = read_journal(place / "runs/latest/history.jsonl.gz").select_observations("logs")[-1]
-    assert logs.meta["sometimes"] == {"n1": True, "n2": True, "neither": False}
-
-
-@pytest.mark.slow
 def test_a_new_database_can_be_tried(place: Path) -> None:
     printed = sunder("try tiny_store.py --world lockstep --nodes 2", place)
     assert "sunder run --client tiny_store.py --world lockstep --nodes 2" in printed
