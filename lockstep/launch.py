@@ -43,6 +43,8 @@ def find_wrong_system() -> str:
     """Says what this machine is if lockstep cannot run on such a one. Otherwise, returns ""."""
     if (sys.platform, platform.machine()) != ("linux", "x86_64"):
         return f"{platform.system()} on {platform.machine()}"
+    if not Path("/proc/self").exists():
+        return "Linux without /proc"
     release = tuple(int(each) for each in platform.release().replace("-", ".").split(".")[:2])
     return f"Linux {platform.release()}" if release < KERNEL_MIN else ""
 
