@@ -125,7 +125,7 @@ def read_run(path: Path) -> SavedRun:
     content = _content(folder / run_files.SETTINGS, dict[str, Any])
     settings = configuration.read_saved_settings(content, source=str(folder / run_files.SETTINGS))
     # Save replays in the same directory as the run, unless the run was moved.
-    if Path(runs := str(content.get("runs"))).resolve() == folder.resolve().parent.parent:
+    if os.path.isdir(runs := str(content.get("runs"))) and folder.resolve().parent.parent.samefile(runs):
         settings = msgspec.structs.replace(settings, runs=runs)
     result = _read_result(folder / run_files.RESULTS) if (folder / run_files.RESULTS).is_file() else None
     environment: dict[str, Any] = {}

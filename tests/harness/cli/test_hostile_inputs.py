@@ -227,3 +227,8 @@ def test_every_command_that_judges_a_file_has_limits(command: str, tmp_path: Pat
     (tmp_path / "hard.edn").write_text("\n".join([*asked, *reads]))
     with at_most(60):
         assert call([command, "--time", "1s", "--memory", "1GB", str(tmp_path / "hard.edn")]) in (0, 2)
+
+
+def test_saved_settings_may_name_a_folder_that_cannot_exist(workdir: Path) -> None:
+    (folder := one(workdir / "runs", 1)).joinpath("settings.json").write_text('{"runs": "a\\u0000"}')
+    assert command(["capsule", str(folder)])[0] == 0
