@@ -316,7 +316,7 @@ def test_a_nightly_campaign_that_lists_its_faults_has_new_seeds_each_night(
 def test_a_program_gets_set_up_maintenance_and_varied_settings(file: Path) -> None:
     file.write_text(PROJECT + EVERYTHING)
     commit()
-    assert "repeat   sunder run --option size=small --seed 8\n" in sunder(
+    assert "repeat   sunder run --option size=small --seed 8 --date " in sunder(
         "run --vary all --seed 8 --verbose", file.parent
     )
     run = file.parent / "runs/latest"
