@@ -391,7 +391,7 @@ def count_breakpoints(pid: str) -> int:
 @pytest.mark.docker
 @pytest.mark.usefixtures("images")
 def test_no_breakpoint_and_no_tracer_stay_after_the_harness_was_killed() -> None:
-    paths = environment(PYTHONPATH=f"{ROOT}:{ROOT / 'tests'}")
+    paths = environment(PYTHONPATH=f"{ROOT}:{ROOT / 'tests/support'}")
     with subprocess.Popen(
         [sys.executable, "-c", ARMS], env=paths, stdout=subprocess.PIPE, text=True
     ) as harness:
