@@ -272,7 +272,7 @@ def test_a_project_keeps_its_addresses_and_its_files_do_not_change(
 def client_file(folder: Path) -> Path:
     file = folder / "client.py"
     file.write_text(
-        f"import sys\nsys.path.insert(0, {str(ROOT / 'tests')!r})\n"
+        f"import sys\nsys.path.insert(0, {str(ROOT / 'tests/support')!r})\n"
         "import foreign_image\nclass Client(foreign_image.Client): pass\n"
     )
     return file
