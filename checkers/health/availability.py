@@ -15,7 +15,7 @@ from typing import Any, cast
 
 from sunder.checkers.guarantees import LoadGuarantee, guarantee_of
 from sunder.checkers.health import errors, failover, recovery
-from sunder.checkers.health.faults import explain_lateness, family_of, find_injection
+from sunder.checkers.health.faults import evidence, explain_lateness, family_of, find_injection
 from sunder.checkers.health.formation import list_standbys
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.scope import Scope
@@ -102,7 +102,7 @@ class Availability(Checker):
         late, why = _list_late(absent, silent), _explain_failed_start(history, absent)
         scope = Scope.of_answers(history).counting(load.ok, "operations")
         proofs = [_prove_load(history, load, scope), _prove_readable(load, late, why)]
-        anomalies, evidence = load.find_unavailable(why), load.summarize(absent)
+        anomalies, figures = load.find_unavailable(why), load.summarize(absent)
         not_judged = [
             *_list_unjudged(history, absent, [node for node in silent if node not in late]),
             *failover.list_untested_states(history),
@@ -110,13 +110,13 @@ class Availability(Checker):
         if history.header.keeps_books:
             ledger = errors.Ledger(history)
             proofs.append(ledger.prove(scope))
-            evidence |= {"failed": ledger.sum_accounts(), "errors": ledger.list_frequent()}
+            figures |= {"failed": ledger.sum_accounts(), "errors": ledger.list_frequent()}
             anomalies = (
                 anomalies
                 or recovery.find_lasting_failures(history)
                 or [*failover.find_missed_failovers(history)]
             )
-        return conclude(history, self, anomalies, evidence=evidence, not_judged=not_judged, proofs=proofs)
+        return conclude(history, self, anomalies, evidence=figures, not_judged=not_judged, proofs=proofs)
 
 
 class _Load:
@@ -248,6 +248,7 @@ def _explain_little_load(history: History, load: _Load) -> Proof | None:
     )
     if (early := _ended_early(history)) or suspicious:
         return mark_unmet("load", early or by_chance or suspicious)
+    by_chance = by_chance or _overwrote_losses(history)
     return mark_untested("load", by_chance) if by_chance else None
 
 
@@ -410,9 +411,7 @@ def _read_too_late(history: History) -> str:
     """Says that the client's own `load` overwrote all registers after the faults of one family, before it read them."""
     if "put" not in guarantee_of(history, Availability.name, LoadGuarantee).operations:
         return ""
-    done = [op for op in history.client if op.type == "ok" and op.f in ("get", "cas", "put", "delete")]
-    if all(op.f != "get" for op in done):  # the workload has no registers
-        return ""
+    done = _list_register_operations(history)
     heal, faults = history.phases.get("heal", NEVER), defaultdict[str, list[Operation]](list)
     for op in history.nemesis:
         if op.type == "ok" and not op.invoke.meta.get("heal"):
@@ -428,6 +427,23 @@ def _read_too_late(history: History) -> str:
                 "lost writes: let `load` choose more reads"
             )
     return ""
+
+
+def _overwrote_losses(history: History) -> str:
+    """Says that power losses dropped unsynced data, but clients overwrote all registers before they read one."""
+    losses = [op for op in history.nemesis if op.f == "power-loss" and evidence(op).get("fired")]
+    done = _list_register_operations(history) if losses and not history.is_excerpt else []
+    first_put = next((op.index for op in done if op.f == "put"), NEVER)
+    places = [bisect_left(done, op.end, key=attrgetter("index")) for op in losses if op.index > first_put]
+    if not places or any(_reads_back(done[:at], done[at:]) for at in places):
+        return ""
+    return "after each power loss, clients overwrote the keys before they read them, which hides lost writes: use more --keys"
+
+
+def _list_register_operations(history: History) -> list[Operation]:
+    """Returns those that succeeded, or none if the workload has no registers."""
+    done = [op for op in history.client if op.type == "ok" and op.f in ("get", "cas", "put", "delete")]
+    return done if any(op.f == "get" for op in done) else []
 
 
 def _reads_back(before: list[Operation], after: list[Operation]) -> bool:
