@@ -19,6 +19,7 @@ Sources: Biswas and Enea, "On the Complexity of Checking Transactional Consisten
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from contextvars import copy_context
 from typing import Any, NamedTuple, cast
 
 import numpy as np
@@ -44,6 +45,9 @@ TRIED_MAX = 500_000
 transactions, but at least TRIES_MIN. The option `--time` raises this limit."""
 
 TRIES_MIN = 20
+
+REFUTED_SHARE = 0.02
+"""The share of these tries that other levels get once the guarantee is refuted. They cannot change the verdict."""
 
 DEPTH_MAX = 100
 """The maximum depth of the search: the number of assumptions about the order of writes that it combines."""
@@ -119,7 +123,10 @@ def impossible(
             if len(contradictory):
                 left, some = contradictory, uses.within(contradictory, group)
         known_proofs: list[Any] = [np.searchsorted(left, p) for p in proofs.values() if among(p, left).all()]
-        found = decide(some, RULES[level], timed=timed, fast=fast, proofs=known_proofs)
+        context = copy_context()
+        if guaranteed in known or guaranteed in proofs:
+            context.run(patience.set, patience.get() * REFUTED_SHARE)
+        found = context.run(decide, some, RULES[level], timed=timed, fast=fast, proofs=known_proofs)
         if found.possible is None:
             unknown.append(level)
         elif found.possible:

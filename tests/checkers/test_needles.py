@@ -6,11 +6,13 @@ from functools import cache
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from test_golden import FILES, VERDICTS, told
 from two_paths import kernels_judge_every_history
 
+import sunder
 from sunder.checkers.running import run_checker
 from sunder.checkers.transactions import arbitration
 from sunder.history.history import History
@@ -100,3 +102,11 @@ def test_harmless_transactions_do_not_change_the_verdict(file: Path, monkeypatch
         verdict = run_checker("transactions", history)
     assert verdict.valid is VERDICTS[file.stem.partition("-")[0]], verdict
     assert {a.kind for a in verdict.anomalies} == {kind for kind, *_ in expected.get("anomalies", [])}
+
+
+@pytest.mark.slow
+def test_the_search_is_short_once_the_guarantee_is_refuted(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The history comes from a Redis that never synced. A weaker level of it is very hard to decide."""
+    monkeypatch.setattr(arbitration, "_try_orders", tries := Mock(wraps=vars(arbitration)["_try_orders"]))
+    assert sunder.check(Path(__file__).with_name("lost-commits.jsonl.gz")).verdict == "invalid"
+    assert 50 < tries.call_count < 500
