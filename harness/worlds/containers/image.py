@@ -73,7 +73,7 @@ def build_node_image(base: str | None = None, progress: Progress = lambda _line:
     `base` is the name of a local image. Raises UsageError if it does not exist.
 
     By default, the base is the local copy of python:3-slim. If there is none, mmdebstrap creates a Debian base, which needs
-    root. If that is impossible, python:3-slim is pulled.
+    root, but only once. If that is impossible, python:3-slim is pulled.
     """
     with open_engine(BUILD_S) as client:
         chosen = _base(client, base, progress)
@@ -181,6 +181,8 @@ def _base(client: Engine, base: str | None, progress: Progress) -> str:
         return base or PULLED_BASE
     if os.geteuid() == 0 and shutil.which("mmdebstrap") is not None:
         return _bootstrap(client, progress)
+    if made_by_root := client.images.list(f"{BASE}:*-{_base_version()}"):
+        return made_by_root[0].tags[0]
     progress(f"pulling {PULLED_BASE}")
     try:
         client.images.pull(PULLED_BASE)
@@ -192,13 +194,17 @@ def _base(client: Engine, base: str | None, progress: Progress) -> str:
     return PULLED_BASE
 
 
+def _base_version() -> str:
+    return _hash(BASE_PACKAGES)[:8]
+
+
 def _bootstrap(client: Engine, progress: Progress) -> str:
     """Creates a Debian base image from this system's apt sources, and returns its tag."""
     apt = Path("/etc/apt")
     sources = [apt / "sources.list", *sorted((apt / "sources.list.d").glob("*"))]
     sources = [path for path in sources if path.suffix in (".list", ".sources") and path.is_file()]
     suite = platform.freedesktop_os_release().get("VERSION_CODENAME", "debian")
-    tag = f"{BASE}:{suite}-{_hash(BASE_PACKAGES)[:8]}"
+    tag = f"{BASE}:{suite}-{_base_version()}"
     if _exists(client, tag):
         return tag
     with scratch.folder("bootstrap") as folder:

@@ -26,8 +26,9 @@ def test_the_reason_of_a_failed_download_is_reported(tmp_path: Path, monkeypatch
 
 
 @pytest.mark.docker
-def test_the_packages_of_a_system_are_installed_once() -> None:
+def test_the_packages_of_a_system_are_installed_once(monkeypatch: pytest.MonkeyPatch) -> None:
     tag, said = node_image(), list[str]()
+    monkeypatch.setattr("os.geteuid", lambda: 1000)  # every user can use what root has built
     assert image.build_node_image(progress=said.append) == tag and said.pop() == f"{tag} is ready"
     with docker_engine() as client:
         assert image.with_packages(client, (), said.append) == tag
