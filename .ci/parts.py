@@ -131,8 +131,7 @@ NIGHT = (
         Suite(
             "nightly docker",
             "tests/harness/databases/test_published_bugs.py",
-            "--dist worksteal",
-            prefix='SUNDER_RELEASES="$CI_CACHE/releases"',
+            "--dist worksteal -rP",
         ),
         "drivers engine releases",
     ),
@@ -140,7 +139,7 @@ NIGHT = (
         "databases",
         "the known answers of the shipped databases",
         Suite("nightly docker", "tests/harness/databases", "-n 0"),
-        "drivers engine",
+        "drivers engine minio",
     ),
     Part(
         "more-containers",

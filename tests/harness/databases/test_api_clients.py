@@ -1,6 +1,10 @@
 """The shipped clients for common APIs get the right verdicts from real servers."""
 
+import os
+from pathlib import Path
+
 import pytest
+from commands import python
 from containers import node_image
 
 import sunder
@@ -8,6 +12,8 @@ from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.plugins.api.drawing import draw_serial_case
 from sunder.harness.plugins.api.signatures import find_signatures
+
+SHORT = {"workload": "api", "world": "docker", "nemesis": "none", "time": "5s", "seed": 1}
 
 
 @pytest.mark.slow
@@ -40,18 +46,35 @@ def test_operations_come_from_botocore_s_description() -> None:
 @pytest.mark.docker
 @pytest.mark.parametrize(("system", "nodes", "rate"), [("etcd", 3, 30), ("redis", 1, 100)])
 def test_no_case_of_a_real_database_is_an_anomaly(system: str, nodes: int, rate: int) -> None:
-    if system == "etcd":
-        pytest.importorskip("grpc")
     node_image()
-    said = {
-        "system": system,
-        "workload": "api",
-        "nodes": nodes,
-        "nemesis": "none",
-        "time": "5s",
-        "rate": rate,
-        "seed": 1,
-    }
-    result = run_settings(resolve(said))
+    result = run_settings(resolve(SHORT | {"system": system, "nodes": nodes, "rate": rate}))
     # The run is too short for all pairs.
     assert {each.name for each in result.obligations if each.status != "met"} <= {"pairs"}, result.message
+
+
+MINIO = """
+import sunder.databases
+from sunder.harness.plugins.api.signatures import find_signatures
+
+class Client(sunder.databases.S3LockApi): ...
+
+for name in {each.name for each in find_signatures(Client)} - {"put_object", "get_object", "delete_object"}:
+    setattr(Client, name, None)  # all operations would take minutes
+
+class Minio(sunder.Database):
+    packages, port = ("ca-certificates",), 9000
+    def command(self, node, nodes):
+        return f"MINIO_ROOT_USER=sunder MINIO_ROOT_PASSWORD=sunder-secret exec minio server {self.data}/s3"
+"""
+
+
+@pytest.mark.nightly
+@pytest.mark.docker
+@pytest.mark.skipif("SUNDER_RELEASES" not in os.environ, reason="`.ci/night databases` installs MinIO")
+def test_a_real_object_store_is_valid(tmp_path: Path) -> None:
+    (tmp_path / "store.py").write_text(MINIO)
+    words = (
+        "-m sunder run --client store.py --world docker --nodes 1 --nemesis none --time 5s --rate 20 --seed 1"
+    )
+    done = python(*words.split(), f"--option=release={os.environ['SUNDER_RELEASES']}/minio", at=tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr

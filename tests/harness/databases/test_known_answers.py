@@ -98,6 +98,7 @@ def test_a_member_of_etcd_leaves_and_joins_again() -> None:
     """Until etcd #21966 is fixed, a member that leaves may panic."""
     ended = run("etcd", {"faults": [COMES_BACK]})
     assert ended.verdict is Valid.VALID or "IsLocalMemberLearner" in ended.message, ended.message
+    assert {each.partition("/")[0] for each in ended.fingerprints} <= {"crashes", "logs"}, ended.message
 
 
 @pytest.mark.ssh

@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import os
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
-from commands import ROOT, environment
+from commands import ROOT, python
 from containers import node_image
 
 from sunder.harness.common import exits
@@ -59,11 +57,9 @@ def test_a_command_of_the_page_ends_as_the_page_says(command: str, code: int, tm
     for file in EXAMPLES.iterdir():
         (tmp_path / file.name).symlink_to(file)
     node_image()
-    run = [sys.executable, "-m", *command.split(), "--seed", "1"]
-    for attempts_left in reversed(range(ATTEMPTS if code == exits.INVALID else 1)):
-        ended = subprocess.run(
-            run, cwd=tmp_path, env=environment(), capture_output=True, text=True, check=False
-        )
-        if ended.returncode not in (exits.VALID, exits.UNKNOWN) or not attempts_left:
+    for attempt in range(ATTEMPTS if code == exits.INVALID else 1):
+        ended = python("-m", *command.split(), "--seed", "1", at=tmp_path)
+        print(f"attempt {attempt + 1}: exit code {ended.returncode}")
+        if ended.returncode not in (exits.VALID, exits.UNKNOWN):
             break
     assert ended.returncode == code, ended.stdout + ended.stderr

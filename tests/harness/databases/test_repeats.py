@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 import sunder
+from sunder.checkers.health.faults import evidence
 from sunder.harness.cli.commands.first_difference import compare
 from sunder.harness.config.build import build_test
 from sunder.harness.config.configuration import resolve
@@ -49,6 +50,6 @@ def test_a_database_repeats(system: str, tmp_path: Path, monkeypatch: pytest.Mon
     first = run("")
     assert first.verdict is not sunder.Valid.HARNESS_ERROR, first.message
     assert sum(op.type == "ok" for op in first.history.client) >= 10, first.message
-    assert {"pause", "partition"} <= {op.f for op in first.history.nemesis}, first.message
+    assert {"pause", "partition"} <= {op.f for op in first.history.nemesis if evidence(op).get("verified")}
     again = run("x" * 77)
     assert digest(again) == digest(first), "\n".join(compare(first.folder / TRACE, again.folder / TRACE))

@@ -9,12 +9,11 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from commands import ROOT, environment
+from commands import ROOT, environment, python
 
 from sunder.harness.common import exits
 
@@ -58,19 +57,8 @@ def test_a_primary_that_is_cut_off_loses_commits_only_without_synchronous_replic
     if synchronous:
         [patch] = commands("kubectl patch")
         subprocess.run(patch, shell=True, env=cluster, check=True)
-    command = (
-        commands("sunder run")[synchronous]
-        .replace("NAME", "sunder")
-        .replace("sunder run", "-m sunder run", 1)
-    )
-    ended = subprocess.run(
-        [sys.executable, *command.split(), "--seed", "1", "--verbose"],
-        cwd=tmp_path,
-        env=cluster,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    command = commands("sunder run")[synchronous].replace("NAME", "sunder")
+    ended = python("-m", *command.split(), "--seed", "1", "--verbose", at=tmp_path, **cluster)
     assert ended.returncode == code, ended.stdout + ended.stderr
     assert ("lost commit" in ended.stdout) is not synchronous
     log = (tmp_path / "runs/latest/nodes/operator.log").read_text()

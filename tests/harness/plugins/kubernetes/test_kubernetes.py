@@ -40,6 +40,7 @@ CONTEXT = os.environ.get("KUBERNETES_TEST_CONTEXT", "")
 NAME = "sunder-test"
 NODES = tuple(f"{NAME}-{number}" for number in range(3))
 HOUR_S = 3600
+PAUSE = "- {at: 0.5s, fault: pause, nodes: all, for: 0.5s}"
 
 # The configuration of a test cluster may turn off the check of its certificate.
 pytestmark = pytest.mark.filterwarnings("ignore::urllib3.exceptions.InsecureRequestWarning")
@@ -123,6 +124,16 @@ def write_client(folder: Path) -> None:
         "    def read(self, key): super().read(key); return self.values.get(key)\n"
         "    def write(self, key, value): super().write(key, value); self.values[key] = value\n"
     )
+
+
+def grant_role(manifest: Path) -> str:
+    """Returns the path of a kubeconfig that has only the rights which `sunder role` prints."""
+    call, kubectl = partial(subprocess.check_output, shell=True, text=True), f"kubectl --context {CONTEXT}"
+    call(f"{kubectl} apply -f -", input=printed(["role", f"--manifest={manifest}"]).out)
+    config = yaml.safe_load(call(f"{kubectl} config view --minify --flatten"))
+    config["users"][0]["user"] = {"token": call(f"{kubectl} create token sunder")}
+    (file := manifest.with_name("kubeconfig")).write_text(yaml.safe_dump(config))
+    return str(file)
 
 
 def left(cluster: Cluster) -> list[str]:
@@ -253,18 +264,19 @@ def test_a_database_from_a_manifest_is_removed_after_the_run_and_after_kill_9(tm
     }
     settings = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "created"}}
     (tmp_path / "created.yaml").write_text(yaml.safe_dump_all([settings, stateful_set]))
+    role = {"KUBECONFIG": grant_role(tmp_path / "created.yaml")}
     write_client(tmp_path)
     with (tmp_path / "client.py").open("a") as client:
         client.write("from sunder.harness.plugins.kubernetes import objects\nobjects.KEPT_S = 15\n")
     words = f"-m sunder run --client client.py --kubernetes app=created --manifest created.yaml --context {CONTEXT}"
-    command = [*words.split(), "--checkers", "crashes", "--nemesis", "none", "--time"]
-    with subprocess.Popen([sys.executable, *command, "60s"], cwd=tmp_path, env=environment()) as running:
+    command = [*words.split(), "--checkers", "crashes", "--faults", PAUSE, "--time"]
+    with subprocess.Popen([sys.executable, *command, "60s"], cwd=tmp_path, env=environment(**role)) as run:
         history = tmp_path / "runs/latest/history.jsonl.gz"
         wait_for(lambda: history.exists() and b'"ok"' in read_text(history), 100)
-        running.send_signal(signal.SIGKILL)
+        run.send_signal(signal.SIGKILL)
     # The next run waits until Kubernetes has removed the objects of the killed one.
-    ended = python(*command, "2s", at=tmp_path)
-    assert ended.returncode == exits.VALID, ended.stderr
+    ended = python(*command, "2s", at=tmp_path, **role)
+    assert ended.returncode == exits.VALID, ended.stdout + ended.stderr
     found = open_cluster(CONTEXT, "")
     assert found.ask("read_namespaced_stateful_set", "created", found.namespace, api="AppsV1Api") is None
     assert found.ask("read_namespaced_config_map", "created", found.namespace) is None
