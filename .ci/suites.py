@@ -17,8 +17,9 @@ import sys
 import tomllib
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from fnmatch import fnmatchcase
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -195,7 +196,8 @@ def main() -> int:
         "--cpu-max", type=float, default=120, metavar="SECONDS", help="for one test in lockstep"
     )
     options = parser.parse_intermixed_args()
-    compared = [compare(suite, options) for suite in options.suites]
+    with ThreadPoolExecutor(os.cpu_count()) as pool:
+        compared = list(pool.map(partial(compare, options=options), options.suites))
     outcomes = sum((each for each, _ in compared), Counter[str]())
     unexpected = sum(each for _, each in compared)
     if not outcomes:

@@ -8,6 +8,7 @@ import zipfile
 from pathlib import Path
 
 import pytest
+from commands import python
 from unpublished import HUNT, needs_hunt, traces, traces_in
 
 from sunder.store import versions
@@ -49,6 +50,10 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
+def run_installed(words: str, built: Path) -> subprocess.CompletedProcess[str]:
+    return python("-P", "-m", "sunder", *words.split(), at=built, PYTHONPATH=str(built / "installed"))
+
+
 @pytest.mark.slow
 @needs_hunt
 def test_only_the_hunt_describes_unreported_bugs() -> None:
@@ -80,14 +85,7 @@ def test_the_packages_are_complete_and_hold_no_unreported_bug(built: Path) -> No
     assert modules <= {
         str(f.relative_to(built / "installed/sunder")) for f in built.glob("installed/sunder/**/*.py")
     }
-    done = subprocess.run(
-        [sys.executable, "-P", "-m", "sunder", "run", "--time", "1s", "--nemesis", "none"],
-        cwd=built,
-        env={"PYTHONPATH": str(built / "installed")},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    done = run_installed("run --time 1s --nemesis none", built)
     assert done.stdout.startswith("VALID"), done.stderr
     named = {
         page
@@ -99,12 +97,5 @@ def test_the_packages_are_complete_and_hold_no_unreported_bug(built: Path) -> No
     for page in named:
         assert list(built.glob(f"installed/sunder/docs/*/{page}.md")), f"`sunder docs {page}` fails"
     assert (built / "installed/sunder/examples/bugs/postgres.py").is_file()
-    shown = subprocess.run(
-        [sys.executable, "-P", "-m", "sunder", "docs", "ssh"],
-        cwd=built,
-        env={"PYTHONPATH": str(built / "installed")},
-        capture_output=True,
-        text=True,
-        check=True,
-    )
+    shown = run_installed("docs ssh", built)
     assert shown.stdout == (TOP / "docs" / "guides" / "ssh.md").read_text("utf-8")

@@ -19,8 +19,9 @@ def test_the_commands_work(tmp_path: Path) -> None:
         EXAMPLE, tmp_path / "sunder/examples/go-store", ignore=shutil.ignore_patterns("bin", "runs")
     )
     author = {f"GIT_{role}_{field}": "bea" for role in ("AUTHOR", "COMMITTER") for field in ("NAME", "EMAIL")}
-    # One minute is too short for every kind of fault, so the campaign may be unknown.
-    short = TUTORIAL.read_text().replace("--budget 10m", "--budget 1m --workers 1 || [ $? = 2 ]")
+    two_jobs = "sed -i 's/budget: 2h/seeds: 2/' sunder.yaml && sunder campaign"
+    short = TUTORIAL.read_text().replace("sunder campaign --budget 10m", two_jobs)
+    short = short.replace("--before HEAD~1", "--before HEAD~1 --times 6 --variations 3")
     (page := tmp_path / TUTORIAL.name).write_text(short)
     play(page, tmp_path / "sunder", XDG_STATE_HOME=str(tmp_path), **author)
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
+from commands import python
 from node_processes import NodeProcesses, free_ports
 
 from sunder.store.__main__ import load
@@ -16,13 +15,7 @@ from sunder.store.config import Config
 
 
 def python_m_store(*arguments: str) -> tuple[int, str, str]:
-    done = subprocess.run(
-        [sys.executable, "-m", "sunder.store", *arguments],
-        capture_output=True,
-        text=True,
-        timeout=300,
-        check=False,
-    )
+    done = python("-m", "sunder.store", *arguments, at=Path.cwd())
     return done.returncode, done.stdout, done.stderr
 
 

@@ -1,4 +1,4 @@
-"""Tests complete runs in the simulator, started as users start them. Some are interrupted or killed."""
+"""Tests complete runs in the simulator, started as users start them. Some are interrupted."""
 
 from __future__ import annotations
 

@@ -87,10 +87,6 @@ def test_json_may_contain_numbers_that_only_some_programs_know(
     assert "Phantom value" in judged["message"]
 
 
-RUBBISH = (b"[", b")", b'"', b"#", b"\\", b"\xff", b"\0", b" 1e999 ", b"9" * 5000, b":nil", b"{" * 300)
-SAMPLES = [*GOLDEN, *(FORMATS / "porcupine").glob("*/*")]
-
-
 @pytest.mark.parametrize(
     ("body", "complaint"),
     [
