@@ -40,7 +40,6 @@ CONTEXT = os.environ.get("KUBERNETES_TEST_CONTEXT", "")
 NAME = "sunder-test"
 NODES = tuple(f"{NAME}-{number}" for number in range(3))
 HOUR_S = 3600
-PAUSE = "- {at: 0.5s, fault: pause, nodes: all, for: 0.5s}"
 
 # The configuration of a test cluster may turn off the check of its certificate.
 pytestmark = pytest.mark.filterwarnings("ignore::urllib3.exceptions.InsecureRequestWarning")
@@ -269,7 +268,7 @@ def test_a_database_from_a_manifest_is_removed_after_the_run_and_after_kill_9(tm
     with (tmp_path / "client.py").open("a") as client:
         client.write("from sunder.harness.plugins.kubernetes import objects\nobjects.KEPT_S = 15\n")
     words = f"-m sunder run --client client.py --kubernetes app=created --manifest created.yaml --context {CONTEXT}"
-    command = [*words.split(), "--checkers", "crashes", "--faults", PAUSE, "--time"]
+    command = [*words.split(), "--checkers", "crashes", "--nemesis", "none", "--time"]
     with subprocess.Popen([sys.executable, *command, "60s"], cwd=tmp_path, env=environment(**role)) as run:
         history = tmp_path / "runs/latest/history.jsonl.gz"
         wait_for(lambda: history.exists() and b'"ok"' in read_text(history), 100)
