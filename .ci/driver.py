@@ -28,8 +28,17 @@ from parts import ROOT, TIERS, Part
 CLEAN_UP_SECONDS = 30
 """How long an interrupted command may take to remove its containers."""
 
-GIVE_WAY = "renice -n 8 $$ >/dev/null; echo 8 2>/dev/null >/proc/self/autogroup; "
-"""Lowers the priority of a shell and its session, because real nodes must answer in time."""
+GIVE_WAY = """
+renice -n 8 $$ >/dev/null
+group=/sys/fs/cgroup/cpu/sunder-ci
+[ -w $(dirname $group)/cpu.shares ] && mkdir -p $group && echo 512 >$group/cpu.shares && echo $$ >$group/tasks ||
+  echo 8 2>/dev/null >/proc/self/autogroup
+"""
+"""Lowers the priority of a shell and its children, because real nodes must answer in time.
+
+Linux gives each new session as much CPU as all containers together, and lockstep starts many sessions. A control group
+of version 1 holds them all. Without one, only the shell's own session gives way.
+"""
 
 PROGRESS = re.compile(r"(?m)^(tests/\S+::.*|.* PASSED .*)\n")
 """Matches the lines of a log that only say which test runs."""
