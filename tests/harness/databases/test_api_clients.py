@@ -70,11 +70,11 @@ class Minio(sunder.Database):
 
 @pytest.mark.nightly
 @pytest.mark.docker
-@pytest.mark.skipif("SUNDER_RELEASES" not in os.environ, reason="`.ci/night databases` installs MinIO")
+@pytest.mark.skipif("CI_RELEASES" not in os.environ, reason="`.ci/night databases` installs MinIO")
 def test_a_real_object_store_is_valid(tmp_path: Path) -> None:
     (tmp_path / "store.py").write_text(MINIO)
     words = (
         "-m sunder run --client store.py --world docker --nodes 1 --nemesis none --time 5s --rate 20 --seed 1"
     )
-    done = python(*words.split(), f"--option=release={os.environ['SUNDER_RELEASES']}/minio", at=tmp_path)
+    done = python(*words.split(), f"--option=release={os.environ['CI_RELEASES']}/minio", at=tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr

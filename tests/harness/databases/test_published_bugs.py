@@ -1,6 +1,6 @@
 """The commands of docs/guides/bugs.md find published bugs in real releases, and are valid where the bug is fixed or avoided.
 
-`.ci/night published-bugs` installs the releases and runs these tests. The variable SUNDER_RELEASES names the folder that contains
+`.ci/night published-bugs` installs the releases and runs these tests. The variable CI_RELEASES names the folder that contains
 the releases, under the names that the page uses.
 """
 
@@ -49,10 +49,10 @@ def test_each_row_has_a_link_and_two_commands_with_files_that_exist() -> None:
     ],
 )
 def test_a_command_of_the_page_ends_as_the_page_says(command: str, code: int, tmp_path: Path) -> None:
-    releases = Path(os.environ.get("SUNDER_RELEASES", "."))
+    releases = Path(os.environ.get("CI_RELEASES", "."))
     for name in re.findall(r"release=([\w.-]+)", command):
         if not (releases / name).is_dir():
-            pytest.skip(f"{releases} has no {name}: see docs/guides/bugs.md, and set SUNDER_RELEASES")
+            pytest.skip(f"{releases} has no {name}: see docs/guides/bugs.md, and set CI_RELEASES")
         (tmp_path / name).symlink_to((releases / name).resolve())
     for file in EXAMPLES.iterdir():
         (tmp_path / file.name).symlink_to(file)
