@@ -67,7 +67,8 @@ def sunder(words: str, at: Path, code: int) -> str:
 @pytest.mark.slow
 def test_neither_scratch_files_nor_those_of_the_first_start_spoil_a_run(tmp_path: Path) -> None:
     write_store(tmp_path, at_start=FIRST_FILE, at_request=SCRATCH)
-    assert "disk     file system linux, synced after the cluster formed\n" in sunder(RUN, tmp_path, 0)
+    said = sunder(RUN.replace("--keys 2", "--keys 12"), tmp_path, 0)  # so that clients read some back
+    assert "disk     file system linux, synced after the cluster formed\n" in said
 
 
 @pytest.mark.nightly
