@@ -15,7 +15,7 @@ from typing import Any, cast
 
 from sunder.checkers.guarantees import LoadGuarantee, guarantee_of
 from sunder.checkers.health import errors, failover, recovery
-from sunder.checkers.health.faults import evidence, explain_lateness, family_of, find_injection
+from sunder.checkers.health.faults import evidence, explain_lateness, family_of, find_injection, seen_after
 from sunder.checkers.health.formation import list_standbys
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.scope import Scope
@@ -408,36 +408,50 @@ def _unchosen(history: History) -> str:
 
 
 def _read_too_late(history: History) -> str:
-    """Says that the client's own `load` overwrote all registers after the faults of one family, before it read them."""
+    """Says that the client's own `load` reads so rarely that it hides what the faults of one family have lost."""
     if "put" not in guarantee_of(history, Availability.name, LoadGuarantee).operations:
         return ""
-    done = _list_register_operations(history)
-    heal, faults = history.phases.get("heal", NEVER), defaultdict[str, list[Operation]](list)
-    for op in history.nemesis:
-        if op.type == "ok" and not op.invoke.meta.get("heal"):
-            faults[family_of(op)].append(op)
-    for family, own in faults.items():
-        places = [bisect_left(done, fault.end, key=lambda op: op.index) for fault in own]
-        soon = [op.f for at in places for op in done[at : at + AFTER_FAULT] if op.index < heal]
-        reads = soon.count("get") + soon.count("cas")
-        is_rare = len(soon) >= ASKED_MIN and reads < len(soon) * READ_SHARE_MIN
-        if is_rare and not any(_reads_back(done[:at], done[at:]) for at in places):
-            return (
-                f"after each fault of the family {family}, clients overwrote the keys before they read them, which hides "
-                "lost writes: let `load` choose more reads"
-            )
+    for family, soon in _find_overwritten(history, history.nemesis).items():
+        if len(soon) >= ASKED_MIN and soon.count("get") + soon.count("cas") < len(soon) * READ_SHARE_MIN:
+            return f"{_OVERWRITTEN.format(family)}: let `load` choose more reads"
     return ""
 
 
 def _overwrote_losses(history: History) -> str:
-    """Says that power losses dropped unsynced data, but clients overwrote all registers before they read one."""
-    losses = [op for op in history.nemesis if op.f == "power-loss" and evidence(op).get("fired")]
-    done = _list_register_operations(history) if losses and not history.is_excerpt else []
+    """Says that faults have destroyed what was not on disk, but that by chance no client has looked at the result."""
+    losses = [] if history.is_excerpt else [op for op in history.nemesis if _tests_durability(history, op)]
+    families = _find_overwritten(history, losses)
+    return next((f"{_OVERWRITTEN.format(family)}: use more --keys" for family in families), "")
+
+
+_OVERWRITTEN = "after the faults of the family {}, clients overwrote the keys before they read them, which hides lost writes"
+
+
+def _tests_durability(history: History, fault: Operation) -> bool:
+    """Whether a fault has dropped unsynced data, or has ended all nodes that clients use."""
+    if fault.f == "power-loss" and evidence(fault).get("fired"):
+        return True
+    serving = set(history.header.serving)
+    return fault.f in ("kill", "stop", "power-loss") and bool(serving) and serving <= seen_after(fault).keys()
+
+
+def _find_overwritten(history: History, faults: Iterable[Operation]) -> dict[str, list[str]]:
+    """Returns the families in which no fault was followed by a read of what a register held before that fault.
+
+    Each has the kinds of the operations that succeeded soon after its faults (see AFTER_FAULT).
+    """
+    injected = [op for op in faults if op.type == "ok" and not op.invoke.meta.get("heal")]
+    done = _list_register_operations(history) if injected else []
     first_put = next((op.index for op in done if op.f == "put"), NEVER)
-    places = [bisect_left(done, op.end, key=attrgetter("index")) for op in losses if op.index > first_put]
-    if not places or any(_reads_back(done[:at], done[at:]) for at in places):
-        return ""
-    return "after each power loss, clients overwrote the keys before they read them, which hides lost writes: use more --keys"
+    heal, places = history.phases.get("heal", NEVER), defaultdict[str, list[int]](list)
+    for fault in injected:
+        if fault.index > first_put:
+            places[family_of(fault)].append(bisect_left(done, fault.end, key=attrgetter("index")))
+    return {
+        family: [op.f for at in own for op in done[at : at + AFTER_FAULT] if op.index < heal]
+        for family, own in places.items()
+        if not any(_reads_back(done[:at], done[at:]) for at in own)
+    }
 
 
 def _list_register_operations(history: History) -> list[Operation]:

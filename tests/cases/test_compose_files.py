@@ -26,7 +26,7 @@ RUN = "run --compose compose.yaml --seed 1 --rate 15 --concurrency 3 --keys 3 --
 
 def judge(case: Case, world: str, faults: str, seconds: int = 6, **variables: str) -> dict[str, Any]:
     line = f"{RUN} --client client.py --world {world} --time {seconds}s --faults '[{faults}]'"
-    return case.judge(line, **variables)
+    return case.judge(line.replace("--keys 3", "--keys 16") if "nodes: all" in faults else line, **variables)
 
 
 def change(case: Case, service: str, **settings: Any) -> None:
