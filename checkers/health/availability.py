@@ -432,7 +432,8 @@ def _tests_durability(history: History, fault: Operation) -> bool:
     if fault.f == "power-loss" and evidence(fault).get("fired"):
         return True
     serving = set(history.header.serving)
-    return fault.f in ("kill", "stop", "power-loss") and bool(serving) and serving <= seen_after(fault).keys()
+    ends_nodes = fault.f in ("kill", "stop", "power-loss", "new-address")
+    return ends_nodes and bool(serving) and serving <= seen_after(fault).keys()
 
 
 def _find_overwritten(history: History, faults: Iterable[Operation]) -> dict[str, list[str]]:
@@ -446,7 +447,7 @@ def _find_overwritten(history: History, faults: Iterable[Operation]) -> dict[str
     heal, places = history.phases.get("heal", NEVER), defaultdict[str, list[int]](list)
     for fault in injected:
         if fault.index > first_put:
-            places[family_of(fault)].append(bisect_left(done, fault.end, key=attrgetter("index")))
+            places[family_of(fault)].append(bisect_left(done, fault.end, key=attrgetter("end")))
     return {
         family: [op.f for at in own for op in done[at : at + AFTER_FAULT] if op.index < heal]
         for family, own in places.items()
@@ -455,9 +456,12 @@ def _find_overwritten(history: History, faults: Iterable[Operation]) -> dict[str
 
 
 def _list_register_operations(history: History) -> list[Operation]:
-    """Returns those that succeeded, or none if the workload has no registers."""
+    """Returns those that succeeded, or none if the workload has no registers.
+
+    They are in the order of their answers, because a driver may retry a read until others have overwritten its key.
+    """
     done = [op for op in history.client if op.type == "ok" and op.f in ("get", "cas", "put", "delete")]
-    return done if any(op.f == "get" for op in done) else []
+    return sorted(done, key=attrgetter("end")) if any(op.f == "get" for op in done) else []
 
 
 def _reads_back(before: list[Operation], after: list[Operation]) -> bool:
