@@ -42,7 +42,7 @@ INSTALL = (
 
 FIRST = """\
 import os, subprocess
-subprocess.run(["ssh-keygen", "-A"], check=True, stdout=subprocess.DEVNULL)
+subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "/etc/ssh/ssh_host_ed25519_key"], check=True)
 os.makedirs("/run/sshd", exist_ok=True)
 subprocess.Popen(["/usr/sbin/sshd", "-D", "-e", "-o", "PasswordAuthentication=no"])
 while True:
@@ -78,8 +78,8 @@ class Hosts:
         )
         for index in range(count):
             self._make(image, network, str(subnet[2 + index]))
-        for container in self.containers:
-            self._learn(container)
+        for container, address in zip(self.containers, self.addresses, strict=True):
+            self._learn(container, address)
 
     def written(self, count: int = COUNT, **more: object) -> Path:
         """Writes a hosts file with this many hosts."""
@@ -124,7 +124,7 @@ class Hosts:
         self.containers.append(self.client.containers.get(made["Id"]))
         self.addresses.append(address)
 
-    def _learn(self, container: Any) -> None:
+    def _learn(self, container: Any, address: str) -> None:
         """Installs the key, and reads the host's own key."""
         public = self.key.with_suffix(".pub").read_bytes()
         packed = io.BytesIO()
@@ -134,11 +134,11 @@ class Hosts:
                 entry.size, entry.mode, entry.uid, entry.gid = len(public), 0o600, user, user
                 tar.addfile(entry, io.BytesIO(public))
         container.put_archive("/", packed.getvalue())
-        wait = "for look in $(seq 200); do ss -tln | grep -q :22 && break; sleep 0.05; done; cat /etc/ssh/*_ed25519_key.pub"
-        said = container.exec_run(["bash", "-c", wait]).output.decode()
-        address = self.addresses[self.containers.index(container)]
+        wait = "until ss -tln | grep -q ':22 '; do sleep 0.05; done; cat /etc/ssh/*_ed25519_key.pub"
+        status, said = container.exec_run(["timeout", "120", "bash", "-c", wait])
+        assert status == 0, f"sshd did not start on {address}: {said}"
         with self.known_hosts.open("a") as file:
-            file.write(f"{address} {' '.join(said.split()[-3:-1])}\n")
+            file.write(f"{address} {' '.join(said.decode().split()[-3:-1])}\n")
 
 
 def host_image(client: Engine, base: str) -> str:
