@@ -9,8 +9,12 @@ QUICK = " -kernel net_ticktime 4"  # notice a partition after 4 s instead of a m
 
 
 class MirroredRabbitMQ(rabbitmq.Rabbitmq):
+    # Only mirrored queues need autoheal. It restarts nodes, and one of them may hang.
+    partitions = sunder.option("cluster_partition_handling", "autoheal", "ignore")
+
     def files(self, node, nodes):
-        return {name: text.replace("ignore", "autoheal") for name, text in super().files(node, nodes).items()}
+        usual = super().files(node, nodes)
+        return {name: text.replace("ignore", self.partitions) for name, text in usual.items()}
 
     def environment(self, node, nodes):
         usual = super().environment(node, nodes)

@@ -20,6 +20,7 @@ PAGE = ROOT / "docs/guides/bugs.md"
 EXAMPLES = ROOT / "examples/bugs"
 ATTEMPTS = 5
 """Some bugs do not show in every run, as the page says. A run that must be valid gets only one attempt."""
+OUTAGE = "INVALID  availability"  # each bug of the page is worse, so such a run has not shown it
 ROWS = [
     line.strip("| ").split(" | ")
     for line in PAGE.read_text("utf-8").splitlines()
@@ -29,8 +30,7 @@ ROWS = [
 
 def test_each_row_has_a_link_and_two_commands_with_files_that_exist() -> None:
     assert len(ROWS) >= 12
-    for row in ROWS:
-        _release, bug, invalid, valid, _shown = row
+    for _release, bug, invalid, valid, _shown in ROWS:
         assert re.search(r"\]\(https://\S+\)$", bug), bug
         for command in (invalid, valid):
             assert all((EXAMPLES / file).is_file() for file in re.findall(r"[\w-]+\.(?:py|yaml)", command)), (
@@ -60,6 +60,6 @@ def test_a_command_of_the_page_ends_as_the_page_says(command: str, code: int, tm
     for attempt in range(ATTEMPTS if code == exits.INVALID else 1):
         ended = python("-m", *command.split(), "--seed", "1", at=tmp_path)
         print(f"attempt {attempt + 1}: exit code {ended.returncode}")
-        if ended.returncode not in (exits.VALID, exits.UNKNOWN):
+        if ended.returncode not in (exits.VALID, exits.UNKNOWN) and OUTAGE not in ended.stdout:
             break
-    assert ended.returncode == code, ended.stdout + ended.stderr
+    assert ended.returncode == code and OUTAGE not in ended.stdout, ended.stdout + ended.stderr
