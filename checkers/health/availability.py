@@ -431,6 +431,8 @@ def _tests_durability(history: History, fault: Operation) -> bool:
     """Whether a fault has dropped unsynced data, or has ended all nodes that clients use."""
     if fault.f == "power-loss" and evidence(fault).get("fired"):
         return True
+    if history.header.simulated:  # checkers inspect the replicas there, so they do not depend on reads
+        return False
     serving = set(history.header.serving)
     ends_nodes = fault.f in ("kill", "stop", "power-loss", "new-address")
     return ends_nodes and bool(serving) and serving <= seen_after(fault).keys()

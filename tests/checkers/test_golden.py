@@ -38,11 +38,9 @@ def told(text: str) -> dict[str, Any]:
 
 def read_golden(file: Path) -> History:
     expected = told(text := file.read_text())
-    header = Header(
-        guarantees=expected.get("guarantees", {}),
-        families=tuple(expected.get("families", ())),
-        nodes=tuple(expected.get("nodes", ())),
-    )
+    families, nodes = (tuple(expected.get(name, ())) for name in ("families", "nodes"))
+    world, guarantees = expected.get("world", "sim"), expected.get("guarantees", {})
+    header = Header(world=world, guarantees=guarantees, families=families, nodes=nodes)
     return parse(text, header)
 
 
