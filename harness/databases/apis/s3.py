@@ -1,7 +1,7 @@
 """The operations of S3 on objects, their tags, versions, locks and parts. Their arguments come from botocore's description."""
 
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from threading import Lock
 from typing import Literal, NotRequired, TypedDict
 
@@ -9,6 +9,7 @@ import botocore.session
 from botocore.config import Config
 from botocore.exceptions import ClientError, ParamValidationError
 from botocore.handlers import add_expect_header
+from botocore.httpsession import URLLib3Session
 
 import sunder
 
@@ -50,9 +51,6 @@ def connect(address, access_key, secret_key, timeout_seconds):
     """Returns the driver for a node. All clients share it, because botocore needs long to make one."""
     once = Config(
         retries={"total_max_attempts": 1},
-        connect_timeout=timeout_seconds,
-        read_timeout=timeout_seconds,
-        max_pool_connections=1000,
         s3={"addressing_style": "path"},
         response_checksum_validation="when_required",
     )
@@ -60,7 +58,24 @@ def connect(address, access_key, secret_key, timeout_seconds):
     driver = SESSION.create_client("s3", "us-east-1", endpoint_url=address, config=once, **keys)
     # With `Expect: 100-continue`, a refused request keeps its body. Some servers then take the next request for this body.
     driver.meta.events.unregister("before-call.s3", add_expect_header)
+    driver.meta.events.register("before-send.s3", partial(send, [], timeout_seconds))
     return driver
+
+
+def send(idle, timeout_seconds, request, **_):
+    """Sends a request over one of the `idle` sessions, and drops the connection if the server refuses a body.
+
+    MinIO closes such a connection without saying so. In botocore's own pool, the next request would take it and fail.
+    """
+    try:
+        session = idle.pop()
+    except IndexError:
+        session = URLLib3Session(timeout=timeout_seconds)
+    response = session.send(request)
+    if request.body and response.status_code >= 400:
+        session.close()
+    idle.append(session)
+    return response
 
 
 @sunder.botocore_operations(

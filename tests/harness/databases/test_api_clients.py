@@ -1,6 +1,9 @@
 """The shipped clients for common APIs get the right verdicts from real servers."""
 
 import os
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -40,6 +43,19 @@ def test_operations_come_from_botocore_s_description() -> None:
         "the first two have no hint"
     )
     assert {each.name for each in signatures if each.reads} >= {"get_object", "list_objects_v2"}
+
+
+@pytest.mark.slow
+def test_the_client_for_s3_drops_a_connection_whose_body_was_refused() -> None:
+    s3 = pytest.importorskip("sunder.harness.databases.apis.s3")
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool, ExitStack() as stack:
+        driver = s3.connect(f"http://127.0.0.1:{server.getsockname()[1]}", "id", "secret", 30)
+        server.settimeout(30)
+        for _ in range(2):  # each request needs a new connection, although the first one stays open
+            put = pool.submit(driver.put_object, Bucket="sunder", Key="k", Body="refused")
+            connection = stack.enter_context(server.accept()[0])
+            connection.sendall(b"HTTP/1.1 412 Precondition Failed\r\nContent-Length: 0\r\n\r\n")
+            assert "(412)" in str(put.exception())
 
 
 @pytest.mark.nightly
