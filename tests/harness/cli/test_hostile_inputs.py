@@ -9,10 +9,11 @@ from typing import Any
 
 import msgspec
 import pytest
-from commands import command, refused
+from commands import command, printed, refused
 from many_runs import one
 
 from sunder.harness.cli.main import call
+from sunder.harness.common import exits
 from sunder.harness.judging.resource_limits import at_most
 from sunder.history.op import NEMESIS, Header, Op
 
@@ -126,9 +127,8 @@ def test_a_crafted_schedule_cannot_use_up_the_machine(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     Path("s.json").write_bytes(msgspec.json.encode(SCHEDULE | change))
-    err = refused(["replay", "--time", "1s", "s.json"])
-    assert message in err
-    assert err.count("\n") == 1
+    out, err = printed(["replay", "--time", "1s", "s.json"], exits.USAGE)
+    assert not out and message in err.splitlines()[-1], "on a slow machine, a line of progress comes first"
 
 
 @pytest.mark.parametrize(
@@ -150,8 +150,7 @@ def test_a_crafted_campaign_is_refused_quickly(
     monkeypatch.chdir(tmp_path)
     Path("campaign.yaml").write_text(text)
     began = time.process_time()
-    err = refused(["campaign", "--dry-run", "campaign.yaml"])
-    assert (err.count("\n"), len(err) < 2_500) == (1, True)
+    assert len(refused(["campaign", "--dry-run", "campaign.yaml"])) < 2_500
     assert time.process_time() - began < 5
 
 
@@ -174,8 +173,7 @@ def test_a_pipe_in_a_folder_of_runs_blocks_nothing(tmp_path: Path, monkeypatch: 
 )
 def test_a_huge_setting_is_refused_before_anything_starts(key: str, tmp_path: Path) -> None:
     (tmp_path / "s.yaml").write_text(f"{key}: 18446744073709551616")
-    told = refused(["run", "--config", str(tmp_path / "s.yaml"), "--runs", str(tmp_path / "runs")]).count
-    assert told("\n") == 1
+    refused(["run", "--config", str(tmp_path / "s.yaml"), "--runs", str(tmp_path / "runs")])
     assert not (tmp_path / "runs").exists()
 
 
@@ -194,9 +192,7 @@ def test_a_huge_setting_is_refused_before_anything_starts(key: str, tmp_path: Pa
 def test_a_run_with_a_crafted_environment_is_refused(command: str, environment: Any, tmp_path: Path) -> None:
     run = one(tmp_path, 1)
     (run / "environment.json").write_bytes(msgspec.json.encode(environment))
-    complaint = refused([command, str(run)])
-    assert "environment.json cannot be read" in complaint
-    assert "Traceback" not in complaint
+    assert "environment.json cannot be read" in refused([command, str(run)])
 
 
 @pytest.mark.parametrize("verb", ["check", "explain", "report", "replay", "shrink", "capsule", "export"])

@@ -82,14 +82,6 @@ def test_a_replayed_schedule_gives_an_identical_history(scripted: Result) -> Non
 WIPES = {"nemesis": "wipe,partition", "time": "30s", "nemesis_interval": "2s"}
 
 
-TWO_WIPED = """
-- {at: 1s, fault: wipe, nodes: n1, for: 500ms}
-- {at: 2s, fault: partition, shape: isolate, nodes: n3, for: 950ms}
-- {at: 3s, fault: quiesce}
-- {at: 4s, fault: wipe, nodes: n2, for: 500ms}
-"""
-
-
 HELD_UP = """
 - {at: 1s, fault: kill, nodes: n1, for: 500ms}
 - {at: 4s, fault: quiesce}

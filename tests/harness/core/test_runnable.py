@@ -26,8 +26,6 @@ from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 from sunder.workloads import WORKLOADS
 from sunder.workloads.workload import Options
 
-Capture = pytest.CaptureFixture[str]
-
 GOOD: dict[str, Any] = {
     "format": schedules.FORMAT,
     "version": 1,

@@ -19,8 +19,6 @@ from sunder.harness.cli.main import call
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import sources
 
-Capture = pytest.CaptureFixture[str]
-
 GOOD = b"""{:process 0, :type :invoke, :f :write, :value 1}
 {:process 0, :type :ok, :f :write, :value 1}
 {:process 0, :type :invoke, :f :read, :value nil}
