@@ -149,7 +149,7 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     name: str = "run"
     world: str = "sim"
     simulated: bool | None = None
-    """Whether the nodes ran in simulated time. Then all times are exact, and clocks differ only by faults."""
+    """Whether the run was in the simulator (false in lockstep). Then all times are exact, and clocks differ only by faults."""
     restarts_nodes: bool = False
     """Whether the world starts killed nodes again by itself, as Kubernetes does."""
     system: str = BUILT_IN
