@@ -107,6 +107,16 @@ NIGHT = (
         "tests of Go and CPython pass in lockstep as on Linux",
         commands=('python .ci/suites.py "$CI_FOLDER/suites"',),
     ),
+    Part(
+        "published-bugs",
+        "the table of docs/guides/bugs.md, on the releases that it names",
+        Suite(
+            "nightly docker",
+            "tests/harness/databases/test_published_bugs.py",
+            "--dist worksteal -rP",
+        ),
+        "drivers engine releases",
+    ),
     Part("ssh", "hosts over SSH", Suite("nightly docker ssh"), "drivers engine"),
     Part(
         "cloudnative-pg",
@@ -124,16 +134,6 @@ NIGHT = (
             prefix='.ci/kubernetes "$CI_CACHE/kubernetes" with',
         ),
         "engine kubernetes",
-    ),
-    Part(
-        "published-bugs",
-        "the table of docs/guides/bugs.md, on the releases that it names",
-        Suite(
-            "nightly docker",
-            "tests/harness/databases/test_published_bugs.py",
-            "--dist worksteal -rP",
-        ),
-        "drivers engine releases",
     ),
     Part(
         "databases",
