@@ -52,7 +52,7 @@ def run(system: str, settings: dict[str, Any]) -> Result:
 
 VALID = {
     "etcd": {"workload": "set", "faults": ONE_BY_ONE, "time": "20s"},
-    "nats": {"faults": [COMES_BACK]},
+    "nats": {"faults": [COMES_BACK | {"for": "25s"}], "time": "40s"},  # a failover may take 10 s
     "rabbitmq": RESTARTS_TOO,
     "cassandra": RESTARTS_TOO | {"rate": 20},
     "zookeeper": {"faults": [hit("kill", "leader", 1, 3), COMES_BACK | {"at": "12s"}], "time": "30s"},
