@@ -39,7 +39,7 @@ def run(tmp_path: Path, before: str = "", **places: str) -> list[str]:
     script = tmp_path / "kernels.py"
     script.write_text(before + KERNELS)
     done = subprocess.run(
-        [sys.executable, "-W", "error", str(script)],
+        [sys.executable, "-B", "-W", "error", str(script)],
         env={k: v for k, v in os.environ.items() if k != "NUMBA_CACHE_DIR"}
         | {"PYTHONPATH": os.pathsep.join([str(Path(__file__).parents[2]), *filter(None, sys.path)])}
         | places,
