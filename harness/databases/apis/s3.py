@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from functools import cache, partial
+from socket import IPPROTO_TCP, TCP_NODELAY
 from threading import Lock
 from typing import Literal, NotRequired, TypedDict
 
@@ -70,7 +71,7 @@ def send(idle, timeout_seconds, request, **_):
     try:
         session = idle.pop()
     except IndexError:
-        session = URLLib3Session(timeout=timeout_seconds)
+        session = URLLib3Session(timeout=timeout_seconds, socket_options=[(IPPROTO_TCP, TCP_NODELAY, 1)])
     response = session.send(request)
     if request.body and response.status_code >= 400:
         session.close()
