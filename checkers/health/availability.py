@@ -431,8 +431,8 @@ def _tests_durability(history: History, fault: Operation) -> bool:
     """Whether a fault has dropped unsynced data, or has ended all nodes that clients use."""
     if fault.f == "power-loss" and evidence(fault).get("fired"):
         return True
-    if history.header.simulated:  # checkers inspect the replicas there, so they do not depend on reads
-        return False
+    if history.header.simulated and history.header.has_quorums:
+        return False  # checkers inspect the replicas of this store, so they do not depend on reads
     serving = set(history.header.serving)
     ends_nodes = fault.f in ("kill", "stop", "power-loss", "new-address")
     return ends_nodes and bool(serving) and serving <= seen_after(fault).keys()
@@ -469,8 +469,15 @@ def _list_register_operations(history: History) -> list[Operation]:
 def _reads_back(before: list[Operation], after: list[Operation]) -> bool:
     """Whether a key that was written `before` is read `after`, before it is written again."""
     written = {op.key for op in before if op.f in ("put", "cas")}
-    first = {op.key: op.f for op in reversed(after)}
-    return any(first.get(key) in ("get", "cas") for key in written)
+    first = {op.key: op for op in reversed(after) if op.key in written}
+    reads = (op for op in first.values() if op.f in ("get", "cas"))
+    return any(not any(_observes(read, op) for op in after if op.f == "put") for read in reads)
+
+
+def _observes(read: Operation, put: Operation) -> bool:
+    """Whether the read has the value of this write, which may have been answered later."""
+    values = read.value if type(read.value) in (list, tuple) else [read.value]
+    return put.key == read.key and put.index < read.end and put.value in values
 
 
 def _shares(counts: dict[str, Counter[str]]) -> Shares:

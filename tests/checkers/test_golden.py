@@ -39,9 +39,8 @@ def told(text: str) -> dict[str, Any]:
 def read_golden(file: Path) -> History:
     expected = told(text := file.read_text())
     families, nodes = (tuple(expected.get(name, ())) for name in ("families", "nodes"))
-    world, guarantees = expected.get("world", "sim"), expected.get("guarantees", {})
-    header = Header(world=world, guarantees=guarantees, families=families, nodes=nodes)
-    return parse(text, header)
+    others = {name: expected[name] for name in ("world", "system", "guarantees") if name in expected}
+    return parse(text, Header(families=families, nodes=nodes, **others))
 
 
 @pytest.mark.parametrize("checker", [name for name, each in CHECKERS.items() if each.proves_early()])
