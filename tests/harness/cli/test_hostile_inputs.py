@@ -128,7 +128,8 @@ def test_a_crafted_schedule_cannot_use_up_the_machine(
     monkeypatch.chdir(tmp_path)
     Path("s.json").write_bytes(msgspec.json.encode(SCHEDULE | change))
     out, err = printed(["replay", "--time", "1s", "s.json"], exits.USAGE)
-    assert not out and message in err.splitlines()[-1], "on a slow machine, a line of progress comes first"
+    assert not out and message in err.splitlines()[-1]
+    assert err.count("\n") == 1 or "end" in change, "only a schedule that starts may print its progress"
 
 
 @pytest.mark.parametrize(
