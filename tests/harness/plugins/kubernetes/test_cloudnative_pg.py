@@ -43,7 +43,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]
             subprocess.run(command, shell=True, cwd=EXAMPLE, env=found, check=True)
         yield found
     finally:
-        subprocess.run("kubectl get pods,events -A -o wide", shell=True, env=found, check=False)
+        subprocess.run("timeout 30 kubectl get pods,events -A -o wide", shell=True, env=found, check=False)
         subprocess.run([ROOT / ".ci/kubernetes", folder, "down"], check=True)
 
 
