@@ -64,16 +64,17 @@ def connect(address, access_key, secret_key, timeout_seconds):
 
 
 def send(idle, timeout_seconds, request, **_):
-    """Sends a request over one of the `idle` sessions, and drops the connection if the server refuses a body.
+    """Sends a request over one of the `idle` sessions, and drops the connection if the server refuses an upload.
 
-    MinIO closes such a connection without saying so. In botocore's own pool, the next request would take it and fail.
+    MinIO closes such a connection without saying so, even if the body is empty. In botocore's own pool, the next request
+    would take it and fail.
     """
     try:
         session = idle.pop()
     except IndexError:
         session = URLLib3Session(timeout=timeout_seconds, socket_options=[(IPPROTO_TCP, TCP_NODELAY, 1)])
     response = session.send(request)
-    if request.body and response.status_code >= 400:
+    if request.method in ("PUT", "POST") and response.status_code >= 400:
         session.close()
     idle.append(session)
     return response

@@ -51,8 +51,8 @@ def test_the_client_for_s3_drops_a_connection_whose_body_was_refused() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool, ExitStack() as stack:
         driver = s3.connect(f"http://127.0.0.1:{server.getsockname()[1]}", "id", "secret", 30)
         server.settimeout(30)
-        for _ in range(2):  # each request needs a new connection, although the first one stays open
-            put = pool.submit(driver.put_object, Bucket="sunder", Key="k", Body="refused")
+        for body in ({"Body": "refused"}, {}, {}):  # each needs a new connection; the others stay open
+            put = pool.submit(driver.put_object, Bucket="sunder", Key="k", **body)
             connection = stack.enter_context(server.accept()[0])
             connection.sendall(b"HTTP/1.1 412 Precondition Failed\r\nContent-Length: 0\r\n\r\n")
             assert "(412)" in str(put.exception())
