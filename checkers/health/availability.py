@@ -446,14 +446,19 @@ def _find_overwritten(history: History, faults: Iterable[Operation]) -> dict[str
     injected = [op for op in faults if op.type == "ok" and not op.invoke.meta.get("heal")]
     done = _list_register_operations(history) if injected else []
     first_put = next((op.index for op in done if op.f == "put"), NEVER)
-    heal, places = history.phases.get("heal", NEVER), defaultdict[str, list[int]](list)
+    heal, ends = history.phases.get("heal", NEVER), defaultdict[str, list[int]](list)
     for fault in injected:
         if fault.index > first_put:
-            places[family_of(fault)].append(bisect_left(done, fault.end, key=attrgetter("end")))
+            ends[family_of(fault)].append(fault.end)
+
+    def list_next(end: int) -> list[Operation]:
+        at = bisect_left(done, end, key=attrgetter("end"))
+        return done[at : at + AFTER_FAULT]
+
     return {
-        family: [op.f for at in own for op in done[at : at + AFTER_FAULT] if op.index < heal]
-        for family, own in places.items()
-        if not any(_reads_back(done[:at], done[at:]) for at in own)
+        family: [op.f for end in own for op in list_next(end) if op.index < heal]
+        for family, own in ends.items()
+        if not any(_reads_back(history, done, end) for end in own)
     }
 
 
@@ -466,18 +471,25 @@ def _list_register_operations(history: History) -> list[Operation]:
     return sorted(done, key=attrgetter("end")) if any(op.f == "get" for op in done) else []
 
 
-def _reads_back(before: list[Operation], after: list[Operation]) -> bool:
-    """Whether a key that was written `before` is read `after`, before it is written again."""
-    written = {op.key for op in before if op.f in ("put", "cas")}
-    first = {op.key: op for op in reversed(after) if op.key in written}
-    reads = (op for op in first.values() if op.f in ("get", "cas"))
-    return any(not any(_observes(read, op) for op in after if op.f == "put") for read in reads)
+def _reads_back(history: History, done: list[Operation], since: int) -> bool:
+    """Whether the first success on some key after the event `since` shows what that key held before.
+
+    The value must not come from a later write. Such a write may have timed out, or have been answered after the read.
+    """
+    written = {op.key for op in done if op.end < since and op.f in ("put", "cas")}
+    first = {op.key: op for op in reversed(done) if op.end > since and op.key in written}
+    newer = defaultdict[Any, list[Any]](list)
+    for write in history.select("put", "delete", where=lambda op: op.possible and op.key in first):
+        if write.index < first[write.key].end and (write.complete is None or write.complete.index > since):
+            newer[write.key].append(write.invoke.value if write.f == "put" else None)
+    return any(value not in newer[key] for key, op in first.items() for value in _list_seen(op))
 
 
-def _observes(read: Operation, put: Operation) -> bool:
-    """Whether the read has the value of this write, which may have been answered later."""
-    values = read.value if type(read.value) in (list, tuple) else [read.value]
-    return put.key == read.key and put.index < read.end and put.value in values
+def _list_seen(op: Operation) -> list[Any]:
+    """Returns the values that an operation has found in its register. An empty register has the value None."""
+    value = op.value if op.f == "get" else op.invoke.value
+    values = [*value] if type(value) in (list, tuple) else [value]
+    return {"get": values or [None], "cas": values[:1]}.get(op.f, [])
 
 
 def _shares(counts: dict[str, Counter[str]]) -> Shares:
