@@ -10,7 +10,7 @@ import time
 import zipfile
 from collections.abc import Callable, Generator
 from concurrent.futures import CancelledError
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -132,11 +132,12 @@ class RemoteWorker:
                 if end is None and is_late():
                     end = time.monotonic() + STOP_SECONDS
                     client.run(_stop, name, workers=[self.machine])
-                with suppress(TimeoutError):
-                    answer, there, packed = future.result(timeout=POLL_SECONDS)
+                if future.done():  # do not poll `result`: a timeout during the transfer breaks later calls
+                    answer, there, packed = future.result(timeout=STOP_SECONDS)
                     _unpack(packed, folder)
                     correct_reports(folder, there)
                     return answer
+                time.sleep(POLL_SECONDS)
             future.cancel()
         except (Exception, CancelledError) as problem:  # Dask raises any error of the other machine
             self.cluster.refuse(self.machine, f"fails ({_describe(problem)})")

@@ -7,18 +7,25 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Generator, Mapping
+from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
 COMMON = ("--host", "127.0.0.1", "--no-dashboard")
 
+SLOW_NETWORK = """import asyncio
+def dask_setup(worker):
+    async def get_data(comm, **request):
+        await asyncio.sleep(1)
+        return await worker.get_data(comm, **request)
+    worker.handlers["get_data"] = get_data"""
+"""A script for `--preload`: each result takes a second to leave the worker."""
+
 
 class Machines:
-    def __init__(self, folder: Path, environment: Mapping[str, str]) -> None:
+    def __init__(self, folder: Path, environment: dict[str, str]) -> None:
         """The processes write their files to `folder`."""
-        self.folder = folder
-        self.environment = {**os.environ, **environment}
+        self.folder, self.environment = folder, os.environ | environment
         self.processes: list[subprocess.Popen[bytes]] = []
         told = folder / "scheduler.json"
         self.scheduler = self._start(
@@ -30,22 +37,14 @@ class Machines:
             time.sleep(0.05)
         self.address: str = json.loads(told.read_text())["address"]
 
-    def worker(self, threads: int = 1, **environment: str) -> subprocess.Popen[bytes]:
-        return self._start(
-            "distributed.cli.dask_worker",
-            *(self.address, "--no-nanny", "--nthreads", str(threads), "--local-directory", str(self.folder)),
-            **environment,
-        )
+    def worker(self, threads: int = 1, *words: str) -> subprocess.Popen[bytes]:
+        options = "--no-nanny", f"--nthreads={threads}", f"--local-directory={self.folder}"
+        return self._start("distributed.cli.dask_worker", self.address, *options, *words)
 
-    def _start(self, module: str, *words: str, **environment: str) -> subprocess.Popen[bytes]:
+    def _start(self, module: str, *words: str) -> subprocess.Popen[bytes]:
+        command = sys.executable, "-m", module, *COMMON, *words
         with (self.folder / "dask.log").open("ab") as log:
-            process = subprocess.Popen(
-                [sys.executable, "-m", module, *COMMON, *words],
-                env={**self.environment, **environment},
-                cwd=self.folder,
-                stdout=log,
-                stderr=log,
-            )
+            process = subprocess.Popen(command, env=self.environment, cwd=self.folder, stdout=log, stderr=log)
         self.processes.append(process)
         return process
 

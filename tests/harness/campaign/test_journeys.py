@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from dask_machines import machines
+from dask_machines import SLOW_NETWORK, machines
 from tiny_projects import CALM, KILLS, POWER_LOSSES, Project, finish
 from waiting import wait_for
 
@@ -134,7 +134,7 @@ def test_a_campaign_runs_on_a_dask_cluster_although_a_worker_dies(tmp_path: Path
     (project.folder / "store.yaml").write_text("presets: set\nseeds: 12\nshrink: 10s\ndefaults: {time: 3s}\n")
     project.name = "store-with-lww-wall-clock"
     with machines(tmp_path / "dask") as cluster:
-        first = cluster.worker()
+        first = cluster.worker(1, "--preload", SLOW_NETWORK)
         words = "store.yaml", "--plant", "lww-wall-clock", "--cluster", cluster.address
         running = project.start("campaign", *words)
         wait_for(lambda: len([*project.results.glob("set/*")]) > 1 or running.poll() is not None)
