@@ -475,14 +475,19 @@ def _reads_back(history: History, done: list[Operation], since: int) -> bool:
     """Whether the first success on some key after the event `since` shows what that key held before.
 
     The value must not come from a later write. Such a write may have timed out, or have been answered after the read.
+    An empty register shows nothing if a delete can explain it, even an earlier one: a lost key looks the same.
     """
-    written = {op.key for op in done if op.end < since and op.f in ("put", "cas")}
+    written = {op.key: op.index for op in done if op.end < since and op.f in ("put", "cas")}
     first = {op.key: op for op in reversed(done) if op.end > since and op.key in written}
-    newer = defaultdict[Any, list[Any]](list)
+    hiding = defaultdict[Any, list[Any]](list)
     for write in history.select("put", "delete", where=lambda op: op.possible and op.key in first):
-        if write.index < first[write.key].end and (write.complete is None or write.complete.index > since):
-            newer[write.key].append(write.invoke.value if write.f == "put" else None)
-    return any(value not in newer[key] for key, op in first.items() for value in _list_seen(op))
+        if write.index > first[write.key].end:
+            continue
+        if write.f == "put" and (write.complete is None or write.complete.index > since):
+            hiding[write.key].append(write.invoke.value)
+        elif write.f == "delete" and write.end > written[write.key]:
+            hiding[write.key].append(None)
+    return any(value not in hiding[key] for key, op in first.items() for value in _list_seen(op))
 
 
 def _list_seen(op: Operation) -> list[Any]:
