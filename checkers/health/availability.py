@@ -424,7 +424,7 @@ def _overwrote_losses(history: History) -> str:
     return next((f"{_OVERWRITTEN.format(family)}: use more --keys" for family in families), "")
 
 
-_OVERWRITTEN = "after the faults of the family {}, clients overwrote the keys before they read them, which hides lost writes"
+_OVERWRITTEN = "around the faults of the family {}, clients overwrote or deleted the keys before they read them, which hides lost writes"
 
 
 def _tests_durability(history: History, fault: Operation) -> bool:
@@ -478,7 +478,9 @@ def _reads_back(history: History, done: list[Operation], since: int) -> bool:
     An empty register shows nothing if a delete can explain it, even an earlier one: a lost key looks the same.
     """
     written = {op.key: op.index for op in done if op.end < since and op.f in ("put", "cas")}
-    first = {op.key: op for op in reversed(done) if op.end > since and op.key in written}
+    # A read that began earlier may have got its value before the fault, however late its answer came.
+    later = [op for op in done if (op.index if op.f in ("get", "cas") else op.end) > since]
+    first = {op.key: op for op in reversed(later) if op.key in written}
     hiding = defaultdict[Any, list[Any]](list)
     for write in history.select("put", "delete", where=lambda op: op.possible and op.key in first):
         if write.index > first[write.key].end:

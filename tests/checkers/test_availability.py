@@ -103,7 +103,7 @@ def test_a_node_that_answers_no_final_read_is_named(before: str, final: str, sai
     [
         (["put", "get"] * 30, 2, ["put"], ""),
         (["put", "get"] * 30, 2, ["put", "cas"], "`load` never chose cas"),
-        (["put"] * 50 + ["get"] * 20, 2, ["put"], "clients overwrote the keys before they read them"),
+        (["put"] * 50 + ["get"] * 20, 2, ["put"], "or deleted the keys before they read them"),
         (["put"] * 50 + ["get"] * 20, 100, ["put"], ""),
         (["put"] * 2 + ["get", "put"] * 30, 2, ["put"], ""),
     ],
