@@ -442,13 +442,14 @@ def _find_overwritten(history: History, faults: Iterable[Operation]) -> dict[str
     """Returns the families in which no fault was followed by a read of what a register held before that fault.
 
     Each has the kinds of the operations that succeeded soon after its faults (see AFTER_FAULT).
+    Only blind writes overwrite. A `put` inside a larger operation, such as an `add`, extends what that operation has read.
     """
     injected = [op for op in faults if op.type == "ok" and not op.invoke.meta.get("heal")]
     done = _list_register_operations(history) if injected else []
-    first_put = next((op.index for op in done if op.f == "put"), NEVER)
+    first_blind_write = next((op.index for op in done if op.f == "put" and op.parent is None), NEVER)
     heal, ends = history.phases.get("heal", NEVER), defaultdict[str, list[int]](list)
     for fault in injected:
-        if fault.index > first_put:
+        if fault.index > first_blind_write:
             ends[family_of(fault)].append(fault.end)
 
     def list_next(end: int) -> list[Operation]:
