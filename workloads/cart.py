@@ -9,7 +9,7 @@ from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads import body
 from sunder.workloads.pass_through import workload
-from sunder.workloads.requests import Read, StoreInvoker, StoreWorkload
+from sunder.workloads.requests import MergingWorkload, Read, StoreInvoker
 from sunder.workloads.workload import Options
 
 
@@ -55,7 +55,7 @@ class _Invoker(StoreInvoker):
 
 
 @workload(
-    StoreWorkload,
+    MergingWorkload,
     checkers=("cart", "lost_writes", "siblings", "convergence", "availability", "logs"),
     values={"add": int, "remove": int, "read": None},
     final_f="read",

@@ -12,7 +12,7 @@ from sunder.workloads import body
 from sunder.workloads.connection import Connection, Definite, Indefinite, Siblings, Value
 from sunder.workloads.invoker import Invoker
 from sunder.workloads.pass_through import Declared
-from sunder.workloads.workload import Options
+from sunder.workloads.workload import Declaration, Options
 
 
 class Read(msgspec.Struct, frozen=True):
@@ -186,3 +186,10 @@ class StoreWorkload(Declared, frozen=True, kw_only=True):
 
     def reads_only(self, op: Ask | Op) -> bool:
         return op.f == self.final_f
+
+
+class MergingWorkload(StoreWorkload, frozen=True, kw_only=True):
+    """A workload whose clients read a key, merge its values, and write the result back."""
+
+    def declare(self, database: Declaration) -> dict[str, Any]:
+        return super().declare(database) | ({"siblings": True} if database.keeps_siblings else {})

@@ -10,7 +10,7 @@ from sunder.workloads import body
 from sunder.workloads.canaries import CanaryOperations
 from sunder.workloads.pass_through import workload
 from sunder.workloads.registers import try_new_key
-from sunder.workloads.requests import Read, StoreInvoker, StoreWorkload
+from sunder.workloads.requests import MergingWorkload, Read, StoreInvoker
 from sunder.workloads.workload import Declaration, Options, Perform
 
 KEY = "set"
@@ -33,14 +33,14 @@ class _Invoker(StoreInvoker):
         return done
 
 
-class _Set(StoreWorkload, frozen=True, kw_only=True):
+class _Set(MergingWorkload, frozen=True, kw_only=True):
     writes_by_cas = True
     usual_mistake = "`cas` with `old` = None must store the first value of a key"
 
     def declare(self, database: Declaration) -> dict[str, Any]:
-        # The whole set is one value in a register, and registers are linearizable by default.
-        is_default = database.levels.keys().isdisjoint({self.name, "register"})
-        return super().declare(database) | ({"linearizability": True} if is_default else {})
+        # The whole set is one value in a register, and registers without siblings are linearizable by default.
+        has_other_level = database.keeps_siblings or database.levels.keys() & {self.name, "register"}
+        return super().declare(database) | ({} if has_other_level else {"linearizability": True})
 
     async def try_client(self, perform: Perform, guarantees: Mapping[str, Any]) -> None:
         await try_new_key(perform, guarantees, compares=True)

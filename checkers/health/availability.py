@@ -421,7 +421,7 @@ def _overwrote_losses(history: History) -> str:
     """Says that faults have destroyed what was not on disk, but that by chance no client has looked at the result."""
     losses = [] if history.is_excerpt else [op for op in history.nemesis if _tests_durability(history, op)]
     families = _find_overwritten(history, losses)
-    return next((f"{_OVERWRITTEN.format(family)}: use more --keys" for family in families), "")
+    return next((f"{_OVERWRITTEN.format(family)}: use more --keys or more faults" for family in families), "")
 
 
 _OVERWRITTEN = "around the faults of the family {}, clients overwrote or deleted the keys before they read them, which hides lost writes"
@@ -442,14 +442,13 @@ def _find_overwritten(history: History, faults: Iterable[Operation]) -> dict[str
     """Returns the families in which no fault was followed by a read of what a register held before that fault.
 
     Each has the kinds of the operations that succeeded soon after its faults (see AFTER_FAULT).
-    Only blind writes overwrite. A `put` inside a larger operation, such as an `add`, extends what that operation has read.
     """
     injected = [op for op in faults if op.type == "ok" and not op.invoke.meta.get("heal")]
     done = _list_register_operations(history) if injected else []
-    first_blind_write = next((op.index for op in done if op.f == "put" and op.parent is None), NEVER)
+    first_write = next((op.index for op in done if _is_unconditional_write(history, op)), NEVER)
     heal, ends = history.phases.get("heal", NEVER), defaultdict[str, list[int]](list)
     for fault in injected:
-        if fault.index > first_blind_write:
+        if fault.index > first_write:
             ends[family_of(fault)].append(fault.end)
 
     def list_next(end: int) -> list[Operation]:
@@ -461,6 +460,11 @@ def _find_overwritten(history: History, faults: Iterable[Operation]) -> dict[str
         for family, own in ends.items()
         if not any(_reads_back(history, done, end) for end in own)
     }
+
+
+def _is_unconditional_write(history: History, op: Operation) -> bool:
+    """A `put` inside a larger operation, such as an `add`, is a compare-and-set, unless the database keeps siblings."""
+    return op.f == "put" and (op.parent is None or bool(history.header.guarantees.get("siblings")))
 
 
 def _list_register_operations(history: History) -> list[Operation]:
@@ -481,7 +485,9 @@ def _reads_back(history: History, done: list[Operation], since: int) -> bool:
     written = {op.key: op.index for op in done if op.end < since and op.f in ("put", "cas")}
     # A read that began earlier may have got its value before the fault, however late its answer came.
     later = [op for op in done if (op.index if op.f in ("get", "cas") else op.end) > since]
-    first = {op.key: op for op in reversed(later) if op.key in written}
+    # An operation that has read before the fault writes back whatever the fault has lost.
+    restored = {op.key for op in later if op.f == "put" and op.parent is not None and op.parent < since}
+    first = {op.key: op for op in reversed(later) if op.key in written and op.key not in restored}
     hiding = defaultdict[Any, list[Any]](list)
     for write in history.select("put", "delete", where=lambda op: op.possible and op.key in first):
         if write.index > first[write.key].end:
