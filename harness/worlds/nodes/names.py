@@ -7,6 +7,7 @@ resolve names in C, and not through Python, are not reached.
 from __future__ import annotations
 
 import socket
+import warnings
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cache
@@ -70,3 +71,13 @@ class Loop(uvloop.Loop):
         if options.get("ssl") and options.get("server_hostname") is None:
             options["server_hostname"] = host
         return await super().create_connection(protocol_factory, _look_up(host)[0], *more, **options)
+
+    def close(self) -> None:
+        """Warns of open streams only after it has closed them.
+
+        uvloop warns first. If warnings are errors, as in many test suites, it then leaves the stream open and waits forever.
+        """
+        with warnings.catch_warnings(record=True, action="always") as caught:
+            super().close()
+        for each in caught:
+            warnings.warn(each.message, stacklevel=2)

@@ -66,9 +66,8 @@ def test_text_from_a_file_cannot_control_the_terminal() -> None:
         "with screen.line() as show: show(lambda: text)"
     )
     shown, _ = on_a_terminal(program, results_too=True)
-    ours = re.sub(
-        r"\x1b\[(31m|0m|\?25[lh]|[12]?[AK])|\r", "", shown
-    )  # removes the verdict's colour and the codes of the progress line
+    # Remove the verdict's colour and the codes of the progress line.
+    ours = re.sub(r"\x1b\[(31m|0m|\?25[lh]|[12]?[AK])|\r", "", shown)
     assert all(c.isprintable() or c == "\n" for c in ours), repr(ours)
     assert "\\u001b[2J" in shown
     # Only `screen.lines` keeps line breaks.

@@ -29,9 +29,8 @@ from sunder.nemeses.fault import FAMILIES
 pytestmark = [pytest.mark.nightly, pytest.mark.docker, pytest.mark.alone]
 
 RUN = [sys.executable, "-P", "-m", "sunder", "run", "--world", "docker", "--nodes", "3", "--spares", "1"]
-FAULTS = [
-    family for family in FAMILIES if family not in ("client", "new-address")
-]  # the built-in store's clients have no processes
+# The built-in store's clients have no processes.
+FAULTS = [family for family in FAMILIES if family not in ("client", "new-address")]
 RUN += ["--nemesis", ",".join(FAULTS), "--nemesis-interval", "500ms", "--rate", "50"]
 RUN += ["--time", "3s", "--recovery-time", "2s"]
 BUILD = """

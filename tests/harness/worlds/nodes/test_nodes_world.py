@@ -9,6 +9,7 @@ from typing import Any, ClassVar, cast
 
 import pytest
 import simulated_time
+from commands import ROOT, python
 
 from sunder.harness.common import tasks
 from sunder.harness.common.errors import NodeProblem
@@ -249,3 +250,11 @@ def test_a_long_wait_is_explained_once(
     assert not caplog.messages
     simulated_time.run(wait(0.2))
     assert caplog.messages == ["n1 is still not ready after 0.05 s: connection refused"]
+
+
+def test_a_forgotten_stream_does_not_hang_the_end_of_a_run_if_warnings_are_errors() -> None:
+    program = """import asyncio, signal, socket; from sunder.harness.worlds.nodes.names import Loop
+ours, theirs = socket.socketpair(); signal.alarm(60)
+with asyncio.Runner(loop_factory=Loop) as runner: streams = runner.run(asyncio.open_connection(sock=ours))"""
+    ended = python("-W", "error", "-c", program, at=ROOT)
+    assert ended.returncode == 1 and "ResourceWarning: unclosed resource" in ended.stderr

@@ -38,10 +38,8 @@ async def test_commands_have_a_status_an_output_and_an_input(shell: LocalShell) 
     assert await shell.run("read line; exit 3", content=b"exit\n" * 100_000) == (3, "")
     assert await shell.run("cat") == (0, "")
     assert await shell.run("echo größer") == (0, "größer\n")  # some characters have two bytes
-    assert await shell.run(f"printf '\\n{'f' * 32} 0\\nend'") == (
-        0,
-        f"\n{'f' * 32} 0\nend",
-    )  # like a delimiter
+    # This output looks like a delimiter.
+    assert await shell.run(f"printf '\\n{'f' * 32} 0\\nend'") == (0, f"\n{'f' * 32} 0\nend")
 
 
 @scene(play)
