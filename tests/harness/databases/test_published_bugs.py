@@ -6,6 +6,7 @@ the releases, under the names that the page uses.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from pathlib import Path
@@ -20,7 +21,8 @@ PAGE = ROOT / "docs/guides/bugs.md"
 EXAMPLES = ROOT / "examples/bugs"
 ATTEMPTS = 5
 """Some bugs do not show in every run, as the page says. A run that must be valid gets only one attempt."""
-OUTAGE = "INVALID  availability"  # each bug of the page is worse, so such a run has not shown it
+LESSER = ("availability", "crashes", "logs")
+"""Each bug of the page is worse, so a run that has only such failures has not shown it."""
 ROWS = [
     line.strip("| ").split(" | ")
     for line in PAGE.read_text("utf-8").splitlines()
@@ -32,10 +34,8 @@ def test_each_row_has_a_link_and_two_commands_with_files_that_exist() -> None:
     assert len(ROWS) >= 12
     for _release, bug, invalid, valid, _shown in ROWS:
         assert re.search(r"\]\(https://\S+\)$", bug), bug
-        for command in (invalid, valid):
-            assert all((EXAMPLES / file).is_file() for file in re.findall(r"[\w-]+\.(?:py|yaml)", command)), (
-                command
-            )
+        for file in re.findall(r"[\w-]+\.(?:py|yaml)", invalid + valid):
+            assert (EXAMPLES / file).is_file(), file
 
 
 @pytest.mark.nightly
@@ -58,8 +58,9 @@ def test_a_command_of_the_page_ends_as_the_page_says(command: str, code: int, tm
         (tmp_path / file.name).symlink_to(file)
     node_image()
     for attempt in range(ATTEMPTS if code == exits.INVALID else 1):
-        ended = python("-m", *command.split(), "--seed", "1", at=tmp_path)
-        print(f"attempt {attempt + 1}: exit code {ended.returncode}")
-        if ended.returncode not in (exits.VALID, exits.UNKNOWN) and OUTAGE not in ended.stdout:
+        ended = python("-m", *command.split(), "--seed", "1", "--json", at=tmp_path)
+        result = json.loads(ended.stdout or pytest.fail(ended.stderr))
+        print(f"attempt {attempt + 1}:", result["verdict"], result["fingerprints"], result["message"])
+        if shown := [each for each in result["fingerprints"] if not each.startswith(LESSER)]:
             break
-    assert ended.returncode == code and OUTAGE not in ended.stdout, ended.stdout + ended.stderr
+    assert (ended.returncode, bool(shown)) == (code, code == exits.INVALID)
