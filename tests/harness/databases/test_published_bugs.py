@@ -61,6 +61,7 @@ def test_a_command_of_the_page_ends_as_the_page_says(command: str, code: int, tm
         ended = python("-m", *command.split(), "--seed", "1", "--json", at=tmp_path)
         result = json.loads(ended.stdout or pytest.fail(ended.stderr))
         print(f"attempt {attempt + 1}:", result["verdict"], result["fingerprints"], result["message"])
-        if shown := [each for each in result["fingerprints"] if not each.startswith(LESSER)]:
+        shown = [each for each in result["fingerprints"] if not each.startswith(LESSER)]
+        if shown or ended.returncode not in (exits.VALID, exits.UNKNOWN, exits.INVALID):
             break
     assert (ended.returncode, bool(shown)) == (code, code == exits.INVALID)
