@@ -54,6 +54,8 @@ class Cause:
     """The clients whose processes it hits, if it is such a fault."""
     heal_began_ns: int = NEVER
     """When the heal of its last node began."""
+    fault: str = ""
+    """The name of its operation in the history, if it is a fault."""
 
 
 class Causes:
@@ -80,6 +82,9 @@ class Causes:
         """Returns the family of a fault since this time that can have caused such an error, or ""."""
         if error_class == "bug":
             return ""
+        if error_class == "client-killed":  # an idle connection finds its process dead only at its next call
+            kills = (each for each in self.list_between(0, op.end_ns) if each.fault == "kill-clients")
+            return next((each.family for each in kills if client in (each.clients or ())), "")
         found = self.list_between(since_ns, op.end_ns if op.complete else NEVER)
         if error_class not in TRANSIENT:  # the client was served after these heals
             found = (
@@ -90,9 +95,9 @@ class Causes:
         hit = set[str | None]()
         for cause in found:
             if cause.family == "client":
-                if self._hinders(cause, op, client, error_class):
+                if self._hinders(cause, op, client):
                     return cause.family
-            elif error_class != "client-killed":
+            else:
                 # A node closes its port only if it is hit itself, or if it has lost its majority.
                 hit.update(cause.nodes)
                 is_spared = op.node not in hit and 2 * len(hit) < len(self._header.serving)
@@ -116,9 +121,9 @@ class Causes:
             each.heal_began_ns < op.invoke.time for each in self.list_between(op.invoke.time, op.end_ns)
         )
 
-    def _hinders(self, cause: Cause, op: Operation, client: int, error_class: ErrorClass) -> bool:
+    def _hinders(self, cause: Cause, op: Operation, client: int) -> bool:
         """Whether a fault on clients can hit this operation. Their locks and open transactions also hold up others."""
-        if op.f not in ("get", "put", "delete") and error_class != "client-killed":
+        if op.f not in ("get", "put", "delete"):
             return True
         if cause.clients is not None:
             return client in cause.clients
@@ -139,7 +144,9 @@ def _list_faults(history: History) -> list[Cause]:
             round_at, unhealed = len(found), []
         elif not op.invoke.meta.get("heal"):
             nodes = nodes_hit(op, history.header.nodes)
-            found.append(Cause(family_of(op), nodes, op.invoke.time, clients=about.get("clients")))
+            found.append(
+                Cause(family_of(op), nodes, op.invoke.time, clients=about.get("clients"), fault=op.f)
+            )
             if op.f in HEAL_OF and not about.get("instant"):
                 unhealed.append((op, found[-1], {*nodes}))
             else:

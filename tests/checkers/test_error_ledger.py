@@ -64,6 +64,8 @@ def tell(*steps: list[Op], formed: Any = FORMED) -> History:
 
 KILL, RESTART = fault(1, "kill", nodes=["n3"]), heal(2, "restart", nodes=["n3"])
 KILL_TWO = fault(1, "kill", nodes=["n2", "n3"])
+KILL_CLIENT = fault(1, "kill-clients", "client", clients=[0])
+PAUSE_CLIENT = fault(1, "pause-clients", "client", clients=[1])
 SETTLE = heal(3, "settle", "settle")
 EXITED = {"node": "n2", "how": "", "running_ns": 10**9, "at_ns": 2 * 10**9}
 COMPACTED = observe(2, "maintenance", {"operation": "compact", "began_ns": 10**9})
@@ -151,18 +153,13 @@ SCENES = {
     "a settled node has answered": ("open", [KILL, SETTLE, ask(3, UNREADABLE, client=2)]),
     "the user knows the error": ("known", [ask(1, "429 too many requests")]),
     "a kill of a node kills no client": ("open", [KILL, ask(2, CLIENT_KILLED)]),
-    "the client was killed": (
-        "client",
-        [fault(1, "kill-clients", "client", clients=[0]), ask(2, CLIENT_KILLED)],
-    ),
-    "another client is paused": (
-        "open",
-        [fault(1, "pause-clients", "client", clients=[1]), ask(2, "timeout")],
-    ),
-    "a paused client may hold locks": (
-        "client",
-        [fault(1, "pause-clients", "client", clients=[1]), ask(2, "timeout", "cas", outcome="info")],
-    ),
+    "the client was killed": ("client", [KILL_CLIENT, ask(2, CLIENT_KILLED)]),
+    "its idle process is found dead later": ("client", [KILL_CLIENT, SETTLE, ask(4), ask(5, CLIENT_KILLED)]),
+    "its kill explains no later timeout": ("open", [KILL_CLIENT, SETTLE, ask(4), ask(5, "timeout")]),
+    "another client was killed": ("open", [KILL_CLIENT, ask(1, client=1), ask(2, CLIENT_KILLED, client=1)]),
+    "a pause kills no client": ("open", [PAUSE_CLIENT, ask(1, client=1), ask(2, CLIENT_KILLED, client=1)]),
+    "another client is paused": ("open", [PAUSE_CLIENT, ask(2, "timeout")]),
+    "a paused client may hold locks": ("client", [PAUSE_CLIENT, ask(2, "timeout", "cas", outcome="info")]),
     "its node is cut off": (
         "client",
         [fault(1, "cut-off-clients", "client", nodes=["n1"]), ask(2, "timeout")],

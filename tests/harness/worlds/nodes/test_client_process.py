@@ -136,7 +136,7 @@ def test_any_workload_runs_with_faults_on_clients_and_replays(workload: str, tmp
         world="docker",
         workload=workload,
         nemesis="client",
-        time="8s",
+        time="12s",  # a killed case tests no pair of operations, so each pair needs several turns
         rate=40,
         seed=1,
         runs=tmp_path,
