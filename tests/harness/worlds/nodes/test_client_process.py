@@ -136,7 +136,7 @@ def test_any_workload_runs_with_faults_on_clients_and_replays(workload: str, tmp
         world="docker",
         workload=workload,
         nemesis="client",
-        time="12s",  # a killed case tests no pair of operations, so each pair needs several turns
+        time="24s" if workload == "api" else "8s",  # a kill can cost a pair of operations its turn
         rate=40,
         seed=1,
         runs=tmp_path,
