@@ -5,12 +5,13 @@ Each class describes one fault: its fields, its family, the action that ends it,
 At the end of each file are the families for `--nemesis`. Each family is a function that chooses a random fault.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Literal
 
 import msgspec
 
 from sunder.nemeses.draw import Draw
+from sunder.nemeses.harm import Harm
 
 Link = tuple[str, str]
 """A link carries the packets from one node to another: (source, destination)."""
@@ -23,10 +24,19 @@ class Base(msgspec.Struct, frozen=True, tag_field="fault", forbid_unknown_fields
     that ends them. `effect` says in a few words what happens to a node, such as `clock jumps`.
     """
 
+    harm = Harm(0)
+    """What the fault can do to its nodes or clients. This decides what it excuses."""
+    ends_like = ""
+    """Another family whose faults end a process in the same way."""
     destructive = False
     """Whether the fault may destroy data that a node has acknowledged. Such faults are limited to some of the nodes, so
     that a copy of the data survives.
     """
+
+    @classmethod
+    def find_harm(cls, fields: Mapping[str, Any]) -> Harm:
+        """Returns the harm of the fault that a history has recorded with these fields."""
+        return cls.harm
 
     def problem(self) -> str:
         """Returns why the fault is impossible or has no effect. Returns "" if the fault is valid."""

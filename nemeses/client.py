@@ -2,6 +2,7 @@
 
 from sunder.nemeses.base import Base, Family, OfNodes
 from sunder.nemeses.draw import Draw, between
+from sunder.nemeses.harm import Harm
 from sunder.nemeses.process import some
 
 
@@ -15,6 +16,7 @@ class PauseClients(Base, frozen=True, tag="pause-clients"):
     """Suspends the processes of clients with SIGSTOP. Their connections stay open, but they renew no leases."""
 
     family, heal, effect = "client", ResumeClients, "clients paused"
+    harm = Harm.CLIENT_FROZEN
 
     clients: tuple[int, ...]
     """The numbers of the clients, from 0."""
@@ -24,6 +26,7 @@ class KillClients(Base, frozen=True, tag="kill-clients"):
     """Kills the processes of clients with SIGKILL. New clients replace them."""
 
     family, heal, effect = "client", ResumeClients, "clients killed"
+    harm = Harm.CLIENT_DOWN
 
     clients: tuple[int, ...]
 
@@ -38,6 +41,7 @@ class CutOffClients(OfNodes, frozen=True, tag="cut-off-clients"):
     """Blocks all packets from clients to these nodes. The nodes can still reach each other."""
 
     family, heal, effect = "client", ReconnectClients, "cut off from clients"
+    harm = Harm.CLIENT_CUT
 
 
 ClientFault = PauseClients | KillClients | ResumeClients

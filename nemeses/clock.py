@@ -2,6 +2,7 @@
 
 from sunder.nemeses.base import Base, OfNodes, family
 from sunder.nemeses.draw import Draw, between, shuffle_items
+from sunder.nemeses.harm import Harm
 
 MILLION = 1_000_000
 
@@ -30,6 +31,7 @@ class Skew(Base, frozen=True, tag="skew"):
     """Sets each node's wall clock to the true time plus an offset in nanoseconds, which may be negative."""
 
     family, heal, effect = "clock", ResetClocks, "clock"
+    harm = Harm.CLOCK
 
     offsets_ns: dict[str, int]
 
@@ -38,6 +40,7 @@ class Drift(Base, frozen=True, tag="drift"):
     """Makes each node's wall clock run faster by a number of parts per million. With a negative number, it runs slower."""
 
     family, heal, effect = "clock", ResetClocks, "clock drifts"
+    harm = Harm.CLOCK
 
     rates_ppm: dict[str, int]
 
@@ -50,6 +53,7 @@ class Strobe(OfNodes, frozen=True, tag="strobe"):
     """Makes the wall clocks jump ahead by `step_ns` and back again. This happens once every `period_ns`."""
 
     family, heal, effect = "clock", ResetClocks, "clock jumps"
+    harm = Harm.CLOCK
 
     step_ns: int
     period_ns: int

@@ -4,6 +4,7 @@ from typing import Literal
 
 from sunder.nemeses.base import Family, OfNodes
 from sunder.nemeses.draw import Draw, shuffle_items
+from sunder.nemeses.harm import Harm
 
 Values = tuple[tuple[str, str | int | float | bool], ...]
 
@@ -25,6 +26,7 @@ class Custom(OfNodes, frozen=True, tag="custom"):
     """A fault that the user's code injects. Each of these faults is a family of its own."""
 
     heal, effect = EndCustom, "custom fault"
+    harm = Harm.UNDECLARED
 
     family: str
     values: Values = ()

@@ -4,10 +4,12 @@ Most disk faults destroy data that a node has acknowledged. `plan.budget` limits
 least one copy of every write survives.
 """
 
-from typing import Literal
+from collections.abc import Mapping
+from typing import Any, Literal
 
 from sunder.nemeses.base import OfNodes, family
 from sunder.nemeses.draw import Draw, between, shuffle_items
+from sunder.nemeses.harm import Harm
 from sunder.nemeses.process import PowerLoss, Restart, some
 
 SLOWER_MIN, SLOWER_MAX = 5, 60
@@ -34,6 +36,7 @@ class Wipe(OfNodes, frozen=True, tag="wipe"):
     """Kills the process and empties its disk."""
 
     family, heal, effect = "wipe", Restart, "disk wiped"
+    harm = Harm.DOWN | Harm.WIPED
     destructive = True
 
 
@@ -41,6 +44,7 @@ class Rollback(OfNodes, frozen=True, tag="rollback"):
     """Kills the process and restores its disk from the last Snapshot. Does nothing if there is no Snapshot."""
 
     family, heal, effect = "rollback", Restart, "disk rolled back"
+    harm = Harm.DOWN | Harm.ROLLED_BACK
     destructive = True
 
 
@@ -51,11 +55,16 @@ class Rot(OfNodes, frozen=True, tag="rot"):
     """
 
     family, heal, effect = "rot", MendDisk, "disk corrupted"
+    harm = Harm.DAMAGED
     destructive = True
 
     flips: int
     unreadable: bool = False
     stopped: bool = False
+
+    @classmethod
+    def find_harm(cls, fields: Mapping[str, Any]) -> Harm:
+        return cls.harm | Harm.DOWN if fields.get("stopped") else cls.harm
 
     def problem(self) -> str:
         return "" if 1 <= self.flips <= FLIPS_MAX else f"flips must be between 1 and {FLIPS_MAX}"
@@ -69,6 +78,7 @@ class Damage(OfNodes, frozen=True, tag="damage"):
     """
 
     family, heal, effect = "rot", MendDisk, "files damaged"
+    harm = Harm.DOWN | Harm.DAMAGED
     destructive = True
 
     files: str
@@ -82,6 +92,7 @@ class FailFsync(OfNodes, frozen=True, tag="fail-fsync"):
     """
 
     family, heal, effect = "fsync", MendDisk, "fsync fails"
+    harm = Harm.DISK_ERROR
     destructive = True
 
 
@@ -89,6 +100,7 @@ class SlowFsync(OfNodes, frozen=True, tag="slow-fsync"):
     """Makes every fsync take `factor` times as long."""
 
     family, heal, effect = "slow-disk", MendDisk, "disk slow"
+    harm = Harm.SLOW
 
     factor: int
 
@@ -104,6 +116,7 @@ class FillDisk(OfNodes, frozen=True, tag="fill-disk"):
     """Fills the disk, so that appends fail after writing a part of their data."""
 
     family, heal, effect = "disk-full", MendDisk, "disk full"
+    harm = Harm.DISK_FULL
 
 
 DiskFault = (

@@ -12,11 +12,13 @@ import math
 import re
 from collections import Counter
 from collections.abc import Collection, Mapping
+from typing import Any
 
 from msgspec.structs import asdict, replace
 
 from sunder.nemeses.base import OfNodes, family
 from sunder.nemeses.draw import Draw, choose, log_uniform, shuffle_items
+from sunder.nemeses.harm import Harm
 from sunder.nemeses.process import Restart
 
 HOLD_MS_MIN, HOLD_MS_MAX = 3, 300
@@ -75,6 +77,11 @@ class AtFailpoint(OfNodes, frozen=True):
     delay_ns: int = 0
     """The time before that wait. A node that is hit while it starts spends this time on one more start."""
 
+    @property
+    def ends_process(self) -> bool:
+        """Whether sunder ends the process after the hold."""
+        return False
+
     def problem(self) -> str:
         if len(self.nodes) != 1:
             return "a failpoint is inside one process: name one node"
@@ -88,6 +95,7 @@ class HoldAtFailpoint(AtFailpoint, frozen=True, tag="hold-at-failpoint"):
     """Holds one thread at a failpoint, and then lets it go on. This widens races between threads."""
 
     effect = "held"
+    harm = Harm.SLOW
 
     lasting: bool = False
     """Whether later faults are injected while the thread is held."""
@@ -99,23 +107,33 @@ class CrashAtFailpoint(AtFailpoint, frozen=True):
     starting: bool = False
     """Whether the failpoint is in the node's recovery. Then the node is first killed and started again."""
 
+    @property
+    def ends_process(self) -> bool:
+        return True
+
 
 class KillAtFailpoint(CrashAtFailpoint, frozen=True, tag="kill-at-failpoint"):
     """Holds one thread at a failpoint, and then kills the process with SIGKILL."""
 
     effect = "killed"
+    harm = Harm.DOWN
+    ends_like = "kill"
 
 
 class PowerLossAtFailpoint(CrashAtFailpoint, frozen=True, tag="power-loss-at-failpoint"):
     """Holds one thread at a failpoint, and then cuts the node's power. Some or all of its unsynced data may be lost."""
 
     effect = "power lost"
+    harm = Harm.DOWN | Harm.UNSYNCED_LOST
+    ends_like = "power"
 
 
 class StopAtFailpoint(CrashAtFailpoint, frozen=True, tag="stop-at-failpoint"):
     """Holds one thread at a failpoint, and sends SIGTERM meanwhile. The other threads begin to shut down without it."""
 
     effect = "stopped"
+    harm = Harm.DOWN
+    ends_like = "stop"
 
     hold_ns: int = STOP_HOLD_NS
 
@@ -124,16 +142,28 @@ class StopAtFailpoint(CrashAtFailpoint, frozen=True, tag="stop-at-failpoint"):
 
 
 class ErrorAtFailpoint(CrashAtFailpoint, frozen=True, tag="error-at-failpoint"):
-    """Lets one file operation fail without any effect, while later ones work. Kills the process `hold_ns` later.
+    """Lets one file operation fail without any effect, while later ones work. Lockstep only.
 
-    The process may give up before that. Lockstep only.
+    The node must then answer or exit. The heal starts it if it has exited.
     """
 
-    effect = "file error, then killed"
+    effect = "file error"
+    harm = Harm.FILE_ERROR
+    ends_like = "kill"
 
     failpoint: str = ANY_MOMENT
     skip: int = 0
     """How many operations pass the failpoint before the one that fails."""
+    kills: bool = True
+    """Whether the process is killed `hold_ns` later. That shows what it has failed to store, but hides a hang."""
+
+    @classmethod
+    def find_harm(cls, fields: Mapping[str, Any]) -> Harm:
+        return cls.harm | Harm.DOWN if fields.get("kills", True) or fields.get("starting") else cls.harm
+
+    @property
+    def ends_process(self) -> bool:
+        return self.kills
 
     def problem(self) -> str:
         if not (self.failpoint == ANY_MOMENT or self.failpoint.startswith("before ")):
@@ -231,7 +261,7 @@ def describe_injection(fault: FailpointFault) -> str:
     if isinstance(fault, ErrorAtFailpoint):
         error, operation = find_error(fault.failpoint), fault.failpoint.removeprefix("before ")
         what = f"`{operation}` fails once with {error}" if error else "a file operation fails once"
-        return f"{what}{start}; killed {hold} later"
+        return f"{what}{start}; killed {hold} later" if fault.kills else f"{what}{start}"
     if isinstance(fault, StopAtFailpoint):
         return f"{fault.effect}{start}, with a thread held {place} for {hold}"
     return f"{fault.effect} {place}{start}, after {hold}"

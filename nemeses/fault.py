@@ -1,5 +1,6 @@
 """All faults, as plain values. A world (simulator, containers or hosts) injects them."""
 
+from functools import cache
 from typing import get_args
 
 import msgspec
@@ -28,6 +29,7 @@ from sunder.nemeses.failpoint import (
     PowerLossAtFailpoint,
     StopAtFailpoint,
 )
+from sunder.nemeses.harm import Harm
 from sunder.nemeses.membership import Join, Leave, Replace, SettleRing
 from sunder.nemeses.network import Impair, ResetConnections, RestoreLinks
 from sunder.nemeses.partition import HealPartition, Partition
@@ -111,21 +113,30 @@ ended by HealPartition.
 ResetConnections is an exception: it breaks connections only once, and does not end earlier faults.
 """
 
+STARTS = (Restart, MendDisk)
+"""The heals that start dead processes, and wait until they serve clients."""
+
+INSTANT = (ResetConnections, KillClients, HoldAtFailpoint)
+"""The built-in faults that end by themselves."""
+
 Action = Disruption | Heal | Snapshot | Quiesce | Settle
 """Anything that the nemesis can do."""
 
 
 def is_instant(fault: Action) -> bool:
     """Whether the fault lasts only a moment, so that it needs no heal."""
-    return isinstance(fault, ResetConnections | KillClients | HoldAtFailpoint) or (
-        isinstance(fault, Custom) and fault.instant
-    )
+    return isinstance(fault, INSTANT) or (isinstance(fault, Custom) and fault.instant)
 
 
 def takes_nodes(fault: Action) -> bool:
     """Whether the fault stops, pauses or disturbs the processes of nodes, or changes the members of the cluster."""
     family = FAMILY.get(fault.family) if isinstance(fault, Disruption) else None
     return family is not None and family.affects in ("processes", "members")
+
+
+def spares_processes(family: str) -> bool:
+    """Whether the faults and heals of a built-in family neither stop nor start the process of a node."""
+    return family in FAMILIES and FAMILY[family].affects in ("links", "clocks", "clients")
 
 
 class Evidence(msgspec.Struct, frozen=True):
@@ -177,6 +188,9 @@ DISRUPTIONS = {
 }
 """Maps each family to the names of its faults, without the heals."""
 
+KILLING = frozenset(each.family for each in (Kill, PowerLoss, NewAddress))
+"""The families after which a node must recover from SIGKILL with its own data."""
+
 DESTRUCTIVE = tuple(
     family
     for family in FAMILIES
@@ -184,6 +198,26 @@ DESTRUCTIVE = tuple(
 )
 """Families whose faults may destroy data that a node has acknowledged. Power loss is not one of them, because synced
 data survives it."""
+
+
+@cache
+def list_similar_families(kind: type[Action], family: str, harm: Harm) -> frozenset[str]:
+    """Returns the families whose declarations in `tolerance` apply to a fault that has done this harm.
+
+    A user's fault is like the plainest built-in one for each harm that it declares.
+
+    >>> sorted(list_similar_families(Custom, "quota", Harm.DISK_FULL))
+    ['disk-full', 'quota']
+    """
+    if kind is not Custom:
+        return frozenset({family, kind.ends_like} - {""} if Harm.DOWN in harm else {family})
+    plainest = {
+        part: each.family
+        for each in reversed(get_args(Disruption))
+        if each is not Custom
+        for part in each.harm
+    }
+    return frozenset({family, *(plainest[part] for part in harm if part in plainest)})
 
 
 def make_heal(heal: type[WorldHeal], nodes: tuple[str, ...]) -> Heal:

@@ -2,6 +2,7 @@
 
 from sunder.nemeses.base import Base, Family
 from sunder.nemeses.draw import Draw, shuffle_items
+from sunder.nemeses.harm import Harm
 
 
 class SettleRing(Base, frozen=True, tag="settle-ring"):
@@ -15,6 +16,7 @@ class Join(Base, frozen=True, tag="join"):
     """Asks a spare node to join the ring."""
 
     family, heal, effect = "membership", SettleRing, "joins"
+    harm = Harm.MEMBERS
 
     node: str
 
@@ -23,6 +25,7 @@ class Leave(Base, frozen=True, tag="leave"):
     """Asks a member to leave the ring. Its process continues."""
 
     family, heal, effect = "membership", SettleRing, "leaves"
+    harm = Harm.MEMBERS
 
     node: str
 
@@ -32,6 +35,7 @@ class Replace(Base, frozen=True, tag="replace"):
     starts with an empty disk."""
 
     family, heal, effect = "membership", SettleRing, "replaced"
+    harm = Harm.MEMBERS
     destructive = True
 
     dead: str

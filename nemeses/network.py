@@ -7,6 +7,7 @@ from typing import Any
 
 from sunder.nemeses.base import Base, Link, family, itself
 from sunder.nemeses.draw import Draw, between, shuffle_items
+from sunder.nemeses.harm import Harm
 
 
 class RestoreLinks(Base, frozen=True, tag="restore-links"):
@@ -22,6 +23,7 @@ class Impair(Base, frozen=True, tag="impair"):
     """
 
     family, heal, effect = "network", RestoreLinks, "links impaired"
+    harm = Harm.LOSSY
 
     kind: str
     links: tuple[Link, ...]
@@ -45,6 +47,7 @@ class ResetConnections(Base, frozen=True, tag="reset-connections"):
     """Breaks all current connections on these links. New connections work immediately."""
 
     family, heal, effect = "network", RestoreLinks, "connections reset"
+    harm = Harm.LOSSY
 
     links: tuple[Link, ...]
 

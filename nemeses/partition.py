@@ -5,6 +5,7 @@ from typing import Literal
 
 from sunder.nemeses.base import Base, Link, family, itself
 from sunder.nemeses.draw import Draw, shuffle_items
+from sunder.nemeses.harm import Harm
 
 Mode = Literal["drop", "reject", "hold"]
 
@@ -24,6 +25,7 @@ class Partition(Base, frozen=True, tag="partition"):
     """
 
     family, heal, effect = "partition", HealPartition, "cut off"
+    harm = Harm.CUT
 
     shape: str
     blocked: tuple[Link, ...]

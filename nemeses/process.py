@@ -2,6 +2,7 @@
 
 from sunder.nemeses.base import OfNodes, family
 from sunder.nemeses.draw import Draw, between, shuffle_items
+from sunder.nemeses.harm import Harm
 
 
 class Restart(OfNodes, frozen=True, omit_defaults=True, tag="restart"):
@@ -26,36 +27,43 @@ class Kill(OfNodes, frozen=True, tag="kill"):
     """Kills the process with SIGKILL. Data that it wrote but did not sync survives in the page cache."""
 
     family, heal, effect = "kill", Restart, "killed"
+    harm = Harm.DOWN
 
 
 class Stop(OfNodes, frozen=True, tag="stop"):
     """Sends SIGTERM, which asks the process to exit. Operators do the same before an upgrade."""
 
     family, heal, effect = "stop", Restart, "stopped"
+    harm = Harm.DOWN
 
 
 class NewAddress(OfNodes, frozen=True, tag="new-address"):
     """Kills the process, and gives its node a new IP address, as a replaced pod gets one. The name and the data stay."""
 
     family, heal, effect = "new-address", Restart, "killed, new address"
+    harm = Harm.DOWN
+    ends_like = "kill"
 
 
 class PowerLoss(OfNodes, frozen=True, tag="power-loss"):
     """Kills the process. Some or all of its unsynced data may be lost."""
 
     family, heal, effect = "power", Restart, "power lost"
+    harm = Harm.DOWN | Harm.UNSYNCED_LOST
 
 
 class Pause(OfNodes, frozen=True, tag="pause"):
     """Suspends the process with SIGSTOP. Its connections stay open."""
 
     family, heal, effect = "pause", Resume, "paused"
+    harm = Harm.FROZEN
 
 
 class Throttle(OfNodes, frozen=True, tag="throttle"):
     """Lets the process run for only `percent` % of the time, in many short intervals, as on an overloaded machine."""
 
     family, heal, effect = "throttle", Resume, "throttled"
+    harm = Harm.SLOW
 
     percent: int
 

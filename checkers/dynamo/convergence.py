@@ -23,7 +23,7 @@ import msgspec
 
 from sunder.checkers.guarantees import ConvergenceGuarantee, guarantee_of
 from sunder.checkers.health.agreement import Measured, measure, measure_rounds, rounds, summarize
-from sunder.checkers.health.faults import evidence, seen_after
+from sunder.checkers.health.steps import evidence, seen_after
 from sunder.checkers.observations import Stage, find_primaries, stage
 from sunder.checkers.registers.version_graph import Expiry, Graph, version_graphs
 from sunder.checkers.scope import Scope

@@ -1,1 +1,31 @@
-"""Checks the run and the nodes of every database: faults that took effect, crashes, alarms, outages and recovery."""
+"""Checks the run itself: whether nodes and clients stayed healthy, and whether the faults took effect.
+
+Faults make correct databases misbehave. This package tells that from a bug, by five rules.
+
+1. There is one timeline (`episodes.py`). It alone pairs faults with heals. An episode is one cause on one node or client:
+   a fault, an exit, or maintenance. It has a harm, such as DOWN or DISK_FULL, which each fault declares itself.
+
+2. An episode has two spans. It is certain from its proved effect to the start of its heal, and only this span proves
+   that something was tested. It is possible from its request to its proved heal, and only this span excuses anything.
+
+3. There is one table of excuses (`excuses.py`). A row names symptoms, the harm that can cause them, how far this harm
+   reaches, and when the excuse ends. No row names a fault. The user's `tolerance` adds rows.
+
+4. A checker describes what it sees as a symptom, and asks the table. What no row excuses counts:
+
+       errors.py                  an operation has failed                     unknown
+       outages.py                 clients have waited longer than the limit   invalid
+       crashes.py, logs.py        a node has exited, or has raised an alarm   invalid
+       stops.py                   a node has outlasted its time to stop       invalid
+       recovery.py                what once worked never works again          invalid
+       failover.py, members.py    a majority accepts no write                 invalid
+
+   The verdict lists what was excused, and by which row. To mend a false alarm, change a row, and no checker.
+
+5. A run must prove that it has tested something. `faults.py` proves that faults took effect and ended, `availability.py`
+   that clients were served, `sentinels.py` that a loss would have shown, and `formation.py` that there was one cluster.
+
+If sunder itself may have caused an anomaly, that is no excuse: `departures.py` and `gaps.py` make the run unknown.
+
+Whole runs, windows and `--fail-fast` all use these checkers. The report reads the same timeline.
+"""

@@ -15,7 +15,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from sunder.checkers.health.faults import seen_after
+from sunder.checkers.health.steps import seen_after
 from sunder.checkers.observations import read_observations
 from sunder.history.history import History, Operation
 from sunder.history.op import SETTLE

@@ -11,13 +11,16 @@ from collections.abc import Iterable, Mapping
 from functools import cached_property
 from itertools import accumulate, pairwise
 from operator import attrgetter
-from typing import Any, cast
+from typing import Any
 
 from sunder.checkers.guarantees import LoadGuarantee, guarantee_of
-from sunder.checkers.health import errors, failover, recovery
-from sunder.checkers.health.faults import evidence, explain_lateness, family_of, find_injection, seen_after
+from sunder.checkers.health import errors, failover, members, recovery, sentinels
+from sunder.checkers.health.episodes import is_fault, timeline_of
+from sunder.checkers.health.excuses import Excuses
+from sunder.checkers.health.faults import explain_lateness
 from sunder.checkers.health.formation import list_standbys
-from sunder.checkers.health.outages import kind_of
+from sunder.checkers.health.operations import PLAIN_READS, kind_of
+from sunder.checkers.health.steps import description, find_injection, seen_after
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -34,7 +37,8 @@ from sunder.checkers.verdict import (
 )
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import ENDED_EARLY, NEMESIS, READER, SAME_KEYS, SETTLE, Header, is_auditor
+from sunder.history.op import ENDED_EARLY, NEMESIS, READER, SAME_KEYS, Header, is_auditor
+from sunder.nemeses.harm import LOSES_DATA, Harm
 
 NO_PHASE = "run"
 """The phase of all events that come before the first named phase."""
@@ -60,9 +64,6 @@ IDLE_NS_MIN = 250_000_000
 """The time between two successes counts as idle if it is at least IDLE_NS_MIN, and at least IDLE_GAP times the usual
 time. The usual time is the average time between two successes while no fault was active."""
 
-AFTER_FAULT = 40
-READ_SHARE_MIN = 0.1
-"""Clients read rarely if less than this share of the AFTER_FAULT successful operations after each fault are reads."""
 
 STOPPED_NS = 60_000_000_000
 """In a long run, a kind of operation has stopped working if it did not succeed for this time at the end."""
@@ -83,6 +84,7 @@ class Availability(Checker):
         "availability": claim,
         "load": "enough operations succeed, during the faults and after them",
         errors.OBLIGATION: "every failed operation is judged, or explained by a fault",
+        members.OBLIGATION: "each member still takes part in writes after the faults",
     }
     finds = "outage"
     needs_recovery = True
@@ -106,16 +108,23 @@ class Availability(Checker):
         not_judged = [
             *_list_unjudged(history, absent, [node for node in silent if node not in late]),
             *failover.list_untested_states(history),
+            *members.list_untested(history),
         ]
         if history.header.keeps_books:
-            ledger = errors.Ledger(history)
+            excuses = Excuses(history)
+            ledger = errors.Ledger(history, excuses)
             proofs.append(ledger.prove(scope))
             figures |= {"failed": ledger.sum_accounts(), "errors": ledger.list_frequent()}
             anomalies = (
                 anomalies
-                or recovery.find_lasting_failures(history)
-                or [*failover.find_missed_failovers(history)]
+                or recovery.find_lasting_failures(history, excuses)
+                or [*failover.find_missed_failovers(history, excuses)]
             )
+            if isinstance(of_members := members.judge_members(history, excuses), Anomaly):
+                anomalies.append(of_members)
+            elif of_members:
+                proofs.append(of_members)
+            figures |= excuses.summarize()
         return conclude(history, self, anomalies, evidence=figures, not_judged=not_judged, proofs=proofs)
 
 
@@ -225,10 +234,16 @@ def _prove_load(history: History, load: _Load, scope: Scope) -> Proof:
         return mark_unmet("load", untested)
     succeeded = f"{load.ok:,} operations succeeded"
     if load.windows:
-        succeeded += (
-            f", {sum(each['ok'] for each in load.during.values()):,} of them while a fault was active"
-        )
+        succeeded += f", {_count_under_faults(history, load):,} of them while a fault was active"
     return _explain_little_load(history, load) or mark_met("load", succeeded, scope)
+
+
+def _count_under_faults(history: History, load: _Load) -> int:
+    """Counts the operations that began and succeeded while some fault was certainly active."""
+    spans = _merge(each.certain for each in timeline_of(history).injected if each.certain)
+    begins, ends = [begin for begin, _ in spans], [-NEVER, *(end for _, end in spans)]
+    served = (op for own in load.served.values() for op in own)
+    return sum(history.weigh(op) for op in served if op.end_ns <= ends[bisect_right(begins, op.invoke.time)])
 
 
 def _explain_little_load(history: History, load: _Load) -> Proof | None:
@@ -244,17 +259,16 @@ def _explain_little_load(history: History, load: _Load) -> Proof | None:
         or _stopped_working(history)
         or _unread(history, load.served)
         or _unchosen(history)
-        or _read_too_late(history)
     )
     if (early := _ended_early(history)) or suspicious:
-        return mark_unmet("load", early or by_chance or suspicious)
-    by_chance = by_chance or _overwrote_losses(history)
+        return mark_unmet("load", (early or by_chance or suspicious) + recovery.advise_restart(history))
+    by_chance = by_chance or sentinels.explain_missing_sentinel(history)
     return mark_untested("load", by_chance) if by_chance else None
 
 
 def lacks_more_than_successes(history: History) -> bool:
     """Whether faults have left `load` open for a reason that a run without them cannot make up for."""
-    return bool(_ended_early(history) or _stopped_working(history) or _read_too_late(history))
+    return bool(_ended_early(history) or _stopped_working(history))
 
 
 def _list_unjudged(history: History, absent: Iterable[str], silent: Iterable[str]) -> list[str]:
@@ -282,11 +296,7 @@ def _name_refusing_nodes(history: History, standbys: tuple[str, ...]) -> list[st
     served = {(op.f, op.node) for op in history.client if op.type == "ok"}
     nodes: dict[str, list[str]] = {}
     for (f, node), count in sorted(asked.items()):
-        if (
-            count >= ASKED_MIN
-            and (f, node) not in served
-            and not (node in standbys and f in errors.PLAIN_READS)
-        ):
+        if count >= ASKED_MIN and (f, node) not in served and not (node in standbys and f in PLAIN_READS):
             nodes.setdefault(f, []).append(str(node))
     return [f"{f} through {', '.join(each)}, because it never succeeded there" for f, each in nodes.items()]
 
@@ -297,7 +307,7 @@ def _is_proved_by_rounds(history: History, windows: list[tuple[int, int]]) -> bo
     Faults may leave no chance to any operation. Those before and after the faults then prove the load.
     """
     config = history.header.config
-    if config.get("rounds") != 0 or config.get("faults") or all(op.f != SETTLE for op in history.nemesis):
+    if config.get("rounds") != 0 or config.get("faults") or not timeline_of(history).settles:
         return False
     during = (event for begin, end in windows for event in history.between(begin, min(end, len(history) - 1)))
     return any(isinstance(event.process, int) and event.type == "invoke" for event in during)
@@ -332,7 +342,7 @@ def _ended_early(history: History) -> str:
 
 def _explain_late_injection(history: History) -> str:
     """Says that every fault came after the clients had stopped. The machine is then to blame, and not the database."""
-    faults = [op for op in history.nemesis if op.type == "ok" and not op.invoke.meta.get("heal")]
+    faults = [op for op in timeline_of(history).faults if op.type == "ok"]
     reasons = [explain_lateness(history, op) for op in faults]
     if not (reasons and all(reasons)):
         return ""
@@ -350,8 +360,9 @@ def _stopped_working(history: History) -> str:
     if heal is None or not history.header.windows:
         return ""
     # A fault that lasts until the end explains the time since it began.
-    last = [op for op in history.nemesis if op.index < heal and op.type == "ok"][-1:]
-    end_ns = next((op.invoke.time for op in last if not op.invoke.meta.get("heal")), history.event(heal).time)
+    end_ns = history.event(heal).time
+    standing = (each.possible for each in timeline_of(history).injected if each.possible.end_ns >= end_ns)
+    end_ns = min([end_ns, *(each.begin_ns for each in standing)])
     served_ns, refused_ns, counts = dict[str, int](), dict[str, int](), Counter[str]()
     for op in history.client:
         if op.parent is None and isinstance(op.process, int):
@@ -405,105 +416,6 @@ def _unchosen(history: History) -> str:
         missing
         and f"`load` never chose {missing}, so this part of the guarantee was not tested: let it choose them too"
     )
-
-
-def _read_too_late(history: History) -> str:
-    """Says that the client's own `load` reads so rarely that it hides what the faults of one family have lost."""
-    if "put" not in guarantee_of(history, Availability.name, LoadGuarantee).operations:
-        return ""
-    for family, soon in _find_overwritten(history, history.nemesis).items():
-        if len(soon) >= ASKED_MIN and soon.count("get") + soon.count("cas") < len(soon) * READ_SHARE_MIN:
-            return f"{_OVERWRITTEN.format(family)}: let `load` choose more reads"
-    return ""
-
-
-def _overwrote_losses(history: History) -> str:
-    """Says that faults have destroyed what was not on disk, but that by chance no client has looked at the result."""
-    losses = [] if history.is_excerpt else [op for op in history.nemesis if _tests_durability(history, op)]
-    families = _find_overwritten(history, losses)
-    return next((f"{_OVERWRITTEN.format(family)}: use more --keys or more faults" for family in families), "")
-
-
-_OVERWRITTEN = "around the faults of the family {}, clients overwrote or deleted the keys before they read them, which hides lost writes"
-
-
-def _tests_durability(history: History, fault: Operation) -> bool:
-    """Whether a fault has dropped unsynced data, or has ended all nodes that clients use."""
-    if fault.f == "power-loss" and evidence(fault).get("fired"):
-        return True
-    if history.header.simulated and history.header.has_quorums:
-        return False  # checkers inspect the replicas of this store, so they do not depend on reads
-    serving = set(history.header.serving)
-    ends_nodes = fault.f in ("kill", "stop", "power-loss", "new-address")
-    return ends_nodes and bool(serving) and serving <= seen_after(fault).keys()
-
-
-def _find_overwritten(history: History, faults: Iterable[Operation]) -> dict[str, list[str]]:
-    """Returns the families in which no fault was followed by a read of what a register held before that fault.
-
-    Each has the kinds of the operations that succeeded soon after its faults (see AFTER_FAULT).
-    """
-    injected = [op for op in faults if op.type == "ok" and not op.invoke.meta.get("heal")]
-    done = _list_register_operations(history) if injected else []
-    first_write = next((op.index for op in done if _is_unconditional_write(history, op)), NEVER)
-    heal, ends = history.phases.get("heal", NEVER), defaultdict[str, list[int]](list)
-    for fault in injected:
-        if fault.index > first_write:
-            ends[family_of(fault)].append(fault.end)
-
-    def list_next(end: int) -> list[Operation]:
-        at = bisect_left(done, end, key=attrgetter("end"))
-        return done[at : at + AFTER_FAULT]
-
-    return {
-        family: [op.f for end in own for op in list_next(end) if op.index < heal]
-        for family, own in ends.items()
-        if not any(_reads_back(history, done, end) for end in own)
-    }
-
-
-def _is_unconditional_write(history: History, op: Operation) -> bool:
-    """A `put` inside a larger operation, such as an `add`, is a compare-and-set, unless the database keeps siblings."""
-    return op.f == "put" and (op.parent is None or bool(history.header.guarantees.get("siblings")))
-
-
-def _list_register_operations(history: History) -> list[Operation]:
-    """Returns those that succeeded, or none if the workload has no registers.
-
-    They are in the order of their answers, because a driver may retry a read until others have overwritten its key.
-    """
-    done = [op for op in history.client if op.type == "ok" and op.f in ("get", "cas", "put", "delete")]
-    return sorted(done, key=attrgetter("end")) if any(op.f == "get" for op in done) else []
-
-
-def _reads_back(history: History, done: list[Operation], since: int) -> bool:
-    """Whether the first success on some key after the event `since` shows what that key held before.
-
-    The value must not come from a later write. Such a write may have timed out, or have been answered after the read.
-    An empty register shows nothing if a delete can explain it, even an earlier one: a lost key looks the same.
-    """
-    written = {op.key: op.index for op in done if op.end < since and op.f in ("put", "cas")}
-    # A read that began earlier may have got its value before the fault, however late its answer came.
-    later = [op for op in done if (op.index if op.f in ("get", "cas") else op.end) > since]
-    # An operation that has read before the fault writes back whatever the fault has lost.
-    restored = {op.key for op in later if op.f == "put" and op.parent is not None and op.parent < since}
-    first = {op.key: op for op in reversed(later) if op.key in written and op.key not in restored}
-    hiding = defaultdict[Any, list[Any]](list)
-    for write in history.select("put", "delete", where=lambda op: op.possible and op.key in first):
-        if write.index > first[write.key].end:
-            continue
-        if write.f == "put" and (write.complete is None or write.complete.index > since):
-            hiding[write.key].append(write.invoke.value)
-        elif write.f == "delete" and write.end > written[write.key]:
-            hiding[write.key].append(None)
-    return any(value not in hiding[key] for key, op in first.items() for value in _list_seen(op))
-
-
-def _list_seen(op: Operation) -> list[Any]:
-    """Returns the values that an operation has found in its register. An empty register has the value None."""
-    value = op.value if op.f == "get" else op.invoke.value
-    values = [*value] if type(value) in (list, tuple) else [value]
-    return {"get": values or [None], "cas": values[:1]}.get(op.f, [])
 
 
 def _shares(counts: dict[str, Counter[str]]) -> Shares:
@@ -582,32 +494,27 @@ def _of(seen: dict[str, Any], f: str = "") -> str:
     return " ".join(filter(None, (few, "of", f"{_total(seen):,}", f, "operations")))
 
 
-LASTING = frozenset(
-    {"partition", "pause", "clock", "network", "disk-full", "slow-disk", "membership", "client"}
-)
-"""The types of faults that end when they are healed. All other faults, such as lost data, count as active until
-their round ends.
-"""
+TESTED_AFTERWARDS = Harm.DOWN | LOSES_DATA | Harm.REFUSING | Harm.UNDECLARED
+"""These harms may leave clients no chance, and show in what the nodes do after the heal."""
 
 
 def fault_windows(history: History) -> list[tuple[int, int]]:
-    """Returns the ranges of events during which at least one fault was active. The ranges do not overlap."""
+    """Returns the ranges of events in which operations have tested some fault. The ranges do not overlap."""
+    timeline, spans = timeline_of(history), list[tuple[int, int]]()
     end = history.phases.get("heal", len(history))
-    since: dict[str, int] = {}
-    spans: list[tuple[int, int]] = []
-    for op in history.nemesis:
-        family = str(op.invoke.meta.get("family"))
-        begun = find_injection(history, op)
-        if op.index >= end or begun is None or op.type != "ok":
-            continue
-        if op.f == SETTLE:
-            spans += [(begin, op.index) for begin in since.values()]
-            since.clear()
-        elif not op.invoke.meta.get("heal"):
-            since.setdefault(family, begun[0] - 1)
-        elif family in LASTING and family in since:
-            spans.append((since.pop(family), op.index))
-    spans += [(begin, end) for begin in since.values()]
+    for fault in (op for op in timeline.faults if op.type == "ok" and op.index < end):
+        begun, settle = find_injection(history, fault), timeline.find_settle(fault)
+        assert begun is not None, fault
+        for each in timeline.episodes_of(fault):
+            ends = [settle] if each.harm & TESTED_AFTERWARDS else [settle, *each.endings[:1]]
+            # A fault that replaces this one leaves no gap.
+            spans.append(
+                (begun[0] - 1, min([end, *(op.end if is_fault(op) else op.index for op in ends if op)]))
+            )
+    return _merge(span for span in spans if span[0] < span[1])
+
+
+def _merge(spans: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
     windows: list[tuple[int, int]] = []
     for begin, stop in sorted(spans):
         if windows and begin <= windows[-1][1]:
@@ -622,15 +529,14 @@ def _explain_failed_start(history: History, absent: Iterable[str]) -> str:
 
     Returns a clause that begins with a semicolon, or "" if no start has failed.
     """
-    restarts = [op for op in history.harness_operations if op.f == "restart" and op.complete is not None]
+    restarts = [op for op in timeline_of(history).steps if op.f == "restart"]
     for node in absent:
         upgrade, log = "", ""
         for op in restarts:
-            after = _field(op.complete and op.complete.value, "after")
-            if (said := _field(after, node)) is None:
+            if (said := seen_after(op).get(node)) is None:
                 continue
-            if _field(op.invoke.value, "upgraded"):
-                version = _field(op.invoke.value, "version")
+            if description(op).get("upgraded"):
+                version = description(op).get("version")
                 upgrade = (
                     f" after its upgrade{f' to {version}' if version else ''} at {op.invoke.time / 1e9:.1f} s"
                 )
@@ -641,10 +547,6 @@ def _explain_failed_start(history: History, absent: Iterable[str]) -> str:
         if upgrade or log:
             return f"; {node} did not start{upgrade}{log}"
     return ""
-
-
-def _field(value: Any, name: str) -> Any:
-    return cast("Mapping[str, Any]", value).get(name) if isinstance(value, Mapping) else None
 
 
 def _unavailable(key: Any, tries: list[Operation], worked: Operation, why: str) -> Anomaly:

@@ -9,10 +9,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from sunder.checkers.guarantees import CrashGuarantee, guarantee_of
-from sunder.checkers.health import departures, expected, logs
-from sunder.checkers.health.expected import Window
-from sunder.checkers.health.faults import HEAL_OF, family_of
+from sunder.checkers.guarantees import CrashGuarantee
+from sunder.checkers.health import departures, logs, stops
+from sunder.checkers.health.episodes import Span, timeline_of
+from sunder.checkers.health.excuses import Cover, Excuses
+from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.observations import is_partial, list_exits, read_observation, select_records
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -50,6 +51,7 @@ from sunder.history.cluster_state import (
 )
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
+from sunder.nemeses.harm import Harm
 
 FATAL_SIGNALS = {
     f"exit status {128 + number}": f"SIG{name}"
@@ -75,11 +77,6 @@ FROM_OUTSIDE = {
 NEAR_NS = 10_000_000_000
 """The maximum time from an alarm in the log until the exit that it explains."""
 
-EFFECT_NS = 5_000_000_000
-"""The maximum time from a call of a user's fault until the exit that it causes."""
-
-REACTION_NS = 60_000_000_000
-"""The maximum time from the end of a fault until a manager or a client has reacted to it."""
 
 HELPER_NS = 2_000_000_000
 """A child that ends sooner is a helper, such as `grep`. One that lives longer is a worker."""
@@ -97,7 +94,7 @@ class Crashes(Checker):
     claim = "no node exits unless sunder stops it, and every node comes back"
     subject = "run"
     guarantee = bool | CrashGuarantee
-    kinds = {"node": "{} never crashes, and returns after every fault"}
+    kinds = {"node": "{} never crashes, stops in time, and returns after every fault"}
     finds = "crash"
 
     @classmethod
@@ -113,6 +110,7 @@ class Crashes(Checker):
             said = logs.read_scan(history).matches
         except Undecidable:  # an exit is a crash without its stack trace too
             said = {}
+        excuses = Excuses(history)
         found: list[Anomaly] = []
         proofs: list[Proof] = []
         excepted: list[str] = []
@@ -120,7 +118,11 @@ class Crashes(Checker):
         for node in history.header.watched:
             own = [each for each in exits if each.exit.node == node]
             judged = _Node(
-                history, node, said.get(node, []), None if last.up is msgspec.UNSET else last.up.get(node, "")
+                history,
+                excuses,
+                node,
+                said.get(node, []),
+                None if last.up is msgspec.UNSET else last.up.get(node, ""),
             )
             judged.add_all(own, stays_dead=down.get(node) == EXITED)
             found += judged.crashes.values()
@@ -129,6 +131,8 @@ class Crashes(Checker):
             proofs += (
                 [] if judged.crashes else [judged.proof(down.get(node), (last.children or {}).get(node))]
             )
+        hung = [*stops.find_hung_stops(history, excuses)]
+        unjudged[:0] = [] if hung else [stops.describe_kills(history)]
         if last.children is not msgspec.UNSET and (
             unwatched := [each for each in history.header.nodes if each not in last.children]
         ):
@@ -137,20 +141,27 @@ class Crashes(Checker):
             proofs = [mark_unmet(p.obligation, logs.ENDED_EARLY) if p.is_met else p for p in proofs]
         counts = {"exits": len(exits), **({"expected": [*dict.fromkeys(excepted)]} if excepted else {})}
         return conclude(
-            history, self, found, evidence=counts, proofs=proofs, not_judged=[*excepted, *unjudged]
+            history,
+            self,
+            [*found, *hung],
+            evidence=counts | excuses.summarize(),
+            proofs=proofs,
+            not_judged=[*excepted, *unjudged],
         )
 
 
 class _Node:
     """Judges the exits of one node, in order of time."""
 
-    def __init__(self, history: History, node: str, matches: list[Match], up: str | None) -> None:
+    def __init__(
+        self, history: History, excuses: Excuses, node: str, matches: list[Match], up: str | None
+    ) -> None:
         """`up` shows that the node was back at the end. It is None if the history does not record this."""
         self._up = up
         self._history = history
         self._node = node
         self._matches = matches
-        self._windows = expected.windows(history, node)
+        self._excuses = excuses
         self._previous: dict[str, Exit] = {}
         """The latest exit of each program."""
         self._doubts: list[str] = []
@@ -174,7 +185,6 @@ class _Node:
         began_ns = previous.running_ns if previous else 0
         began_ns = -NEVER if ended.cause in EARLY else began_ns
         said = [each for each in self._matches if _may_be_between(each, began_ns, ended.at_ns)]
-        window = next((each for each in self._windows if _is_expected(ended, each, said)), None)
         alarm = _alarm_before(ended, said)
         if (
             ended.how in (RESTARTED, VANISHED)
@@ -185,14 +195,14 @@ class _Node:
             ended = msgspec.structs.replace(ended, how=how)
         if ended.cause in EARLY:
             self._add_early(seen, said, is_final=is_final)
-        elif _is_caused(self._history, ended, alarm):
+        elif _is_caused(self._excuses, ended, alarm):
             self._caused += 1
             if "SIGTERM" in ended.cause and ended.how not in ("exit status 0", UNSEEN, *FROM_OUTSIDE):
                 self.unjudged.append(
                     f"{self._node} answered SIGTERM with {ended.how}{logs.when(ended.at_ns)}"
                 )
-        elif window is not None:
-            self.excepted.append(f"an exit of {self._node}, {window}")
+        elif cover := _excuse_exit(self._excuses, ended, said):
+            self.excepted.append(f"an exit of {self._node}, {cover}")
         elif ended.how in (REPLACED, MANAGED, LOOPED):  # if it has crashed, `logs` reports the alarm
             self._add_managed(ended)
         elif self._node not in self._history.header.nodes and self._may_end(ended, alarm):
@@ -240,13 +250,13 @@ class _Node:
         what = (
             f"the child process {ended.program} on {self._node} failed{logs.when(ended.at_ns)} ({ended.how})"
         )
-        if window := next((each for each in self._windows if _is_expected(ended, each, said)), None):
-            self.excepted.append(f"an exit of {self._node}, {window}")
+        if cover := _excuse_exit(self._excuses, ended, said):
+            self.excepted.append(f"an exit of {self._node}, {cover}")
         elif FATAL_SIGNALS.get(ended.how) == "SIGILL" and child.age_ns < 1e9:
             self._doubts.append(f"{what}: if it only tries out the processor, waive node:{self._node}")
         elif ended.how in FATAL_SIGNALS:
             self._add_crash(seen, _alarm_before(ended, [each for each in said if each.is_alarm]))
-        elif not child.is_server and _may_give_up(self._history, ended, child):
+        elif not child.is_server and _may_give_up(self._excuses, ended, child):
             self.unjudged.append(f"{what}, when a peer may have been away")
         else:
             self._doubts.append(
@@ -262,7 +272,7 @@ class _Node:
         what = "exited" if ended.how == MANAGED else "was replaced"
         what = f"the server on {self._node} {what}{logs.when(ended.at_ns)}"
         if (ended.how == REPLACED and self._up is None) or (
-            has_manager and ended.how != LOOPED and _follows_fault(self._history, ended)
+            has_manager and ended.how != LOOPED and _follows_fault(self._excuses, ended)
         ):
             self.unjudged.append(f"{what}, perhaps on purpose")
         else:
@@ -271,7 +281,7 @@ class _Node:
     def _may_end(self, ended: Exit, alarm: Match | None) -> bool:
         """Whether a service without faults may have finished, or may be a client that has given up under a fault."""
         is_quiet = ended.how not in FATAL_SIGNALS and (alarm is None or alarm.kind == "last")
-        return ended.how == FINISHED or (ended.is_job and is_quiet and _follows_fault(self._history, ended))
+        return ended.how == FINISHED or (ended.is_job and is_quiet and _follows_fault(self._excuses, ended))
 
     def proof(self, down: str | None, children: int | None) -> Proof:
         name = f"node:{self._node}"
@@ -297,8 +307,10 @@ class _Node:
 
 def _find_replacement(history: History, node: str) -> Operation | None:
     """Returns the first replacement of a broken node. Unlike a planned fault, it is inside the step that ends a round."""
-    steps = (op for op in history.nemesis if op.f in ("replace", "wipe") and op.parent is not None)
-    return next((op for op in steps if node in expected.nodes_hit(op, history.header.nodes)), None)
+    own = (
+        each.cause for each in timeline_of(history).select(Harm.MEMBERS | Harm.WIPED) if each.subject == node
+    )
+    return next((op for op in own if op.parent is not None), None)
 
 
 def _is_part_of(child: Exit, ended: Exit) -> bool:
@@ -308,7 +320,7 @@ def _is_part_of(child: Exit, ended: Exit) -> bool:
     return is_near and (child.how == ended.how or (is_own and child.how not in FATAL_SIGNALS))
 
 
-def _may_give_up(history: History, ended: Exit, child: Child) -> bool:
+def _may_give_up(excuses: Excuses, ended: Exit, child: Child) -> bool:
     """Whether the start of the cluster or a fault explains that a child has failed.
 
     A task that began under a fault, such as a transfer, may fail in any way. An older worker may only lose its peer.
@@ -316,19 +328,15 @@ def _may_give_up(history: History, ended: Exit, child: Child) -> bool:
     began = msgspec.structs.replace(
         ended, running_ns=ended.running_ns - child.age_ns, at_ns=ended.at_ns - child.age_ns + HELPER_NS
     )
-    is_task = began.running_ns >= 0 and _follows_fault(history, began)
-    return ended.at_ns < 0 or ((is_task or ended.how in UNCAUGHT_EXITS) and _follows_fault(history, ended))
+    is_task = began.running_ns >= 0 and _follows_fault(excuses, began)
+    return ended.at_ns < 0 or ((is_task or ended.how in UNCAUGHT_EXITS) and _follows_fault(excuses, ended))
 
 
-def _follows_fault(history: History, ended: Exit) -> bool:
+def _follows_fault(excuses: Excuses, ended: Exit) -> bool:
     """Whether a process has ended during a fault, or soon after its heal."""
-    for fault in reversed(expected.disruptions(history)):  # the latest one usually decides
-        if fault.invoke.time <= ended.at_ns:
-            hit = expected.nodes_hit(fault, history.header.nodes)
-            end_ns = expected.end_ns(history, fault, hit) if fault.f in HEAL_OF else fault.end_ns
-            if ended.running_ns - REACTION_NS <= end_ns:
-                return True
-    return False
+    return bool(
+        excuses.excuse(Symptom((Kind.MANAGED_EXIT,), Span(ended.running_ns, ended.at_ns), ended.node))
+    )
 
 
 def _signal_in(last: Match) -> str:
@@ -345,11 +353,21 @@ def _may_be_between(match: Match, begin_ns: int, end_ns: int) -> bool:
     return earliest_ns <= end_ns and min(begin_ns, end_ns - 1) <= latest_ns
 
 
-def _is_expected(ended: Exit, window: Window, said: list[Match]) -> bool:
-    if FATAL_SIGNALS.get(ended.how, "SIGABRT") != "SIGABRT":  # no program gives up with a segmentation fault
-        return False
-    lines = [each for each in said if _may_be_between(each, window.begin_ns, ended.at_ns)]
-    return window.overlaps(ended.running_ns, ended.at_ns) and window.explains(lines)
+def _excuse_exit(excuses: Excuses, ended: Exit, said: list[Match]) -> Cover | None:
+    """Returns what allows a node to give up. `said` has the lines of this process."""
+    alarm, signal = _alarm_before(ended, said), FATAL_SIGNALS.get(ended.how)
+    kinds = [*logs.classify_alarm(alarm)] if alarm else [Kind.PANIC]
+    has_panicked = alarm is not None and (alarm.is_alarm or bool(alarm.where))
+    if not (signal or has_panicked):
+        kinds[0] = Kind.PLAIN_EXIT
+    if signal in (None, "SIGABRT"):  # no declaration excuses a segmentation fault
+        kinds.append(Kind.ALARM)
+    # A node gives up when it begins its report, however long it then takes to exit.
+    began_ns = (
+        min(ended.running_ns, logs.span_of(alarm).end_ns) if alarm and has_panicked else ended.running_ns
+    )
+    lines = [(each.text, logs.span_of(each).end_ns) for each in said]
+    return excuses.excuse(Symptom(tuple(kinds), Span(began_ns, ended.at_ns), ended.node, lines=lines))
 
 
 def _alarm_before(ended: Exit, said: list[Match]) -> Match | None:
@@ -361,9 +379,9 @@ def _alarm_before(ended: Exit, said: list[Match]) -> Match | None:
     return None
 
 
-def _is_caused(history: History, ended: Exit, alarm: Match | None) -> bool:
+def _is_caused(excuses: Excuses, ended: Exit, alarm: Match | None) -> bool:
     """Whether sunder has ended a process. One that panics while it shuts down or leaves the cluster has crashed."""
-    if not ended.cause and not _is_by_own_fault(history, ended):
+    if not ended.cause and not _is_by_own_fault(excuses, ended):
         return False
     if alarm is not None and alarm.kind == "uncaught":
         return ended.how not in (*UNCAUGHT_EXITS, *FATAL_SIGNALS)
@@ -372,25 +390,15 @@ def _is_caused(history: History, ended: Exit, alarm: Match | None) -> bool:
     return ended.how not in FATAL_SIGNALS and (is_orderly or not panicked)
 
 
-def _is_by_own_fault(history: History, ended: Exit) -> bool:
-    """Whether a command of a user's fault has ended the process.
-
-    It must have run on this node just before. Any fault may send SIGKILL or SIGTERM. A clean exit counts only if the
-    fault says that it affects processes.
-    """
-    stopping = guarantee_of(history, Crashes.name, CrashGuarantee).stopping_faults
-    for op in history.nemesis:
-        is_near = op.invoke.time <= ended.at_ns and ended.running_ns <= op.end_ns + EFFECT_NS
-        if op.f in ("custom", "end-custom") and op.possible and is_near:
-            clean = (
-                ("exit status 0", "", UNSEEN, RESTARTED, VANISHED, MANAGED, LOOPED)
-                if family_of(op) in stopping
-                else ()
-            )
-            is_hit = ended.node in expected.nodes_hit(op, history.header.nodes)
-            if is_hit and ended.how in (KILLED, TERMINATED, STOPPED, POD_DELETED, *clean):
-                return True
-    return False
+def _is_by_own_fault(excuses: Excuses, ended: Exit) -> bool:
+    """Whether a command of a user's fault has ended the process."""
+    if ended.how in (KILLED, TERMINATED, STOPPED, POD_DELETED):
+        kind = Kind.SIGNALLED_EXIT
+    elif ended.how in (FINISHED, "", UNSEEN, RESTARTED, VANISHED, MANAGED, LOOPED):
+        kind = Kind.CLEAN_EXIT
+    else:
+        return False
+    return bool(excuses.excuse(Symptom((kind,), Span(ended.running_ns, ended.at_ns), ended.node)))
 
 
 def _crash(history: History, seen: Seen, alarm: Match | None) -> Anomaly:

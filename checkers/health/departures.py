@@ -10,14 +10,14 @@ from typing import NamedTuple
 
 import msgspec
 
+from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.logs import last_fault
 from sunder.checkers.observations import list_exits
 from sunder.checkers.verdict import Anomaly, Checker
 from sunder.history.alarms import DEPARTURE, Departure
-from sunder.history.cluster_state import read_state
 from sunder.history.history import NEVER, History
-
-KILLS = frozenset(("kill", "power", "new-address"))
+from sunder.nemeses.fault import KILLING
+from sunder.nemeses.process import Stop
 
 
 class Doubt(NamedTuple):
@@ -44,10 +44,10 @@ def list_doubts(history: History) -> Iterator[Doubt]:
     for probe in history.select_observations(DEPARTURE):
         with suppress(msgspec.ValidationError):  # a malformed departure explains nothing
             departure = msgspec.convert(probe.value, Departure)
-            if departure.has_killed and KILLS.intersection(history.header.families):
+            if departure.has_killed and KILLING.intersection(history.header.families):
                 yield Doubt(departure, NEVER, frozenset())
                 continue
-            end_ns = find_return_ns(history, probe.end_ns, departure.node)
+            end_ns = timeline_of(history).find_return_ns(departure.node, probe.end_ns)
             faults = frozenset(
                 fault.index
                 for each in list_exits(history)
@@ -56,18 +56,8 @@ def list_doubts(history: History) -> Iterator[Doubt]:
                 for fault, _ in last_fault(history, each.at_ns)
             )
             # An operation that has begun during the stop may get its answer after the kill.
-            stops = [
-                op.index
-                for op in history.nemesis
-                if op.f in ("stop", "stop-at-failpoint") and op.index < probe.index
-            ]
-            yield Doubt(departure, stops[-1] if stops and departure.has_killed else NEVER, faults)
-
-
-def find_return_ns(history: History, since_ns: int, node: str) -> int:
-    """Returns when a node was next seen to serve."""
-    for probe in history.select_observations("cluster-state"):
-        state = read_state(probe.value) if probe.invoke.time >= since_ns else None
-        if state is not None and node not in (*state.processes, *state.silent):
-            return probe.end_ns
-    return NEVER
+            stopped = (
+                each.cause for each in timeline_of(history).injected if Stop.family in each.similar_families
+            )
+            last_stop = max((op.index for op in stopped if op.index < probe.index), default=NEVER)
+            yield Doubt(departure, last_stop if departure.has_killed else NEVER, faults)

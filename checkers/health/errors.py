@@ -5,7 +5,7 @@ The obligation `errors` is met only if nothing is open.
 
 * Judged: the database has refused a change, or has answered that a condition is false. Checkers hold it to that.
   A series of refusals needs a cause too, unless the change has a condition.
-* Explained: a fault that can cause this error on this node has been injected since the client's last success (causes.py). Or
+* Explained: a fault that can cause this error on this node has been injected since the client's last success (excuses.py). Or
   other clients were in its way. Or it has not been served yet, as on a standby, which `load` and `formation` judge.
   Or the user knows the error.
 * Open: everything else. No fault explains a client that exits, or that cannot read the answer of a running node.
@@ -15,9 +15,19 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from sunder.checkers.health.causes import TRANSIENT, Causes
+from sunder.checkers.health.episodes import Span
+from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.formation import list_standbys
-from sunder.checkers.health.outages import kind_of
+from sunder.checkers.health.operations import (
+    PLAIN_READS,
+    READS,
+    has_direct_clients,
+    identify_client,
+    kind_of,
+    locate,
+    may_need_lock,
+)
+from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Proof, and_more, how_often, mark_met, mark_unmet
 from sunder.history.errors import (
@@ -38,9 +48,6 @@ OBLIGATION = "errors"
 JUDGED, OPEN, UNSERVED, CONFLICT, KNOWN = "judged", "open", "not yet served", "conflict", "known"
 """The accounts besides those of the families of faults."""
 
-PLAIN_READS = ("get", "read", "poll", "watch")
-READS = (*PLAIN_READS, "balances", "txn that only reads")
-"""These operations end as `fail` even if they get no answer."""
 
 PLAIN_WRITES = ("put", "add", "enqueue", "send")
 REFUSALS_MAX = 4
@@ -51,6 +58,18 @@ OF_CLIENT: dict[ErrorClass, str] = {
     "unreadable": "This may hide wrong answers. Return what the database has answered, or raise `sunder.Indefinite` for its errors",
 }
 """The classes of the client's own failures, each with what to do about it."""
+
+TRANSIENT: tuple[ErrorClass, ...] = ("unavailable", "timeout", "disconnected", "wrong-role", *UNSENT)
+"""The classes of the errors of elections, of new connections, and of nodes that catch up."""
+
+SYMPTOMS: dict[ErrorClass, tuple[Kind, ...]] = {
+    **dict.fromkeys(TRANSIENT, (Kind.TRANSIENT_ERROR,)),
+    "connection-refused": (Kind.CLOSED_PORT,),
+    "damage": (Kind.DAMAGE_ERROR,),
+    "client-killed": (Kind.KILLED_CLIENT,),
+    "bug": (),
+}
+"""What an error of each class counts as in the table of excuses. All others are OTHER_ERROR."""
 
 SHOWN_MAX = 10
 
@@ -68,10 +87,10 @@ class Entry(NamedTuple):
 class Ledger:
     """The operations of a history that did not succeed, each in one account."""
 
-    def __init__(self, history: History) -> None:
+    def __init__(self, history: History, excuses: Excuses | None = None) -> None:
         self.counts = Counter[Entry]()
         self.first: dict[Entry, Operation] = {}
-        for op, account in _book(history):
+        for op, account in _Bookkeeper(history, excuses or Excuses(history)).book():
             entry = Entry(account, op.f, op.error_class, generalize(op.error))
             self.counts[entry] += history.weigh(op)
             self.first.setdefault(entry, op)
@@ -127,11 +146,11 @@ class Ledger:
 
 def find_read_broken_by_maintenance(history: History) -> Operation | None:
     """Returns a failed read that only maintenance explains, although its error speaks of no busy or absent node."""
-    causes = Causes(history)
-    for op, account in _book(history):
+    excuses = Excuses(history)
+    for op, account in _Bookkeeper(history, excuses).book():
         if account == MAINTENANCE and op.f in ("get", "read") and op.error_class not in TRANSIENT:
-            families = {each.family for each in causes.list_between(op.invoke.time, op.end_ns)}
-            if families == {MAINTENANCE}:
+            covers = excuses.list_covers(Symptom((Kind.REFUSALS,), Span(op.invoke.time, op.end_ns)))
+            if {each.episode.family for each in covers} == {MAINTENANCE}:
                 return op
     return None
 
@@ -165,16 +184,6 @@ def _is_same_error(first: str, second: str) -> bool:
     return first == second or (has_words and is_alike)
 
 
-def identify_client(header: Header, process: Process) -> Process:
-    """Returns the client of a process. After an operation without an answer, a client continues under a new number."""
-    clients = header.config.get("concurrency")
-    return (
-        process % clients
-        if isinstance(process, int) and isinstance(clients, int) and clients > 0
-        else process
-    )
-
-
 def is_fault_of_client(op: Operation) -> bool:
     return op.type != "ok" and op.error_class in OF_CLIENT
 
@@ -197,59 +206,126 @@ def is_conflict(op: Operation) -> bool:
     return op.error_class == "conflict" and op.f not in PLAIN_READS
 
 
-def _book(history: History) -> Iterator[tuple[Operation, str]]:  # noqa: PLR0912  one branch for each account, in order
-    """Yields each failed operation with its account."""
-    causes, header = Causes(history), history.header
-    unread = _find_unread_keys(history, causes)
-    serving: dict[tuple[str | None, str], int] = {}
-    """The event at which each node first served each kind of operation."""
-    served_ns: dict[tuple[Process, str], int] = {}
-    """For each client and kind of operation, when the last success began."""
-    streams_ns: dict[tuple[Process, object], int] = {}
-    """When each client has opened the stream of each key. It notices the end only after it has read all that came before."""
-    losers = find_losers(history)
-    refusals, early = Counter[tuple[Process, str]](), list[tuple[Operation, tuple[Process, str]]]()
+def describe_error(history: History, op: Operation, error_class: ErrorClass, served_ns: int) -> Symptom:
+    """Returns the symptom of a failed operation. `served_ns` is when its client last succeeded.
+
+    The cause may be that old, because an idle connection fails only at its next call.
+    """
+    client, kinds = (
+        identify_client(history.header, op.process),
+        SYMPTOMS.get(error_class, (Kind.OTHER_ERROR,)),
+    )
+    if (
+        error_class == "client-killed"
+    ):  # it may have several connections, so a success says nothing about the others
+        replaced = history.once(_list_replacements).get(client, [])
+        served_ns = max((each.invoke.time for each in replaced if each.index < op.index), default=0)
+    elif error_class not in DEFECTS and may_need_lock(op):
+        kinds = (*kinds, Kind.BLOCKED_ERROR)
+    span = Span(served_ns, op.end_ns if op.complete else NEVER)
+    return Symptom(kinds, span, locate(history, op), client if isinstance(client, int) else None)
+
+
+def _list_replacements(history: History) -> dict[Process, list[Operation]]:
+    """Returns the operations of each client after which it has opened new connections."""
+    found: dict[Process, list[Operation]] = {}
     for op in history.client:
-        if op.parent is not None:
-            continue
-        asker = client, kind = identify_client(header, op.process), kind_of(op)
-        if op.type == "ok":
-            served_ns[asker], refusals[asker] = op.invoke.time, 0
-            serving[op.node, op.f] = min(op.end, serving.get((op.node, op.f), op.end))
-            if op.meta.get("opened"):
-                streams_ns[client, op.key] = op.invoke.time
-            continue
-        error_class, since_ns = op.error_class, served_ns.get(asker, 0)
-        if op.f == "watch" and error_class == "quiet":
-            streams_ns.setdefault((client, op.key), op.invoke.time)
-        elif op.f == "watch" and error_class in ("disconnected", "no-connection"):
-            since_ns = min(since_ns, streams_ns.pop((client, op.key), since_ns))
-        has_lost = op.index in losers
-        refusals[asker] += op.f in PLAIN_WRITES and not (
-            has_lost or is_answer(op) or error_class == "wrong-role"
-        )
-        if not history.weigh(op):
-            continue
-        if is_known(header, op):
-            yield op, KNOWN
-        elif is_fault_of_client(op):  # a parser may stumble over the end of its connection
-            yield op, (error_class == "unreadable" and causes.explain_by_death(op)) or OPEN
-        elif not isinstance(client, int):  # sunder repeats its own reads, and judges the outcome
-            yield op, OPEN if (op.node, op.key) in unread else JUDGED
-        elif error_class in DEFECTS:
-            yield op, causes.explain(op, client, error_class, 0) or OPEN
-        elif _is_judged(op, kind) and (
-            refusals[asker] <= REFUSALS_MAX or is_answer(op) or any(causes.list_between(since_ns, op.end_ns))
+        if op.type == "info":
+            found.setdefault(identify_client(history.header, op.process), []).append(op)
+    return found
+
+
+def is_calm(excuses: Excuses, op: Operation) -> bool:
+    """Whether no fault can have held up an operation."""
+    return not any(excuses.list_covers(Symptom((Kind.SLOW_FAILURE,), Span(op.invoke.time, op.end_ns))))
+
+
+Asker = tuple[Process, str]
+"""A client, and a kind of operation."""
+
+
+class _Bookkeeper:
+    """Follows the clients through a history, and finds the account of each failure."""
+
+    def __init__(self, history: History, excuses: Excuses) -> None:
+        self._history, self._excuses = history, excuses
+        self._unread, self._losers = _find_unread_keys(history, excuses), find_losers(history)
+        self._serving: dict[tuple[str | None, str], int] = {}
+        """The event at which each node first served each kind of operation."""
+        self._served_ns: dict[Asker, int] = {}
+        """When the last success began."""
+        self._streams_ns: dict[tuple[Process, object], int] = {}
+        """When each client has opened the stream of each key."""
+        self._refusals = Counter[Asker]()
+
+    def book(self) -> Iterator[tuple[Operation, str]]:
+        """Yields each failed operation with its account."""
+        history, early = self._history, list[tuple[Operation, Asker]]()
+        for op in (each for each in history.client if each.parent is None):
+            asker = identify_client(history.header, op.process), kind_of(op)
+            if op.type == "ok":
+                self._note_success(op, asker)
+                continue
+            since_ns = self._note_failure(op, asker)
+            if not history.weigh(op):
+                continue
+            if account := self._choose_account(op, asker, since_ns):
+                yield op, account
+            else:
+                early.append((op, asker))
+        for op, asker in early:  # a node may still be starting, or may have a role
+            yield op, UNSERVED if asker in self._served_ns or _has_role(history, op, self._serving) else OPEN
+
+    def _note_success(self, op: Operation, asker: Asker) -> None:
+        self._served_ns[asker], self._refusals[asker] = op.invoke.time, 0
+        self._serving[op.node, op.f] = min(op.end, self._serving.get((op.node, op.f), op.end))
+        if op.meta.get("opened"):
+            self._streams_ns[asker[0], op.key] = op.invoke.time
+
+    def _note_failure(self, op: Operation, asker: Asker) -> int:
+        """Returns the earliest time of its cause. A client notices the end of a stream only after all that came before."""
+        since_ns, stream = self._served_ns.get(asker, 0), (asker[0], op.key)
+        if op.f in PLAIN_WRITES and not (
+            op.index in self._losers or is_answer(op) or op.error_class == "wrong-role"
         ):
-            yield op, JUDGED
-        elif has_lost or (is_conflict(op) and header.config.get("concurrency") != 1):
-            yield op, CONFLICT
-        elif (cause := causes.explain(op, client, error_class, since_ns)) or asker in served_ns:
-            yield op, cause or OPEN
-        else:
-            early.append((op, asker))
-    for op, asker in early:  # a node may still be starting, or may have a role
-        yield op, UNSERVED if asker in served_ns or _has_role(history, op, serving) else OPEN
+            self._refusals[asker] += 1
+        if op.f == "watch" and op.error_class == "quiet":
+            self._streams_ns.setdefault(stream, op.invoke.time)
+        elif op.f == "watch" and op.error_class in ("disconnected", "no-connection"):
+            return min(since_ns, self._streams_ns.pop(stream, since_ns))
+        return since_ns
+
+    def _choose_account(self, op: Operation, asker: Asker, since_ns: int) -> str:
+        """Returns "" if nothing explains the failure of a client that has not been served yet."""
+        history, (client, kind), error_class = self._history, asker, op.error_class
+        if is_known(history.header, op):
+            return KNOWN
+        if error_class == "unreadable" and has_direct_clients(history):
+            return self._excuse(
+                op, Symptom((Kind.UNREADABLE_ANSWER,), Span(op.end_ns, op.end_ns), str(op.node))
+            )
+        if error_class in OF_CLIENT:
+            return OPEN
+        if not isinstance(client, int):  # sunder repeats its own reads, and judges the outcome
+            return OPEN if (op.node, op.key) in self._unread else JUDGED
+        if error_class in DEFECTS:
+            return self._excuse(op, describe_error(history, op, error_class, since_ns))
+        if _is_judged(op, kind) and self._may_be_refused(op, asker, since_ns):
+            return JUDGED
+        if op.index in self._losers or (is_conflict(op) and history.header.config.get("concurrency") != 1):
+            return CONFLICT
+        account = self._excuse(op, describe_error(history, op, error_class, since_ns))
+        return "" if account == OPEN and asker not in self._served_ns else account
+
+    def _may_be_refused(self, op: Operation, asker: Asker, since_ns: int) -> bool:
+        if self._refusals[asker] <= REFUSALS_MAX or is_answer(op):
+            return True
+        return self._excuse(op, Symptom((Kind.REFUSALS,), Span(since_ns, op.end_ns), op.node)) != OPEN
+
+    def _excuse(self, op: Operation, symptom: Symptom) -> str:
+        """Returns the family of the cause, or OPEN."""
+        cover = self._excuses.excuse(symptom, self._history.weigh(op))
+        return cover.episode.family if cover else OPEN
 
 
 def _has_role(history: History, op: Operation, serving: Mapping[tuple[str | None, str], int]) -> bool:
@@ -295,7 +371,7 @@ def _find_lost_races(rivals: Iterable[Operation]) -> set[int]:
     return lost
 
 
-def _find_unread_keys(history: History, causes: Causes) -> set[tuple[str | None, object]]:
+def _find_unread_keys(history: History, excuses: Excuses) -> set[tuple[str | None, object]]:
     """Returns each node and key that sunder's readers tried in vain, although the node and the key both served others."""
     own = [
         op
@@ -311,6 +387,6 @@ def _find_unread_keys(history: History, causes: Causes) -> set[tuple[str | None,
         and op.node in nodes
         and op.index > since.get(op.key, NEVER)
         and op.error_class not in (*UNSENT, "wrong-role")
-        and causes.is_calm(op)
+        and is_calm(excuses, op)
     )
     return {each for each, count in failed.items() if count > 1 and not history.header.has_quorums}

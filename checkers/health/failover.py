@@ -5,53 +5,46 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.errors import READS, is_answer
-from sunder.checkers.health.expected import starts
-from sunder.checkers.health.faults import description, evidence, family_of
-from sunder.checkers.health.outages import kind_of
-from sunder.checkers.health.recovery import ATTEMPTS_MIN
-from sunder.checkers.observations import list_exits
+from sunder.checkers.health.episodes import Span, timeline_of
+from sunder.checkers.health.errors import is_answer
+from sunder.checkers.health.excuses import Excuses
+from sunder.checkers.health.operations import is_write
+from sunder.checkers.health.recovery import ATTEMPTS_MIN, advise_restart
+from sunder.checkers.health.steps import description, evidence
+from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.verdict import Anomaly, anomaly, get_guarantee_options
-from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import MAINTENANCE, SETTLE
+from sunder.history.history import History, Operation
+from sunder.history.op import SETTLE
+from sunder.nemeses.harm import Harm
 
 AWAY = {
-    "kill": "dead",
-    "stop": "stopped",
-    "power-loss": "without power",
-    "pause": "paused",
-    "partition": "cut off",
+    Harm.DOWN: "dead",
+    Harm.DOWN | Harm.UNSYNCED_LOST: "without power",
+    Harm.FROZEN: "paused",
+    Harm.CUT: "cut off",
 }
+"""The harms that take a node away, and do nothing else to it."""
 
 HALF_ALIVE = {"deaf": "could send but not receive", "hung-disk": "had a disk that hung"}
 SYNC_SECONDS = 0.001
 """The time that `slow-fsync` multiplies."""
 
-MAY_CHANGE_NOTHING = ("assign", "dequeue", "drain")
-"""These operations are no reads, but their success does not show that the cluster accepts writes."""
 
-WEAKENING = ("membership", "rot", "fsync")
-"""After these families, a cluster may have settled with a member less, or with damage that nobody has met yet."""
-
-
-def find_missed_failovers(history: History) -> Iterator[Anomaly]:
+def find_missed_failovers(history: History, excuses: Excuses) -> Iterator[Anomaly]:
     """Judges each fault that has hit one node of a settled cluster, until the next step of the nemesis."""
     declared = get_guarantee_options(history, "availability")
     if not (seconds_max := declared.get("failover_seconds_max")):
         return
-    steps = [op for op in history.nemesis if family_of(op) != MAINTENANCE and op.parent is None]
-    downtimes = [*_list_downtimes(history)]
+    steps = [op for op in history.nemesis if op.parent is None]
     for before, (fault, after) in zip([None, *steps], pairwise(steps), strict=False):
-        if family_of(fault) in WEAKENING:
-            return  # a second node may be missing from now on
-        if any(down_ns < after.invoke.time and fault.invoke.time < up_ns for down_ns, up_ns in downtimes):
-            continue
         due_ns = fault.end_ns + seconds_max * 1e9
         is_settled = before is None or (before.f == SETTLE and evidence(before).get("verified"))
         is_alone = is_settled and evidence(fault).get("verified")
         node, state = _find_absent_node(history, fault, seconds_max)
         if not (
-            is_alone and due_ns < after.invoke.time and state in (*AWAY, *declared.get("failover_if", ()))
+            is_alone
+            and due_ns < after.invoke.time
+            and state in (*AWAY.values(), *declared.get("failover_if", ()))
         ):
             continue
         # A write that has timed out has no `end`, because it may still take effect.
@@ -70,8 +63,9 @@ def find_missed_failovers(history: History) -> Iterator[Anomaly]:
             len(refused) >= ATTEMPTS_MIN
             and refused[-1].end_ns > due_ns
             and {*asked, node} >= {*history.header.serving}
+            and not excuses.excuse(Symptom((Kind.NO_FAILOVER,), Span(fault.invoke.time, after.invoke.time)))
         ):
-            how = HALF_ALIVE.get(state) or f"was {AWAY[state]}"
+            how = HALF_ALIVE.get(state) or f"was {state}"
             message = (
                 f"No failover: while only {node} {how}, the other nodes accepted none of {len(refused)} writes "
                 f"in {(refused[-1].end_ns - fault.end_ns) / 1e9:.0f} s ({refused[-1].error})"
@@ -85,7 +79,9 @@ def find_missed_failovers(history: History) -> Iterator[Anomaly]:
                 message += (
                     f". It declares `fails_over`; if that excludes this case, add `no_failover_if: [{state}]`"
                 )
-            found = anomaly("no-failover", None, message, witness, obligation="availability")
+            found = anomaly(
+                "no-failover", None, message + advise_restart(history), witness, obligation="availability"
+            )
             yield replace(found, origin=state) if state in HALF_ALIVE else found
 
 
@@ -106,35 +102,29 @@ def list_untested_states(history: History) -> list[str]:
     )
 
 
-def _list_downtimes(history: History) -> Iterator[tuple[int, int]]:
-    """Yields when each node has exited by itself, and when sunder had started it again."""
-    for ended in list_exits(history):
-        if not ended.cause:
-            later = (op for op in starts(history, ended.node) if op.invoke.time >= ended.running_ns)
-            yield ended.at_ns, next((op.end_ns for op in later if evidence(op).get("verified")), NEVER)
-
-
 def _is_write(op: Operation) -> bool:
     # The absent node's client may hold a lock. A `cas` that finds another value has only read.
     return (
         op.parent is None
         and op.error_class != "unchanged"
-        and op.f not in ("acquire", "release", *MAY_CHANGE_NOTHING)
-        and kind_of(op) not in READS
+        and op.f not in ("acquire", "release")
+        and is_write(op)
     )
 
 
 def _find_absent_node(history: History, fault: Operation, seconds_max: float) -> tuple[str, str]:
-    """Returns the one node that a fault has taken away, with a key of AWAY or of HALF_ALIVE. Otherwise, returns "" twice."""
+    """Returns the one node that a fault has taken away, with a value of AWAY or a key of HALF_ALIVE. Otherwise, returns "" twice."""
     about, nodes = description(fault), history.header.nodes
     blocked = {(a, b) for a, b in about.get("blocked", ())}
+    harm = timeline_of(history).harm_of(fault) & ~Harm.SHUTDOWN
     for node in nodes:
         inward = {(other, node) for other in nodes if other != node}
         is_named = [*about.get("nodes", ())] == [node]
-        if fault.f in AWAY and (is_named or blocked == inward | {(b, a) for a, b in inward}):
-            return node, fault.f
-        if fault.f == "partition" and blocked == inward:
+        is_isolated = blocked == inward | {(b, a) for a, b in inward}
+        if harm in AWAY and (is_isolated if harm is Harm.CUT else is_named):
+            return node, AWAY[harm]
+        if harm is Harm.CUT and blocked == inward:
             return node, "deaf"
-        if fault.f == "slow-fsync" and is_named and about.get("factor", 0) * SYNC_SECONDS > seconds_max:
+        if is_named and about.get("factor", 0) * SYNC_SECONDS > seconds_max:
             return node, "hung-disk"
     return "", ""

@@ -4,14 +4,32 @@ A run whose faults changed nothing proves nothing, and neither does a run whose 
 """
 
 import re
-from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import pairwise, takewhile
+from itertools import pairwise
 from typing import Any, NamedTuple, cast
 
-from sunder.checkers.health import maintenance, partition_leaks
+from sunder.checkers.health import maintenance, partition_leaks, stops
+from sunder.checkers.health.episodes import Episode, Span, is_fault, timeline_of
+from sunder.checkers.health.steps import (
+    PRINTED,
+    UNCONFIRMED,
+    Snapshot,
+    Subject,
+    describe_failpoint,
+    description,
+    evidence,
+    family_of,
+    find_injection,
+    list_links,
+    list_nodes,
+    list_snapshots,
+    name_of,
+    seen_after,
+    seen_before,
+    select_snapshots,
+)
 from sunder.checkers.observations import list_exits
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -26,9 +44,21 @@ from sunder.checkers.verdict import (
     mark_unmet,
     mark_untested,
 )
-from sunder.history.cluster_state import SLOW_NS, ClusterState, read_state
+from sunder.history.cluster_state import SLOW_NS, ClusterState
 from sunder.history.history import History, Operation
 from sunder.history.op import BACKUP, LEFT_OUT, MAINTENANCE, NEMESIS, Header, Op
+from sunder.nemeses.fault import (
+    FAULTS,
+    STARTS,
+    Custom,
+    EndCustom,
+    HealPartition,
+    Restart,
+    RestoreLinks,
+    spares_processes,
+    tag_of,
+)
+from sunder.nemeses.harm import WHOLE_DISK, Harm
 
 UNCHANGED = "nothing changed"
 UNOBSERVED = "`heal` ran without an error; no `observe` shows its effect"
@@ -39,53 +69,10 @@ NO_PACKETS = (
     "it hit no packet of the database, so these nodes talk by another path, such as a proxy, or not at all"
 )
 
-UNCONFIRMED = "unconfirmed"
-"""The entry in the evidence of a fault that says why only sunder has seen the fault, and not the database."""
 
-KILLED_LATE = "killed after its grace period"
-"""The end of a node's entry in the evidence of a stop, if the node did not exit by itself."""
+ON_LINKS = (HealPartition, RestoreLinks)
+"""The heals that count the packets which their faults have hit."""
 
-PRINTED = "printed"
-"""The entry in the evidence of a user's fault that says that this evidence is only the output of a command."""
-
-CANDIDATES = "candidates"
-"""The field of the evidence with further failpoints that a fault could have used."""
-
-INJECTION = "injection"
-"""The entry in the evidence of a fault at a failpoint that says in words where the thread was held, and how long."""
-
-WHOLE_DISK = ("power-loss", "power-loss-at-failpoint", "wipe", "rollback")
-"""The faults that must reach all data of a node."""
-
-FILE_ERROR = "error-at-failpoint"
-
-CRASH_AT_FAILPOINT = {
-    "kill-at-failpoint": "kill",
-    "power-loss-at-failpoint": "power",
-    "stop-at-failpoint": "stop",
-    FILE_ERROR: "kill",
-}
-"""The faults at failpoints that end a process, each with the family whose faults end it in the same way."""
-
-HEAL_OF = {
-    "partition": "heal-partition",
-    "impair": "restore-links",
-    **dict.fromkeys(("kill", "stop", "new-address", "power-loss", "wipe", "rollback"), "restart"),
-    **dict.fromkeys(CRASH_AT_FAILPOINT, "restart"),
-    **dict.fromkeys(("pause", "throttle"), "resume"),
-    **dict.fromkeys(("skew", "drift", "strobe"), "reset-clocks"),
-    **dict.fromkeys(("rot", "damage", "fail-fsync", "slow-fsync", "fill-disk"), "mend-disk"),
-    **dict.fromkeys(("join", "leave", "replace"), "settle-ring"),
-    "pause-clients": "resume-clients",
-    "cut-off-clients": "reconnect-clients",
-    "custom": "end-custom",
-}
-"""The heal of each fault that lasts."""
-
-ON_LINKS = ("partition", "impair")
-
-SPARE_PROCESSES = ("partition", "network", "clock", "client")
-"""The families whose faults and heals neither stop nor start the process of a node."""
 
 QUIET_NS = 2_000_000_000
 """A database may send nothing over a link for this long, although it uses the link."""
@@ -118,9 +105,8 @@ class Faults(Checker):
         }
         idle = faults_without_effect(history)
         named: list[tuple[str, dict[str, Any]]] = []
-        cut: Any = None
-        for position, op in enumerate(history.nemesis):
-            stood, cut = cut, _blocked_links(op, cut)
+        repeated = _find_repeated_cuts(history)
+        for op in history.nemesis:
             seen = families.get(family_of(op))
             if seen is None:
                 continue
@@ -130,14 +116,14 @@ class Faults(Checker):
                 continue  # part of the recovery, not a fault that the user requested
             seen["requested"] += 1
             why = idle.get(op.index)
-            if why is None and _packets(history, position) != 0:
+            if why is None and _packets(history, op) != 0:
                 seen["verified"] += 1
                 if describe_failpoint(op):
                     seen.setdefault("failpoints", []).append(str(seen_after(op).get("failpoint")))
                 continue
             if why not in (UNCHANGED, UNSEEN, ONLY_KILLED):
                 seen.setdefault("error", why or NO_PACKETS)
-            if why is None or (op.f == "partition" and op.type == "ok" and cut is not None and cut == stood):
+            if why is None or op.index in repeated:
                 continue  # the database had no chance to use these links, or they were already cut
             about = {"event": op.index, "fault": name_of(op), "at_seconds": op.invoke.time / 1e9, "why": why}
             named.append((family_of(op), about))
@@ -215,54 +201,54 @@ def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequenc
 
 def _list_never_stopped(history: History) -> list[str]:
     """Returns the nodes that have outlasted each stop. Among random faults, one node that has stopped is enough."""
-    stops = [
-        (node, KILLED_LATE in str(seen))
-        for op in history.nemesis
-        if op.f == "stop"
-        for node, seen in seen_after(op).items()
-        if _seen_before(op).get(node, "dead") != "dead"
-    ]
-    orderly = {node for node, is_late in stops if not is_late}
-    return [] if orderly and not history.header.config.get("faults") else sorted({*dict(stops)} - orderly)
+    requests = [*stops.list_requests(history)]
+    orderly = {each.node for each in requests if not each.was_killed}
+    if orderly and not history.header.config.get("faults"):
+        return []
+    return sorted({each.node for each in requests} - orderly)
 
 
 def _cover(history: History, family: str, *, heals: bool) -> Scope:
     """Covers the faults of a family, or their heals."""
     own = [op for op in history.nemesis if family_of(op) == family and op.type == "ok"]
     steps = [op for op in own if bool(op.invoke.meta.get("heal")) == heals]
-    nodes = [node for op in own for node in _nodes(op)] or history.header.nodes
+    nodes = [node for op in own for node in list_nodes(op)] or history.header.nodes
     return Scope.of(steps, "heals" if heals else "faults", nodes)
 
 
 def _flaws(history: History, family: str) -> Iterator[str]:
     """Says why no fault of a family proves anything, even if some of them seem to have had an effect."""
-    for position, op in enumerate(history.nemesis):
+    timeline = timeline_of(history)
+    # A start may have failed to bring a new version or a new address.
+    starts = (
+        step
+        for each in timeline.injected
+        if each.family == family
+        for step in each.endings
+        if each.heal is Restart
+    )
+    yield from (str(seen_after(step)[UNCONFIRMED]) for step in starts if UNCONFIRMED in seen_after(step))
+    for op in timeline.faults:
         about, seen = description(op), seen_after(op)
-        if (
-            op.f == "restart"
-            and (family in ("kill", "stop") or about.get("new_address"))
-            and UNCONFIRMED in seen
-        ):
-            yield str(seen[UNCONFIRMED])
         if family_of(op) != family or evidence(op).get("verified") is not True:
             continue
-        if op.f in WHOLE_DISK and UNCONFIRMED in seen:
+        if timeline.harm_of(op) & WHOLE_DISK and UNCONFIRMED in seen:
             yield str(seen[UNCONFIRMED])
-        elif op.f == "custom" and not _seen_before(op) and (PRINTED in seen or not about.get("instant")):
+        elif op.f == "custom" and not seen_before(op) and (PRINTED in seen or not about.get("instant")):
             what = "had an effect" if about.get("instant") else "lasted, and that `heal` ended it"
             yield f"nothing shows that the fault {family} {what}: give it an `observe` that returns what it changes"
-        elif op.f == "partition" and (leak := _describe_leak(history, position)):
+        elif op.f == "partition" and (leak := _describe_leak(history, op)):
             yield leak
 
 
-def _describe_leak(history: History, position: int) -> str:
+def _describe_leak(history: History, fault: Operation) -> str:
     """Says that data has crossed a partition. A node that restarts has no firewall for a moment, so only the time until
     the next fault or heal counts."""
-    fault, end = history.nemesis[position], next(_later(history, position), None)
-    if end is None or not (found := partition_leaks.find(history, _links(fault), fault.end, end.index)):
+    end = next(timeline_of(history).list_later(fault), None)
+    if end is None or not (found := partition_leaks.find(history, list_links(fault), fault.end, end.index)):
         return ""
-    exits = list_exits(history)
-    if any(fault.invoke.time <= each.at_ns and each.running_ns <= end.end_ns for each in exits):
+    during = Span(fault.invoke.time, end.end_ns)
+    if any(during.overlaps(Span(each.running_ns, each.at_ns)) for each in list_exits(history)):
         return ""
     write, read = found
     return (
@@ -272,14 +258,10 @@ def _describe_leak(history: History, position: int) -> str:
     )
 
 
-def _blocked_links(op: Operation, before: Any) -> Any:
-    match op.f if op.type == "ok" else "":
-        case "partition":
-            return description(op).get("blocked")
-        case "heal-partition":
-            return None
-        case _:
-            return before
+def _find_repeated_cuts(history: History) -> set[int]:
+    """Returns the events of the partitions that have replaced one with the same links."""
+    pairs = ((each.cause, each.ended_by) for each in timeline_of(history).select(Harm.CUT) if each.ended_by)
+    return {new.index for old, new in pairs if list_links(old) == list_links(new) != []}
 
 
 def faults_not_injected(history: History) -> list[dict[str, Any]]:
@@ -300,31 +282,30 @@ def faults_without_effect(history: History) -> dict[int, str]:
     is_written = bool(history.header.config.get("faults"))
     after = {
         snapshot.op.meta["fault"]: snapshot.state
-        for snapshot in history.once(_snapshots)
+        for snapshot in history.once(list_snapshots)
         if snapshot.op.meta.get("when") == "after" and isinstance(snapshot.op.meta.get("fault"), int)
     }
     return {
         op.index: why
-        for position, op in enumerate(history.nemesis)
+        for op in history.nemesis
         if not op.invoke.meta.get("heal")
         and (
             why := _why_no_effect(op, evidence(op), after.get(op.index), is_written=is_written)
-            or _explain_bypass(history, position)
-            or _without_clients(history, position)
+            or _explain_bypass(history, op)
+            or _without_clients(history, op)
             or explain_lateness(history, op)
         )
     }
 
 
-def _without_clients(history: History, position: int) -> str:
+def _without_clients(history: History, fault: Operation) -> str:
     """Says that clients were cut off from nodes that none of them used, for example because they follow the leader."""
-    fault = history.nemesis[position]
     if fault.f != "cut-off-clients" or history.header.simulated:
         return ""
-    end = _successor(history, position)
+    end = _find_first_ending(history, fault)
     during = history.between(fault.index, end.end if end and end.type == "ok" else len(history))
-    is_used = any(isinstance(event.process, int) and event.node in _nodes(fault) for event in during)
-    return "" if is_used else f"no client used {', '.join(_nodes(fault))} during this time"
+    is_used = any(isinstance(event.process, int) and event.node in list_nodes(fault) for event in during)
+    return "" if is_used else f"no client used {', '.join(list_nodes(fault))} during this time"
 
 
 def explain_lateness(history: History, fault: Operation) -> str:
@@ -337,60 +318,6 @@ def explain_lateness(history: History, fault: Operation) -> str:
     if begun[1] < float(planned) * 1e9 or any(isinstance(event.process, int) for event in later):
         return ""
     return "it was injected only after the clients had stopped: make the run longer, or the machine less busy"
-
-
-def family_of(fault: Operation) -> str:
-    return str(fault.invoke.meta.get("family"))
-
-
-def name_of(fault: Operation) -> str:
-    """Returns the name of a fault. If a user has defined the fault, this is the name that the user chose."""
-    return family_of(fault) if fault.f == "custom" else fault.f
-
-
-def describe_failpoint(fault: Operation) -> str:
-    """Returns an addition to the name of a fault, such as " (killed in `wal.sync`, after 12 ms)". Most faults have none."""
-    said = seen_after(fault).get(INJECTION) if family_of(fault) == "failpoint" else None
-    return f" ({said})" if isinstance(said, str) else ""
-
-
-def description(fault: Operation) -> dict[str, Any]:
-    """Returns the description of a fault. Returns an empty dict if another tool recorded the fault in its own
-    format."""
-    asked: Any = fault.invoke.value
-    return cast("dict[str, Any]", asked) if isinstance(asked, dict) else {}
-
-
-def evidence(fault: Operation) -> dict[str, Any]:
-    """Returns what was observed when a fault was injected or healed. Returns an empty dict if the injection or heal
-    failed."""
-    done = fault.complete
-    seen: Any = done.value if done is not None and done.type == "ok" else None
-    return cast("dict[str, Any]", seen) if isinstance(seen, dict) else {}
-
-
-def seen_after(fault: Operation) -> dict[str, Any]:
-    """Returns what probes saw after a fault was injected or healed. Returns an empty dict if they saw nothing."""
-    seen: Any = evidence(fault).get("after")
-    return cast("dict[str, Any]", seen) if isinstance(seen, dict) else {}
-
-
-def find_injection(history: History, fault: Operation) -> tuple[int, int] | None:
-    """Returns the index of the event and the time (in nanoseconds) at which a fault or heal took effect. Returns None
-    if the injection or heal never finished.
-
-    This moment is usually earlier than the recorded completion, because the harness examines the nodes before it
-    records the completion.
-    """
-    if fault.complete is None:
-        return None
-    injected_ns = evidence(fault).get("injected_ns")
-    if not isinstance(injected_ns, int) or not fault.invoke.time <= injected_ns <= fault.complete.time:
-        return fault.complete.index, fault.complete.time
-    first, last = fault.index + 1, fault.complete.index
-    return bisect_left(
-        range(last), injected_ns, first, key=lambda index: history.event(index).time
-    ), injected_ns
 
 
 def _why_no_effect(
@@ -421,49 +348,33 @@ def _why_no_effect(
 
 def _links_with_traffic(op: Operation, after: ClusterState) -> list[str]:
     """Returns the blocked links that still carried traffic."""
-    return [f"{a}>{b}" for a, b in _links(op) if after.carries(a, b)]
+    return [f"{a}>{b}" for a, b in list_links(op) if after.carries(a, b)]
 
 
-def _links(fault: Operation) -> list[tuple[str, str]]:
-    """Returns the links that a fault cuts or impairs."""
-    return [(a, b) for a, b in description(fault).get("blocked") or description(fault).get("links") or ()]
+def _find_first_ending(history: History, fault: Operation) -> Operation | None:
+    """Returns the first step that has tried to end a fault on links: its heal, or the next fault of its kind."""
+    return next((step for each in timeline_of(history).episodes_of(fault) for step in each.endings), None)
 
 
-def _nodes(fault: Operation) -> list[str]:
-    return description(fault).get("nodes") or []
-
-
-def _later(history: History, position: int) -> Iterator[Operation]:
-    """Yields the faults and heals after the one at this position of `history.nemesis`, except refused ones."""
-    later = (history.nemesis[each] for each in range(position + 1, len(history.nemesis)))
-    return (op for op in later if op.possible)
-
-
-def _successor(history: History, position: int) -> Operation | None:
-    """Returns the operation that ends a fault on links: its heal, or the next fault of its kind."""
-    f = history.nemesis[position].f
-    return next((op for op in _later(history, position) if op.f in (f, HEAL_OF[f])), None)
-
-
-def _packets(history: History, position: int) -> int | None:
+def _packets(history: History, fault: Operation) -> int | None:
     """Returns how many of the database's packets a fault on real links has hit. Returns None if they were not counted.
 
     Simulated nodes have no other paths, so their packets need no proof.
     """
-    if history.header.simulated or history.nemesis[position].f not in ON_LINKS:
+    if history.header.simulated or getattr(FAULTS.get(fault.f), "heal", None) not in ON_LINKS:
         return None
-    end = _successor(history, position)
+    end = _find_first_ending(history, fault)
     return evidence(end).get("fired") if end else None
 
 
-def _explain_bypass(history: History, position: int) -> str:
+def _explain_bypass(history: History, fault: Operation) -> str:
     """Says that a fault on links hit no packet, although the nodes ran and had the time to send some."""
-    if _packets(history, position) != 0:
+    if _packets(history, fault) != 0:
         return ""
-    fault, end = history.nemesis[position], _successor(history, position)
+    end = _find_first_ending(history, fault)
     assert end is not None
-    ends = {node for link in _links(fault) for node in link}
-    snapshots = _snapshots_between(history, fault.index, end.end)
+    ends = {node for link in list_links(fault) for node in link}
+    snapshots = select_snapshots(history, fault.index, end.end)
     disturbed = any(ends & {*snapshot.state.processes} for snapshot in snapshots)
     return "" if disturbed or end.invoke.time - fault.end_ns < QUIET_NS else NO_PACKETS
 
@@ -483,29 +394,6 @@ def links_still_cut(heal: Operation) -> list[str]:
 # Faults that ended before their heal
 
 
-class _Snapshot(NamedTuple):
-    """An observation of all nodes and links."""
-
-    op: Operation
-    state: ClusterState
-
-
-def _snapshots(history: History) -> list[_Snapshot]:
-    return [
-        _Snapshot(op, state)
-        for op in history.select_observations("cluster-state")
-        if (state := read_state(op.value))
-    ]
-
-
-def _snapshots_between(history: History, first: int, last: int) -> list[_Snapshot]:
-    snapshots = history.once(_snapshots)
-    begin, end = (
-        bisect_left(snapshots, index, key=lambda snapshot: snapshot.op.index) for index in (first, last)
-    )
-    return snapshots[begin:end]
-
-
 class _Sign(NamedTuple):
     """Something that every observation must show until the operation `end`."""
 
@@ -517,16 +405,13 @@ class _Sign(NamedTuple):
 
 def _early_ends(history: History, family: str) -> Iterator[str]:
     """Describes the faults of a family that ended without a heal."""
-    for position, fault in enumerate(history.nemesis):
-        if (
-            family_of(fault) != family
-            or fault.f not in HEAL_OF
-            or evidence(fault).get("verified") is not True
-        ):
+    for episode in timeline_of(history).injected:
+        fault = episode.cause
+        if episode.family != family or episode.certain is None:
             continue
-        if fault.f == "custom":
-            yield from _observed_end(history, position)
-        for sign in _signs(history, position):
+        if episode.heal is EndCustom:
+            yield from _observed_end(history, episode)
+        for sign in _signs(history, episode):
             if gone := _first_without(history, fault, sign):
                 yield (
                     f"the {fault.f} ended at {gone.op.end_ns / 1e9:.0f} s without a heal: {sign.text}. "
@@ -534,23 +419,23 @@ def _early_ends(history: History, family: str) -> Iterator[str]:
                 )
 
 
-def _signs(history: History, position: int) -> Iterator[_Sign]:
-    fault = history.nemesis[position]
+def _signs(history: History, episode: Episode) -> Iterator[_Sign]:
+    fault, node, end = episode.cause, str(episode.subject), next(iter(episode.endings), None)
     about = description(fault)
-    is_plain = about.get("delay_ms", 0) * 1e6 > 2 * SLOW_NS or about.get("loss_percent") == 100
-    if fault.f == "partition" or (fault.f == "impair" and is_plain):
-        end = _successor(history, position)
-        is_gone, text = (_carries, "carried packets") if fault.f == "partition" else (_is_sound, "was sound")
-        for link in _links(fault):
-            yield _Sign(partial(is_gone, link), f"{'>'.join(link)} {text} again", end)
-    elif fault.f == "skew" and not _clocks_move(history, position):
-        end = next((op for op in _later(history, position) if family_of(op) == "clock"), None)
-        for node in about.get("offsets_ns") or ():
-            yield _Sign(partial(_is_on_time, node), f"the clock of {node} was right again", end)
-    elif fault.f == "pause" or (HEAL_OF[fault.f] == "restart" and not _restarts_nodes(history)):
-        for node in _nodes(fault):
-            end = next((op for op in _later(history, position) if _may_start(op, node)), None)
-            yield _Sign(partial(_runs, node), f"{node} ran again", end)
+    links = [link for link in list_links(fault) if link[0] == node]
+    is_dead = episode.heal is Restart and Harm.DOWN in episode.harm and not _restarts_nodes(history)
+    if episode.heal is HealPartition:
+        yield from (
+            _Sign(partial(_carries, link), f"{'>'.join(link)} carried packets again", end) for link in links
+        )
+    elif about.get("delay_ms", 0) * 1e6 > 2 * SLOW_NS or about.get("loss_percent") == 100:
+        yield from (
+            _Sign(partial(_is_sound, link), f"{'>'.join(link)} was sound again", end) for link in links
+        )
+    elif fault.f == "skew" and (fault.index, node) not in history.once(_find_moving_clocks):
+        yield _Sign(partial(_is_on_time, node), f"the clock of {node} was right again", end)
+    elif fault.f == "pause" or is_dead:
+        yield _Sign(partial(_runs, node), f"{node} ran again", _find_next_on_process(history, episode))
 
 
 def _carries(link: tuple[str, str], state: ClusterState) -> bool:
@@ -569,10 +454,13 @@ def _is_sound(link: tuple[str, str], state: ClusterState) -> bool:
     return state.carries(*link) and ">".join(link) not in (*state.slow, *state.lossy)
 
 
-def _clocks_move(history: History, position: int) -> bool:
-    """Whether clocks drift or jump back and forth at the time of a fault. Then they may be right for a moment."""
-    since_reset = takewhile(lambda op: op.f != "reset-clocks", reversed(history.nemesis[:position]))
-    return any(op.f in ("drift", "strobe") for op in since_reset)
+def _find_moving_clocks(history: History) -> set[tuple[int, Subject]]:
+    """Returns the events and nodes of the faults during which a clock may still drift, and so be right for a moment."""
+    moving = set[tuple[int, Subject]]()
+    for each in timeline_of(history).select(Harm.CLOCK):
+        if each.ended_by and (each.cause.f != "skew" or (each.cause.index, each.subject) in moving):
+            moving.add((each.ended_by.index, each.subject))
+    return moving
 
 
 def _restarts_nodes(history: History) -> bool:
@@ -580,14 +468,17 @@ def _restarts_nodes(history: History) -> bool:
     return history.header.restarts_nodes or "membership" in history.header.families
 
 
-def _may_start(op: Operation, node: str) -> bool:
-    """Whether a fault or heal may stop or start the process of a node. The user's own code can do this to any node."""
-    if op.f in ("custom", "end-custom") or family_of(op) == "membership":
-        return True
-    return family_of(op) not in SPARE_PROCESSES and node in _nodes(op)
+def _find_next_on_process(history: History, episode: Episode) -> Operation | None:
+    """Returns the next step that may stop or start the process of a node. The user's own code can do this to any node."""
+    for step in timeline_of(history).list_later(episode.cause):
+        if FAULTS.get(step.f) in (Custom, EndCustom) or family_of(step) == "membership":
+            return step
+        if not spares_processes(family_of(step)) and episode.subject in list_nodes(step):
+            return step
+    return None
 
 
-def _first_without(history: History, fault: Operation, sign: _Sign) -> _Snapshot | None:
+def _first_without(history: History, fault: Operation, sign: _Sign) -> Snapshot | None:
     """Returns the observation from which on a sign of a fault was gone.
 
     One observation is not enough if the next one shows the sign again, because sunder needs a moment to inject
@@ -596,7 +487,7 @@ def _first_without(history: History, fault: Operation, sign: _Sign) -> _Snapshot
     last = sign.end.end if sign.end else len(history)
     snapshots = [
         snapshot
-        for snapshot in _snapshots_between(history, fault.index, last)
+        for snapshot in select_snapshots(history, fault.index, last)
         if snapshot.op.index > fault.end or snapshot.op.meta == {"when": "after", "fault": fault.index}
         if sign.end is None or snapshot.op.index < sign.end.index or _precedes(snapshot, sign.end)
     ]
@@ -609,7 +500,7 @@ def _first_without(history: History, fault: Operation, sign: _Sign) -> _Snapshot
     return None
 
 
-def _precedes(snapshot: _Snapshot, heal: Operation) -> bool:
+def _precedes(snapshot: Snapshot, heal: Operation) -> bool:
     """Whether an observation came before a heal, although it was recorded later. A heal waits for one in progress."""
     injected_ns = evidence(heal).get("injected_ns")
     return snapshot.op.meta.get("when") == "before" or (
@@ -617,27 +508,20 @@ def _precedes(snapshot: _Snapshot, heal: Operation) -> bool:
     )
 
 
-def _observed_end(history: History, position: int) -> Iterator[str]:
+def _observed_end(history: History, episode: Episode) -> Iterator[str]:
     """Says that the method `observe` of a user's fault had its old value again before the heal.
 
     If sunder has restarted the node in between, this restart has ended the fault.
     """
-    fault = history.nemesis[position]
-    usual = _seen_before(fault) if not description(fault).get("instant") else {}
-    for node in filter(usual.__contains__, _nodes(fault)):
-        end = next((op for op in _later(history, position) if _may_start(op, node)), None)
-        if end is None or end.f != "end-custom" or family_of(end) != family_of(fault):
-            continue
-        if node in _seen_before(end) and _seen_before(end)[node] == usual[node]:
+    fault, node = episode.cause, str(episode.subject)
+    usual = seen_before(fault)
+    for end in episode.endings[:1]:
+        is_gone = node in usual.keys() & seen_before(end) and seen_before(end)[node] == usual[node]
+        if is_gone and end is _find_next_on_process(history, episode):
             yield (
                 f"the fault {name_of(fault)} ended on {node} before its heal at {end.invoke.time / 1e9:.0f} s: "
                 f"`observe` returned {usual[node]!r} again. Let the fault last until `heal` ends it"
             )
-
-
-def _seen_before(fault: Operation) -> dict[str, Any]:
-    seen: Any = evidence(fault).get("before")
-    return cast("dict[str, Any]", seen) if isinstance(seen, dict) else {}
 
 
 # Heals
@@ -646,40 +530,34 @@ def _seen_before(fault: Operation) -> dict[str, Any]:
 def _prove_heals(history: History, family: str) -> Proof:
     """Proves that the last fault of each kind, and on each node, has ended."""
     name = f"heal:{family}"
-    last: dict[tuple[str, str], int] = {}
-    """Maps each heal that is needed, with its node, to the position of the last fault that needs it."""
-    for position, op in enumerate(history.nemesis):
-        if family_of(op) == family and op.f in HEAL_OF and op.possible and not description(op).get("instant"):
-            per_node = HEAL_OF[op.f] in ("restart", "resume", "mend-disk", "end-custom")
-            for node in _nodes(op) if per_node else [""]:
-                last[HEAL_OF[op.f], node] = position
-    for (f, node), position in last.items():
-        fault = history.nemesis[position]
-        heals = [
-            op
-            for op in _later(history, position)
-            if op.f == f and op.type == "ok" and (not node or node in _nodes(op))
-            if f != "end-custom" or family_of(op) == family
-        ]
-        if not heals and "safety" in history.phases and "heal" not in history.phases:
-            continue  # a quick replay ends with its clients, so it has no recovery that the fault could spoil
-        if not heals:
-            return mark_unmet(
-                name, f"the {name_of(fault)} at {fault.invoke.time / 1e9:.0f} s was never healed"
-            )
-        # A second `restore-links` measures nothing, because no impairment is left that it could compare with.
-        problems = [
-            _remains(history, fault, heal, node) for heal in heals[: 1 if f == "restore-links" else None]
-        ]
-        if all(problems):
-            return mark_unmet(name, problems[-1])
-    kinds = [SHOWN[f] for f in dict.fromkeys(f for f, _ in last)]
+    last = {
+        (each.heal, each.subject): each for each in timeline_of(history).injected if each.family == family
+    }
+    for episode in last.values():
+        if problem := _explain_unhealed(history, episode):
+            return mark_unmet(name, problem)
+    kinds = [*dict.fromkeys(SHOWN[tag_of(heal)] for heal, _ in last if heal)]
     scope = _cover(history, family, heals=True)
     if not scope.count:  # it takes the whole history to show that no heal is missing
         scope = Scope.of_run(history, len(history), "events")
-    if kinds == [SHOWN["end-custom"]] and not any(map(_seen_before, heals_of(history, family))):
+    if kinds == [SHOWN["end-custom"]] and not any(map(seen_before, heals_of(history, family))):
         return mark_met(name, UNOBSERVED, scope)
     return mark_met(name, "; ".join(kinds) or "no fault of this family needed a heal", scope)
+
+
+def _explain_unhealed(history: History, episode: Episode) -> str:
+    """Says why a fault may still be active. If another has replaced it, that one needs the heal."""
+    fault, heals = episode.cause, [op for op in episode.endings if op.type == "ok"]
+    if episode.heal is None or any(map(is_fault, episode.endings)):
+        return ""
+    if not heals:
+        # A quick replay ends with its clients, so it has no recovery that the fault could spoil.
+        is_quick = "safety" in history.phases and "heal" not in history.phases
+        return "" if is_quick else f"the {name_of(fault)} at {fault.invoke.time / 1e9:.0f} s was never healed"
+    # A second `restore-links` measures nothing, because no impairment is left that it could compare with.
+    counted = heals[:1] if episode.heal is RestoreLinks else heals
+    problems = [_remains(history, fault, heal, str(episode.subject)) for heal in counted]
+    return problems[-1] if all(problems) else ""
 
 
 def find_unhealed_families(history: History) -> list[str]:
@@ -717,16 +595,16 @@ def _remains(history: History, fault: Operation, heal: Operation, node: str) -> 
     verified, seen = evidence(heal).get("verified") is True, seen_after(heal)
     if heal.f == "end-custom":
         return _custom_remains(fault, heal, node)
-    if heal.f in ("restart", "mend-disk"):
+    if FAULTS[heal.f] in STARTS:
         return str(seen.get("problem") or "")
     if verified:
         return ""
-    later = [snapshot.state for snapshot in _snapshots_between(history, heal.end, len(history))]
+    later = [snapshot.state for snapshot in select_snapshots(history, heal.end, len(history))]
     match heal.f:
         case "heal-partition" if cut := links_still_cut(heal):
             cut = [str(link) for link in cut if all(link in state.lost for state in later)]
             return f"the partition is only partly healed ({', '.join(cut)} still cut)" if cut else ""
-        case "restore-links" if any(all(_is_sound(link, s) for link in _links(fault)) for s in later):
+        case "restore-links" if any(all(_is_sound(link, s) for link in list_links(fault)) for s in later):
             return ""
         case "resume":
             paused = seen.get(node, "paused") == "paused" and all(
@@ -748,14 +626,14 @@ def _custom_remains(fault: Operation, heal: Operation, node: str) -> str:
     name, seen = name_of(fault), seen_after(heal)
     if seen.get(node) == "dead" and evidence(heal).get("verified") is not True:
         return f"the fault {name} could not be ended on {node}, because this node is dead"
-    usual, during = _seen_before(fault), seen_after(fault)
-    is_observed = node in usual and node in _seen_before(heal) and usual[node] != during.get(node)
+    usual, during = seen_before(fault), seen_after(fault)
+    is_observed = node in usual and node in seen_before(heal) and usual[node] != during.get(node)
     if is_observed and node in seen and seen[node] == during.get(node):
         return (
             f"the fault {name} is still active on {node}: `observe` returns {seen[node]!r} after `heal`, as during "
             f"the fault, and not {usual[node]!r}. Correct `heal`"
         )
-    values = (usual, during, _seen_before(heal), seen)
+    values = (usual, during, seen_before(heal), seen)
     if is_observed and all(node in each for each in values) and not has_reverted(*(v[node] for v in values)):
         return (
             f"the fault {name} may still be active on {node}: `observe` returns {seen[node]!r} after `heal`, and not "

@@ -13,7 +13,7 @@ import msgspec
 
 from sunder.checkers.health import logs
 from sunder.checkers.health.crashes import NEAR_NS
-from sunder.checkers.health.departures import find_return_ns
+from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.observations import select_records
 from sunder.checkers.verdict import Anomaly, Checker, Undecidable
 from sunder.history.alarms import Exit, Gap, Match, Processes
@@ -52,7 +52,9 @@ class GapDoubt(NamedTuple):
                 return False
             began_ns = min((op.end_ns for op in self.history.at(anomaly.proof)), default=NEVER)
             is_later = any(op.end_ns >= self.ended.running_ns for op in self.history.at(anomaly.proof))
-            return is_later and began_ns <= find_return_ns(self.history, self.ended.at_ns, self.gap.node)
+            return is_later and began_ns <= timeline_of(self.history).find_return_ns(
+                self.gap.node, self.ended.at_ns
+            )
         if checker.finds not in ("crash", "alarm") or anomaly.obligation.partition(":")[2] != self.gap.node:
             return False
         if checker.finds == "crash" and self.ended:

@@ -4,13 +4,15 @@ The runner scans the logs, and records its findings in the history (harness/core
 """
 
 import re
+from collections.abc import Iterator
 from typing import Any, NamedTuple, get_args
 
 import msgspec
 
-from sunder.checkers.health import expected
-from sunder.checkers.health.causes import Causes
-from sunder.checkers.health.faults import description
+from sunder.checkers.health.ends import AT_ONCE_SECONDS
+from sunder.checkers.health.episodes import Span, timeline_of
+from sunder.checkers.health.excuses import Excuses
+from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.observations import is_partial, list_exits, select_records
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -26,22 +28,11 @@ from sunder.checkers.verdict import (
     mark_unmet,
     mark_untested,
 )
-from sunder.history.alarms import EARLY, SHELL_NOTICE, STARTING_CLUSTER, Alarm, Match
+from sunder.history.alarms import EARLY, FILE_ERROR_TEXT, SHELL_NOTICE, STARTING_CLUSTER, Alarm, Match
+from sunder.history.generator import SECOND
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
-
-DISK_FAULTS = (
-    "fail-fsync",
-    "error-at-failpoint",
-    "fill-disk",
-    "rot",
-    "damage",
-    "wipe",
-    "rollback",
-    "power-loss",
-    "power-loss-at-failpoint",
-)
-"""The faults that can explain a disk error of the built-in store on the same node."""
+from sunder.nemeses.harm import Harm
 
 _FULL = re.compile(r"no space left|ENOSPC|quota exceeded", re.IGNORECASE)
 _DAMAGE = re.compile(r"damaged records skipped|cannot recover from the data directory|could not be read back")
@@ -155,7 +146,7 @@ class Logs(Checker):
         return [f"log:{node}" for node in header.watched] or [cls.name]
 
     def check(self, history: History) -> Verdict:
-        scan = read_scan(history)
+        scan, excuses = read_scan(history), Excuses(history)
         counts = LogCounts(nodes=len(scan.matches), left_out=sum(scan.left_out.values()))
         found: list[Anomaly] = []
         proofs: list[Proof] = []
@@ -163,13 +154,14 @@ class Logs(Checker):
         for node in dict.fromkeys([*history.header.watched, *scan.matches]):
             said = scan.matches.get(node, [])
             alarms = [each for each in said if each.kind in self.rank]
-            alike, excepted = _sorted_out(history, node, alarms, said)
+            alike, excepted = _sorted_out(history, excuses, node, alarms, said)
             counts.matches += len(alarms)
             counts.excused += len(alarms) - sum(map(len, alike))
             found += [_anomaly(history, scan.probes[node, each[0]], node, each) for each in alike]
-            proofs += [] if alike else [_proof(history, scan, node, excepted)]
+            proofs += [] if alike else [_proof(history, excuses, scan, node, excepted)]
             remarks += excepted
         evidence: dict[str, Any] = {"expected": [*remarks]} if remarks else {}
+        evidence |= excuses.summarize()
         proofs += [
             mark_met(f"assertion:{name}", "this `always` was evaluated", Scope(1, "assertions"))
             if is_evaluated
@@ -188,51 +180,70 @@ class Logs(Checker):
 
 
 def _sorted_out(
-    history: History, node: str, alarms: list[Match], said: list[Match]
+    history: History, excuses: Excuses, node: str, alarms: list[Match], said: list[Match]
 ) -> tuple[list[list[Match]], list[str]]:
     """Returns the alarms that count, in groups of the same origin. Also describes those that are expected."""
     alike: dict[str, list[Match]] = {}
     excepted = [f"a known line of {node}: {each.text[:100]}" for each in said if each.kind == "known"]
-    windows = expected.windows(history, node) if alarms else []
     for alarm in alarms:
-        between_ns = alarm.between_ns or (0, NEVER)
-        # Only the first lines count. The rest of a report may quote anything, such as earlier lines of the log.
-        texts = [*alarm.trace[:2]]
-        if alarm.text.endswith("…"):  # the reason may be at the end of a long message
-            texts += [
-                m.text for m in said if (m.kind, m.file, m.line) == ("expected", alarm.file, alarm.line)
-            ]
-        window = next(
-            (
-                each
-                for each in windows
-                if each.overlaps(*between_ns)
-                and (each.explains([alarm], texts) or _is_end_of(each, alarm, said))
-            ),
-            None,
-        )
-        if window is not None:
-            excepted.append(f"an alarm of {node}, {window}")
-        elif (
-            (alarm.kind in ("crash", "thread") or (alarm.kind == "assertion" and lacks_peer(alarm)))
-            and between_ns[1] <= 0
-            and _gave_up_early(history, node, alarm)
-        ):
+        if cover := excuses.excuse(_describe_alarm(history, node, alarm, said)):
+            if cover.excuse.declared or alarm.kind != "disk":  # the others only report the fault
+                excepted.append(f"an alarm of {node}, {cover}")
+        elif _gave_up_early(history, node, alarm):
             excepted.append(f"{node} exited before the cluster had formed: {alarm.text}")
-        elif alarm.kind != "disk" or not _is_of_disk_fault(history, node, alarm):
+        else:
             alike.setdefault(_origin(alarm), []).append(alarm)
     return [*alike.values()], [*dict.fromkeys(excepted)]
 
 
-def _is_end_of(window: expected.Window, alarm: Match, said: list[Match]) -> bool:
-    """Whether an alarm is only a shell's notice that a program has aborted, after the program logged an expected text."""
-    return bool(re.search(SHELL_NOTICE, alarm.text)) and any(
-        window.explains([each]) and window.overlaps(*(each.between_ns or (0, NEVER))) for each in said
-    )
+def span_of(line: Match) -> Span:
+    """Returns the time in which a line was written."""
+    return Span(*line.between_ns) if line.between_ns else Span(0, NEVER)
+
+
+def _describe_alarm(history: History, node: str, alarm: Match, said: list[Match]) -> Symptom:
+    span = span_of(alarm)
+    # Only the first lines count. The rest of a report may quote anything, such as earlier lines of the log.
+    texts = [alarm.text, *alarm.trace[:2]]
+    if alarm.text.endswith("…"):  # the reason may be at the end of a long message
+        texts += [m.text for m in said if (m.kind, m.file, m.line) == ("expected", alarm.file, alarm.line)]
+    lines = [(text, span.end_ns) for text in texts]
+    if re.search(
+        SHELL_NOTICE, alarm.text
+    ):  # a shell only says that a program has aborted, after the program said why
+        lines += [(each.text, span_of(each).end_ns) for each in said if span_of(each).begin_ns <= span.end_ns]
+    kinds = [
+        each for each in classify_alarm(alarm) if each is not Kind.PANIC or _gives_up(history, node, alarm)
+    ]
+    return Symptom((*kinds, Kind.ALARM), span, node, lines=lines)
+
+
+def _gives_up(history: History, node: str, alarm: Match) -> bool:
+    """Whether an alarm has ended its thread or its process. A program can go on after some, such as those of the SDK."""
+    if alarm.line and alarm.kind not in ("declared", "recovered"):
+        return True
+    soon = Span(span_of(alarm).begin_ns, span_of(alarm).end_ns + AT_ONCE_SECONDS * SECOND)
+    exits = (each for each in timeline_of(history).episodes if each.harm is Harm.EXITED)
+    return any(each.subject == node and each.possible.overlaps(soon) for each in exits)
+
+
+def classify_alarm(alarm: Match) -> Iterator[Kind]:
+    """Yields what an alarm counts as in the table of excuses. The report of a sanitizer is no way of giving up."""
+    if alarm.kind == "disk":
+        yield Kind.NO_SPACE_ALARM if _FULL.search(alarm.text) else Kind.DISK_ALARM
+        if _DAMAGE.search(alarm.text) and not _FULL.search(alarm.text):
+            yield Kind.DAMAGE_ALARM
+    if alarm.kind not in ("sanitizer", "race"):
+        yield Kind.PANIC
+        if any(map(FILE_ERROR_TEXT.search, (alarm.text, *alarm.trace))):
+            yield Kind.QUOTED_FILE_ERROR
 
 
 def _gave_up_early(history: History, node: str, alarm: Match) -> bool:
     """Whether a node has exited before the run for lack of a peer. `crashes` checks that it has run again."""
+    is_fatal = alarm.kind in ("crash", "thread") or (alarm.kind == "assertion" and lacks_peer(alarm))
+    if not is_fatal or span_of(alarm).end_ns > 0:
+        return False
     causes = (STARTING_CLUSTER, *(EARLY if lacks_peer(alarm) else ()))
     return any(each.node == node and each.cause in causes for each in list_exits(history))
 
@@ -243,40 +254,18 @@ def lacks_peer(alarm: Match) -> bool:
     return not _OF_BUG.search(alarm.text) and any(map(_NOT_UP.search, (alarm.text, *lines)))
 
 
-def _is_of_disk_fault(history: History, node: str, alarm: Match) -> bool:
-    """Whether an earlier fault on this node explains a disk error.
-
-    Only a full disk explains a lack of space. A fault explains errors until the node has started again after its heal.
-    Damage that it has left in the files, and sectors that have rotted, last until the disk is wiped.
-    """
-    earliest_ns, latest_ns = alarm.between_ns or (0, NEVER)
-    own = [op for op in expected.disruptions(history) if node in (description(op).get("nodes") or ())]
-    for fault in own:
-        if fault.f not in DISK_FAULTS or fault.invoke.time > latest_ns:
-            continue
-        if _FULL.search(alarm.text) and fault.f != "fill-disk":
-            continue
-        end_ns = expected.end_ns(history, fault, [node])
-        if fault.f == "rot" or (_DAMAGE.search(alarm.text) and fault.f not in ("wipe", "fill-disk")):
-            wipes = (op for op in own if op.f == "wipe" and op.type == "ok" and op.index > fault.index)
-            end_ns = next((op.end_ns for op in wipes), NEVER)
-        if earliest_ns <= end_ns:
-            return True
-    return False
-
-
-def _find_stray_shutdown(history: History, said: list[Match]) -> Match | None:
+def _find_stray_shutdown(history: History, excuses: Excuses, said: list[Match]) -> Match | None:
     """Java's threads die in this way when a node stops or changes its role. During a run, that needs a fault."""
     deaths = [each for each in said if each.kind == "exception" and _OF_SHUTDOWN.search(each.text)]
     for each in deaths if history.header.keeps_books and "final" in history.phases else ():
-        first_ns, last_ns = each.between_ns or (0, NEVER)
+        first_ns, last_ns = span_of(each)
         is_in_run = last_ns > 0 and first_ns < history.event(history.phases["final"]).time
-        if is_in_run and not any(Causes(history).list_between(first_ns, last_ns)):
+        if is_in_run and not excuses.excuse(Symptom((Kind.INTERRUPTED_THREAD,), Span(first_ns, last_ns))):
             return each
     return None
 
 
-def _proof(history: History, scan: Scan, node: str, excepted: list[str]) -> Proof:
+def _proof(history: History, excuses: Excuses, scan: Scan, node: str, excepted: list[str]) -> Proof:
     name = f"log:{node}"
     if scan.is_partial:
         return mark_unmet(name, ENDED_EARLY)
@@ -284,7 +273,7 @@ def _proof(history: History, scan: Scan, node: str, excepted: list[str]) -> Proo
         return mark_unmet(name, f"the log of {node} is incomplete: {scan.unread[node]}")
     if node not in scan.matches:
         return mark_unmet(name, f"the log of {node} was not scanned")
-    if dead := _find_stray_shutdown(history, scan.matches[node]):
+    if dead := _find_stray_shutdown(history, excuses, scan.matches[node]):
         return mark_unmet(
             name,
             f"a thread of {node} ended as in a shutdown, but no fault explains one: {dead.text}. If it may, use --known-line",
@@ -351,7 +340,7 @@ def quote_alarm(alarm: Match) -> str:
 
 def last_fault(history: History, at_ns: int) -> list[Step]:
     """Returns the last fault before a time, as the context of an anomaly."""
-    earlier = [op for op in expected.disruptions(history) if op.invoke.time <= at_ns]
+    earlier = [op for op in timeline_of(history).faults if op.invoke.time <= at_ns]
     return [(op, "the last fault before it") for op in earlier[-1:]]
 
 

@@ -19,13 +19,12 @@ from typing import Any, Literal, cast
 import msgspec
 
 from sunder.checkers.guarantees import OutageGuarantee
-from sunder.checkers.health.faults import (
-    describe_failpoint,
-    description,
-    faults_without_effect,
-    find_injection,
-    name_of,
-)
+from sunder.checkers.health.episodes import Span, timeline_of
+from sunder.checkers.health.excuses import Excuses
+from sunder.checkers.health.faults import faults_without_effect
+from sunder.checkers.health.operations import identify_client, kind_of, locate, may_need_lock
+from sunder.checkers.health.steps import describe_failpoint, description, find_injection, name_of
+from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -159,7 +158,7 @@ class Outages(Checker):
                 max(filter(None, both), key=lambda outage: outage.ns, default=None)
                 for both in zip(longest, _longest(faults, partial, least_ns), strict=True)
             ]
-        hindered = list(_hindered_clients(history))
+        excuses = Excuses(history)
         p99_ms_before, *p99_ms = _slowest_ms(
             () if history.is_excerpt else operations, [fault.at_ns for fault in faults]
         )
@@ -183,14 +182,17 @@ class Outages(Checker):
             "p99_ms_before": p99_ms_before,
             **cap_list("faults", msgspec.to_builtins(costs)),
         }
-        anomalies = [
-            _too_long(fault, outage, allowed)
-            for fault, outage in zip(faults, longest, strict=True)
-            if allowed is not None
-            and outage is not None
-            and outage.ns > allowed * 1e9
-            and not any(begin < outage.end_ns and outage.begin_ns < end for begin, end in hindered)
-        ]
+        anomalies: list[Anomaly] = []
+        if allowed is not None:
+            unexcused = [each for each in every if not _is_excused(history, excuses, each, allowed)]
+            # An excused outage must not hide a shorter one after the same fault.
+            worst = longest if len(unexcused) == len(every) else _longest(faults, unexcused, shortest_ns)
+            anomalies = [
+                _too_long(fault, outage, allowed)
+                for fault, outage in zip(faults, worst, strict=True)
+                if outage is not None and outage.ns > allowed * 1e9
+            ]
+            evidence |= excuses.summarize()
         # The limit also holds before the first fault, and without any.
         if allowed is not None and (history.header.keeps_books or not history.header.families):
             first_ns = faults[0].op.invoke.time if faults else sys.maxsize
@@ -223,29 +225,47 @@ def _faults(history: History) -> list[Fault]:
     without_effect = faults_without_effect(history)
     found = [
         Fault(op, begun[1])
-        for op in history.nemesis
+        for op in timeline_of(history).faults
         if op.type == "ok"
         and op.parent is None
-        and not op.invoke.meta.get("heal")
         and op.index not in without_effect
         and (begun := find_injection(history, op)) is not None
     ]
     return sorted(found, key=lambda fault: fault.at_ns)
 
 
-def _hindered_clients(history: History) -> Iterator[tuple[int, int]]:
-    """Yields the times of faults on clients, as (begin, end). The database is not to blame for outages at these times."""
-    begun: dict[bool, int] = {}
-    """When the active faults on clients began. The key is True for faults on links, and False for faults on
-    processes."""
-    for op in history.nemesis:
-        if op.invoke.meta.get("family") == "client" and op.type == "ok" and op.f != "kill-clients":
-            links = op.f in ("cut-off-clients", "reconnect-clients")
-            if not op.invoke.meta.get("heal"):
-                begun.setdefault(links, op.invoke.time)
-            elif links in begun:
-                yield begun.pop(links), op.end_ns
-    yield from ((begin, sys.maxsize) for begin in begun.values())
+def _is_excused(history: History, excuses: Excuses, outage: Outage, allowed: float) -> bool:
+    """Whether an outage exceeds the limit only because of the time in which faults have hindered its clients."""
+    if outage.ns <= allowed * 1e9:
+        return False
+    symptoms = [(op, _describe_wait(history, outage, op)) for op in outage.waiting]
+    distinct = dict.fromkeys(symptom for _, symptom in symptoms)
+    excused = [each for each in distinct if excuses.find_unexplained_ns(each) <= allowed * 1e9]
+    left = [op for op, symptom in symptoms if symptom not in excused]
+    if not excused or _is_general(history, left, {op.node for op in outage.waiting}):
+        return False
+    return bool(excuses.excuse(excused[0]))
+
+
+def _describe_wait(history: History, outage: Outage, op: Operation) -> Symptom:
+    client = identify_client(history.header, op.process)
+    kinds = (Kind.OUTAGE, Kind.BLOCKED_OUTAGE) if may_need_lock(op) else (Kind.OUTAGE,)
+    span = Span(outage.begin_ns, outage.end_ns)
+    return Symptom(kinds, span, locate(history, op), client if isinstance(client, int) else None)
+
+
+def _count_clients(history: History) -> int:
+    clients = history.header.config.get("concurrency")
+    return clients if isinstance(clients, int) and clients > 0 else sys.maxsize
+
+
+def _is_general(history: History, unserved: Sequence[Operation], used: set[str | None]) -> bool:
+    """Whether these operations come from most clients, or go to most of the `used` nodes."""
+    clients, serving = _count_clients(history), {*history.header.serving}
+    # A client continues under a new number after an operation without an answer.
+    hit = {op.process % clients for op in unserved if isinstance(op.process, int)}
+    nodes = min(len(used & serving or serving), clients)
+    return 2 * len(hit) > clients or 2 * len({op.node for op in unserved}) > nodes
 
 
 def _kinds(operations: Sequence[Operation]) -> dict[str, list[Operation]]:
@@ -254,21 +274,6 @@ def _kinds(operations: Sequence[Operation]) -> dict[str, list[Operation]]:
     for op in operations:
         found[kind_of(op)].append(op)
     return found if len(found) > 1 else {}
-
-
-def kind_of(op: Operation) -> str:
-    """Returns the kind of an operation. Transactions have several, because a database may refuse only some of them."""
-    return op.f if op.f != "txn" else kind_of_request(op.f, op.invoke.value)
-
-
-def kind_of_request(f: str, asked: Any) -> str:
-    """Like `kind_of`, from the name and the argument of an operation."""
-    if f != "txn" or type(asked) is not list:
-        return f
-    steps = cast("list[Any]", asked)
-    if all(type(step) in (list, tuple) and [*step[:1]] == ["r"] for step in steps):
-        return "txn that only reads"
-    return "txn that writes" if len(steps) == 1 else "txn with several steps that writes"
 
 
 def _explain_unmeasured_outage(
@@ -351,18 +356,12 @@ def _outages(
         while begins[gap] < op.end_ns:
             waiting[gap].append(op)
             gap += 1
-    clients = history.header.config.get("concurrency")
-    clients = clients if isinstance(clients, int) and clients > 0 else sys.maxsize
-    used = {op.node for op in operations} & {*history.header.serving}
-    nodes_min = min(len(used or history.header.serving), clients) // 2 + 1
+    clients, used = _count_clients(history), {op.node for op in operations}
     for (begin_ns, end_ns, before, after), asked in zip(gaps, waiting, strict=True):
         for part, until_ns in _without_silence(asked, clients, end_ns):
             from_ns = max(begin_ns, part[0].invoke.time)
             unserved = tuple(op for op in part if op is not after)
-            # A client continues under a new number after an operation without an answer.
-            hit = {op.process % clients for op in unserved if isinstance(op.process, int)}
-            is_general = 2 * len(hit) > clients or len({op.node for op in unserved}) >= nodes_min
-            if until_ns - from_ns >= shortest_ns and is_general:
+            if until_ns - from_ns >= shortest_ns and _is_general(history, unserved, used):
                 yield Outage(only, from_ns, until_ns, unserved, before, after)
 
 

@@ -9,8 +9,10 @@ from typing import Any, Literal, cast
 import msgspec
 
 from sunder.checkers.guarantees import PropertiesGuarantee, guarantee_of
-from sunder.checkers.health.faults import HEAL_OF, description, evidence, family_of
+from sunder.checkers.health.episodes import Span
+from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.restore import Restored, restores
+from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -26,9 +28,6 @@ from sunder.checkers.verdict import (
 )
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
-
-AFTERMATH_NS = 10_000_000_000
-"""For this long after a fault has ended, nodes may still answer with errors."""
 
 
 class Calls(msgspec.Struct, omit_defaults=True):
@@ -72,15 +71,14 @@ class Properties(Checker):
         answers: dict[str, list[Operation]] = {}
         for op in history.select_observations("property"):
             answers.setdefault(str(op.key), []).append(op)
-        restored = restores(history)
+        restored, excuses = restores(history), Excuses(history)
         found: list[Anomaly] = []
         for name, message in guaranteed.always.items():
             found += _contradictions(name, message, answers.get(name, []), restored)
-        emptied = [(op.index, _end_of_loss(history, op)) for op in history.nemesis if op.f in LOSES_DATA]
         for name, message in guaranteed.grows.items():
             own = answers.get(name, [])
             undone = [(each.begin, _find_settling_event(each, own) + 1) for each in restored]
-            found += _steps_back(name, message, own, [*emptied, *undone])
+            found += _steps_back(name, message, own, undone, excuses)
         for name, message in (guaranteed.always | guaranteed.grows).items():
             found += _violations(name, message, answers.get(name, []), restored)
         never = [
@@ -95,15 +93,18 @@ class Properties(Checker):
             "happened": [each for each in guaranteed.sometimes.values() if each not in never],
         }
         proofs = [
-            _proof(history, name, answers.get(name, []), calls)
+            _proof(history, excuses, name, answers.get(name, []), calls)
             for name in guaranteed.always | guaranteed.grows
         ]
         scope = None if proofs else Scope.of(history.select_observations("property"), "answers")
-        return conclude(history, self, found, evidence=counts, proofs=proofs, scope=scope)
+        return conclude(
+            history, self, found, evidence=counts | excuses.summarize(), proofs=proofs, scope=scope
+        )
 
 
 def _proof(
     history: History,
+    excuses: Excuses,
     name: str,
     answers: Sequence[Operation],
     calls: Sequence[tuple[Operation, dict[str, Calls]]],
@@ -124,7 +125,9 @@ def _proof(
         return mark_unmet(obligation, problem)
     for node, each in own:
         for time_ns, error in each.unreadable:
-            if not _is_disturbed(history, time_ns):
+            if not excuses.excuse(
+                Symptom((Kind.UNREADABLE_PROPERTY,), Span(time_ns - IN_FLIGHT_NS, time_ns), node)
+            ):
                 return mark_unmet(
                     obligation,
                     f"`{name}` raised {error} on {node} at {time_ns / 1e9:.0f} s, although no fault was active. {ADVICE}",
@@ -158,33 +161,6 @@ def explain_stop(name: str, healthy: Mapping[str, Mapping[str, Calls]]) -> str:
         return ""
     errors = [f": {each.error}" for each in own.values() if each.error]
     return f"no node answered `{name}` at the end of the run{''.join(errors[:1])}"
-
-
-def _is_disturbed(history: History, time_ns: int) -> bool:
-    """Whether a fault was active at this time, or had just ended."""
-    active = set[tuple[str, Any]]()
-    for op in history.nemesis:
-        if op.invoke.time > time_ns:
-            break
-        if op.end_ns + AFTERMATH_NS > time_ns or op.complete is None:
-            return True
-        heal = HEAL_OF.get(op.f, op.f)
-        heal = family_of(op) if heal == "end-custom" else heal
-        hit = {(heal, node) for node in description(op).get("nodes") or [None]}
-        if op.f in HEAL_OF and op.possible and not description(op).get("instant"):
-            active |= hit
-        elif op.f not in HEAL_OF:
-            active -= hit if description(op).get("nodes") else {each for each in active if each[0] == heal}
-    return bool(active)
-
-
-def _end_of_loss(history: History, fault: Operation) -> int:
-    """Returns the event after which a fault takes no more data from a node."""
-    if fault.f != "settle-ring" or evidence(fault).get("verified"):
-        return fault.end
-    # The changes continued after this event, until a later one confirmed them.
-    later = (op for op in history.nemesis if op.f == fault.f and op.index > fault.index)
-    return next((op.end for op in later if evidence(op).get("verified")), NEVER)
 
 
 def _find_settling_event(restore: Restored, answers: Sequence[Operation]) -> int:
@@ -266,28 +242,8 @@ def _describe_violation(name: str, message: str, op: Operation) -> Anomaly:
     return anomaly("violated", name, said, [step], obligation=f"property:{name}")
 
 
-LOSES_DATA = frozenset(
-    [
-        "wipe",
-        "rollback",
-        "rot",
-        "damage",
-        "fail-fsync",
-        "error-at-failpoint",
-        "new-address",
-        "power-loss",
-        "power-loss-at-failpoint",
-        "leave",
-        "join",
-        "replace",
-        "settle-ring",
-    ]
-)
-"""The faults after which a node may continue with older data, or without any data."""
-
-
 def _steps_back(
-    name: str, message: str, answers: list[Operation], emptied: list[tuple[int, int]]
+    name: str, message: str, answers: list[Operation], undone: list[tuple[int, int]], excuses: Excuses
 ) -> Iterator[Anomaly]:
     """Finds numbers that became smaller on a node, unless a fault may have changed its data in the meantime."""
     highest: dict[str | None, Operation] = {}
@@ -295,9 +251,9 @@ def _steps_back(
         if not isinstance(op.value, int | float):
             continue
         before = highest.setdefault(op.node, op)
-        if any(begin < op.index and end > before.index for begin, end in emptied):
-            highest[op.node] = op
-        elif op.value < before.value:
+        is_restored = any(begin < op.index and end > before.index for begin, end in undone)
+        symptom = Symptom((Kind.STEP_BACK,), Span(before.end_ns, op.end_ns), op.node)
+        if op.value < before.value and not (is_restored or excuses.excuse(symptom)):
             said = f"Broken guarantee on {op.node}: {message}, but it went back from {before.value} to {op.value}"
             steps = [(before, f"was {before.value}"), (op, f"was only {op.value}")]
             yield anomaly("went-back", name, said, steps, obligation=f"property:{name}")

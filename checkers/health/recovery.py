@@ -9,35 +9,53 @@ from contextlib import suppress
 
 import msgspec
 
+from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.errors import is_answer, is_fault_of_client, is_known
-from sunder.checkers.health.faults import family_of
+from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.formation import Formation, Formed
-from sunder.checkers.health.outages import kind_of
+from sunder.checkers.health.operations import is_write, kind_of
+from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.verdict import Anomaly, Step, anomaly
 from sunder.history.durations import duration_seconds
-from sunder.history.errors import generalize
-from sunder.history.history import History, Operation
+from sunder.history.errors import ErrorClass, classify_text, generalize
+from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import SETTLE
-
-NEED_OPERATOR = ("wipe", "rollback", "rot", "fsync", "disk-full", "membership", "backup")
-"""After faults of these families, a correct node may refuse to serve until someone repairs it."""
+from sunder.nemeses.harm import DISK_ERRORS
 
 ATTEMPTS_MIN = 5
 SECONDS_MIN = 5.0
 
 
-def find_lasting_failures(history: History) -> list[Anomaly]:
+def find_lasting_failures(history: History, excuses: Excuses) -> list[Anomaly]:
     """Returns one anomaly if the cluster did not recover, and otherwise none."""
-    steps = [op for op in history.nemesis if op.possible and op.f != SETTLE]
-    faults = [op for op in steps if not op.invoke.meta.get("heal")]
     if "final" not in history.phases or history.select_observations("absent"):
         return []
-    if any(family_of(op) in NEED_OPERATOR for op in faults):
-        return []
-    return [
-        *_find_failing_kinds(history, faults, max((op.end_ns for op in steps), default=0)),
-        *_find_decline(history, faults),
-    ][:1]
+    timeline = timeline_of(history)
+    healed_ns = max((op.end_ns for op in timeline.steps if op.f != SETTLE), default=0)
+    found = [
+        *_find_failing_kinds(history, timeline.faults, healed_ns),
+        *_find_decline(history, timeline.faults),
+    ]
+    return [each for symptom, each in found if not excuses.excuse(symptom)][:1]
+
+
+def advise_restart(history: History) -> str:
+    """Returns a sentence to add to a message, if some node has run on since an error of its disk. Otherwise, returns ""."""
+    timeline = timeline_of(history)
+    for each in reversed(timeline.select(DISK_ERRORS)):
+        if timeline.find_start(each.subject, each.cause.end_ns + 1).begin_ns == NEVER:
+            return (
+                f". If a node needs a restart by design after the {each}, declare that in `tolerance`: "
+                f"`needs_restart: [{', '.join((each.harm & DISK_ERRORS).words)}]`"
+            )
+    return ""
+
+
+def _describe_failure(error_class: ErrorClass, served_ns: int, failed_ns: int) -> Symptom:
+    """The cause must lie after the last success."""
+    return Symptom(
+        (Kind.LASTING_HANG if error_class == "timeout" else Kind.LASTING_REFUSAL,), Span(served_ns, failed_ns)
+    )
 
 
 def _list_kinds(history: History, op: Operation) -> list[str]:
@@ -49,7 +67,9 @@ def _list_kinds(history: History, op: Operation) -> list[str]:
     return [kind_of(op)]
 
 
-def _find_failing_kinds(history: History, faults: list[Operation], healed_ns: int) -> Iterator[Anomaly]:
+def _find_failing_kinds(
+    history: History, faults: list[Operation], healed_ns: int
+) -> Iterator[tuple[Symptom, Anomaly]]:
     """Finds the kinds of operation that no node has served since the last heal, for all keys or for one."""
     served: dict[str, Operation] = {}
     failed: dict[str, list[Operation]] = {}
@@ -74,8 +94,11 @@ def _find_failing_kinds(history: History, faults: list[Operation], healed_ns: in
                 f"no {kind} succeeded after {last.end_ns / 1e9:.1f} s, although clients tried for {seconds:.0f} s "
                 f"without any fault ({late[-1].error})"
             )
-            yield _describe(
-                text, [(last, "the last one that was served"), (late[-1], "the last attempt")], earlier
+            yield (
+                _describe_failure(late[-1].error_class, last.invoke.time, late[-1].end_ns),
+                _describe(
+                    text, [(last, "the last one that was served"), (late[-1], "the last attempt")], earlier
+                ),
             )
 
 
@@ -86,7 +109,7 @@ def _find_patience(history: History) -> float:
     return float("inf")
 
 
-def _find_decline(history: History, faults: list[Operation]) -> Iterator[Anomaly]:
+def _find_decline(history: History, faults: list[Operation]) -> Iterator[tuple[Symptom, Anomaly]]:
     """Compares the canaries of the end with those before the faults. This also finds a single node that serves nothing."""
     probes = history.select_observations(Formation.name)
     with suppress(msgspec.ValidationError, ValueError):  # `formation` reports this
@@ -95,7 +118,14 @@ def _find_decline(history: History, faults: list[Operation]) -> Iterator[Anomaly
         is_certain = not after.saw or not (before.standbys or before.read_only)
         if after.waited_seconds and is_certain and (decline := after.decline(before)):
             text = f"{decline} for {after.waited_seconds:g} s, although this worked at the start"
-            yield _describe(text, [(probes[0], before.summary()), (probes[-1], decline)], faults)
+            written_ns = {
+                op.node: op.invoke.time for op in history.client if op.type == "ok" and is_write(op)
+            }
+            served_ns = min((written_ns.get(node, 0) for node in history.header.serving), default=0)
+            yield (
+                _describe_failure(classify_text(decline), served_ns, probes[-1].end_ns),
+                _describe(text, [(probes[0], before.summary()), (probes[-1], decline)], faults),
+            )
 
 
 def _describe(text: str, steps: list[Step], faults: list[Operation]) -> Anomaly:

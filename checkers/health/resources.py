@@ -16,7 +16,8 @@ from typing import Annotated, Literal, NamedTuple
 import msgspec
 
 from sunder.checkers.guarantees import ResourceGuarantee, guarantee_of
-from sunder.checkers.health.causes import Causes
+from sunder.checkers.health.errors import is_calm
+from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -250,9 +251,9 @@ def _prove_latency(history: History, limit_ns: int) -> Proof:
 def _list_calm_failures(history: History) -> dict[str | None, list[Operation]]:
     """Returns the operations of each node that did not succeed, although no fault was active."""
     found: dict[str | None, list[Operation]] = {}
-    causes = Causes(history)
+    excuses = Excuses(history)
     for op in history.client if history.header.keeps_books else ():
-        if op.type != "ok" and op.parent is None and isinstance(op.process, int) and causes.is_calm(op):
+        if op.type != "ok" and op.parent is None and isinstance(op.process, int) and is_calm(excuses, op):
             found.setdefault(op.node, []).append(op)
     return found
 

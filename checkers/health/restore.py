@@ -10,19 +10,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from itertools import groupby
 from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from sunder.checkers.health.faults import (
-    BACKUP,
-    evidence,
-    family_of,
-    find_unhealed_families,
-    heals_of,
-    seen_after,
-)
+from sunder.checkers.health.episodes import timeline_of
+from sunder.checkers.health.faults import find_unhealed_families, heals_of
 from sunder.checkers.health.maintenance import MISTAKES
+from sunder.checkers.health.steps import evidence, family_of, seen_after
 from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -38,7 +34,8 @@ from sunder.checkers.verdict import (
     mark_untested,
 )
 from sunder.history.history import NEVER, History, Operation, match_events
-from sunder.history.op import NEMESIS, PROBE, Op
+from sunder.history.op import BACKUP, NEMESIS, PROBE, Op
+from sunder.nemeses.harm import Harm
 
 
 class RestoredCanary(msgspec.Struct, frozen=True):
@@ -190,26 +187,17 @@ def _undone_record(history: History, done: list[Restored]) -> str:
 
 def restores(history: History) -> list[Restored]:
     """Returns the restores of a run, in order. Repeated attempts to restore a backup count as one restore."""
+    if BACKUP not in history.header.families:
+        return []
     found: list[Restored] = []
-    backup: tuple[int, int] | None = None
-    restoring: int | None = None
-    for op in history.nemesis if BACKUP in history.header.families else ():
-        if family_of(op) != BACKUP or op.type == "fail":
-            continue
-        # Unless a restore certainly succeeded, it may have changed any data.
-        succeeded = op.type == "ok" and evidence(op).get("verified")
-        if not op.invoke.meta.get("heal"):
-            if succeeded:
-                # An earlier restore that failed or took too long may have undone writes that came before this backup.
-                # So keep the start of the earlier backup.
-                backup = (op.index if backup is None or restoring is None else backup[0], op.end)
-        elif backup is not None:
-            restoring = op.index if restoring is None else restoring
-            if succeeded:
-                found.append(Restored(*backup, restoring, op.end, op.end_ns))
-                backup = restoring = None
-    if backup is not None and restoring is not None:
-        found.append(Restored(*backup, restoring, NEVER, NEVER))
+    backups = (each for each in timeline_of(history).select(Harm.RESTORED) if each.certain and each.endings)
+    for done, group in groupby(backups, key=lambda each: each.ended_by):
+        # An attempt that has failed may have changed any data, and may have brought back an earlier backup.
+        own = [*group]
+        begin = own[0].endings[0].index
+        earliest = max(each.cause.index for each in own if each.cause.index < begin)
+        end, end_ns = (done.end, done.end_ns) if done else (NEVER, NEVER)
+        found.append(Restored(earliest, own[-1].cause.end, begin, end, end_ns))
     return found
 
 

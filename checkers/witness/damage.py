@@ -12,35 +12,22 @@ It changes only how anomalies are ordered and described, never the verdict.
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.faults import describe_failpoint, description
+from sunder.checkers.health.episodes import Span, timeline_of
+from sunder.checkers.health.steps import describe_failpoint
 from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.registers.overwrites import WRITES, get_found_value
 from sunder.checkers.verdict import LOST, OPERATIONS_MAX, Anomaly, Checker, Valid, Verdict, reason_of
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import NEMESIS, PROBE
+from sunder.nemeses.harm import TO_FILES, Harm
 
 Judge = Callable[[History], Verdict]
 
-DESTROYING = frozenset(
-    [
-        "kill",
-        "stop",
-        "new-address",
-        "power",
-        "wipe",
-        "rollback",
-        "rot",
-        "fsync",
-        "disk-full",
-        "membership",
-        "failpoint",
-    ]
-)
-"""The fault families after which a node may lack data that it had before."""
+DESTROYING = Harm.DOWN | Harm.MEMBERS | TO_FILES
+"""The harms after which a node may lack data that it had before."""
 
 READS = frozenset(["get", "read", "cas", "watch", "poll", "balances"])
 
@@ -164,12 +151,10 @@ def _differing_node(history: History, judge: Judge, first: Anomaly) -> str | Non
 
 def _destroying_fault(history: History, nodes: set[str | None], begin: int, end: int) -> Operation | None:
     """Returns the last fault between two events after which one of the nodes may lack data."""
-    for fault in reversed(history.nemesis):
-        meta = fault.invoke.meta
-        destroys = fault.possible and not meta.get("heal") and str(meta.get("family")) in DESTROYING
-        if destroys and begin < fault.end and fault.index < end and not nodes.isdisjoint(_hit(fault)):
-            return fault
-    return None
+    faults = (
+        each.cause for each in reversed(timeline_of(history).select(DESTROYING)) if each.subject in nodes
+    )
+    return next((fault for fault in faults if begin < fault.end and fault.index < end), None)
 
 
 def _with_context(history: History, anomaly: Anomaly, node: str | None) -> Anomaly:
@@ -212,24 +197,12 @@ def _with_context(history: History, anomaly: Anomaly, node: str | None) -> Anoma
 
 def _wrong_clock(history: History, writes: list[Operation]) -> Operation | None:
     """Returns a clock fault that was active on a node while it made one of these writes."""
-    clocks = [op for op in history.nemesis if op.invoke.meta.get("family") == "clock" and op.possible]
     for write in writes:
-        for fault in reversed([op for op in clocks if op.index < write.end]):
-            if _hit(fault) and write.node not in _hit(fault):
-                continue
-            if not fault.invoke.meta.get("heal"):
-                return fault
-            if fault.end < write.index:
-                break
+        during = Span(write.invoke.time, NEVER if write.type == "info" else write.end_ns)
+        for each in reversed(timeline_of(history).select(Harm.CLOCK)):
+            if each.subject == write.node and each.possible.overlaps(during):
+                return each.cause
     return None
-
-
-def _hit(fault: Operation) -> list[str]:
-    """Returns the nodes that a fault names."""
-    asked = description(fault)
-    several: list[Any] = [asked.get(field) for field in ("nodes", "offsets_ns", "rates_ppm")]
-    named = [node for each in several if type(each) in (list, dict) for node in each]
-    return [str(node) for node in (*named, asked.get("node")) if node]
 
 
 def _first_destroying_fault(history: History, write: Operation, end: int) -> Operation | None:

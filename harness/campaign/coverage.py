@@ -6,9 +6,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.expected import disruptions
-from sunder.checkers.health.faults import CANDIDATES, description, family_of, seen_after
+from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.maintenance import group_attempts
+from sunder.checkers.health.steps import CANDIDATES, description, family_of, seen_after
 from sunder.checkers.obligations import Status, decide
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.records import Coverage
@@ -70,7 +70,7 @@ def measure(asked: Settings, drawn: Settings, result: Result) -> Coverage:
 def _count_faults(asked: Settings, result: Result, families: dict[str, Any]) -> dict[str, int]:
     statuses = {each.name: each.status for each in result.obligations}
     # The checker `faults` does not run if backups are the only family.
-    backups = sum(family_of(op) == BACKUP and op.type == "ok" for op in disruptions(result.history))
+    backups = sum(family_of(op) == BACKUP and op.type == "ok" for op in timeline_of(result.history).faults)
     counts: dict[str, int] = {}
     for name in list_families(asked) if ALL in asked.nemesis else result.history.header.families:
         status = statuses.get(_name_obligation(name))

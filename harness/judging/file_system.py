@@ -4,20 +4,20 @@ import re
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.expected import disruptions
-from sunder.checkers.health.faults import seen_after
+from sunder.checkers.health.episodes import timeline_of
+from sunder.checkers.health.steps import seen_after
 from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import LOST, Anomaly, Valid, Verdict
 from sunder.history.history import History, Malformed, Operation
-from sunder.history.op import SETTLE
 from sunder.machine.disk.file_systems import BEYOND_EXT4, OLDER_NAMES, RENAMED_CONTENT
+from sunder.nemeses.harm import Harm
 
 HARSH = "may need a harsher file system than ext4"
 
 
 def list_harsh_losses(history: History) -> list[Operation]:
     """Returns the power losses that have lost more than ext4 can."""
-    return [op for op in history.nemesis if op.f.startswith("power-loss") and seen_after(op).get(BEYOND_EXT4)]
+    return [op for op in timeline_of(history).faults if seen_after(op).get(BEYOND_EXT4)]
 
 
 def mark_harsh_losses(history: History, verdict: Verdict) -> Verdict:
@@ -33,8 +33,10 @@ def mark_harsh_losses(history: History, verdict: Verdict) -> Verdict:
     def mark(anomaly: Anomaly) -> Anomaly:
         first, last = min(anomaly.proof, default=0), max(anomaly.proof, default=0)
         # A probe may see the harm only after the round of the last fault.
-        first = min(first, max((op.index for op in disruptions(history) if op.index < last), default=0))
-        begin = max((op.index for op in history.nemesis if op.f == SETTLE and op.index < first), default=0)
+        first = min(
+            first, max((op.index for op in timeline_of(history).faults if op.index < last), default=0)
+        )
+        begin = max((op.index for op in timeline_of(history).settles if op.index < first), default=0)
         is_damage = (
             anomaly.kind in LOST or anomaly.newer_value == "gone" or finds in ("crash", "alarm", "outage")
         )
@@ -59,7 +61,7 @@ def describe_file_system(history: History, verdict: Valid) -> str:
     if history.header.simulated or not (name := config.get("file_system")):
         return ""
     try:
-        losses = [op for op in history.nemesis if op.f in ("power-loss", "power-loss-at-failpoint")]
+        losses = [each.cause for each in timeline_of(history).select(Harm.UNSYNCED_LOST)]
     except Malformed:  # the verdict reports that
         return ""
     if not losses:

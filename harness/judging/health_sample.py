@@ -10,7 +10,8 @@ from collections.abc import Iterable, Sequence
 from typing import Any, cast
 
 from sunder.checkers.health.errors import is_known
-from sunder.checkers.health.outages import OUTAGE_NS_MIN, SILENCE_NS_MAX, kind_of
+from sunder.checkers.health.operations import kind_of
+from sunder.checkers.health.outages import OUTAGE_NS_MIN, SILENCE_NS_MAX
 from sunder.history.errors import generalize
 from sunder.history.excerpt import Excerpt
 from sunder.history.history import Operation

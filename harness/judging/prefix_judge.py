@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 
-from sunder.checkers.health.faults import family_of
+from sunder.checkers.health.steps import family_of
 from sunder.checkers.obligations import checker_of
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.running import check_all

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.checkers.health import errors, maintenance
-from sunder.checkers.health.faults import describe_failpoint, seen_after
+from sunder.checkers.health.steps import describe_failpoint, seen_after
 from sunder.checkers.obligations import PROGRESS, Status
 from sunder.checkers.verdict import Valid
 from sunder.harness.common.errors import UsageError

@@ -1,9 +1,8 @@
 """Finds the faults that had no effect in an attempt to repeat a run."""
 
-from sunder.checkers.health.errors import READS
-from sunder.checkers.health.failover import MAY_CHANGE_NOTHING
-from sunder.checkers.health.faults import description, family_of, faults_without_effect, seen_after
-from sunder.checkers.health.outages import kind_of
+from sunder.checkers.health.faults import faults_without_effect
+from sunder.checkers.health.operations import is_write
+from sunder.checkers.health.steps import description, family_of, seen_after
 from sunder.harness.judging.result import Result
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS
@@ -27,10 +26,6 @@ def had_nothing_to_lose(result: Result, family: str) -> bool:
     """Whether faults of a family had no effect, and only because all data was synced."""
     idle = [o for o in result.history.at(faults_without_effect(result.history)) if family_of(o) == family]
     return bool(idle) and all(_found_all_synced(o, result.history) for o in idle)
-
-
-def is_write(op: Operation) -> bool:
-    return kind_of(op) not in (*READS, *MAY_CHANGE_NOTHING)
 
 
 def _found_all_synced(fault: Operation, history: History) -> bool:

@@ -7,11 +7,13 @@ build refuses it, so the run seems to test nothing. A control run decides: the s
 from msgspec.structs import replace
 
 from sunder.checkers.health.availability import fault_windows, lacks_more_than_successes
-from sunder.checkers.health.errors import Causes, find_losers, identify_client, is_answer, is_conflict
+from sunder.checkers.health.errors import find_losers, is_answer, is_calm, is_conflict
+from sunder.checkers.health.excuses import Excuses
+from sunder.checkers.health.operations import identify_client, is_write
 from sunder.checkers.obligations import Status
 from sunder.checkers.registry import find_checker
 from sunder.harness.judging.result import Result
-from sunder.harness.reproduce.ineffective import had_nothing_to_lose, is_write
+from sunder.harness.reproduce.ineffective import had_nothing_to_lose
 from sunder.history.history import NEVER, History, Operation
 from sunder.nemeses.schedule import select_scheduled_operations
 from sunder.workloads.keys import list_keys
@@ -19,9 +21,9 @@ from sunder.workloads.keys import list_keys
 
 def find_refusal(result: Result) -> Operation | None:
     """Returns an operation that a fault has held up, if such operations may explain why a run has tested too little."""
-    history, causes = result.history, Causes(result.history)
+    history, excuses = result.history, Excuses(result.history)
     scheduled, refused = _list_scheduled(history), _find_refused(history)
-    if any(is_write(op) and op.index in refused and causes.is_calm(op) for op in scheduled):
+    if any(is_write(op) and op.index in refused and is_calm(excuses, op) for op in scheduled):
         return None  # for example, the build only starts more slowly
     late = [op for op in history.client if op.index > history.phases.get("heal", NEVER)]
     if {op.f for op in late} != {op.f for op in late if _is_served(op)} or lacks_more_than_successes(history):
@@ -30,7 +32,7 @@ def find_refusal(result: Result) -> Operation | None:
         return None
     ends = [end for _, end in fault_windows(history)]
     held = (op for op in scheduled if op.index in refused or any(op.index < end < op.end for end in ends))
-    return next((op for op in held if not causes.is_calm(op)), None)
+    return next((op for op in held if not is_calm(excuses, op)), None)
 
 
 def explain_failed_control(result: Result, control: Result) -> str:

@@ -12,7 +12,8 @@ from typing import ClassVar, Literal, Protocol
 
 import msgspec
 
-from sunder.checkers.health.faults import KILLED_LATE
+from sunder.checkers.health.steps import as_mapping
+from sunder.checkers.health.stops import KILLED_LATE, OVERDUE, Overdue
 from sunder.harness.common.errors import MachineProblem
 from sunder.harness.common.tasks import concurrently, from_each
 from sunder.harness.core.spec.running_world import ON_INJECTED, State
@@ -88,15 +89,18 @@ class Processes:
         """The tasks that pause and resume throttled nodes."""
         self._paused: set[str] = set()
 
-    async def inject(self, fault: ProcessFault, until_ns: int = NEVER) -> Evidence:
-        """Injects a fault. After a restart, waits until the nodes answer, or until the time `until_ns`."""
+    async def inject(self, fault: ProcessFault, until_ns: int = NEVER, *, held_ns: int = 0) -> Evidence:
+        """Injects a fault. After a restart, waits until the nodes answer, or until the time `until_ns`.
+
+        A stop gets `held_ns` more time, because sunder holds one of the threads that long.
+        """
         nodes = [self._nodes[name] for name in fault.nodes]
         self._paused -= {*fault.nodes}
         match fault:
             case Kill():
                 return await kill(nodes, self._now_ns)
             case Stop():
-                return await stop(nodes, self._now_ns)
+                return await stop(nodes, self._now_ns, held_ns)
             case Restart():
                 return await restart(nodes, self._now_ns, until_ns)
             case Pause():
@@ -175,30 +179,36 @@ async def kill(nodes: Sequence[Controlled], now_ns: Callable[[], int]) -> Eviden
     return await _end(nodes, now_ns, "KILL", SIGNAL_S)
 
 
-async def stop(nodes: Sequence[Controlled], now_ns: Callable[[], int]) -> Evidence:
+async def stop(nodes: Sequence[Controlled], now_ns: Callable[[], int], held_ns: int = 0) -> Evidence:
     """Stops processes with SIGTERM, each before those that it needs. Kills those that outlast their grace period.
 
     The fault is verified in the same way as `kill`.
     """
     needed = {name for node in nodes for name in node.needs}
     if later := [node for node in nodes if node.name in needed]:
-        first = await stop([node for node in nodes if node.name not in needed], now_ns)
-        return _combine([first, await stop(later, now_ns)])
+        first = await stop([node for node in nodes if node.name not in needed], now_ns, held_ns)
+        return _combine([first, await stop(later, now_ns, held_ns)])
     limits = dict.fromkeys(map(find_grace_s, nodes))
     if len(limits) > 1:
         groups = ([node for node in nodes if find_grace_s(node) == each] for each in limits)
-        return _combine(await concurrently(stop(each, now_ns) for each in groups))
+        return _combine(await concurrently(stop(each, now_ns, held_ns) for each in groups))
     limit_s = next(iter(limits), STOP_S)
-    stopped = await _end(nodes, now_ns, "TERM", limit_s)
+    stopped = await _end(nodes, now_ns, "TERM", limit_s + held_ns / 1e9)
     if not (late := [name for name, state in (await states(nodes)).items() if state != "dead"]):
         return stopped
     killed = await _end(nodes, now_ns, "KILL", SIGNAL_S)
+    times = Overdue(round(limit_s * 1e9), stopped.injected_ns + held_ns, killed.injected_ns)
+    overdue = {
+        node.name: msgspec.to_builtins(times) for node in nodes if node.name in late and node.stop_seconds
+    }
     return msgspec.structs.replace(
         killed,
         mechanism=f"{stopped.mechanism}, and {limit_s:g} s later {killed.mechanism}",
         injected_ns=stopped.injected_ns,
         before=stopped.before,
-        after=killed.after | {name: f"{killed.after[name]}, {KILLED_LATE}" for name in late},
+        after=killed.after
+        | {name: f"{killed.after[name]}, {KILLED_LATE}" for name in late}
+        | ({OVERDUE: overdue} if overdue else {}),
     )
 
 
@@ -209,13 +219,15 @@ def find_grace_s(node: Controlled) -> float:
 def _combine(parts: Sequence[Evidence]) -> Evidence:
     """Returns the evidence of a stop from that of its groups of nodes."""
     alive = [each for each in parts if {*each.before.values()} != {"dead"}]
+    overdue = {name: times for each in parts for name, times in as_mapping(each.after.get(OVERDUE)).items()}
     return Evidence(
         bool(alive) and all(each.verified for each in alive),
         "; ".join(dict.fromkeys(each.mechanism for each in parts)),
         min(each.injected_ns for each in parts),
         max(each.verified_ns for each in parts),
         {name: seen for each in parts for name, seen in each.before.items()},
-        {name: seen for each in parts for name, seen in each.after.items()},
+        {name: seen for each in parts for name, seen in each.after.items()}
+        | ({OVERDUE: overdue} if overdue else {}),
     )
 
 

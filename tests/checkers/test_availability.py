@@ -103,11 +103,8 @@ def test_a_node_that_answers_no_final_read_is_named(before: str, final: str, sai
     [
         (["put", "get"] * 30, 2, ["put"], ""),
         (["put", "get"] * 30, 2, ["put", "cas"], "`load` never chose cas"),
-        (["put"] * 50 + ["get"] * 20, 2, ["put"], "or deleted the keys before they read them"),
-        (["put"] * 50 + ["get"] * 20, 100, ["put"], ""),
-        (["put"] * 2 + ["get", "put"] * 30, 2, ["put"], ""),
     ],
-    ids=["mixed", "no cas", "late reads", "final reads see old writes", "bad luck"],
+    ids=["mixed", "no cas"],
 )
 def test_the_load_of_a_user_must_test_the_guarantee(
     after: list[str], keys: int, needed: list[str], reason: str

@@ -135,15 +135,15 @@ def test_an_exit_that_is_expected_after_a_kill_is_expected_at_a_failpoint_only_a
     ("second", "text", "is_expected"),
     [
         (2.6, "panic: cannot open database (invalid database)", True),
-        (2.6, "panic: runtime error: invalid memory address", False),
-        (2.6, "free(): double free detected in tcache 2", False),
-        (2.6, "UnboundLocalError: cannot access local variable 'size'", False),
-        (2.6, "panic: close of closed channel", False),
+        (2.6, "panic: runtime error: invalid memory address", True),
+        (2.6, "free(): double free detected in tcache 2", True),
+        (2.6, "UnboundLocalError: cannot access local variable 'size'", True),
+        (2.6, "panic: close of closed channel", True),
         (2.4, "panic: cannot open database (invalid database)", False),
         (10.5, "panic: cannot open database (invalid database)", False),
     ],
 )
-def test_a_node_may_give_up_between_a_file_error_and_its_kill(
+def test_a_node_may_give_up_in_any_way_right_after_a_file_error(
     second: float, text: str, is_expected: bool
 ) -> None:
     seen = {"injected_ns": 5 * SECOND // 2, "after": {"reached": "before read db"}}
@@ -157,12 +157,12 @@ def test_a_node_may_give_up_between_a_file_error_and_its_kill(
     ("text", "is_expected"),
     [("AssertionError: commit <= last", False), ("AssertionError: sync: Input/output error", True)],
 )
-def test_a_file_error_explains_only_an_assertion_that_names_it(
+def test_a_file_error_explains_a_later_assertion_only_if_that_names_it(
     kind: str, text: str, is_expected: bool
 ) -> None:
     seen = {"injected_ns": 5 * SECOND // 2, "after": {"reached": "before sync log"}}
     faults: list[Fault] = [(2, "error-at-failpoint", "failpoint", seen), *RESTARTS]
-    for verdict in verdicts(run([ended(2.6)], [logged(2.6, text, kind)], faults)):
+    for verdict in verdicts(run([ended(4)], [logged(4, text, kind)], faults)):
         assert verdict.valid is (Valid.VALID if is_expected else Valid.INVALID)
 
 
@@ -184,10 +184,10 @@ FRAMES = "\n\tat db.Log.sync(Log.java:7)" * 35
 )
 def test_a_long_assertion_must_name_the_file_error_too(report: str, end: str, valid: Valid) -> None:
     [found] = scan(Output(report.replace("CAUSE", end))).matches
-    found = msgspec.structs.replace(logged(2.6, found.text, found.kind), trace=found.trace)
+    found = msgspec.structs.replace(logged(4, found.text, found.kind), trace=found.trace)
     seen = {"injected_ns": 5 * SECOND // 2, "after": {"reached": "before sync log"}}
     faults: list[Fault] = [(2, "error-at-failpoint", "failpoint", seen), *RESTARTS]
-    for verdict in verdicts(run([ended(2.6)], [found], faults)):
+    for verdict in verdicts(run([ended(4)], [found], faults)):
         assert verdict.valid is valid
 
 

@@ -144,7 +144,7 @@ def test_a_garbled_answer_is_quoted_with_escapes_and_cut(
 
 
 def test_a_write_that_an_older_one_has_beaten_names_a_wrong_clock() -> None:
-    clock = 'nemesis invoke clock {"offsets_ns":{"n1":9}} family=clock\nnemesis ok clock {"verified":true}\n'
+    clock = 'nemesis invoke skew {"offsets_ns":{"n1":9}} family=clock\nnemesis ok skew {"verified":true}\n'
     final = "reader invoke get key=x final=true\nreader ok get [1] key=x\n"
     text = "".join(
         ["nemesis info phase safety\n", clock, put("x", 1, "n1"), put("x", 2, "n2"), kill("n2"), final]

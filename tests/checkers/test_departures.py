@@ -29,7 +29,7 @@ def test_a_lost_write_stays_open_only_after_an_unwanted_kill(
     operations = {
         "put": (Op(0, "invoke", "put", "x", 1), 1),
         "get": (Op(0, "invoke", "get", "x"), []),
-        "stop": (Op(NEMESIS, "invoke", "stop", None, {"nodes": ["n1"]}), {}),
+        "stop": (Op(NEMESIS, "invoke", "stop", None, {"nodes": ["n1"]}, meta={"family": "stop"}), {}),
     }
     for step in steps.split():
         op, answer = operations[step]

@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from sunder.checkers.health.errors import Ledger, find_read_broken_by_maintenance
+from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.recovery import find_lasting_failures
 from sunder.checkers.scope import Scope
 from sunder.harness.judging.health_sample import HealthSample
@@ -150,7 +151,7 @@ SCENES = {
         [fault(1, "pause", nodes=["n3"]), ask(2, UNREADABLE, client=2)],
     ),
     "a restarted node has answered": ("open", [KILL, RESTART, ask(3, UNREADABLE, client=2)]),
-    "a settled node has answered": ("open", [KILL, SETTLE, ask(3, UNREADABLE, client=2)]),
+    "a settled node has answered": ("open", [KILL, SETTLE, ask(4, UNREADABLE, client=2)]),
     "the user knows the error": ("known", [ask(1, "429 too many requests")]),
     "a kill of a node kills no client": ("open", [KILL, ask(2, CLIENT_KILLED)]),
     "the client was killed": ("client", [KILL_CLIENT, ask(2, CLIENT_KILLED)]),
@@ -324,7 +325,8 @@ ENDINGS = {
 @pytest.mark.parametrize("name", ENDINGS)
 def test_only_what_certainly_never_works_again_is_broken(name: str) -> None:
     is_broken, steps = ENDINGS[name]
-    assert [each.kind for each in find_lasting_failures(tell(*steps))] == (
+    history = tell(*steps)
+    assert [each.kind for each in find_lasting_failures(history, Excuses(history))] == (
         ["never-recovered"] if is_broken else []
     )
 

@@ -5,8 +5,9 @@ from typing import Any
 import pytest
 from test_error_ledger import NODES, fault, heal, observe, pair
 
-from sunder.checkers.health import expected, partition_leaks
+from sunder.checkers.health import partition_leaks
 from sunder.checkers.health.departures import list_doubts
+from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.maintenance import ATTEMPTS_MAX, prove_maintenance
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Anomaly
@@ -113,8 +114,8 @@ PROBES = [*observe(3, "cluster-state", {"silent": ["n1"]}), *observe(4, "cluster
 @pytest.mark.parametrize(
     ("family", "later", "end_ns"),
     [
-        ("kill", heal(2, "restart", nodes=["n2"]), 2 * S),
-        ("kill", heal(2, "restart", nodes=["n3"]), NEVER),
+        ("kill", heal(2, "restart", nodes=["n1", "n2"]), 2 * S),
+        ("kill", heal(2, "restart", nodes=["n2"]), NEVER),
         ("kill", heal(2, "resume", "pause"), NEVER),
         ("kill", SLOW_START, NEVER),
         ("kill", SLOW_START + PROBES, 4 * S),
@@ -125,7 +126,7 @@ def test_a_fault_excuses_exits_until_all_its_nodes_are_back(
     family: str, later: list[Op], end_ns: int
 ) -> None:
     history = tell(observe(0, "cluster-state", {}), fault(1, family, nodes=["n1", "n2"]), later)
-    assert expected.end_ns(history, history.nemesis[0], ["n1", "n2"]) == end_ns
+    assert max(each.possible.end_ns for each in timeline_of(history).injected) == end_ns
 
 
 def tried(operation: str = "compact", **more: Any) -> list[Op]:

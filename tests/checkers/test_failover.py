@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.failover import find_missed_failovers, list_untested_states
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.settings import Settings
@@ -46,7 +47,8 @@ def record(
 
 
 def judge(*words: Any, **more: Any) -> list[str]:
-    return [each.message for each in find_missed_failovers(record(*words, **more))]
+    history = record(*words, **more)
+    return [each.message for each in find_missed_failovers(history, Excuses(history))]
 
 
 def pair(process: str, f: str, value: Any, time: int) -> list[Op]:

@@ -8,12 +8,12 @@ import msgspec
 import pytest
 
 from sunder.checkers.health.availability import Availability
-from sunder.checkers.health.faults import HEAL_OF, Faults
+from sunder.checkers.health.faults import Faults
 from sunder.harness.worlds.nodes.program import VERSION, Program
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, PROBE, Header, Op
 from sunder.history.text import parse
-from sunder.nemeses.fault import Disruption, tag_of
+from sunder.nemeses.fault import Heal, tag_of
 
 Step = tuple[str, Any, Any]
 """The name of a fault or of an observation, its description, and its evidence."""
@@ -31,7 +31,7 @@ def open_ones(family: str, *steps: Step, world: str = "docker", written: bool = 
     """Returns the open obligations with their reasons. The steps are 3 s apart."""
     events: list[Op] = []
     for number, (f, about, seen) in enumerate(steps):
-        process, meta = NEMESIS, {"family": family, "heal": f in HEAL_OF.values()}
+        process, meta = NEMESIS, {"family": family, "heal": f in map(tag_of, get_args(Heal))}
         if f == "cluster-state":
             process, meta = PROBE, {"when": "now"}
         time = number * 3_000_000_000
@@ -53,11 +53,6 @@ def cut(link: str, **evidence: Any) -> Step:
 N1 = {"nodes": ["n1"]}
 CUT = saw(lost=["n1>n2"])
 HEALED = did("heal-partition", fired=9)
-
-
-def test_the_checker_knows_the_heal_of_every_fault() -> None:
-    instant = ("reset-connections", "kill-clients", "hold-at-failpoint")
-    assert {tag_of(f): tag_of(f.heal) for f in get_args(Disruption) if tag_of(f) not in instant} == HEAL_OF
 
 
 def test_a_partition_must_stop_packets_of_the_database() -> None:

@@ -25,6 +25,8 @@ def test_a_contradiction_between_long_facts_shows_only_what_differs() -> None:
 
 def test_a_node_may_lose_its_data_while_a_membership_change_continues() -> None:
     told = """
+nemesis invoke leave {"node":"n3"}
+nemesis ok     leave {"verified":true}
 nemesis invoke settle-ring {"fault":"settle-ring"}
 nemesis ok     settle-ring {"verified":%s,"mechanism":"m"}
 probe invoke property key=term node=n3

@@ -6,12 +6,14 @@ import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from typing import get_args
 
 import click
 import fault_table
 import results_schema as schema
 from markdown_table import table
 
+from sunder.checkers.health.excuses import TABLE
 from sunder.harness.cli.main import commands
 from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.config.presets import PRESETS
@@ -20,10 +22,13 @@ from sunder.harness.core.spec.database import list_options
 from sunder.harness.databases.dynamo import rare_branches
 from sunder.harness.planted_bugs.apply import top
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
+from sunder.nemeses.fault import Custom, Disruption, tag_of
+from sunder.nemeses.harm import ANY_HARM, TO_NODES, Harm
 
 PAGES = (
     "reference/commands.md",
     "reference/faults.md",
+    "reference/excuses.md",
     "reference/planted-bugs.md",
     "reference/rare-branches.md",
     "reference/presets.md",
@@ -63,6 +68,33 @@ def planted_bugs() -> str:
     )
 
 
+def excuses() -> str:
+    """Returns the table of excuses in Markdown."""
+    general = {ANY_HARM: "any", TO_NODES: "any to a node", ~(Harm.EXITED | Harm.BUSY): "that of any fault"}
+    rows = (
+        (
+            f"`{row.name}`",
+            "; ".join(row.symptoms),
+            general.get(row.needs) or ", ".join(row.needs.words),
+            row.reach,
+            row.lasts.text,
+            row.reason,
+        )
+        for row in TABLE
+    )
+    return table(("excuse", "symptom", "harm", "reach", "ends", "why"), rows)
+
+
+def harms() -> str:
+    """Returns a Markdown table of the harms that the built-in faults have."""
+    faults = [each for each in get_args(Disruption) if each is not Custom]
+    rows = (
+        (f"`{harm.words[0]}`", ", ".join(tag_of(each) for each in faults if harm in each.harm))
+        for harm in Harm
+    )
+    return table(("harm", "faults"), [row for row in rows if row[1]])
+
+
 def presets() -> str:
     """Returns a Markdown table of the standard presets, each with the settings that it changes."""
     rows: list[tuple[str, ...]] = []
@@ -99,6 +131,8 @@ TABLES: dict[str, Callable[[], str]] = {
     "planted_bugs": planted_bugs,
     "faults": fault_table.table,
     "presets": presets,
+    "excuses": excuses,
+    "harms": harms,
     "constants": constants,
     "decisions": decisions,
 }

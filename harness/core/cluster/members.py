@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
-from sunder.checkers.health.faults import UNCONFIRMED
+from sunder.checkers.health.steps import UNCONFIRMED
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import from_each
 from sunder.harness.core.spec.client import Node, describe

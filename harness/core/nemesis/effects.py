@@ -4,7 +4,7 @@ from sunder.history.op import MAINTENANCE
 from sunder.nemeses import fault as faults
 from sunder.nemeses.custom import Custom, EndCustom
 from sunder.nemeses.disk import MendDisk, SlowFsync
-from sunder.nemeses.failpoint import AtFailpoint, CrashAtFailpoint
+from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.fault import Action, Disruption, Evidence, Heal, Partition, Pause
 from sunder.nemeses.membership import SettleRing
 from sunder.nemeses.process import Restart
@@ -36,6 +36,8 @@ class Effects:
         """The nodes that are dead, paused, stuck on their disks, or on the small side of a partition, each with its fault."""
         self.ended_ns = self.completed_ns = 0
         """When a fault last ended, and when the latest fault or heal completed."""
+        self.all_dead_ns = 0
+        """When a fault has last left no node running."""
         self.failover_ns = 0
         """The longest time so far in which no client was served, and which has ended before any heal."""
         self._nodes = nodes
@@ -109,13 +111,15 @@ class Effects:
         if isinstance(fault, Partition):
             is_away = 2 * len(hit) < len(self._nodes)
         elif isinstance(fault, AtFailpoint):
-            is_away = isinstance(fault, CrashAtFailpoint) and evidence.verified
+            is_away = fault.ends_process and evidence.verified
         elif isinstance(fault, SlowFsync):
             is_away = fault.hangs
         else:
             is_away = isinstance(fault, Pause) or fault.heal is Restart
         if is_away:
             self.absences += [(node, fault) for node in hit]
+            if all(map(self.is_dead, self._nodes)):
+                self.all_dead_ns = evidence.verified_ns
 
     def _note_return(self, step: Action) -> None:
         def ends(node: str, fault: Disruption) -> bool:

@@ -5,6 +5,7 @@ from sunder.harness.core.participants.audits import Audits
 from sunder.harness.core.participants.digests import Digests
 from sunder.harness.core.participants.fail_fast import FailFast, FailFastAtEnd
 from sunder.harness.core.participants.formation import FormationProof
+from sunder.harness.core.participants.members import MemberProof
 from sunder.harness.core.participants.new_keys import NewKeyProof
 from sunder.harness.core.participants.preload import Preload
 from sunder.harness.core.participants.restores import Restores
@@ -15,4 +16,15 @@ from sunder.workloads.workload import Workload
 def list_participants(workload: Workload) -> list[type[Participant]]:
     """Returns these participants and those of the workload, in the order in which they act."""
     own = [kind for part in parts_of(workload) for kind in part.list_participants()]
-    return [Preload, NewKeyProof, Digests, *own, Audits, FailFast, FailFastAtEnd, Restores, FormationProof]
+    return [
+        Preload,
+        NewKeyProof,
+        Digests,
+        *own,
+        Audits,
+        FailFast,
+        FailFastAtEnd,
+        Restores,
+        FormationProof,
+        MemberProof,
+    ]

@@ -6,7 +6,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.outages import kind_of_request
+from sunder.checkers.health.operations import kind_of_request
 from sunder.harness.core.interpreter import RETRY_NS
 from sunder.harness.core.keys import can_retire
 from sunder.harness.core.rounds.new_keys import explain_unusable_keys

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from sunder.harness.core.cluster.own_load import shape_load
 from sunder.harness.core.rounds.clients import GRACE_NS, Clients
+from sunder.harness.core.rounds.sentinels import add_sentinels
 from sunder.harness.core.session import Session
 from sunder.history.generator import Generator
 from sunder.nemeses.schedule import LEADER_QUESTION
@@ -69,7 +70,7 @@ class Round(ABC):
         test, effects = self.test, self.session.nemesis.effects
         options = replace(test.workload_options, rate=rate)
         operations = shape_load(test.workload, options, test.database.client(), effects.list_active_families)
-        return self.session.keys.retire_during(operations)
+        return self.session.keys.retire_during(add_sentinels(self.session, operations))
 
     def find_deadline_ns(self) -> int:
         """Returns the time at which to give up on a round that begins now.

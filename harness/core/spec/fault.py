@@ -7,12 +7,13 @@ import shlex
 from collections.abc import Mapping
 from typing import Any, ClassVar, Literal
 
-from sunder.harness.common.errors import UsageError
+from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import Option, collect_options
 from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.cluster import Cluster
 from sunder.nemeses import custom
 from sunder.nemeses.fault import FAMILIES, FAMILY, FAULTS
+from sunder.nemeses.harm import DECLARABLE
 
 
 class Fault:
@@ -30,6 +31,9 @@ class Fault:
     """The maximum time of one call of `inject`, `heal` or `observe`."""
     affects: ClassVar[Literal["links", "processes", "database"]] = "database"
     """What the fault changes. sunder never plans two random faults for the same time if both affect processes."""
+    harm: ClassVar[tuple[str, ...]] = ()
+    """What the fault does to its node, such as `("disk-full",)` or `("down",)`. It then excuses what a built-in fault with
+    this harm does (`sunder docs excuses`). Without this, it may explain any error of a client, except a bug."""
     reverts: ClassVar[bool] = True
     """Whether `heal` brings back what `observe` returned before the fault. Set it to False if the effect stays, such as
     a new leader."""
@@ -40,6 +44,10 @@ class Fault:
 
     def __init_subclass__(cls) -> None:
         cls.options = {**cls.options, **collect_options(cls)}
+        if isinstance(word := vars(cls).get("harm"), str):
+            cls.harm = (word,)
+        if "down" in cls.harm:
+            cls.affects = "processes"
         if "name" not in vars(cls):
             cls.name = re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "-", cls.__name__).lower()
 
@@ -63,12 +71,16 @@ CUSTOM_FAULTS: dict[str, type[Fault]] = {}
 
 
 def add_fault(fault: type[Fault], source: str, reserved: tuple[str, ...] = ()) -> None:
-    """Adds a user's fault. Raises UsageError if it has no `inject`, or if its name is already taken."""
+    """Adds a user's fault. Raises UsageError if it has no `inject` or an unknown harm, or if its name is already taken."""
     own = {name for name, each in CUSTOM_FAULTS.items() if each.__module__.startswith("sunder.harness.")}
     if fault.name in (*FAMILIES, *FAULTS, *reserved, *own):
         raise UsageError(f"{source}: sunder already has a fault {fault.name!r}: choose another name")
     if fault.inject is Fault.inject:
         raise UsageError(f"{source}: the fault {fault.__name__} has no `inject`: add a command or a method")
+    for word in (each for each in fault.harm if each not in DECLARABLE):
+        raise UsageError(
+            f"{source}: the fault {fault.__name__} has an {refuse_unknown('harm', word, DECLARABLE)}"
+        )
     CUSTOM_FAULTS[fault.name] = fault
     description = (fault.__doc__ or fault.name).strip().partition("\n")[0]
     choices = {name: option.form.choices or (option.default,) for name, option in fault.options.items()}

@@ -132,8 +132,8 @@ class Timing(Part):
     restart_seconds: float = 60.0
     """The maximum time until a restarted node serves clients again."""
     stop_seconds: float | None = None
-    """The time from SIGTERM until SIGKILL, like `stop_grace_period` in a compose file. If neither is set, sunder kills
-    after 16 s, and does not hold the damage against the database."""
+    """The limit for each orderly stop, like `stop_grace_period` in a compose file. A node that outlasts it is killed, and
+    the run is invalid. If neither is set, sunder kills after 16 s, and does not hold the damage against the database."""
     last_read_seconds: float = 30.0
     """The maximum time from the recovery until all keys are readable."""
     nemesis_interval_seconds: float = 5.0
@@ -176,6 +176,9 @@ class Tolerance(Part):
     """The families of faults after which the guarantees do not hold, each with the reason. sunder refuses them."""
     expected_exits: tuple[ExpectedExit, ...] = ()
     """The exits that are no bugs, such as `(sunder.ExpectedExit("disk-full", "No space left"),)`."""
+    needs_restart: tuple[str, ...] = ()
+    """The harms among `disk-full`, `disk-error` and `file-error` after which a node works again only if it is restarted.
+    Their heal then kills the node, and starts it."""
     protected: tuple[str, ...] = ()
     """The nodes that random faults must not stop or damage. Partitions and slow links still affect them."""
     fails_over: bool = False

@@ -4,7 +4,6 @@ from collections.abc import Iterator
 
 from sunder.checkers.health.errors import is_too_general
 from sunder.checkers.health.failover import HALF_ALIVE
-from sunder.checkers.health.faults import FILE_ERROR
 from sunder.checkers.health.resources import RESOURCES
 from sunder.checkers.registry import find_checker
 from sunder.harness.common.errors import refuse_unknown
@@ -21,7 +20,8 @@ from sunder.harness.core.spec.planning import list_targets
 from sunder.harness.core.spec.test import Test
 from sunder.history.op import BACKUP, MAINTENANCE
 from sunder.machine.disk.file_systems import RULES
-from sunder.nemeses.fault import FAMILIES, FAMILY
+from sunder.nemeses.fault import FAMILIES, FAMILY, ErrorAtFailpoint, tag_of
+from sunder.nemeses.harm import DISK_ERRORS
 from sunder.nemeses.membership import MEMBERS_MIN
 from sunder.workloads import REGISTER, WORKLOADS
 from sunder.workloads.pass_through import PassThrough
@@ -69,7 +69,8 @@ def find_mistakes(test: Test) -> Iterator[str]:
         yield problem
     for kind, names, known in (
         ("workload", list_levels(database), WORKLOADS),
-        ("fault", Tolerance.of(database).excluded_faults, (*FAMILIES, FILE_ERROR)),
+        ("fault", Tolerance.of(database).excluded_faults, (*FAMILIES, tag_of(ErrorAtFailpoint))),
+        ("harm", Tolerance.of(database).needs_restart, DISK_ERRORS.words),
         ("state", Tolerance.of(database).no_failover_if, HALF_ALIVE),
         ("fault", Tolerance.of(database).survives, DAMAGES),
         ("fault", [each.fault for each in Tolerance.of(database).expected_exits], FAMILY),

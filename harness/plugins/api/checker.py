@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.guarantees import guarantee_of
-from sunder.checkers.health.causes import Causes
-from sunder.checkers.health.errors import OF_CLIENT, identify_client
+from sunder.checkers.health.errors import OF_CLIENT, describe_error
+from sunder.checkers.health.excuses import Excuses
+from sunder.checkers.health.operations import identify_client
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -466,7 +467,7 @@ def _list_unexplained(
     """
     serial = (each for _, answers in known.list_answers() for each in answers.values())
     of_data = {name_error(each.value) for each in serial if each.type == "fail"}
-    causes, found = Causes(history), list[tuple[Tested, Failure]]()
+    excuses, found = Excuses(history), list[tuple[Tested, Failure]]()
     served_ns: dict[Process, int] = {}
     """When all connections of each client last worked. An idle one fails long after the fault that has cut it."""
     for each in sorted([*tested, *_read_lost_cases(history)], key=lambda each: each.op.index):
@@ -480,9 +481,7 @@ def _list_unexplained(
             call = Operation(msgspec.structs.replace(op.invoke, node=failure.answer.node), op.complete)
             since_ns = op.invoke.time if failure.is_later else served_ns.get(client, 0)
             is_inexcusable = name_error(error) in of_data or error_class in OF_CLIENT
-            if is_inexcusable or not causes.explain(
-                call, client if isinstance(client, int) else -1, error_class, since_ns
-            ):
+            if is_inexcusable or not excuses.excuse(describe_error(history, call, error_class, since_ns)):
                 found.append((each, failure))
         if sum(i in seen.compared[0] for i in seen.case.in_burst) == BURST_MAX:
             served_ns[client] = each.op.invoke.time

@@ -9,7 +9,9 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.faults import faults_without_effect, find_injection
+from sunder.checkers.health.episodes import timeline_of
+from sunder.checkers.health.faults import faults_without_effect
+from sunder.checkers.health.steps import find_injection
 from sunder.history.history import NEVER, History, Operation
 from sunder.workloads.set import KEY
 
@@ -253,11 +255,8 @@ def window(history: History, family: str) -> Window:
         raise Unmeasured(f"the run ended before the {family}")
     if why := faults_without_effect(history).get(fault.index):
         raise Unmeasured(f"the {family} had no effect: {why}")
-    heals = (op for op in own if op.index > fault.index and op.invoke.meta.get("heal"))
-    begun, ended = (
-        find_injection(history, fault),
-        next(filter(None, (find_injection(history, op) for op in heals)), None),
-    )
+    heal = timeline_of(history).find_heal(fault)
+    begun, ended = find_injection(history, fault), heal and find_injection(history, heal)
     assert begun is not None, fault
     return Window(fault, begun[1], ended[1] if ended else history.last_ns)
 

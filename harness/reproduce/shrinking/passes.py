@@ -15,7 +15,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.errors import READS
+from sunder.checkers.health.operations import READS
 from sunder.checkers.registry import find_checker
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.variation import list_choices

@@ -7,6 +7,7 @@ from textwrap import shorten
 from typing import Any
 
 from sunder.checkers.health.errors import OPEN
+from sunder.checkers.health.excuses import list_excused
 from sunder.checkers.obligations import Status
 from sunder.checkers.verdict import Valid, Verdict, readable
 from sunder.harness.judging import run_files
@@ -60,6 +61,12 @@ def list_details(result: Result) -> list[Fact]:
             ("load", _describe_load(history, checks)),
             ("controls", _describe_controls(history)),
             ("errors", _describe_errors(checks)),
+            (
+                "excused",
+                ", ".join(
+                    f"{each.excuse} ({checker}: {each.count:,})" for checker, each in list_excused(checks)
+                ),
+            ),
             ("disk", describe_file_system(history, result.verdict)),
             ("down", costs.in_words(cost) if cost else ""),
             ("agreed", agreement.in_words(time) if time else ""),

@@ -118,6 +118,7 @@ def render(
         ),
         **{title: titled_section(title, "", content) for title, content in own if content},
         "Obligations": sections.obligations(result.obligations, is_folded=bool(worst)),
+        "Excused": sections.excused(verdicts),
         "Evidence": sections.evidence(verdicts),
         "Setup": sections.setup(history.header, environment),
     }

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import yaml
 
+from sunder.checkers.health.excuses import list_excused
 from sunder.checkers.obligations import Obligation, Status
 from sunder.checkers.verdict import Anomaly, Verdict, and_more
 from sunder.checkers.witness.explanation import EDGE_MEANING, WitnessText, client_name
@@ -344,6 +345,22 @@ def obligations(found: Sequence[Obligation], *, is_folded: bool = False) -> Mark
     shown = table(rows, most=FAULTS_SHOWN, row_heads=True)
     folded = el("details", el("summary", count(len(found), "obligation")), shown, class_="more")
     return titled_section("Obligations", lead, folded if is_folded else shown)
+
+
+def excused(verdicts: Sequence[Verdict]) -> Markup:
+    """Shows what the checkers have seen, but do not hold against the database."""
+    rows = [
+        {
+            "Excuse": el("code", each.excuse),
+            "Checker": checker,
+            "Times": f"{each.count:,}",
+            "First time": format_message(cut(each.first, LOG_TEXT_MAX)),
+            "Why": el("span", cut(each.reason, LOG_TEXT_MAX), class_="hint"),
+        }
+        for checker, each in list_excused(verdicts)
+    ]
+    lead = "A fault can cause these symptoms in a correct database. `sunder docs excuses` says when each excuse ends."
+    return titled_section("Excused", format_message(lead), table(rows, row_heads=True)) if rows else Markup()
 
 
 def evidence(verdicts: Sequence[Verdict]) -> Markup:

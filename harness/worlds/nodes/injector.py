@@ -6,7 +6,8 @@ from functools import partial
 
 import msgspec
 
-from sunder.checkers.health.faults import KILLED_LATE, SPARE_PROCESSES, UNCONFIRMED
+from sunder.checkers.health.steps import UNCONFIRMED
+from sunder.checkers.health.stops import KILLED_LATE
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import concurrently, from_each
 from sunder.harness.core.spec.running_world import (
@@ -27,7 +28,7 @@ from sunder.history.generator import NEVER
 from sunder.nemeses.client import ClientFault
 from sunder.nemeses.disk import MendDisk
 from sunder.nemeses.failpoint import FailpointFault, PowerLossAtFailpoint, StopAtFailpoint
-from sunder.nemeses.fault import Action, Evidence, Quiesce, Settle
+from sunder.nemeses.fault import Action, Evidence, Quiesce, Settle, spares_processes
 from sunder.nemeses.process import Kill, NewAddress, Pause, PowerLoss, ProcessFault, Restart, Resume, Stop
 from sunder.nemeses.target import nodes_in
 
@@ -72,7 +73,7 @@ class Injector:
         try:
             if isinstance(fault, Pause) and until_ns != NEVER:
                 evidence = await self._pause_briefly([self._nodes[name] for name in fault.nodes], hold_ns)
-            elif fault.family in SPARE_PROCESSES:
+            elif spares_processes(fault.family):
                 async with self.order.changing_faults():
                     evidence = await self._inject(fault, until_ns)
             else:
@@ -129,8 +130,8 @@ class Injector:
         # MendDisk also ends disk faults of other families, so allow it even if its own family does not work.
         return await self._mechanism(fault.family, heals=isinstance(fault, MendDisk)).inject(fault)
 
-    async def _stop_nodes(self, fault: Stop) -> Evidence:
-        evidence = await self._processes.inject(fault)
+    async def _stop_nodes(self, fault: Stop, held_ns: int = 0) -> Evidence:
+        evidence = await self._processes.inject(fault, held_ns=held_ns)
         for name in fault.nodes:
             if self._nodes[name].stop_seconds is None and KILLED_LATE in str(evidence.after[name]):
                 text = (
@@ -177,7 +178,7 @@ class Injector:
         if isinstance(fault, PowerLossAtFailpoint):
             crash = partial(self._mechanism("power").inject, PowerLoss(fault.nodes))
         elif isinstance(fault, StopAtFailpoint):
-            crash = partial(self._stop_nodes, Stop(fault.nodes))
+            crash = partial(self._stop_nodes, Stop(fault.nodes), fault.hold_ns)
         else:
             crash = partial(self._processes.inject, Kill(fault.nodes))
         return await failpoints.inject_at(fault, crash, self._failpoints)

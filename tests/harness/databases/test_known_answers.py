@@ -9,7 +9,7 @@ import pytest
 from containers import node_image
 from ssh_hosts import Hosts
 
-from sunder.checkers.health.faults import evidence
+from sunder.checkers.health.steps import evidence
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 import sunder
-from sunder.checkers.health.faults import evidence
+from sunder.checkers.health.steps import evidence
 from sunder.harness.cli.commands.first_difference import compare
 from sunder.harness.config.build import build_test
 from sunder.harness.config.configuration import resolve

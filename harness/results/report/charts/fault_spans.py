@@ -1,25 +1,24 @@
 """Finds the faults of a run: when each one began and ended, which nodes it hit, and whether it had an effect."""
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.faults import ONLY_KILLED, faults_without_effect, find_injection, links_still_cut
+from sunder.checkers.health.episodes import timeline_of
+from sunder.checkers.health.faults import ONLY_KILLED, faults_without_effect, links_still_cut
+from sunder.checkers.health.steps import find_injection
 from sunder.harness.results.report.charts.fault_text import describe_fault, read_fault
-from sunder.harness.results.wording import cut, duration, integer, mapping, names, plain, seconds
+from sunder.harness.results.wording import cut, duration, integer, mapping, plain, seconds
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import NEMESIS, Op
-from sunder.nemeses.custom import DEAD
 from sunder.nemeses.fault import (
     FAMILY,
     FAMILY_OF,
     FAULTS,
     REPLACED,
     Disruption,
-    EndCustom,
-    ResetConnections,
     is_instant,
 )
 
@@ -107,7 +106,7 @@ def read_faults(history: History, operations: Sequence[Operation]) -> list[Fault
     faults = [o for o in operations if o.process == NEMESIS]
     doubts = faults_without_effect(history) if faults else {}
     harmless = {tag for tag, fault in FAULTS.items() if not issubclass(fault, Disruption)}
-    return [_span(history, faults, i, doubts) for i, o in enumerate(faults) if o.f not in harmless]
+    return [_span(history, o, doubts) for o in faults if o.f not in harmless]
 
 
 def during(faults: Sequence[FaultSpan], proof: Sequence[Operation], heal: int) -> list[FaultSpan]:
@@ -185,8 +184,7 @@ def _ends(f: str, family: str, fault: FaultSpan) -> bool:
     return _ENDS.match(f) is not None and (_family_of([f]) == "other" or family == fault.family)
 
 
-def _span(history: History, faults: list[Operation], position: int, doubts: Mapping[int, str]) -> FaultSpan:
-    fault, following = faults[position], range(position + 1, len(faults))
+def _span(history: History, fault: Operation, doubts: Mapping[int, str]) -> FaultSpan:
     known = FAMILY_OF.get(fault.f, "other")
     family = FAMILY[known].color or known if known in FAMILY else known
     evidence = mapping(fault.complete.value) if fault.complete is not None else {}
@@ -195,7 +193,7 @@ def _span(history: History, faults: list[Operation], position: int, doubts: Mapp
     if aim := fault.invoke.meta.get("aim"):
         label = f"{label[:-1]}; aimed at {aim})" if label.endswith(")") else f"{label} (aimed at {aim})"
     instant = wanted is not None and is_instant(wanted)
-    heal = None if instant else _heal((faults[i] for i in following), fault, set(effects))
+    heal = timeline_of(history).find_heal(fault)
     begun = find_injection(history, fault) or (fault.index, fault.invoke.time)
     ended_by = fault if family == "other" or instant else heal
     end, healed_ns = (find_injection(history, ended_by) if ended_by is not None else None) or (NEVER, None)
@@ -206,7 +204,7 @@ def _span(history: History, faults: list[Operation], position: int, doubts: Mapp
     if doubts.get(fault.index) == ONLY_KILLED:
         doubt = ONLY_KILLED
     if family == "membership":
-        end, healed_ns = _find_end_of_change(fault, (faults[i] for i in following), refused=bool(doubt))
+        end, healed_ns = _find_end_of_change(history, fault, refused=bool(doubt))
     # A heal reports the hits of the fault that it ends. So does a newer fault that replaces a fault of the same family.
     replaces = getattr(FAULTS.get(fault.f), "heal", None) in REPLACED and not instant
     hits = None if replaces else evidence.get("fired")
@@ -250,51 +248,14 @@ def _doubt(evidence: Mapping[str, Any]) -> str:
     return "it changed nothing" if before and before == after else ""
 
 
-def _find_end_of_change(
-    change: Operation, later: Iterable[Operation], *, refused: bool
-) -> tuple[int, int | None]:
+def _find_end_of_change(history: History, change: Operation, *, refused: bool) -> tuple[int, int | None]:
     """Returns the history line and the time at which a membership change ended."""
     if refused and change.complete is not None:
         return change.complete.index, change.complete.time
-    for o in later:
-        if FAMILY_OF.get(o.f) != "membership" or o.complete is None or o.type == "fail":
-            continue
-        seen = mapping(o.complete.value)
-        rings = [mapping(ring) for ring in mapping(seen.get("before")).values()]
-        if rings and all(ring.get("phase") == "settled" for ring in rings):
-            return o.index, o.invoke.time
-        if o.f == "settle-ring" and seen.get("verified") is True:
-            return o.complete.index, o.complete.time
+    for each in timeline_of(history).episodes_of(change):
+        if each.ended_by is not None:
+            return min(each.ended_by.end, len(history)), each.possible.end_ns
     return NEVER, None
-
-
-def _heal(later: Iterable[Operation], fault: Operation, hit: set[str]) -> Operation | None:
-    """Returns the operation that ended a fault: a heal, or a newer fault that replaced it."""
-    heal = getattr(FAULTS.get(fault.f), "heal", None)
-    if heal is None:
-        return None
-    if heal is EndCustom:  # each of the user's faults has its own heal
-        family = fault.invoke.meta.get("family")
-        later = (o for o in later if o.invoke.meta.get("family") == family)
-    waiting = set(hit)
-    for o in later:
-        newer = FAULTS.get(o.f)
-        replaces = heal in REPLACED and newer is not ResetConnections and getattr(newer, "heal", None) is heal
-        if o.type != "fail" and (newer is heal or replaces):
-            seen = mapping(mapping(o.complete.value if o.complete else None).get("after"))
-            dead = {node for node in seen if heal is EndCustom and seen[node] == DEAD}
-            waiting -= _targets(o, waiting) - dead
-            if not waiting:
-                return o
-    return None
-
-
-def _targets(o: Operation, every: set[str]) -> set[str]:
-    """Returns the nodes that a fault or heal names. If it names none, it affects all nodes, so returns `every`."""
-    arguments = mapping(o.invoke.value)
-    clocks = (*mapping(arguments.get("offsets_ns")), *mapping(arguments.get("rates_ppm")))
-    named = {*names(arguments.get("nodes")), *clocks}
-    return named if arguments.keys() & {"nodes", "offsets_ns", "rates_ppm"} else every
 
 
 TEXT_MAX = 220

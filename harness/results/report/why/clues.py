@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import chain, combinations, islice, permutations
 from typing import Any
 
-from sunder.checkers.health.errors import READS
+from sunder.checkers.health.operations import READS
 from sunder.checkers.verdict import LOST, Anomaly
 from sunder.harness.results.report.charts import fault_spans
 from sunder.harness.results.report.charts.fault_spans import FaultSpan

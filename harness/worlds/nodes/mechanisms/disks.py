@@ -10,7 +10,7 @@ from itertools import count
 
 import msgspec
 
-from sunder.checkers.health.faults import UNCONFIRMED, WHOLE_DISK
+from sunder.checkers.health.steps import UNCONFIRMED
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.spec.running_world import Support
 from sunder.harness.worlds.disks import DiskFaults
@@ -22,7 +22,8 @@ from sunder.harness.worlds.nodes.program import HOME
 from sunder.machine.disk.journal import READ_BYTES, Draws
 from sunder.machine.disk.requests import DiskAnswer, DiskRequest
 from sunder.nemeses.disk import DiskFault
-from sunder.nemeses.fault import Evidence, tag_of
+from sunder.nemeses.fault import Evidence
+from sunder.nemeses.harm import WHOLE_DISK
 from sunder.nemeses.process import PowerLoss
 
 WITH_FUSE = {
@@ -126,7 +127,7 @@ class Disks(Mechanism):
             await self._ask(node.name, DiskRequest("probe"))
 
     async def inject(self, fault: DiskFault) -> Evidence:
-        hit = [self.nodes[name] for name in fault.nodes] if tag_of(fault) in WHOLE_DISK else []
+        hit = [self.nodes[name] for name in fault.nodes] if fault.harm & WHOLE_DISK else []
         missed = next(filter(None, await concurrently(map(_missed_files, hit))), "")
         evidence = await self._faults.inject(fault)
         if isinstance(fault, PowerLoss) and not (evidence.verified or missed):

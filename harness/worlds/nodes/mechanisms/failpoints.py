@@ -10,7 +10,8 @@ from dataclasses import asdict, replace
 
 import msgspec
 
-from sunder.checkers.health.faults import CANDIDATES, INJECTION, KILLED_LATE, UNCONFIRMED
+from sunder.checkers.health.steps import CANDIDATES, INJECTION, UNCONFIRMED
+from sunder.checkers.health.stops import KILLED_LATE, OVERDUE
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.spec.running_world import Support, Unsupported
@@ -171,7 +172,7 @@ class Failpoints(Mechanism):
             "known_failpoints": len(catalog.seen),
         }
         after[INJECTION] = describe_injection(msgspec.structs.replace(fault, failpoint=seen.reached))
-        if not isinstance(fault, CrashAtFailpoint):
+        if not fault.ends_process:
             return Evidence(True, MECHANISM, injected_ns, self.now_ns(), {}, after)
         if isinstance(fault, ErrorAtFailpoint):
             await asyncio.sleep(fault.hold_ns / 1e9)
@@ -179,7 +180,9 @@ class Failpoints(Mechanism):
         after[node.name] = await node.state()
         if KILLED_LATE in str(crashed.after.get(node.name)):
             after[INJECTION] = f"{after[INJECTION]}; {KILLED_LATE}"
-        after |= {key: crashed.after[key] for key in (UNCONFIRMED, BEYOND_EXT4) if key in crashed.after}
+        after |= {
+            key: crashed.after[key] for key in (UNCONFIRMED, OVERDUE, BEYOND_EXT4) if key in crashed.after
+        }
         # A power loss at a failpoint counts even if everything was synced there.
         was_alive = isinstance(fault, ErrorAtFailpoint) or "dead" not in str(crashed.before[node.name])
         verified, mechanism = was_alive and after[node.name] == "dead", f"{MECHANISM}; {crashed.mechanism}"

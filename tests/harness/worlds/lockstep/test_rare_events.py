@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from commands import python
 
-from sunder.checkers.health.faults import seen_after
+from sunder.checkers.health.steps import seen_after
 from sunder.harness.common import exits
 from sunder.history import capture
 from sunder.history.history import History
@@ -41,15 +41,15 @@ def test_a_node_may_give_up_at_a_file_error_and_is_stopped_at_a_failpoint(tmp_pa
         tmp_path,
         "--nodes 1 --rate 30 --time 3s",
         at_failpoint("stop", 0.2, "after write log"),
-        at_failpoint("error", 1, "before read *", starting=True, skip=1),
+        at_failpoint("error", 1, "before read *", starting=True, skip=1, kills=True),
         at_failpoint("error", 2, "before write *"),
     )
     assert [seen_after(op)["injection"] for op in history.nemesis if op.f.endswith("failpoint")] == [
         "stopped, with a thread held after `write log` for 100 ms",
         "`read log` fails once with EIO while starting; killed 30 ms later",
-        "`write log` fails once with EIO; killed 30 ms later",
+        "`write log` fails once with EIO",
     ]
-    assert "an exit of n1, right after one of its file operations had failed" in printed
+    assert "an exit of n1, excused as `gives-up-" in printed
 
 
 def test_one_refused_write_proves_that_disks_are_full_and_the_capture_shows_it(tmp_path: Path) -> None:

@@ -1,0 +1,111 @@
+"""The ways in which an excuse can end. Each row of the table has one."""
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple
+
+from sunder.checkers.health.episodes import Episode, FaultTimeline, Span
+from sunder.checkers.health.operations import is_write
+from sunder.checkers.health.steps import find_injection
+from sunder.history.generator import SECOND
+from sunder.history.history import NEVER
+
+AFTERMATH_SECONDS = 10
+"""After a heal, nodes may need this long for elections and new connections."""
+
+AT_ONCE_SECONDS = 1
+"""A node that still runs this long after an error has carried on, even if no client has noticed."""
+
+COMMAND_SECONDS = 5
+"""The maximum time from a call of a user's fault until the exit that it causes."""
+
+
+class End(NamedTuple):
+    """How long an episode excuses a symptom."""
+
+    text: str
+    list_spans: Callable[[FaultTimeline, Episode], Iterable[Span]]
+
+
+FindEnd = Callable[[FaultTimeline, Episode], int]
+
+
+def _from_request(text: str, find_end_ns: FindEnd) -> End:
+    def list_spans(timeline: FaultTimeline, episode: Episode) -> Iterator[Span]:
+        yield Span(episode.possible.begin_ns, find_end_ns(timeline, episode))
+
+    return End(text, list_spans)
+
+
+def _from_error(text: str, *find_ends_ns: FindEnd) -> End:
+    """A file error may come long after its request, and it concerns only the process that has met it."""
+
+    def list_spans(timeline: FaultTimeline, episode: Episode) -> Iterator[Span]:
+        restart_ns = timeline.find_start(episode.subject, episode.cause.end_ns + 1).begin_ns
+        end_ns = min([restart_ns, *(find(timeline, episode) for find in find_ends_ns)])
+        yield Span(_find_error_ns(timeline, episode), end_ns)
+
+    return End(text, list_spans)
+
+
+def after_heal(seconds: float) -> End:
+    text = f"{seconds:g} s after the heal" if seconds else "when the fault has ended"
+    return _from_request(text, lambda _, episode: episode.possible.end_ns + round(seconds * SECOND))
+
+
+def _find_calm_ns(timeline: FaultTimeline, episode: Episode) -> int:
+    settle = timeline.find_settle(episode.cause) if timeline.episodes_of(episode.cause) else None
+    if settle is None:
+        return episode.possible.end_ns + AFTERMATH_SECONDS * SECOND
+    return max(episode.possible.end_ns, settle.end_ns) if settle.complete else NEVER
+
+
+def _find_error_ns(timeline: FaultTimeline, episode: Episode) -> int:
+    moment = find_injection(timeline.history, episode.cause)
+    return moment[1] if moment else episode.possible.begin_ns
+
+
+def _find_carrying_on_ns(timeline: FaultTimeline, episode: Episode) -> int:
+    """Returns when a node had shown that it goes on: it has passed the error to a client, or has accepted a later write."""
+    error_ns, operations = _find_error_ns(timeline, episode), timeline.history.client
+    found_ns = error_ns + AT_ONCE_SECONDS * SECOND
+    first, last = (
+        bisect_left(operations, each, key=lambda op: op.invoke.time)
+        for each in (error_ns - AT_ONCE_SECONDS * SECOND, found_ns)
+    )
+    for op in (each for each in operations[first:last] if each.node == episode.subject):
+        if op.type == "ok":
+            goes_on = op.invoke.time > error_ns and is_write(op)
+        else:
+            goes_on = op.end_ns > error_ns and op.error_class in ("damage", "other")
+        if goes_on:
+            found_ns = min(found_ns, op.end_ns)
+    return found_ns
+
+
+def _list_commands(_: FaultTimeline, episode: Episode) -> Iterator[Span]:
+    for call in (episode.cause, *episode.endings):
+        yield Span(call.invoke.time, call.end_ns + COMMAND_SECONDS * SECOND)
+
+
+HEAL, REACTION = after_heal(0), after_heal(60)
+AFTERMATH = _from_request(
+    f"when the round has settled, or without rounds {AFTERMATH_SECONDS} s after the heal", _find_calm_ns
+)
+START_OF_HEAL = _from_request(
+    f"when the heal or the round's end begins, or without both after {AFTERMATH_SECONDS} s",
+    lambda timeline, episode: min(episode.heal_began_ns, _find_calm_ns(timeline, episode)),
+)
+BACKOFF = _from_request(  # TCP doubles the time between its attempts
+    "after twice the length of the fault",
+    lambda _, episode: 2 * episode.possible.end_ns - episode.possible.begin_ns,
+)
+WIPE = _from_request("when the node's disk is wiped", FaultTimeline.find_wipe_ns)
+COMMANDS = End(f"{COMMAND_SECONDS} s after each call of `inject` or `heal`", _list_commands)
+
+PROCESS = _from_error("when the node restarts")
+SHUTDOWN = _from_error("when the node restarts, or as for `election`", _find_calm_ns)
+CARRYING_ON = _from_error(
+    f"when the node answers with an error, accepts another write, or has run for {AT_ONCE_SECONDS} s",
+    _find_carrying_on_ns,
+)

@@ -1,0 +1,347 @@
+"""The timeline of a run: which harm each fault, exit and maintenance operation has done to whom, and for how long.
+
+This is the only place that pairs faults with heals. A fault ends on each of its nodes separately.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import NamedTuple
+
+from sunder.checkers.health import maintenance
+from sunder.checkers.health.steps import (
+    Snapshot,
+    Subject,
+    as_list,
+    as_mapping,
+    description,
+    evidence,
+    family_of,
+    find_injection,
+    list_snapshots,
+    list_subjects,
+    name_of,
+    seen_after,
+    seen_before,
+)
+from sunder.checkers.observations import list_exits, select_records
+from sunder.checkers.verdict import Undecidable, get_guarantee_options
+from sunder.history.cluster_state import STARTING
+from sunder.history.history import NEVER, History, Operation
+from sunder.history.op import BACKUP, MAINTENANCE, SETTLE
+from sunder.nemeses.custom import UNHEALED, Custom, EndCustom
+from sunder.nemeses.failpoint import AtFailpoint
+from sunder.nemeses.fault import (
+    FAULTS,
+    INSTANT,
+    REPLACED,
+    STARTS,
+    Disruption,
+    Heal,
+    ResetClocks,
+    Restart,
+    ResumeClients,
+    SettleRing,
+    list_similar_families,
+)
+from sunder.nemeses.harm import HARM, Harm, read_harm
+
+EXIT = "exit"
+"""Stands for the family if a node has exited by itself. The checker `crashes` judges that."""
+
+
+class Span(NamedTuple):
+    """A time of the run, with both of its ends."""
+
+    begin_ns: int
+    end_ns: int
+
+    def overlaps(self, other: Span) -> bool:
+        return self.begin_ns <= other.end_ns and other.begin_ns <= self.end_ns
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Episode:
+    """One cause on one node or client. A fault on links has an episode for each of their ends."""
+
+    cause: Operation
+    """The fault, or the observation that shows the exit or the maintenance."""
+    family: str
+    subject: Subject
+    harm: Harm
+    possible: Span
+    """From its request to its proved heal. Only this excuses anything."""
+    certain: Span | None = None
+    """From its proved effect to the start of its heal. Only this proves anything."""
+    heal: type[Heal] | None = None
+    """The kind of heal that it needs. None if it ends by itself."""
+    endings: tuple[Operation, ...] = ()
+    """The steps that have tried to end it, up to the first that did: heals, or a fault that has replaced it."""
+    ended_by: Operation | None = None
+    """The last of them, if it has succeeded."""
+    heal_began_ns: int = NEVER
+    similar_families: frozenset[str] = field(default_factory=frozenset[str])
+    """The families whose declared exits also apply to it, including its own."""
+
+    def __str__(self) -> str:
+        name = self.family if self.harm & (Harm.EXITED | Harm.BUSY) else name_of(self.cause)
+        return f"{name} at {self.possible.begin_ns / 1e9:.1f} s"
+
+
+def timeline_of(history: History) -> FaultTimeline:
+    """Returns the timeline of a history. It is built only once."""
+    return history.once(FaultTimeline)
+
+
+def is_fault(step: Operation) -> bool:
+    """Whether a step of the nemesis is meant to break something. Other tools have names that sunder does not know."""
+    return not step.invoke.meta.get("heal") and issubclass(FAULTS.get(step.f, Custom), Disruption)
+
+
+class FaultTimeline:
+    """The episodes of a history, and the later events with which excuses end. Get it from `timeline_of`."""
+
+    def __init__(self, history: History) -> None:
+        self.history = history
+        self.steps = [op for op in history.nemesis if op.possible]
+        """All that the nemesis may have done, in the order of the requests."""
+        self.settles = [op for op in self.steps if op.f == SETTLE]
+        self.faults = [*filter(is_fault, self.steps)]
+        self._subjects = {op.index: list_subjects(op) for op in self.steps}
+        self._episodes = {op.index: [*self._follow(op)] for op in self.faults}
+        self.injected = [each for own in self._episodes.values() for each in own]
+        """The episodes of all faults, in order."""
+
+    @cached_property
+    def episodes(self) -> list[Episode]:
+        """The episodes of faults, exits and maintenance."""
+        return [*self.injected, *self._list_exits(), *self._list_maintenance()]
+
+    def episodes_of(self, fault: Operation) -> list[Episode]:
+        """Returns one episode for each node or client of a fault. Heals and refused faults have none."""
+        return self._episodes.get(fault.index, [])
+
+    def harm_of(self, fault: Operation) -> Harm:
+        return next((each.harm for each in self.episodes_of(fault)), Harm(0))
+
+    def select(self, harm: Harm) -> list[Episode]:
+        """Returns the episodes of the faults that do some of this harm."""
+        return [each for each in self.injected if each.harm & harm]
+
+    def find_heal(self, fault: Operation) -> Operation | None:
+        """Returns the step that has ended a fault on its last node, or that has tried so last. None if it was never healed."""
+        own = self.episodes_of(fault)
+        if not all(each.endings for each in own):
+            return None
+        return max((each.endings[-1] for each in own), key=lambda op: op.index, default=None)
+
+    def list_later(self, step: Operation) -> Iterator[Operation]:
+        """Yields the steps that were requested after this one."""
+        first = bisect_right(self.steps, step.index, key=lambda op: op.index)
+        return map(self.steps.__getitem__, range(first, len(self.steps)))
+
+    def find_settle(self, fault: Operation) -> Operation | None:
+        """Returns the step that ends the round of a fault."""
+        at = bisect_right(self.settles, fault.index, key=lambda op: op.end)
+        return self.settles[at] if at < len(self.settles) else None
+
+    def find_start(self, node: Subject, since_ns: int) -> Span:
+        """Returns the time in which sunder next started a new process on a node. Both ends are NEVER if it did not."""
+        starts = self._starts.get(node, [])
+        for start in starts[bisect_left(starts, since_ns, key=_completed_ns) :][:1]:
+            return Span(start.invoke.time, self._find_healed_ns(start, node))
+        return Span(NEVER, NEVER)
+
+    def find_wipe_ns(self, episode: Episode) -> int:
+        """Returns when the node of an episode next got an empty disk."""
+        own = (each.cause for each in self._wipes if each.subject == episode.subject)
+        return next((wipe.end_ns for wipe in own if wipe.index > episode.cause.index), NEVER)
+
+    def find_return_ns(self, node: Subject, since_ns: int) -> int:
+        """Returns when a node was next seen to serve."""
+        later = self._list_states(since_ns)
+        return next(
+            (op.end_ns for op, state in later if node not in (*state.processes, *state.silent)), NEVER
+        )
+
+    # The builder
+
+    def _follow(self, fault: Operation) -> Iterator[Episode]:
+        """Yields the episodes of one fault."""
+        harm, heal, settle = self._find_harm(fault), _choose_heal(fault), self.find_settle(fault)
+        similar = list_similar_families(FAULTS.get(fault.f, Custom), family_of(fault), harm)
+        effect = find_injection(self.history, fault) if _has_succeeded(fault) else None
+        for subject in self._subjects[fault.index] or self.history.header.nodes or [""]:
+            endings, ended_by = self._find_endings(fault, heal, subject) if heal else ((), None)
+            end_ns = self._find_healed_ns(ended_by, subject) if ended_by else NEVER
+            began_ns = endings[0].invoke.time if endings else NEVER
+            if heal is None:
+                end_ns = _find_own_end_ns(fault)
+            if settle:
+                # A round settles only when all is healed, unless a heal is known to have failed.
+                if _has_succeeded(settle) and (heal in STARTS or not endings):
+                    end_ns = min(end_ns, settle.end_ns)
+                began_ns = min(began_ns, max(settle.invoke.time, fault.end_ns))
+            yield Episode(
+                cause=fault,
+                family=family_of(fault),
+                subject=subject,
+                harm=harm,
+                possible=Span(fault.invoke.time, end_ns),
+                certain=Span(effect[1], max(effect[1], min(began_ns, end_ns))) if effect else None,
+                heal=heal,
+                endings=endings,
+                ended_by=ended_by,
+                heal_began_ns=began_ns,
+                similar_families=similar,
+            )
+
+    def _find_harm(self, fault: Operation) -> Harm:
+        kind, about = FAULTS.get(fault.f, Custom), description(fault)
+        if kind is Custom:
+            return self._find_declared_harm(fault)
+        is_missed = evidence(fault).get("verified") is False and not seen_after(fault).get("reached")
+        if (
+            issubclass(kind, AtFailpoint) and is_missed
+        ):  # sunder has only traced the node, perhaps after a kill
+            return Harm.DOWN if about.get("starting") else Harm.SLOW
+        return kind.find_harm(about)
+
+    def _find_declared_harm(self, fault: Operation) -> Harm:
+        harm = read_harm(map(str, as_list(fault.invoke.meta.get(HARM)))) or Harm.UNDECLARED
+        stopping = as_list(get_guarantee_options(self.history, "crashes").get("stopping_faults"))
+        if Harm.DOWN in harm or family_of(fault) in stopping:
+            harm |= Harm.SHUTDOWN
+        return harm | Harm.RESTORED if family_of(fault) == BACKUP else harm
+
+    def _find_endings(
+        self, fault: Operation, heal: type[Heal], subject: Subject
+    ) -> tuple[tuple[Operation, ...], Operation | None]:
+        """Returns `Episode.endings` and `Episode.ended_by`."""
+        tried: list[Operation] = []
+        for step in self.list_later(fault):
+            if self._replaces(step, heal, subject):
+                return (*tried, step), step
+            if self._heals(step, fault, heal, subject):
+                tried.append(step)
+                if _has_healed(step, subject):
+                    return tuple(tried), step
+        return tuple(tried), None
+
+    def _heals(self, step: Operation, fault: Operation, heal: type[Heal], subject: Subject) -> bool:
+        if FAULTS.get(step.f) is not heal:
+            return heal is Restart and subject in _list_started(step)
+        if heal is EndCustom and family_of(step) != family_of(fault):
+            return False
+        named = self._subjects[step.index]
+        return (
+            not named or subject in named or family_of(fault) == BACKUP
+        )  # any node restores the whole cluster
+
+    def _replaces(self, step: Operation, heal: type[Heal], subject: Subject) -> bool:
+        """Whether a step is a fault that ends the earlier ones with this heal, as a new partition does."""
+        if _choose_heal(step) is not heal:
+            return False
+        if heal is SettleRing:
+            return _finds_ring_settled(step)
+        if heal in (ResetClocks, ResumeClients):
+            return subject in self._subjects[step.index]
+        return heal in REPLACED
+
+    def _find_healed_ns(self, heal: Operation, node: Subject) -> int:
+        """Returns when a step had ended a fault. If it starts the node, that is when the start has succeeded or failed."""
+        if seen_after(heal).get(str(node)) == STARTING:
+            later = self._list_states(heal.end_ns)
+            return next((op.end_ns for op, state in later if node not in state.silent), NEVER)
+        if _finds_ring_settled(heal):
+            return heal.invoke.time
+        moment = find_injection(self.history, heal)
+        if moment is None or FAULTS[heal.f] in (*STARTS, SettleRing, EndCustom):
+            return _completed_ns(heal)
+        return moment[1]
+
+    def _list_states(self, since_ns: int) -> Iterator[Snapshot]:
+        snapshots = self.history.once(list_snapshots)
+        first = bisect_left(snapshots, since_ns, key=lambda each: each.op.invoke.time)
+        return map(snapshots.__getitem__, range(first, len(snapshots)))
+
+    @cached_property
+    def _starts(self) -> dict[Subject, list[Operation]]:
+        found: dict[Subject, list[Operation]] = {}
+        for step in self.steps:
+            for node in _list_started(step):
+                found.setdefault(node, []).append(step)
+        return found
+
+    @cached_property
+    def _wipes(self) -> list[Episode]:
+        return [each for each in self.select(Harm.WIPED) if each.certain]
+
+    def _list_exits(self) -> Iterator[Episode]:
+        """A node that has exited is away until sunder starts it, or until it is seen to be back without that."""
+        for ended in (each for each in list_exits(self.history) if not each.cause):
+            start = self.find_start(ended.node, ended.at_ns + 1)
+            end_ns = min(start.end_ns, self.find_return_ns(ended.node, ended.at_ns))
+            yield Episode(
+                cause=select_records(self.history, "processes")[-1],
+                family=EXIT,
+                subject=ended.node,
+                harm=Harm.EXITED,
+                possible=Span(
+                    ended.running_ns, end_ns if ended.node in self.history.header.nodes else ended.at_ns
+                ),
+            )
+
+    def _list_maintenance(self) -> Iterator[Episode]:
+        with suppress(Undecidable):  # the checker `faults` reports a malformed attempt
+            for op, attempt in maintenance.list_attempts(self.history):
+                span = Span(attempt.began_ns, op.end_ns)
+                for node in self.history.header.nodes:
+                    yield Episode(cause=op, family=MAINTENANCE, subject=node, harm=Harm.BUSY, possible=span)
+
+
+def _choose_heal(step: Operation) -> type[Heal] | None:
+    kind = FAULTS.get(step.f)
+    return None if kind in INSTANT or description(step).get("instant") else getattr(kind, "heal", None)
+
+
+def _find_own_end_ns(fault: Operation) -> int:
+    """Returns the end of a fault that needs no heal. A thread may still be held when its step has completed."""
+    match description(fault):
+        case {"lasting": True, "hold_ns": int(hold_ns)}:
+            return _completed_ns(fault) + hold_ns
+        case _:
+            return _completed_ns(fault)
+
+
+def _completed_ns(step: Operation) -> int:
+    return step.end_ns if step.complete else NEVER
+
+
+def _has_succeeded(step: Operation) -> bool:
+    return step.type == "ok" and evidence(step).get("verified") is not False
+
+
+def _has_healed(heal: Operation, subject: Subject) -> bool:
+    """Whether a heal has ended a fault on one node. It is the node's own obligation to serve after a start."""
+    seen = seen_after(heal)
+    if FAULTS[heal.f] in STARTS:
+        return heal.type == "ok" and "problem" not in seen
+    if UNHEALED in seen and family_of(heal) != BACKUP:
+        return subject not in as_list(seen[UNHEALED])
+    return _has_succeeded(heal)
+
+
+def _list_started(step: Operation) -> list[str]:
+    """Returns the nodes on which a step has started a new process."""
+    states = seen_before(step) if FAULTS.get(step.f) in STARTS else {}
+    return [node for node, state in states.items() if state == "dead"]
+
+
+def _finds_ring_settled(change: Operation) -> bool:
+    """Whether all nodes had completed the earlier changes of the members before this one."""
+    return {str(as_mapping(ring).get("phase")) for ring in seen_before(change).values()} == {"settled"}

@@ -1,0 +1,251 @@
+"""The table of excuses: which harm can cause which symptom, on which node, and for how long.
+
+In dense rounds, some fault is nearly always active. So a fault must not excuse everything that happens meanwhile.
+"""
+
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import accumulate
+from typing import Any, Literal, NamedTuple
+
+import msgspec
+
+from sunder.checkers.guarantees import CrashGuarantee, ExpectedExit, guarantee_of
+from sunder.checkers.health import ends
+from sunder.checkers.health.episodes import Episode, Span, timeline_of
+from sunder.checkers.health.symptoms import Kind, Symptom
+from sunder.checkers.verdict import Verdict
+from sunder.history.history import NEVER, History
+from sunder.nemeses.harm import ANY_HARM, LOSES_DATA, TO_CLIENTS, TO_FILES, TO_NODES, Harm
+
+EXCUSED = "excuses"
+"""The entry in the evidence of a checker that lists what it has excused."""
+
+
+@dataclass(frozen=True, eq=False)
+class Excuse:
+    """A row of the table."""
+
+    name: str
+    symptoms: tuple[Kind, ...]
+    needs: Harm
+    """An episode must have some of this harm."""
+    reach: Literal["own", "majority", "any"]
+    """Where the harm must be: on the symptom's own node or client; there or on half of the nodes; or anywhere."""
+    lasts: ends.End
+    reason: str
+    declared: ExpectedExit | None = None
+    """The user's declaration, if it has added this row. It also asks for a family of faults, and for words in the log."""
+
+
+_DEAD = Harm.DOWN | Harm.EXITED
+_UNPREDICTABLE = Harm.MEMBERS | Harm.BUSY | Harm.UNDECLARED
+
+# fmt: off
+TABLE = (
+    # Failed operations
+    Excuse("election", (Kind.TRANSIENT_ERROR,), TO_NODES, "any", ends.AFTERMATH,
+           "Nodes elect a leader, connect again and catch up."),
+    Excuse("closed-port", (Kind.CLOSED_PORT,), TO_NODES, "majority", ends.AFTERMATH,
+           "A node closes its port only if it is hit itself, or has lost its majority."),
+    Excuse("active-fault", (Kind.OTHER_ERROR,), TO_NODES, "any", ends.START_OF_HEAL,
+           "A node may pass on any error of a peer."),
+    Excuse("repair", (Kind.OTHER_ERROR, Kind.DAMAGE_ERROR), TO_FILES | _UNPREDICTABLE, "any", ends.AFTERMATH,
+           "Nodes may lack data until they have repaired it."),
+    Excuse("hidden-damage", (Kind.DAMAGE_ERROR, Kind.LASTING_REFUSAL, Kind.LASTING_HANG, Kind.NO_FAILOVER),
+           Harm.DAMAGED | Harm.DISK_ERROR, "any", ends.WIPE,
+           "A node finds damage only when it reads that part of the file."),
+    Excuse("torn-answer", (Kind.UNREADABLE_ANSWER,), Harm.DOWN, "own", ends.START_OF_HEAL,
+           "A parser may stumble over the end of its connection."),
+    Excuse("disturbed", (Kind.SLOW_FAILURE,), ANY_HARM, "any", ends.START_OF_HEAL,
+           "A request may wait in vain during any fault."),
+    Excuse("change-of-role", (Kind.REFUSALS, Kind.INTERRUPTED_THREAD, Kind.UNREADABLE_PROPERTY), ANY_HARM, "any", ends.AFTERMATH,
+           "Any fault may cost a node its role, or a client its session."),
+
+    # Faults on clients
+    Excuse("killed-client", (Kind.KILLED_CLIENT,), Harm.CLIENT_DOWN, "own", ends.HEAL,
+           "The client learns of its kill at the next call on each connection that was open then."),
+    Excuse("hindered-client", (Kind.TRANSIENT_ERROR, Kind.CLOSED_PORT), TO_CLIENTS, "own", ends.AFTERMATH,
+           "The client has missed its answers, or has lost its connection."),
+    Excuse("confused-client", (Kind.OTHER_ERROR,), TO_CLIENTS, "own", ends.START_OF_HEAL,
+           "Its driver may report that in any way."),
+    Excuse("held-lock", (Kind.BLOCKED_ERROR,), TO_CLIENTS, "any", ends.AFTERMATH,
+           "The locks and open transactions of a client hold up the others."),
+    Excuse("waiting-client", (Kind.OUTAGE,), Harm.CLIENT_FROZEN | Harm.CLIENT_CUT, "own", ends.BACKOFF,
+           "The database cannot serve this client. Only this part of the outage is excused."),
+    Excuse("waiting-for-lock", (Kind.BLOCKED_OUTAGE,), Harm.CLIENT_FROZEN | Harm.CLIENT_CUT, "any", ends.BACKOFF,
+           "A hindered client may hold a lock. Only this part of the outage is excused."),
+
+    # Exits and alarms
+    Excuse("gives-up-at-once", (Kind.PANIC,), Harm.FILE_ERROR, "own", ends.CARRYING_ON,
+           "A node may give up at a file error in any way."),
+    Excuse("gives-up-with-the-error", (Kind.QUOTED_FILE_ERROR,), Harm.FILE_ERROR, "own", ends.PROCESS,
+           "A node may give up later, if it names the file error."),
+    Excuse("shuts-down", (Kind.PLAIN_EXIT,), Harm.FILE_ERROR, "own", ends.SHUTDOWN,
+           "A node may take time to shut down after a file error."),
+    Excuse("signalled", (Kind.SIGNALLED_EXIT,), Harm.SHUTDOWN | Harm.UNDECLARED, "own", ends.COMMANDS,
+           "A user's fault may send SIGKILL or SIGTERM."),
+    Excuse("told-to-exit", (Kind.CLEAN_EXIT,), Harm.SHUTDOWN, "own", ends.COMMANDS,
+           "A user's fault has asked the node to shut down."),
+    Excuse("reaction", (Kind.MANAGED_EXIT,), ~(Harm.EXITED | Harm.BUSY), "any", ends.REACTION,
+           "A manager may stop its server, and a helper may lose its peer."),
+    Excuse("full-disk", (Kind.NO_SPACE_ALARM,), Harm.DISK_FULL, "own", ends.HEAL,
+           "The node reports what sunder has done to its disk."),
+    Excuse("failing-disk", (Kind.DISK_ALARM,), TO_FILES, "own", ends.HEAL,
+           "The node reports what sunder has done to its files."),
+    Excuse("bad-sectors", (Kind.DISK_ALARM,), Harm.DAMAGED, "own", ends.WIPE,
+           "A heal repairs no sector."),
+    Excuse("damaged-file", (Kind.DAMAGE_ALARM,), LOSES_DATA & ~Harm.WIPED, "own", ends.WIPE,
+           "The node finds the same damage at each start."),
+
+    # Progress
+    Excuse("held-node", (Kind.SLOW_STOP,), Harm.FROZEN | Harm.SLOW | _DEAD | Harm.UNDECLARED, "own", ends.HEAL,
+           "A node cannot stop while it is held, or is still starting. Only this time is excused."),
+    Excuse("second-absence", (Kind.NO_FAILOVER,), Harm.EXITED | Harm.MEMBERS, "any", ends.HEAL,
+           "The remaining nodes may be no majority."),
+    Excuse("needs-operator", (Kind.LASTING_REFUSAL, Kind.LASTING_HANG),
+           Harm.WIPED | Harm.ROLLED_BACK | Harm.DISK_FULL | Harm.MEMBERS | Harm.RESTORED, "any", ends.AFTERMATH,
+           "A correct node may wait until someone repairs it. The run is then unknown."),
+    Excuse("read-only", (Kind.LASTING_REFUSAL,), Harm.FILE_ERROR, "any", ends.PROCESS,
+           "A correct node may refuse writes after a file error. The run is then unknown."),
+    Excuse("older-data", (Kind.STEP_BACK,), LOSES_DATA | Harm.MEMBERS, "any", ends.HEAL,
+           "A node may continue with older data, or with none."),
+)
+# fmt: on
+
+
+def _list_declared(history: History) -> Iterator[Excuse]:
+    """Yields a row for each exit that the user expects."""
+    for each in guarantee_of(history, "crashes", CrashGuarantee).expected:
+        reason, lasts = f'expected under {each.fault} with "{each.log}"', ends.after_heal(each.after_seconds)
+        reach = "any" if each.any_node else "own"
+        yield Excuse("expected-exit", (Kind.ALARM,), ANY_HARM, reach, lasts, reason, declared=each)
+
+
+class Cover(NamedTuple):
+    """A time in which one row excuses its symptoms, because of one episode."""
+
+    span: Span
+    excuse: Excuse
+    episode: Episode
+
+    def __str__(self) -> str:
+        row = self.excuse
+        return row.reason if row.declared else f"excused as `{row.name}` by the {self.episode}"
+
+
+class Excused(msgspec.Struct, frozen=True):
+    """What one row has excused in the verdict of one checker."""
+
+    excuse: str
+    count: int
+    reason: str
+    first: str
+    """The first symptom, with its cause."""
+
+
+def list_excused(verdicts: Iterable[Verdict]) -> Iterator[tuple[str, Excused]]:
+    """Yields all that was excused, each with the name of its checker."""
+    for verdict in verdicts:
+        with suppress(msgspec.ValidationError):  # a user's checker may use this name for something else
+            for each in msgspec.convert(verdict.evidence.get(EXCUSED, ()), list[Excused]):
+                yield verdict.checker, each
+
+
+class Excuses:
+    """Applies the table to the timeline of one history, and counts what it has excused. Each checker has its own."""
+
+    def __init__(self, history: History) -> None:
+        self._history, self._timeline = history, timeline_of(history)
+        self._indexes: dict[tuple[tuple[Kind, ...], str | None], _Index] = {}
+        self._counts = Counter[Excuse]()
+        self._examples: dict[Excuse, str] = {}
+
+    def excuse(self, symptom: Symptom, count: int = 1) -> Cover | None:
+        """Returns what excuses a symptom, and notes that for the report. The symptom stands for `count` similar ones."""
+        cover = next(self.list_covers(symptom), None)
+        if cover is not None:
+            self._counts[cover.excuse] += count
+            if cover.excuse not in self._examples:
+                self._examples[cover.excuse] = f"{symptom}, after the {cover.episode}"
+        return cover
+
+    def find_unexplained_ns(self, symptom: Symptom) -> int:
+        """Returns how much of a symptom's time no row excuses."""
+        (reached_ns, end_ns), unexplained_ns = symptom.span, 0
+        for span in sorted(each.span for each in self.list_covers(symptom)):
+            unexplained_ns += max(0, span.begin_ns - reached_ns)
+            reached_ns = max(reached_ns, span.end_ns)
+        return unexplained_ns + max(0, end_ns - reached_ns)
+
+    def list_covers(self, symptom: Symptom) -> Iterator[Cover]:
+        """Yields all that can have caused a symptom, the latest first."""
+        hit = set[object]()
+        for cover in self._get_index(symptom).list_overlapping(symptom.span):
+            row, episode = cover.excuse, cover.episode
+            if episode.cause is symptom.test:
+                continue
+            if row.declared and not symptom.quotes(row.declared.log, since_ns=cover.span.begin_ns):
+                continue
+            if row.reach == "any" or symptom.may_be_on(episode.subject):
+                yield cover
+            elif row.reach == "majority":
+                hit.add(episode.subject)
+                if 2 * len(hit) >= len(self._history.header.serving):
+                    yield cover
+
+    def summarize(self) -> dict[str, Any]:
+        """Returns the evidence of all that was excused."""
+        rows = [
+            Excused(row.name, count, row.reason, self._examples[row])
+            for row, count in self._counts.most_common()
+        ]
+        return {EXCUSED: msgspec.to_builtins(rows)} if rows else {}
+
+    @cached_property
+    def _declared(self) -> list[Excuse]:
+        return [*_list_declared(self._history)]
+
+    def _get_index(self, symptom: Symptom) -> "_Index":
+        # A declared exit is also expected at the next start of its own node, so each node has its own covers.
+        key = symptom.kinds, symptom.node if Kind.ALARM in symptom.kinds else None
+        if key not in self._indexes:
+            self._indexes[key] = _Index(self._make_covers(*key))
+        return self._indexes[key]
+
+    def _make_covers(self, kinds: tuple[Kind, ...], node: str | None) -> Iterator[Cover]:
+        timeline = self._timeline
+        for row in (each for each in TABLE if not {*kinds}.isdisjoint(each.symptoms)):
+            for episode in (each for each in timeline.episodes if each.harm & row.needs):
+                yield from (Cover(span, row, episode) for span in row.lasts.list_spans(timeline, episode))
+        for row in self._declared if node else ():
+            assert row.declared
+            for episode in timeline.injected:
+                if row.declared.fault in episode.similar_families:
+                    start = timeline.find_start(str(node), episode.cause.end_ns + 1)
+                    yield from (
+                        Cover(span, row, episode)
+                        for span in (*row.lasts.list_spans(timeline, episode), start)
+                    )
+
+
+class _Index:
+    """Finds the covers of a time without looking at all of them. A long run has thousands, and as many errors."""
+
+    def __init__(self, covers: Iterator[Cover]) -> None:
+        self._covers = sorted(
+            (each for each in covers if each.span.begin_ns < NEVER), key=lambda each: each.span.begin_ns
+        )
+        self._begins = [each.span.begin_ns for each in self._covers]
+        self._latest_ends = [*accumulate((each.span.end_ns for each in self._covers), max)]
+
+    def list_overlapping(self, span: Span) -> Iterator[Cover]:
+        at = bisect_right(self._begins, span.end_ns) - 1
+        while at >= 0 and self._latest_ends[at] >= span.begin_ns:
+            if self._covers[at].span.end_ns >= span.begin_ns:
+                yield self._covers[at]
+            at -= 1

@@ -1,0 +1,64 @@
+"""Sorts the operations of clients: by their kind, their client, and the node that has answered."""
+
+from typing import Any, cast
+
+from sunder.checkers.health import formation
+from sunder.history.errors import UNSENT
+from sunder.history.history import History, Operation
+from sunder.history.op import Header, Process
+
+PLAIN_READS = ("get", "read", "poll", "watch")
+READS = (*PLAIN_READS, "balances", "txn that only reads")
+"""These operations end as `fail` even if they get no answer."""
+
+
+MAY_CHANGE_NOTHING = ("assign", "dequeue", "drain")
+"""These operations are no reads, but their success does not show that the cluster accepts writes."""
+
+
+def kind_of(op: Operation) -> str:
+    """Returns the kind of an operation. Transactions have several, because a database may refuse only some of them."""
+    return op.f if op.f != "txn" else kind_of_request(op.f, op.invoke.value)
+
+
+def kind_of_request(f: str, asked: Any) -> str:
+    """Like `kind_of`, from the name and the argument of an operation."""
+    if f != "txn" or type(asked) is not list:
+        return f
+    steps = cast("list[Any]", asked)
+    if all(type(step) in (list, tuple) and [*step[:1]] == ["r"] for step in steps):
+        return "txn that only reads"
+    return "txn that writes" if len(steps) == 1 else "txn with several steps that writes"
+
+
+def is_write(op: Operation) -> bool:
+    return kind_of(op) not in (*READS, *MAY_CHANGE_NOTHING)
+
+
+def identify_client(header: Header, process: Process) -> Process:
+    """Returns the client of a process. After an operation without an answer, a client continues under a new number."""
+    clients = header.config.get("concurrency")
+    return (
+        process % clients
+        if isinstance(process, int) and isinstance(clients, int) and clients > 0
+        else process
+    )
+
+
+def may_need_lock(op: Operation) -> bool:
+    """Whether another client's lock or open transaction can hold up an operation."""
+    return op.f not in ("get", "put", "delete") and op.error_class not in UNSENT
+
+
+def has_direct_clients(history: History) -> bool:
+    """Whether each client has talked only to its own node. Other drivers may report the error of any node."""
+    return history.header.simulated or formation.connections_of(history).direct
+
+
+def locate(history: History, op: Operation) -> str | None:
+    """Returns the only node that can have refused an operation, or None. If nodes have roles, a failover may restart any."""
+    return op.node if op.node and history.once(_refuses_alone) else None
+
+
+def _refuses_alone(history: History) -> bool:
+    return has_direct_clients(history) and formation.has_equal_nodes(history)

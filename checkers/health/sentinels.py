@@ -1,0 +1,59 @@
+"""Proves that a loss at a restart would have shown: some value was written before it, and asked for afterwards.
+
+A run makes this true by writing sentinels (harness/core/rounds/sentinels.py). It stays open only if none was acknowledged.
+"""
+
+from collections.abc import Iterator
+
+from sunder.checkers.health.episodes import timeline_of
+from sunder.checkers.health.steps import as_list, evidence, family_of, seen_after
+from sunder.checkers.registers.model import get_written_value
+from sunder.history.history import NEVER, History, Operation
+from sunder.nemeses.harm import Harm
+
+
+def explain_missing_sentinel(history: History) -> str:
+    """Says that no value has rested across any of the faults that test durability. Returns "" if one has."""
+    faults = [op for op in timeline_of(history).faults if _tests_durability(history, op)]
+    if history.is_excerpt or not faults or not any(history.select("get")):
+        return ""  # in a long run, audits read the retired keys
+    # A `put` inside a larger operation is a compare-and-set that hides nothing, unless the database keeps siblings.
+    has_siblings = history.header.guarantees.get("siblings")
+    overwrites = (op for op in history.select("put") if op.parent is None or has_siblings)
+    first = next((op.end for op in overwrites if op.type == "ok"), NEVER)
+    faults = [op for op in faults if first < op.end]
+    rests = (
+        rest for own in history.by_key("get", "put", "cas", "delete").values() for rest in _list_rests(own)
+    )
+    if not faults or any(written < fault.end < read for written, read in rests for fault in faults):
+        return ""
+    return (
+        f"around the faults of the family {family_of(faults[0])}, clients overwrote or deleted the keys before they "
+        "read them, which hides lost writes: use more --keys or more faults"
+    )
+
+
+def _tests_durability(history: History, fault: Operation) -> bool:
+    """Whether a fault has dropped unsynced data, or has ended all nodes that clients use."""
+    header, harm = history.header, timeline_of(history).harm_of(fault)
+    if Harm.UNSYNCED_LOST in harm and evidence(fault).get("fired"):
+        return True
+    if header.simulated and header.has_quorums:
+        return False  # checkers inspect the replicas of this store, so they do not depend on reads
+    return Harm.DOWN in harm and {*header.serving} <= seen_after(fault).keys()
+
+
+def _list_rests(operations: list[Operation]) -> Iterator[tuple[int, int]]:
+    """Yields the end of a write of one key, and the start of a read that has found its value, or that had to find it."""
+    changes = [op for op in operations if op.f != "get" and op.possible]
+    written = {
+        repr(get_written_value(op)): op.complete.index for op in changes if op.f != "delete" and op.complete
+    }
+    is_left_alone = (
+        bool(changes) and changes[-1].f == "put" and all(op.end < changes[-1].index for op in changes[:-1])
+    )
+    for read in (op for op in operations if op.type == "ok" and op.f in ("get", "cas")):
+        if is_left_alone:
+            yield changes[-1].end, read.index
+        for value in as_list(read.value) if read.f == "get" else as_list(read.invoke.value)[:1]:
+            yield written.get(repr(value), NEVER), read.index

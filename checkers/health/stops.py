@@ -1,0 +1,79 @@
+"""Judges each orderly stop. A declared time to stop is a limit, apart from the time in which other faults hold the node."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from sunder.checkers.health.episodes import Span, timeline_of
+from sunder.checkers.health.excuses import Excuses
+from sunder.checkers.health.steps import INJECTION, describe_failpoint, seen_after, seen_before
+from sunder.checkers.health.symptoms import Kind, Symptom
+from sunder.checkers.verdict import Anomaly, Undecidable, anomaly
+from sunder.history.history import History, Operation
+from sunder.nemeses.process import Stop
+
+KILLED_LATE = "killed after its grace period"
+"""The end of a node's entry in the evidence of a stop, if the node did not exit by itself."""
+
+OVERDUE = "overdue"
+"""The entry in the evidence of a stop that has an `Overdue` for each node that has outlasted a declared limit."""
+
+
+class Overdue(msgspec.Struct, frozen=True):
+    limit_ns: int
+    asked_ns: int
+    """When the node had got its signal, and the stop no longer held any of its threads."""
+    killed_ns: int
+
+
+class Request(NamedTuple):
+    """sunder has asked one running node to stop."""
+
+    step: Operation
+    node: str
+    was_killed: bool
+
+
+def list_requests(history: History) -> Iterator[Request]:
+    for each in timeline_of(history).injected:
+        step, node, seen = each.cause, str(each.subject), seen_after(each.cause)
+        if Stop.family in each.similar_families and seen_before(step).get(node, "dead") != "dead":
+            yield Request(step, node, KILLED_LATE in str(seen.get(INJECTION, seen.get(node))))
+
+
+def find_hung_stops(history: History, excuses: Excuses) -> Iterator[Anomaly]:
+    """Yields one anomaly for each node that has outlasted its limit. Raises Undecidable if the evidence is malformed."""
+    requests = [*list_requests(history)]
+    for node in history.header.nodes:
+        own = [each for each in requests if each.node == node]
+        hung = [(each.step, late) for each in own if (late := _find_unexcused(each, excuses))]
+        for step, late in hung[:1]:
+            message = (
+                f"Hung stop: {node} still ran {late.limit_ns / 1e9:g} s after it was asked to stop at "
+                f"{late.asked_ns / 1e9:.1f} s{describe_failpoint(step)}, so sunder killed it ({len(hung)} of its {len(own)} stops). "
+                "If it may need longer, raise its declared time to stop"
+            )
+            if all(each.was_killed for each in requests):
+                message += ". No stop has worked, so also check that the signal reaches the server"
+            yield anomaly(
+                "hung-stop", None, message, [(step, f"{node} did not exit")], obligation=f"node:{node}"
+            )
+
+
+def describe_kills(history: History) -> str:
+    """Says how many stops needed a kill. Returns "" if none did."""
+    outcomes = [each.was_killed for each in list_requests(history)]
+    return f"{sum(outcomes)} of {len(outcomes)} orderly stops needed a kill" if any(outcomes) else ""
+
+
+def _find_unexcused(request: Request, excuses: Excuses) -> Overdue | None:
+    step, node, _ = request
+    try:
+        late = msgspec.convert(seen_after(step).get(OVERDUE, {}), dict[str, Overdue]).get(node)
+    except msgspec.ValidationError as problem:
+        raise Undecidable(f"the stop (event {step.index}) is malformed: {problem}") from None
+    if late is None:
+        return None
+    symptom = Symptom((Kind.SLOW_STOP,), Span(late.asked_ns, late.killed_ns), node, test=step)
+    return None if excuses.find_unexplained_ns(symptom) < late.limit_ns and excuses.excuse(symptom) else late

@@ -1,0 +1,121 @@
+"""Sentinels: keys that are written once, shortly before a crash, and never changed again. The final reads ask for them.
+
+Without them, clients could overwrite all that a restart has lost before anybody reads it. A sentinel is an ordinary write
+of the workload under a new key. So the workload's checkers judge it, and it is replayed and shrunk like any other.
+"""
+
+from msgspec.structs import replace
+
+from sunder.harness.core.keys import can_retire
+from sunder.harness.core.rounds.reads import ask_for
+from sunder.harness.core.session import Session
+from sunder.harness.core.spec.parts import Replication
+from sunder.history.generator import SECOND, Ask, Context, Generator, Step
+from sunder.nemeses.fault import Action
+from sunder.nemeses.harm import Harm
+from sunder.nemeses.target import nodes_in
+from sunder.workloads.keys import find_written_key
+
+FIRST = 800_000_001
+"""Sentinels are numbered from here. Their names look like those of canaries, which have proved that such keys work."""
+
+ACKNOWLEDGED, ATTEMPTS_MAX = 2, 8
+"""Before each crash, clients write sentinels until so many are acknowledged, or so many were tried."""
+
+LEAD_OPERATIONS = 20
+"""They begin about this many operations before the crash is due."""
+
+
+def add_sentinels(session: Session, operations: Generator) -> Generator:
+    """Returns the operations with sentinels among them, if this run needs any."""
+    header = session.header
+    if session.has_windows or (header.simulated and header.has_quorums):
+        return operations  # audits read the retired keys of a long run, and the simulator shows the replicas themselves
+    has_crashes = any(
+        Harm.DOWN in session.nemesis.find_harm(step.fault) for step in session.nemesis.plan.steps
+    )
+    return _Sentinels(session, operations) if has_crashes else operations
+
+
+class _Sentinels:
+    """A generator that moves a few writes of another one to new keys."""
+
+    def __init__(self, session: Session, operations: Generator) -> None:
+        self._session, self._operations = session, operations
+        self._parts = {
+            f: part for part in session.parts() if _overwrites(part) for f in part.workload.operations
+        }
+        """The session of each operation's workload."""
+        self._keys = {
+            key for part in self._parts.values() for key in part.workload.keys(session.test.workload_options)
+        }
+        self._count = 0
+        self._crash: int | None = None
+        """The position in the plan of the crash that gets sentinels now. The first ones serve for any crash."""
+        self._tried, self._acknowledged = set[str](), set[str]()
+        self._has_new_keys = _has_new_keys(session)
+
+    def op(self, ctx: Context) -> Step | None:
+        if (step := self._operations.op(ctx)) is None:
+            return None
+        ask, self._operations = step
+        if isinstance(ask, Ask) and ask.f in self._parts and ask.key in self._keys:
+            ask = self._move(ask) if self._has_new_keys else self._read_first(ask)
+        return ask, self
+
+    def _move(self, ask: Ask) -> Ask:
+        if (crash := self._find_crash()) not in (None, self._crash):
+            self._crash, self._tried, self._acknowledged = crash, set[str](), set[str]()
+        self._acknowledged |= self._tried.intersection(
+            op.key for op in self._session.recorder.latest_served.values()
+        )
+        has_enough = len(self._acknowledged) >= ACKNOWLEDGED or len(self._tried) >= ATTEMPTS_MAX
+        if (
+            has_enough
+            or crash != self._crash
+            or not find_written_key(ask, self._parts[ask.f].workload.final_f)
+        ):
+            return ask
+        self._tried.add(key := f"k{FIRST + self._count}")
+        self._count += 1
+        return replace(ask, key=key)
+
+    def _find_crash(self) -> int | None:
+        """Returns the position of a step that is about to put data at risk. One at a failpoint has begun, and waits."""
+        nemesis, lead_ns = self._session.nemesis, LEAD_OPERATIONS * SECOND / self._session.test.rate
+        plan = nemesis.plan
+        for position in (*(each.position for each in nemesis.lanes.open.values()), plan.position):
+            for step in plan.steps[position : position + 1]:
+                if step.time <= plan.now_ns + lead_ns and self._is_risky(step.fault):
+                    return position
+        return None
+
+    def _is_risky(self, fault: Action) -> bool:
+        """Whether a fault ends so many nodes that the others need not have their data."""
+        nemesis = self._session.nemesis
+        gone = {*nodes_in(fault), *nemesis.effects.list_away()}
+        return Harm.DOWN in nemesis.find_harm(fault) and 2 * len(gone) >= len(self._session.world.nodes)
+
+    def _read_first(self, ask: Ask) -> Ask:
+        """Without new keys, the old ones rest: once all nodes were dead, clients only read until a read has succeeded."""
+        part = self._parts[ask.f]
+        read = part.recorder.latest_served.get(part.workload.final_f)
+        if part.nemesis.effects.all_dead_ns <= (read.time if read else 0):
+            return ask
+        return replace(ask_for(part, ask.key), thread=ask.thread)
+
+
+def _overwrites(part: Session) -> bool:
+    """Whether a write of this workload can hide the loss of an earlier one."""
+    workload = part.workload
+    return can_retire(workload) and (
+        "put" in workload.operations or bool(part.header.guarantees.get("siblings"))
+    )
+
+
+def _has_new_keys(session: Session) -> bool:
+    """Whether the client is known to work with keys of sunder's choice."""
+    cluster = session.cluster
+    if session.test.world.simulated or not Replication.of(session.database).read_every_node:
+        return True
+    return bool(cluster.controls.passed.get("clients")) and not session.keys.are_fixed
