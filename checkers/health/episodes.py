@@ -112,6 +112,7 @@ class FaultTimeline:
         self.settles = [op for op in self.steps if op.f == SETTLE]
         self.faults = [*filter(is_fault, self.steps)]
         self._subjects = {op.index: list_subjects(op) for op in self.steps}
+        """None stands for all nodes."""
         self._episodes = {op.index: [*self._follow(op)] for op in self.faults}
         self.injected = [each for own in self._episodes.values() for each in own]
         """The episodes of all faults, in order."""
@@ -175,7 +176,8 @@ class FaultTimeline:
         harm, heal, settle = self._find_harm(fault), _choose_heal(fault), self.find_settle(fault)
         similar = list_similar_families(FAULTS.get(fault.f, Custom), family_of(fault), harm)
         effect = find_injection(self.history, fault) if _has_succeeded(fault) else None
-        for subject in self._subjects[fault.index] or self.history.header.nodes or [""]:
+        named = self._subjects[fault.index]
+        for subject in (self.history.header.nodes or [""]) if named is None else named:
             endings, ended_by = self._find_endings(fault, heal, subject) if heal else ((), None)
             end_ns = self._find_healed_ns(ended_by, subject) if ended_by else NEVER
             began_ns = endings[0].invoke.time if endings else NEVER
@@ -238,9 +240,8 @@ class FaultTimeline:
         if heal is EndCustom and family_of(step) != family_of(fault):
             return False
         named = self._subjects[step.index]
-        return (
-            not named or subject in named or family_of(fault) == BACKUP
-        )  # any node restores the whole cluster
+        is_restore = family_of(fault) == BACKUP  # any node restores the whole cluster
+        return named is None or subject in named or is_restore
 
     def _replaces(self, step: Operation, heal: type[Heal], subject: Subject) -> bool:
         """Whether a step is a fault that ends the earlier ones with this heal, as a new partition does."""
@@ -249,7 +250,7 @@ class FaultTimeline:
         if heal is SettleRing:
             return _finds_ring_settled(step)
         if heal in (ResetClocks, ResumeClients):
-            return subject in self._subjects[step.index]
+            return subject in (self._subjects[step.index] or ())
         return heal in REPLACED
 
     def _find_healed_ns(self, heal: Operation, node: Subject) -> int:

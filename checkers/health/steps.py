@@ -53,8 +53,8 @@ def seen_after(step: Operation) -> dict[str, Any]:
     return as_mapping(evidence(step).get("after"))
 
 
-def list_subjects(step: Operation) -> list[Subject]:
-    """Returns the nodes or the clients that a step names, including the ends of links."""
+def list_subjects(step: Operation) -> list[Subject] | None:
+    """Returns the nodes or the clients that a step names, including the ends of links. None if it concerns all."""
     named: list[Any] = []
     for name, value in description(step).items():
         if name in ("nodes", "clients"):
@@ -65,6 +65,8 @@ def list_subjects(step: Operation) -> list[Subject]:
             named += as_mapping(value)
         elif name in ("node", "dead"):
             named.append(value)
+    if not named and "nodes" not in description(step):
+        return None
     return [*dict.fromkeys(each for each in named if isinstance(each, Subject))]
 
 

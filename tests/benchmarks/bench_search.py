@@ -5,7 +5,7 @@
 The bugs are the patches in raft/, and the bugs of real releases in published/. `none` is the Raft store without a bug, which
 must never be red. A campaign runs on one core, until its first red job with the bug's signs. That core must be quiet, because all
 of its work counts. With `--aimed`, each bug's written schedule runs instead, which proves that the bug can be found.
-Those in raft/later and raft/events have none.
+Those in raft/later, raft/events and raft/health have none.
 
 FOLDER gets the builds and the runs. The releases in FOLDER/releases are reused. It needs lockstep, Go, and Maven for ZooKeeper.
 """

@@ -152,7 +152,7 @@ def test_a_node_may_give_up_in_any_way_right_after_a_file_error(
         assert verdict.valid is (Valid.VALID if is_expected else Valid.INVALID)
 
 
-@pytest.mark.parametrize("kind", ["assertion", "declared", "thread"])
+@pytest.mark.parametrize("kind", ["assertion", "crash", "thread"])
 @pytest.mark.parametrize(
     ("text", "is_expected"),
     [("AssertionError: commit <= last", False), ("AssertionError: sync: Input/output error", True)],

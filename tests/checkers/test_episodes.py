@@ -1,0 +1,327 @@
+"""The timeline and the table of excuses: their laws, over all faults and symptoms, and the end of each kind of excuse."""
+
+from collections.abc import Iterator
+from itertools import combinations, product
+from typing import Any, get_args
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from sunder.checkers.health.episodes import Span, timeline_of
+from sunder.checkers.health.excuses import TABLE, Excuses
+from sunder.checkers.health.symptoms import Kind, Symptom
+from sunder.checkers.running import check_all
+from sunder.harness.judging.health_sample import HealthSample
+from sunder.history.history import NEVER, History
+from sunder.history.op import Header, Op
+from sunder.nemeses.fault import FAULTS, INSTANT, Custom, Disruption, tag_of
+from sunder.nemeses.harm import DECLARABLE, Harm
+
+S, NODES = 10**9, ("n1", "n2", "n3")
+BUILT_IN = [tag_of(each) for each in get_args(Disruption) if each is not Custom]
+
+
+def ns(seconds: float) -> int:
+    return round(seconds * S)
+
+
+def step(
+    at: float, f: str, *nodes: str, takes: float = 0, seen: Any = None, meta: Any = None, **about: Any
+) -> list[Op]:
+    """Returns a step of the nemesis. `seen` is added to its evidence."""
+    family = about.pop("family", None) or FAULTS[f].family
+    meta = {"family": family, "heal": not issubclass(FAULTS[f], Disruption), **(meta or {})}
+    asked = Op(
+        "nemesis",
+        "invoke",
+        f,
+        f"{f} {at}",
+        {**about, "nodes": [*nodes]} if nodes else about,
+        meta=meta,
+        time=ns(at),
+    )
+    return [asked, replace(asked, type="ok", value={"verified": True, **(seen or {})}, time=ns(at + takes))]
+
+
+def start(at: float, *nodes: str, takes: float = 0) -> list[Op]:
+    return step(at, "restart", *nodes, takes=takes, seen={"before": dict.fromkeys(nodes, "dead")})
+
+
+def call(
+    at: float, f: str = "put", error: str = "", client: int = 0, takes: float = 0, **more: Any
+) -> list[Op]:
+    asked = Op(client, "invoke", f, time=ns(at), **{"key": "k", "node": NODES[client % 3], **more})
+    return [asked, replace(asked, type="fail" if error else "ok", error=error or None, time=ns(at + takes))]
+
+
+def probe(at: float, f: str, value: Any) -> list[Op]:
+    return [Op("probe", each, f, value=value, time=ns(at)) for each in ("invoke", "ok")]
+
+
+def tell(*steps: list[Op], **header: Any) -> History:
+    events = sorted((event for each in steps for event in each), key=lambda event: event.time)
+    usual = {"nodes": NODES, "keeps_books": True, "config": {"concurrency": 3}}
+    return History(Header(**usual | header), events)
+
+
+def inject(
+    f: str, at: float, seconds: float = 2, number: int = 0, nodes: tuple[str, ...] = NODES
+) -> list[Op]:
+    """Returns a fault on the node or the client with this number, and its heal."""
+    kind, node = FAULTS[f], nodes[number]
+    is_on_client = "clients" in kind.__struct_fields__
+    fault = step(at, f, clients=[number]) if is_on_client else step(at, f, node)
+    named = [node] if "nodes" in kind.heal.__struct_fields__ else []
+    seen = {"before": {node: "dead"}}
+    return fault if kind in INSTANT else fault + step(at + seconds, tag_of(kind.heal), *named, seen=seen)
+
+
+def list_rows(history: History, at: float, node: str = "n1", client: int = 0) -> set[str]:
+    """Returns the rows that excuse any symptom at this time."""
+    symptom = Symptom(tuple(Kind), Span(ns(at), ns(at)), node, client)
+    return {each.excuse.name for each in Excuses(history).list_covers(symptom)}
+
+
+def list_ends(*steps: list[Op]) -> list[float | None]:
+    """Returns when the first fault has ended on each of its nodes."""
+    timeline = timeline_of(tell(*steps))
+    ends = (each.possible.end_ns for each in timeline.episodes_of(timeline.faults[0]))
+    return [None if each == NEVER else each / S for each in ends]
+
+
+# The timeline
+
+
+def test_a_fault_is_certain_inside_the_time_in_which_it_is_possible_on_each_node() -> None:
+    kill = step(1, "kill", "n1", "n2", takes=0.5, seen={"injected_ns": ns(1.25)})
+    timeline = timeline_of(tell(kill, start(2, "n1", takes=1), start(5, "n2", takes=1)))
+    assert [(each.subject, each.certain, each.possible) for each in timeline.episodes] == [
+        ("n1", (ns(1.25), 2 * S), (S, 3 * S)),
+        ("n2", (ns(1.25), 5 * S), (S, 6 * S)),
+    ]
+    assert timeline.find_heal(timeline.faults[0]) is timeline.steps[-1]
+
+
+def test_spans_overlap_if_they_share_a_moment() -> None:
+    spans = [Span(*each) for each in combinations(range(4), 2)]
+    for one, other in product(spans, spans):
+        assert one.overlaps(other) == any(
+            one[0] <= t <= one[1] and other[0] <= t <= other[1] for t in range(4)
+        )
+
+
+FAILED = {"verified": False}
+CUT = step(1, "partition", blocked=[["n1", "n2"]])
+OWN, BACKUP = step(1, "custom", "n1", "n2", family="own"), step(1, "custom", "n1", family="backup")
+ONLY_N1 = FAILED | {"after": {"unhealed": ["n2"]}}
+
+ENDS = {
+    "a partition replaces another": ([2, 2], CUT, step(2, "partition", blocked=[["n3", "n2"]])),
+    "a replacement has not completed": ([None, None], CUT, step(2, "partition", blocked=[["n3", "n2"]])[:1]),
+    "a heal counts from its effect": ([3, 3], CUT, step(2, "heal-partition", takes=2, seen={"injected_ns": 3 * S})),
+    "a failed heal outlasts its round": ([None, None], CUT, step(2, "heal-partition", seen=FAILED), step(3, "settle")),
+    "a round that fails ends nothing": ([None], step(1, "kill", "n1"), step(3, "settle", seen=FAILED)),
+    "a reset ends no impairment": ([None], step(1, "impair", "n1"), step(2, "reset-connections", "n1")),
+    "a skew replaces that of its node": ([2, None], step(1, "skew", offsets_ns={"n1": 1, "n2": 1}), step(2, "drift", rates_ppm={"n1": 1})),
+    "pauses of clients add up": ([None], step(1, "pause-clients", clients=[0]), step(2, "pause-clients", clients=[1])),
+    "a kill ends no kill": ([None], step(1, "kill", "n1"), step(2, "kill", "n1")),
+    "a mended disk starts its node": ([2], step(1, "kill", "n1"), step(2, "mend-disk", "n1", seen={"before": {"n1": "dead"}})),
+    "a restart mends no disk": ([None], step(1, "fill-disk", "n1"), start(2, "n1")),
+    "a disk stays full": ([None], step(1, "fill-disk", "n1"), step(2, "mend-disk", "n1", seen={"after": {"problem": "full"}})),
+    "a hold outlasts its step": ([4], step(1, "hold-at-failpoint", "n1", lasting=True, hold_ns=3 * S)),
+    "a user's heal works on one node": ([2, None], OWN, step(2, "end-custom", "n1", "n2", family="own", seen=ONLY_N1)),
+    "any node restores a backup": ([2], BACKUP, step(2, "end-custom", "n2", family="backup")),
+    "a restore fails for all nodes": ([None], BACKUP, step(2, "end-custom", "n2", family="backup", seen=ONLY_N1)),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("name", ENDS)
+def test_a_fault_ends_with_its_proved_heal(name: str) -> None:
+    ends, *steps = ENDS[name]
+    assert list_ends(*steps) == ends
+
+
+@pytest.mark.parametrize(
+    ("fault", "harm"),
+    [
+        (step(1, "error-at-failpoint", "n1"), Harm.FILE_ERROR | Harm.DOWN),
+        (step(1, "error-at-failpoint", "n1", kills=False), Harm.FILE_ERROR),
+        (step(1, "error-at-failpoint", "n1", seen=FAILED), Harm.SLOW),
+        (step(1, "error-at-failpoint", "n1", seen=FAILED, starting=True), Harm.DOWN),
+        (step(1, "kill-at-failpoint", "n1", seen=FAILED | {"after": {"reached": "f"}}), Harm.DOWN),
+        (step(1, "rot", "n1", stopped=True), Harm.DAMAGED | Harm.DOWN),
+        (step(1, "rot", "n1"), Harm.DAMAGED),
+        (OWN, Harm.UNDECLARED),
+    ],
+)
+def test_the_harm_of_a_fault_follows_from_what_it_has_done(fault: list[Op], harm: Harm) -> None:
+    assert timeline_of(tell(fault)).episodes[0].harm == harm
+
+
+# Laws of the table
+
+
+def test_each_symptom_has_a_row_and_each_fault_a_harm() -> None:
+    assert {kind for row in TABLE for kind in row.symptoms} == {*Kind} - {Kind.ALARM}
+    assert all(FAULTS[f].harm for f in BUILT_IN)
+
+
+@pytest.mark.parametrize("f", BUILT_IN)
+def test_a_fault_at_another_time_excuses_nothing(f: str) -> None:
+    history = tell(inject(f, 10), inject("wipe", 20))
+    assert list_rows(history, 10) and not list_rows(history, 9.999) and not list_rows(history, 82.001)
+
+
+@pytest.mark.parametrize("f", BUILT_IN)
+def test_a_fault_on_another_node_or_client_excuses_only_what_reaches_all(f: str) -> None:
+    history, far = tell(inject(f, 10)), {row.name for row in TABLE if row.reach == "any"}
+    assert list_rows(history, 10, "n2", 1) == list_rows(history, 10) & far
+
+
+@pytest.mark.parametrize(
+    "f", [f for f in BUILT_IN if {*FAULTS[f].harm.words} <= {*DECLARABLE} and FAULTS[f] not in INSTANT]
+)
+def test_a_fault_of_the_user_excuses_what_a_built_in_one_with_its_harm_does(f: str) -> None:
+    built_in, harm = tell(inject(f, 10)), FAULTS[f].find_harm({})
+    own = tell(
+        step(10, "custom", "n1", family="own", meta={"harm": harm.words}),
+        step(12, "end-custom", "n1", family="own"),
+        start(12, "n1"),
+    )
+    of_commands = {"signalled", "told-to-exit"} if Harm.DOWN in harm else set()
+    for at in (10, 13, 30, 100):
+        assert list_rows(own, at) == list_rows(built_in, at) | (of_commands if at < 17 else set())
+
+
+@pytest.mark.parametrize(("harm", "is_expected"), [("disk-full", True), ("slow", False)])
+def test_a_declared_exit_applies_to_a_fault_of_the_user_with_the_same_harm(
+    harm: str, is_expected: bool
+) -> None:
+    guarantees = {"crashes": {"expected": [{"fault": "disk-full", "log": "no room"}]}}
+    history = tell(step(1, "custom", "n1", family="own", meta={"harm": [harm]}), guarantees=guarantees)
+    symptom = Symptom((Kind.ALARM,), Span(S, S), "n1", lines=[("No room", S)])
+    assert bool(Excuses(history).excuse(symptom)) == is_expected
+
+
+FILE_ERROR = step(9, "error-at-failpoint", "n1", takes=1, kills=False) + step(12, "restart", "n1")
+
+
+@pytest.mark.parametrize(
+    ("row", "last", "steps"),
+    [
+        ("election", 22, inject("kill", 10)),
+        ("election", 14, inject("kill", 10) + step(13, "settle", takes=1)),
+        ("active-fault", 12, step(10, "kill", "n1") + start(12, "n1", takes=5)),
+        ("held-node", 17, step(10, "kill", "n1") + start(12, "n1", takes=5)),
+        ("reaction", 72, inject("kill", 10)),
+        ("waiting-client", 14, inject("cut-off-clients", 10)),
+        ("hidden-damage", 50, inject("wipe", 1) + inject("rot", 10) + inject("wipe", 30, number=1) + inject("wipe", 50)),
+        ("signalled", 6, OWN),
+        ("gives-up-with-the-error", 40, FILE_ERROR + start(30, "n2") + start(40, "n1")),
+        ("shuts-down", 22, FILE_ERROR),
+        ("gives-up-at-once", 11, FILE_ERROR + call(10.1, "get") + call(10.2, client=1) + call(10.3, error="closed")),
+        ("gives-up-at-once", 11, FILE_ERROR + call(9.5, error="EIO") + call(9.9, takes=0.2)),
+        ("gives-up-at-once", 10.3, FILE_ERROR + call(10.1, takes=0.2)),
+        ("gives-up-at-once", 10.1, FILE_ERROR + call(9.9, error="EIO", takes=0.2)),
+    ],
+)  # fmt: skip
+def test_each_excuse_ends_where_the_table_says(row: str, last: float, steps: list[Op]) -> None:
+    assert row in list_rows(tell(steps), last) - list_rows(tell(steps), last + 1e-6)
+
+
+def test_the_unexplained_time_is_what_no_fault_covers() -> None:
+    spans = [*combinations(range(6), 2)]
+    for (a, b), (c, d) in product(spans, spans):
+        excuses = Excuses(tell(inject("pause", a, b - a), inject("slow-fsync", c, d - c)))
+        left = {1, 2, 3} - {*range(a, b), *range(c, d)}
+        assert excuses.find_unexplained_ns(Symptom((Kind.SLOW_STOP,), Span(S, 4 * S), "n1")) == len(left) * S
+
+
+# Laws of the verdict
+
+TIMES, NUMBERS = st.integers(1, 30), st.integers(0, 2)
+RUNS = st.fixed_dictionaries(
+    {
+        # Faults with the same heal could end each other.
+        "faults": st.lists(
+            st.tuples(st.sampled_from(BUILT_IN), TIMES, st.integers(1, 9), NUMBERS),
+            min_size=1,
+            max_size=3,
+            unique_by=lambda each: FAULTS[each[0]].heal,
+        ),
+        "errors": st.lists(
+            st.tuples(TIMES, st.sampled_from(["timeout", "connection refused", "corrupt", "odd"]), NUMBERS),
+            max_size=2,
+        ),
+        "exits": st.lists(
+            st.tuples(TIMES, st.sampled_from(["panic: odd", "panic: EIO", "panic: no room"]), NUMBERS),
+            max_size=1,
+        ),
+    }
+)
+
+
+def record(faults: Any, errors: Any, exits: Any, nodes: tuple[str, ...] = NODES, shift: int = 0) -> History:
+    def list_steps() -> Iterator[list[Op]]:
+        yield probe(shift, "formation", {"writer": nodes[0], "saw": nodes})
+        yield from (inject(f, shift + at, seconds, number, nodes) for f, at, seconds, number in faults)
+        for at, error, number in errors:
+            yield call(shift + at + 0.1, "get", client=number, node=nodes[number])
+            yield call(shift + at + 0.2, "get", error, number, node=nodes[number])
+        ended = [(ns(shift + at + 0.5), text, nodes[number]) for at, text, number in exits]
+        how = [{"node": node, "how": "exit status 2", "running_ns": at, "at_ns": at} for at, _, node in ended]
+        said = {
+            node: [{"line": 1, "kind": "crash", "text": text, "between_ns": [at, at]}]
+            for at, text, node in ended
+        }
+        yield from (probe(at / S + 0.1, "cluster-state", {}) for at, _, _ in ended)
+        yield probe(shift + 50, "processes", {"exits": how})
+        yield probe(shift + 50, "logs", {node: said.get(node, []) for node in nodes})
+
+    return tell(
+        *list_steps(),
+        nodes=nodes,
+        guarantees={"crashes": {"expected": [{"fault": "disk-full", "log": "no room"}]}},
+    )
+
+
+def list_unmet(history: History) -> set[str]:
+    availability, *others = check_all(history, ["availability", "crashes", "logs"], witnesses=False)
+    [errors] = (each for each in availability.proofs if each.obligation == "errors")
+    return {each.checker for each in others if each.valid != "valid"} | (
+        set() if errors.is_met else {"errors"}
+    )
+
+
+@given(RUNS)
+def test_renaming_the_nodes_or_shifting_all_times_changes_no_verdict(run: Any) -> None:
+    assert list_unmet(record(**run)) == list_unmet(record(**run, nodes=("z", "n1", "kill"), shift=1000))
+
+
+@given(RUNS)
+def test_removing_a_fault_never_makes_a_broken_obligation_met(run: Any) -> None:
+    history, (f, at, _, _) = record(**run), run["faults"][0]
+    # A restart or an empty disk also ends excuses, so the heal stays, and so does a wipe.
+    kept = [event for event in history.events if event.key != f"{f} {at}" or f == "wipe"]
+    assert list_unmet(history) <= list_unmet(history.with_events(kept))
+
+
+@settings(max_examples=15)
+@given(RUNS)
+def test_the_sample_of_a_run_in_windows_has_the_verdict_of_the_whole_run(run: Any) -> None:
+    calm = (call(at / 64 + 0.001, "get", client=at % 3) for at in range(2_500))
+    short = record(**run)
+    history, sample = (
+        tell([*short.events], *calm, guarantees=short.header.guarantees),
+        HealthSample(short.header),
+    )
+    ends = {op.complete.index: op for op in history.client}
+    for event in history.events:
+        if not isinstance(event.process, int):
+            sample.add_harness_event(event)
+        elif event.index in ends:
+            sample.add_operations([ends[event.index]])
+    assert len(sample.excerpt().client) < len(history.client)
+    assert list_unmet(sample.excerpt()) == list_unmet(history)
