@@ -269,21 +269,21 @@ class Files:
             return None
         if mode not in ALLOCATION_MODES:
             raise Missing(f"the mode {mode} of fallocate", errno.EOPNOTSUPP)
-        grows = not mode & KEEP_SIZE and offset + size > os.fstat(descriptor.fd).st_size
-        if grows and self._resize(thread, descriptor.key, offset + size) is None:
-            os.ftruncate(descriptor.fd, offset + size)
-        if mode & ~KEEP_SIZE:
-            self._zero(thread, descriptor, offset, size)
-        return 0
-
-    def _zero(self, thread: Thread, descriptor: Descriptor, offset: int, size: int) -> None:
-        self._metadata.touch(thread.node, descriptor.key)
+        grown = 0 if mode & KEEP_SIZE else max(0, offset + size - os.fstat(descriptor.fd).st_size)
+        if grown or mode & ~KEEP_SIZE:
+            self._metadata.touch(thread.node, descriptor.key)
         disk, file = self._regular.find_journal(descriptor.key)
         if disk and isinstance(file, File):
+            if grown:
+                disk.faults.take_room(grown, whole=True)
             with disk.changing(file):
-                file.zero(offset, size)
-        else:
+                file.allocate(mode, offset, size)
+            return 0
+        if grown:
+            os.ftruncate(descriptor.fd, offset + size)
+        if mode & ~KEEP_SIZE:
             punch_hole(descriptor.fd, offset, size)
+        return 0
 
     def _resize(self, thread: Thread, key: Key, size: int) -> int | None:
         self._metadata.touch(thread.node, key)

@@ -21,7 +21,7 @@ class Rules(NamedTuple):
     """What a file system does beyond POSIX."""
 
     syncs_on_replace: bool = False
-    """A file's content becomes durable when a rename lets it replace another file."""
+    """If a file replaces another one, its new content becomes durable with the rename, or a moment later."""
     syncs_earlier_names: bool = False
     """A sync that commits the journal makes all earlier names durable, in any folder."""
     syncs_own_name: bool = False

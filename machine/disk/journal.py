@@ -13,6 +13,7 @@ from collections.abc import Container, Iterator
 from itertools import takewhile
 
 from sunder.machine.disk.file_systems import RENAMED_CONTENT
+from sunder.machine.disk.transactions import Transaction, Transactions
 
 SECTOR_BYTES = 512
 PAGE_BYTES = 4096
@@ -22,6 +23,9 @@ READ_BYTES = 4096
 JOURNAL_BYTES_MAX = 64 << 20
 """The maximum size of a file's journal. If it would grow further, its writes become durable, as if the kernel had
 written them to disk."""
+
+WRONG_SIZE_ODDS = 8
+"""Of this many growing files that lose scattered writes, one also gets a size that does not match its data."""
 
 BLOCK = 1 << 16
 """The number of bytes that `list_blocks` reads at a time."""
@@ -54,6 +58,15 @@ class Lost:
         self.beyond_ext4: set[str] = set()
         """The kinds of these losses that ext4 would have prevented."""
 
+    def count(self, *, is_torn: bool, is_renamed: bool) -> None:
+        """Counts one damaged write. `is_renamed` means that ext4 protects it, because its file has replaced another."""
+        if is_torn:
+            self.torn += 1
+        else:
+            self.writes += 1
+        if is_renamed:
+            self.beyond_ext4.add(RENAMED_CONTENT)
+
 
 class Write:
     """One write to a file: `new` replaces `old` at `offset`.
@@ -61,17 +74,38 @@ class Write:
     If `new` is None, the file is truncated at `offset`. `size` is the size of the file before the change.
     """
 
-    __slots__ = ("lost", "new", "offset", "old", "size", "synced_pages")
+    __slots__ = (
+        "has_freed_blocks",
+        "lost",
+        "new",
+        "new_pages",
+        "offset",
+        "old",
+        "size",
+        "synced_pages",
+        "transaction",
+    )
 
-    def __init__(self, offset: int, new: bytes | None, old: bytes, size: int) -> None:
+    def __init__(
+        self, offset: int, new: bytes | None, old: bytes, size: int, new_pages: tuple[int, ...] = ()
+    ) -> None:
         self.offset = offset
         self.new = new
         self.old = old
         self.size = size
+        self.new_pages = new_pages
+        """The pages that had no block before."""
+        self.transaction: Transaction | None = None
+        self.has_freed_blocks = False
+        """Whether a sync of later pages has made this truncation durable, except within its own page."""
         self.lost = False
         """Whether a failed fsync dropped this write. Reads still return such a write, but it never becomes durable."""
         self.synced_pages: tuple[int, ...] = ()
         """The pages that a sync of a range has made durable."""
+
+    @property
+    def end(self) -> int:
+        return self.offset + len(self.new or b"")
 
     @property
     def pages(self) -> range:
@@ -86,16 +120,18 @@ class Write:
         return range(self.offset // SECTOR_BYTES, -(-(self.offset + len(self.new)) // SECTOR_BYTES))
 
     @property
-    def is_in_place(self) -> bool:
-        """Whether the write changes neither the size nor the blocks of the file. A page of zeros may be a hole."""
-        if not self.new or len(self.new) > len(self.old):
-            return False
-        starts = range(-(self.offset % PAGE_BYTES), len(self.old), PAGE_BYTES)
-        return any(self.new) and all(any(self.old[max(0, at) : at + PAGE_BYTES]) for at in starts)
-
-    @property
     def has_synced_pages_only(self) -> bool:
         return bool(self.synced_pages) and len(self.synced_pages) == len(self.pages)
+
+    def grows_file_within(self, pages: range) -> bool:
+        return len(self.new or b"") > len(self.old) and self.pages[-1] in pages
+
+    def sync_pages(self, pages: range) -> None:
+        if self.new is None and self.offset % PAGE_BYTES and self.pages.start < pages.start:
+            self.has_freed_blocks = True
+        else:
+            old = {*self.synced_pages}
+            self.synced_pages = tuple(n for n in self.pages if n in pages or n in old or not self.new)
 
 
 class Inode:
@@ -104,6 +140,8 @@ class Inode:
     def __init__(self, fd: int) -> None:
         self.fd = fd
         self.id = 0
+        self.is_logged = False
+        """Whether a sync has covered one of its names. btrfs then logs the later changes of its names too."""
 
     @property
     def path(self) -> str:
@@ -132,7 +170,12 @@ class File(Inode):
         self.aged = 0
         """The number of writes at the last call of `expire`."""
         self.renamed = 0
-        """The number of writes when the file last replaced another one."""
+        """The number of writes when the file last replaced another one, if ext4 protects them."""
+        self.transactions = Transactions()
+        self.created_in = Transaction()
+        self._is_preallocated = False
+        self._allocation_ends: set[int] = set()
+        """The ends of the ranges that `allocate` got since the journal was last empty."""
         self.journal_bytes = 0
         self.unreadable: set[int] = set()
         self._hole = range(0)
@@ -151,6 +194,26 @@ class File(Inode):
     def unsynced(self) -> int:
         return len(self.unsynced_writes)
 
+    @property
+    def awaits_blocks(self) -> bool:
+        """Whether ext4 has yet to allocate blocks for some writes. It delays this, unless the program preallocates."""
+        return not self._is_preallocated and any(self._needs_blocks(each) for each in self.unsynced_writes)
+
+    def find_transaction(self, pages: range | None) -> Transaction:
+        """Returns the last transaction that has changed the size, or the blocks of these pages. None means all pages."""
+        writes = self.unsynced_writes
+        pages = list_pages(0, self.size) if pages is None else pages
+        for write in reversed(writes):
+            resizes = self.size != writes[0].size and (not write.new or write.grows_file_within(pages))
+            if write.transaction and (resizes or self._needs_blocks(write, pages)):
+                return write.transaction
+        return self.created_in
+
+    def _needs_blocks(self, write: Write, pages: range | None = None) -> bool:
+        """Whether the write has filled a hole in these pages, or in any, and its data is still there and unsynced."""
+        unsynced = {*write.new_pages} - {*write.synced_pages}
+        return any(_has_block(self.fd, page) for page in unsynced if pages is None or page in pages)
+
     def count_allocated(self, offset: int) -> int:
         """Returns how many bytes can be written here without new space. A hole has none, although it makes the file longer."""
         return (self._hole.start if self._hole and offset < self._hole.stop else self.size) - offset
@@ -167,8 +230,10 @@ class File(Inode):
         old = b""
         if offset < self.size:
             old = os.pread(self.fd, min(len(new), self.size - offset), offset)
+        pages = list_pages(offset, len(new))
+        new_pages = tuple(n for n in pages if n * PAGE_BYTES >= self.size or not _has_block(self.fd, n))
         done = os.pwrite(self.fd, new, offset)
-        self._add(Write(offset, new[:done], old[:done], self.size))
+        self._add(Write(offset, new[:done], old[:done], self.size, new_pages))
         if offset > self.size:
             self._hole = range(self._hole.start if self._hole else self.size, offset)
         elif offset < self._hole.stop:
@@ -193,7 +258,17 @@ class File(Inode):
             self._add(Write(size, b"", b"", self.size))
         self.size, self._hole = size, range(0)
 
-    def zero(self, offset: int, size: int) -> None:
+    def allocate(self, mode: int, offset: int, size: int) -> None:
+        """Does what `fallocate` does, but leaves a hole. `mode` is one of `ALLOCATION_MODES`."""
+        self._is_preallocated |= not mode & PUNCH_HOLE
+        if mode & ~KEEP_SIZE:
+            self._zero(offset, size)
+        if not mode & KEEP_SIZE and offset + size > self.size:
+            self.truncate(offset + size)
+        if self.writes:
+            self._allocation_ends.add(offset + size)
+
+    def _zero(self, offset: int, size: int) -> None:
         """Turns a range into a hole, without changing the size of the file."""
         for at, block in list_blocks(self.fd, offset):
             if at >= offset + size:
@@ -210,8 +285,7 @@ class File(Inode):
         fresh = self.writes[self.synced - self.applied : max(0, upto - self.applied)]
         for write in fresh:
             if not write.has_synced_pages_only:
-                old = {*write.synced_pages}
-                write.synced_pages = tuple(n for n in write.pages if n in pages or n in old or not write.new)
+                write.sync_pages(pages)
         self.sync(self.synced + len([*takewhile(lambda write: write.has_synced_pages_only, fresh)]))
 
     def sync(self, upto: int) -> None:
@@ -247,44 +321,70 @@ class File(Inode):
         The kernel writes whole sectors. So a sector that misses a write or a truncation misses all later writes too.
         If `written_back` is False, all unsynced writes disappear.
         """
-        writes, first, synced = self.writes, self.applied, self.synced
+        writes, first, synced, size = self.writes, self.applied, self.synced, self.size
         mood = draws.below(8, "mood", name) if written_back else 0
         dropped, torn = lost.writes, lost.torn
-        stale, stale_from = set[int](), math.inf
+        stale, stale_from, grows_from = set[int](), math.inf, synced
         # A torn tail is the commonest damage, but chance alone would rarely tear a short write.
         cuts = [(n, at) for n, each in enumerate(writes, first) if n >= synced and (at := each.sectors[1:])]
         tail, inner = cuts[draws.below(len(cuts), "tail", name)] if cuts and mood >= 4 else (-1, range(0))
+        is_scattered = mood > 1 and not inner
         self._undo()
         for number, write in enumerate(writes, start=first):
             if write.lost:
                 lost.writes += 1
                 self._redo_sectors(write, ())
                 continue
-            if number < max(synced, tail) or write.has_synced_pages_only or mood == 1:
-                self._redo(write)
-                continue
-            is_written = mood != 0 and not inner and draws.below(3, "write", name, number) != 0
+            is_safe = number < max(synced, tail) or write.has_synced_pages_only or mood == 1
+            is_written = is_scattered and not is_safe and draws.below(3, "write", name, number) != 0
+            if write.new is None and (is_safe or is_written or write.has_freed_blocks):
+                grows_from = max(synced, number + 1)
             kept = {n for n in write.sectors if n < stale_from} - stale if is_written else set[int]()
             if kept and not draws.below(2, "torn", name, number):
                 kept = {n for n in kept if draws.below(2, "sector", name, number, n)}
             if number == tail:
                 kept = {*range(write.sectors.start, inner[draws.below(len(inner), "cut", name)])}
-            if is_written and len(kept) == len(write.sectors):
+            if is_safe or (is_written and len(kept) == len(write.sectors)):
                 self._redo(write)
                 continue
             self._redo_sectors(write, kept)
             stale |= {*write.sectors} - kept
             if write.new is None:
-                stale_from = min(stale_from, write.offset // SECTOR_BYTES)
-            if kept:
-                lost.torn += 1
-            else:
-                lost.writes += 1
-            if number < self.renamed:
-                lost.beyond_ext4.add(RENAMED_CONTENT)
+                clears = is_scattered and draws.below(2, "clear", name, number) == 1
+                stale_from = min(stale_from, self._lose_truncation(write, stale, clears_page=clears))
+            lost.count(is_torn=bool(kept), is_renamed=number < self.renamed)
         harm = {"drops": lost.writes - dropped, "tears": lost.torn - torn}
         if what := " and ".join(f"{verb} {count}" for verb, count in harm.items() if count):
             lost.files.append(f"{what} of the last {len(writes)} writes to {name}")
+        if is_scattered and synced < self.last:
+            sizes = _list_sizes(writes[grows_from - first :], size, self._allocation_ends) - {self.size}
+            self._lose_size(sorted(sizes), draws, name, lost, is_renamed=synced < self.renamed)
+
+    def _lose_size(self, sizes: list[int], draws: Draws, name: str, lost: Lost, *, is_renamed: bool) -> None:
+        """May leave a size that does not match the data that survived, so that the file ends early or with zeros."""
+        if sizes and draws.below(WRONG_SIZE_ODDS, "resized", name) == 1:
+            size = sizes[draws.below(len(sizes), "size", name)]
+            verb = "adds zeros to" if size > self.size else "cuts"
+            lost.files.append(f"{verb} the end of {name}, which now has {size} bytes")
+            lost.count(is_torn=True, is_renamed=is_renamed)
+            os.ftruncate(self.fd, size)
+            self.size = size
+
+    def _lose_truncation(self, write: Write, stale: set[int], *, clears_page: bool) -> float:
+        """Keeps at most a part of a truncation. Returns the sector from which no later write can survive.
+
+        A truncation clears the rest of its page, and frees the later blocks. The two reach the disk separately.
+        """
+        end = _round_up(write.offset)
+        rest = range(write.offset // SECTOR_BYTES, end // SECTOR_BYTES)
+        if clears_page and rest and rest.start not in stale:
+            punch_hole(self.fd, write.offset, end - write.offset)
+        else:
+            stale.update(rest)
+        if not write.has_freed_blocks:
+            return rest.stop
+        self._redo(Write(end, None, b"", self.size))
+        return math.inf
 
     def write_back(self) -> None:
         """Empties the journal. Its writes become durable, except those that a failed fsync dropped: they disappear from
@@ -301,6 +401,9 @@ class File(Inode):
         self.writes, self.journal_bytes = [], 0
 
     def _add(self, write: Write) -> None:
+        if not self.writes:
+            self._allocation_ends.clear()
+        write.transaction = self.transactions.running
         self.writes.append(write)
         self.journal_bytes += len(write.old) + len(write.new or b"")
 
@@ -358,6 +461,31 @@ def list_blocks(fd: int, at: int = 0) -> Iterator[tuple[int, bytes]]:
 def punch_hole(fd: int, offset: int, size: int) -> None:
     if _libc.fallocate(fd, PUNCH_HOLE | KEEP_SIZE, ctypes.c_int64(offset), ctypes.c_int64(size)):
         raise OSError(ctypes.get_errno(), "cannot punch a hole")
+
+
+def _list_sizes(writes: list[Write], final_size: int, allocation_ends: set[int]) -> set[int]:
+    """Returns the sizes that a disk may show until the first truncation: the ends of writes, pages and allocations."""
+    start = writes[0].size if writes else final_size
+    growth = [*takewhile(lambda write: write.new is not None, writes)]
+    ends = {start, *(each.end for each in growth)}
+    synced = (min(each.end, (page + 1) * PAGE_BYTES) for each in growth for page in each.synced_pages)
+    low, high = max([start, *synced]), max(ends)
+    page_ends = {(page + 1) * PAGE_BYTES for each in growth for page in each.pages}
+    return {end for end in (*ends, *page_ends, *allocation_ends, _round_up(low)) if low <= end <= high}
+
+
+def _round_up(offset: int) -> int:
+    return offset + -offset % PAGE_BYTES
+
+
+def _has_block(fd: int, page: int) -> bool:
+    """Whether a page was written, even if only with zeros."""
+    try:
+        return os.lseek(fd, page * PAGE_BYTES, os.SEEK_DATA) == page * PAGE_BYTES
+    except OSError as problem:
+        if problem.errno != errno.ENXIO:
+            raise
+        return False
 
 
 def _find_last_hole(fd: int, at: int) -> int:

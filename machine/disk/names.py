@@ -6,7 +6,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from sunder.machine.disk.file_systems import Rules
-from sunder.machine.disk.journal import Inode
+from sunder.machine.disk.journal import Draws, File, Inode
+from sunder.machine.disk.transactions import Transaction
 
 USER = "user."
 """The only namespace of extended attributes that programs get. The others would show the host."""
@@ -35,6 +36,9 @@ class Change:
     old_inodes: list[Inode]
     """What the names referred to before."""
     old_attributes: dict[str, bytes] | None
+    transaction: Transaction
+    protected_writes: int = 0
+    """If a file replaces another one, ext4 keeps this many of its writes together with the change."""
     is_synced: bool = False
     """Whether a sync has covered the change. It is durable once ext4 would have committed it too."""
 
@@ -42,6 +46,8 @@ class Change:
         self.folders = {folder for folder, _, _ in self.names}
         self.subjects = {self.inode, *self.old_inodes, *((folder, name) for folder, name, _ in self.names)}
         """Changes with a common subject become durable in their order."""
+        self.changed_inodes = {self.inode, *(new for _, _, new in self.names if new)}
+        """What was created, moved or removed, but not what was only replaced."""
         self.unlinked = {*self.old_inodes} - {new for _, _, new in self.names}
         """What has lost a name without getting another one."""
 
@@ -56,6 +62,10 @@ class Change:
         return "a change of attributes"
 
     @property
+    def creates_folder(self) -> bool:
+        return isinstance(self.inode, Folder) and bool(self.names) and not self.old_inodes
+
+    @property
     def detaches_folder(self) -> bool:
         """Whether a folder was removed, replaced, or moved to another one."""
         staying = [new for _, _, new in self.names] if len(self.folders) == 1 else []
@@ -66,18 +76,21 @@ def select_synced(changes: Sequence[Change], inode: Inode, rules: Rules) -> Coll
     """Returns the changes that a sync of this file or folder covers."""
     if rules.syncs_earlier_names:
         return changes
-    own = {each for each in changes if inode in each.subjects and (rules.syncs_own_name or not each.names)}
-    # btrfs also logs the folders in which the file has lost a name, and the new folders inside a logged one.
-    folders = {inode, *(folder for each in own if inode in each.old_inodes for folder in each.folders)}
-    while inside := {each for each in changes if each.folders & folders} - own:
-        own |= inside
-        if rules.syncs_own_name:
-            folders |= {each.inode for each in inside}
+    own = {
+        each for each in changes if inode in each.changed_inodes and (rules.syncs_own_name or not each.names)
+    }
+    folders = {inode}  # btrfs also logs the new folders inside a logged one
+    for change in changes:
+        if change.folders & folders:
+            own.add(change)
+            if rules.syncs_own_name and change.creates_folder:
+                folders.add(change.inode)
     return add_required(changes, own, rules) if own else ()
 
 
 def add_required(changes: Sequence[Change], chosen: Collection[Change], rules: Rules) -> set[Change]:
     """Returns the chosen changes, and the earlier ones without which the tree would be damaged."""
+    new_folders = {each.inode for each in changes if each.creates_folder}
     found, subjects = set[Change](), set[object]()
     for at, change in reversed([*enumerate(changes)]):
         if change in chosen or change.subjects & subjects:
@@ -86,8 +99,32 @@ def add_required(changes: Sequence[Change], chosen: Collection[Change], rules: R
                 return found.union(changes[:at])
             subjects |= change.subjects
             if rules.syncs_own_name or len(change.folders) > 1:
-                subjects |= change.folders
+                subjects |= change.folders & new_folders
     return found
+
+
+def draw_logged(changes: Sequence[Change], draws: Draws) -> set[Change]:
+    """Chooses the changes that syncs have saved along with their own, in the log of btrfs.
+
+    The log has all changes of the files that are in it, and of some folders.
+    """
+    folders = dict.fromkeys(folder for each in changes for folder, _, _ in each.names)
+    logged = {folder for number, folder in enumerate(folders) if draws.below(2, "folder", number)}
+    return {each for each in changes if each.inode.is_logged or each.folders & logged}
+
+
+def list_left_behind(changes: Sequence[Change], synced: Inode | None) -> list[Change]:
+    """Returns the removals of old names that the log of btrfs omits when it saves these changes.
+
+    If a file has moved, and only its new folder is synced, it keeps both names.
+    """
+    last = {(folder, name): (each, new) for each in changes for folder, name, new in each.names}
+    return [
+        Change(change.number, old, ((folder, name, None),), [old], None, change.transaction)
+        for (folder, name), (change, new) in last.items()
+        if new is None and isinstance(old := folder.durable.get(name), File)
+        if not old.is_logged and synced not in (folder, old)
+    ]
 
 
 def read_attributes(inode: Inode) -> dict[str, bytes]:

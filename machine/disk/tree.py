@@ -8,13 +8,13 @@ import errno
 import os
 import shutil
 import stat
-from bisect import bisect
+from bisect import bisect, insort
 from collections.abc import Callable, Collection, Generator, Iterator
 from contextlib import contextmanager, suppress
 from fnmatch import fnmatch
 from itertools import accumulate
 from pathlib import Path
-from weakref import WeakValueDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary
 from zlib import crc32
 
 from sunder.machine.disk.file_systems import DEFAULT_FILE_SYSTEM, OLDER_NAMES, RULES
@@ -24,10 +24,13 @@ from sunder.machine.disk.names import (
     Folder,
     Name,
     add_required,
+    draw_logged,
+    list_left_behind,
     read_attributes,
     select_synced,
     write_attributes,
 )
+from sunder.machine.disk.transactions import Transactions
 
 NEW = ".sunder-new"
 """A temporary directory for rebuilding the tree after a power loss."""
@@ -55,8 +58,13 @@ class Tree:
         """The number of name changes so far."""
         self._kept_by_ext4 = 0
         """The number of name changes that would be durable on ext4."""
+        self._before_last_sync = 0
+        """The number of name changes when the last completed sync began."""
         self._aged = [0]
         """The number of name changes at each of the last calls of `expire_names`."""
+        self._transactions = Transactions()
+        self._in_flight = WeakKeyDictionary[File, int]()
+        """Files whose rename has overtaken their content, each with the number of writes that ext4 is saving."""
         self._last_id = ROOT
         self._load()
 
@@ -127,6 +135,8 @@ class Tree:
         self._aged = [*self._aged, self.changes][-1 - self.rules.commit_intervals :]
         self._settle(self._list_pending(self._aged[0]))
         self._commit(self.changes)
+        self._finish_writeback()
+        self._transactions.begin_next()
 
     def begin_sync(
         self, inode: Inode, pages: range | None = None, *, is_data_only: bool = False
@@ -136,17 +146,18 @@ class Tree:
         `pages` limits it to a part of the content. `is_data_only` is true for `fdatasync`, `O_DSYNC` and `msync`.
         """
         changes, writes = self.changes, inode.last if isinstance(inode, File) else 0
-        commits = not isinstance(inode, File) or self._needs_commit(inode, is_data_only=is_data_only)
+        committed = self._count_committed(inode, pages, is_data_only=is_data_only)
+        self._transactions.begin_next()
 
         def complete() -> None:
+            if committed > self._kept_by_ext4 or (isinstance(inode, File) and inode.unsynced):
+                self._finish_writeback()  # this sync has waited for the disk
             if isinstance(inode, File):
                 if pages is None:
                     inode.sync(writes)
                 else:
                     inode.sync_pages(writes, pages)
-            for change in select_synced(self._list_pending(changes), inode, self.rules):
-                change.is_synced = True
-            self._commit(changes if commits else 0)
+            self._sync_names(inode, changes, committed)
 
         return complete
 
@@ -154,25 +165,58 @@ class Tree:
         self.begin_sync(inode)()
 
     def sync_all(self) -> None:
+        self._transactions.begin_next()
         self._settle(self.pending)
         for _, file in self._files(live=True):
             file.sync(file.last)
+        for inode in self.ids.values():
+            inode.is_logged = False
 
-    def _needs_commit(self, file: File, *, is_data_only: bool) -> bool:
-        """Whether ext4 commits its journal to sync this file. It does so only if the file's inode has changed."""
-        own = [each for each in self.pending if file in each.subjects and each.number > self._kept_by_ext4]
+    def _sync_names(self, inode: Inode, upto: int, committed: int) -> None:
+        self._before_last_sync = max(self._before_last_sync, upto)
+        covered = select_synced(self._list_pending(upto), inode, self.rules)
+        for change in covered:
+            change.is_synced = True
+        self._commit(committed, inode)
+        for change in covered:
+            change.inode.is_logged = True
+
+    def _take_back(self, removals: list[Change]) -> None:
+        """Makes these durable removals of names pending again."""
+        for change in removals:
+            ((folder, name, _),) = change.names
+            folder.durable[name] = change.inode
+            insort(self.pending, change, key=lambda each: each.number)
+
+    def _count_committed(self, inode: Inode, pages: range | None, *, is_data_only: bool) -> int:
+        """Returns the number of name changes that ext4 is sure to keep after this sync.
+
+        Even `fsync` may commit nothing for a write in place: the file's time changes only once in each clock tick.
+        """
+        if not isinstance(inode, File):
+            return self.changes
+        awaited = [inode.find_transaction(pages)]
         if not is_data_only:
-            return bool(own or file.unsynced)
-        is_new = any(file not in each.old_inodes for each in own)
-        return is_new or not all(each.is_in_place for each in file.unsynced_writes)
+            awaited += [each.transaction for each in self.pending if inode in each.subjects]
+        return max(each.last_change for each in awaited)
 
-    def _commit(self, upto: int) -> None:
+    def _commit(self, upto: int, synced: Inode | None = None) -> None:
         """Notes that ext4 now keeps the first `upto` changes. Makes the synced ones durable, or all if that frees much space."""
         self._kept_by_ext4 = max(self._kept_by_ext4, upto)
         older = self._list_pending(self._kept_by_ext4)
         files = {old for change in older for old in change.unlinked if isinstance(old, File)}
-        is_large = sum(file.size for file in files) > HELD_BYTES_MAX
-        self._settle([each for each in older if each.is_synced or is_large])
+        if sum(file.size for file in files) > HELD_BYTES_MAX:
+            self._settle(older)
+            return
+        done = [each for each in older if each.is_synced]
+        left = list_left_behind(done, synced) if synced and not self.rules.syncs_earlier_names else []
+        self._settle(done)
+        self._take_back(left)
+
+    def _finish_writeback(self) -> None:
+        for file, writes in self._in_flight.items():
+            file.sync(writes)
+        self._in_flight.clear()
 
     def _list_pending(self, upto: int) -> list[Change]:
         return self.pending[: bisect(self.pending, upto, key=lambda change: change.number)]
@@ -180,14 +224,14 @@ class Tree:
     def _change(self, inode: Inode, *names: Name, old_attributes: dict[str, bytes] | None = None) -> None:
         """Records a change that was already made in the real directory."""
         old = [folder.live[name] for folder, name, _ in names if name in folder.live]
-        if isinstance(inode, File) and any(each is not inode for each in old):
-            inode.renamed = inode.last
-            if self.rules.syncs_on_replace:
-                inode.sync(inode.last)
+        self.changes += 1
+        change = Change(self.changes, inode, names, old, old_attributes, self._transactions.running)
+        change.transaction.last_change = change.number
+        if isinstance(inode, File) and any(each is not inode for each in old) and inode.awaits_blocks:
+            change.protected_writes = inode.renamed = inode.last
         for folder, name, new in names:
             _set(folder.live, name, new)
-        self.changes += 1
-        self.pending.append(Change(self.changes, inode, names, old, old_attributes))
+        self.pending.append(change)
         self._settle(self.pending[:-CHANGES_MAX])
 
     def _settle(self, changes: Collection[Change]) -> None:
@@ -195,6 +239,8 @@ class Tree:
         for change in sorted(changes, key=lambda change: change.number):
             self.pending.remove(change)
             self._kept_by_ext4 = max(self._kept_by_ext4, change.number)
+            if self.rules.syncs_on_replace and change.protected_writes and isinstance(change.inode, File):
+                self._in_flight[change.inode] = change.protected_writes
             for folder, name, new in change.names:
                 _set(folder.durable, name, new)
 
@@ -221,7 +267,11 @@ class Tree:
     def power_loss(self, draws: Draws, *, written_back: bool) -> Lost:
         """Simulates a power loss. A random part of the unsynced writes and name changes survives."""
         lost = Lost()
+        self._in_flight.clear()
         self._settle(self._draw_survivors(draws))
+        self._finish_writeback()
+        if not self.rules.syncs_earlier_names:
+            self._replay_log(draws)
         lost.names = len(self.pending)
         if self.pending:
             more = f" and {lost.names - NAMED_MAX} more changes" if lost.names > NAMED_MAX else ""
@@ -251,6 +301,18 @@ class Tree:
         return add_required(
             early, {each for each in early if draws.below(3, "name", each.number)}, self.rules
         )
+
+    def _replay_log(self, draws: Draws) -> None:
+        """May keep some more of the changes before the last sync, without the earlier changes in other folders."""
+        earlier = self._list_pending(self._before_last_sync)
+        if earlier and draws.below(2, "log"):
+            kept = add_required(earlier, draw_logged(earlier, draws), self.rules)
+            moves = {each.number for each in kept if len(each.folders) > 1}
+            left = list_left_behind([each for each in earlier if each in kept], None)
+            self._settle(kept)
+            self._take_back(
+                [each for each in left if each.number in moves and draws.below(2, "left", each.number)]
+            )
 
     def snapshot(self, copy: Path) -> None:
         """Copies all files to `copy`, including unsynced writes."""
@@ -359,11 +421,14 @@ class Tree:
                     if not inode.id:
                         self._identify(inode)
                     folder.live[name] = folder.durable[name] = inode
+        self._transactions.begin_next()
 
     def _identify(self, inode: Inode) -> None:
         self._last_id += 1
         inode.id = self._last_id
         self.ids[inode.id] = inode
+        if isinstance(inode, File):
+            inode.transactions, inode.created_in = self._transactions, self._transactions.running
 
 
 def digests(folder: str) -> dict[str, str]:

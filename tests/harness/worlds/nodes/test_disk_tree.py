@@ -68,7 +68,7 @@ def test_a_sector_keeps_only_a_content_that_it_once_had() -> None:
             file.write(0, b"a")
             file.write(1, b"b")
             lose(tree, seed)
-            kept.add(content("log"))
+            kept.add(content("log").rstrip(b"\0"))  # the size may survive without the data
     assert kept == {b"old", b"", b"a", b"ab"}
 
 
@@ -290,6 +290,7 @@ def test_synced_content_survives_after_any_operations(
     steps: list[tuple[Any, ...]], seed: int, written_back: bool
 ) -> None:
     with directory() as tree:
+        tree.rules = tree.rules._replace(syncs_on_replace=False)  # only syncs count here
         live: dict[str, tuple[File, Model]] = {}
         maybe: dict[str, list[Model | None]] = {}
         """Maps each name with unsynced changes to all files that it may refer to after a power loss. None means that
@@ -338,8 +339,6 @@ def test_synced_content_survives_after_any_operations(
                 case ("rename", _, new) if new != name:
                     tree.rename(tree.root, name, tree.root, new)
                     model = live[name][1]
-                    if new in live:
-                        model.settle("synced")
                     maybe.setdefault(name, [durable.get(name)]).append(None)
                     maybe.setdefault(new, [durable.get(new)]).append(model)
                     live[new] = live.pop(name)

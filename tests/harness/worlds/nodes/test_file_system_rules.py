@@ -2,61 +2,22 @@
 
 import os
 import random
-import tempfile
-from collections.abc import Generator
-from contextlib import chdir, contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from real_file_systems import START, TABLE, list_changed, list_steps, make_page, read_files
+from disk_scenes import START, list_changed, read_state
+from modelled_disk import open_tree, play
+from real_file_systems import TABLE
 
 from sunder.machine.disk.file_systems import OLDER_NAMES, RULES, FileSystemName
-from sunder.machine.disk.journal import Draws, File, Inode
+from sunder.machine.disk.journal import Draws, Inode
 from sunder.machine.disk.names import Folder
 from sunder.machine.disk.tree import Tree
 
 
-@contextmanager
-def open_tree(name: FileSystemName) -> Generator[Tree]:
-    with tempfile.TemporaryDirectory() as folder, chdir(folder):
-        tree = Tree()
-        tree.rules = RULES[name]
-        yield tree
-
-
 def list_paths() -> str:
     return " ".join(sorted(map(str, Path().rglob("*"))))
-
-
-def find_place(tree: Tree, path: str) -> tuple[Folder, str]:
-    parent, _, name = path.rpartition("/")
-    folder = tree.find(*find_place(tree, parent)) if parent else tree.root
-    assert isinstance(folder, Folder)
-    return folder, name
-
-
-def play(tree: Tree, scene: str) -> None:
-    for action, path, *more in list_steps(scene):
-        folder, name = find_place(tree, path)
-        if action in ("touch", "append") and name not in folder.live:
-            tree.create(folder, name, 0o644)
-        match action, folder.live.get(name, folder):
-            case "append" | "overwrite", File() as file:
-                file.write(file.size if action == "append" else 0, make_page(path, action))
-            case "fsync" | "fdatasync", inode:
-                tree.begin_sync(inode, is_data_only=action == "fdatasync")()
-            case "syncfs", _:
-                tree.sync_all()
-            case "mkdir", _:
-                tree.make_folder(folder, name, 0o755)
-            case "unlink" | "rmdir", _:
-                tree.unlink(folder, name)
-            case "rename", _:
-                tree.rename(folder, name, *find_place(tree, *more))
-            case "link", inode:
-                tree.link(*find_place(tree, *more), inode)
-            case _:
-                assert action == "touch"
 
 
 class WorstLuck(Draws):
@@ -74,9 +35,9 @@ def test_the_models_lose_what_real_file_systems_have_lost(row: str) -> None:
     for name, real in expected.items():
         with open_tree(name) as tree:
             play(tree, f"{START}, {scene}")
-            files = read_files()
+            files = read_state()
             tree.power_loss(WorstLuck(), written_back=False)
-            if (lost := list_changed(files)) != real:
+            if (lost := list_changed(files, read_state())) != real:
                 differences.append(f"{name} is {'kinder' if lost < real else 'harsher'}")
     assert (", ".join(differences) or "-") == known
 

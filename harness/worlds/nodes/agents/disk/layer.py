@@ -22,7 +22,6 @@ from sunder.machine.disk.faults import Faults
 from sunder.machine.disk.journal import (
     ALLOCATION_MODES,
     JOURNAL_BYTES_MAX,
-    KEEP_SIZE,
     PUNCH_HOLE,
     File,
     Inode,
@@ -356,10 +355,7 @@ class Layer:
             raise OSError(errno.EOPNOTSUPP, "")
         grown = 0 if mode & PUNCH_HOLE else max(0, offset + length - file.size)
         self.faults.take_room(grown, whole=True)
-        if mode & ~KEEP_SIZE:
-            file.zero(offset, length)
-        if grown and not mode & KEEP_SIZE:
-            file.truncate(offset + length)
+        file.allocate(mode, offset, length)
         return b""
 
     # Syncs
