@@ -1,6 +1,7 @@
 """The model of the file system, the synced start and files outside `data`, as a user meets them."""
 
 import json
+import shutil
 from pathlib import Path
 
 import pytest
@@ -76,6 +77,15 @@ def test_neither_scratch_files_nor_those_of_the_first_start_spoil_a_run(tmp_path
 def test_data_outside_the_data_directory_leaves_the_run_unknown(code: str, tmp_path: Path) -> None:
     write_store(tmp_path, at_request=code)
     assert "which disk faults do not reach" in sunder(RUN, tmp_path, 2)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("sync", "code", "verdict"), [("file", 1, "Lost write"), ("folder", 0, "VALID")])
+def test_an_append_to_a_preallocated_log_keeps_no_rename(
+    sync: str, code: int, verdict: str, tmp_path: Path
+) -> None:
+    shutil.copytree(Path(__file__).with_name("renaming_store"), tmp_path, dirs_exist_ok=True)
+    assert verdict in sunder(f"run --seed 1 --option sync={sync}", tmp_path, code)
 
 
 @pytest.mark.nightly
