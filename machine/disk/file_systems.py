@@ -28,6 +28,8 @@ class Rules(NamedTuple):
     """A sync of a file or folder makes its own name durable, and those of the new folders above it."""
     commits_in_order: bool = False
     """Names that nobody syncs become durable in the order of their changes."""
+    has_log: bool = False
+    """A sync may also save some other names, ahead of that order."""
     commit_intervals: int = 5
     """A name becomes durable without a sync after this many whole intervals of 5 seconds."""
 
@@ -40,6 +42,6 @@ RULES: dict[FileSystemName, Rules] = {
         commits_in_order=True,
         commit_intervals=0,
     ),
-    "linux": Rules(syncs_own_name=True, commits_in_order=True),
+    "linux": Rules(syncs_own_name=True, commits_in_order=True, has_log=True),
     "posix": Rules(),
 }

@@ -42,6 +42,9 @@ CHANGES_MAX = 4096
 HELD_BYTES_MAX = 64 << 20
 """A deleted file takes space until its deletion is durable. This limit keeps such files from filling the disk."""
 
+LOG_ODDS = 8
+"""One of this many power losses replays a log. It saves names, so more would hide missing syncs."""
+
 ROOT = 1
 
 
@@ -270,7 +273,7 @@ class Tree:
         self._in_flight.clear()
         self._settle(self._draw_survivors(draws))
         self._finish_writeback()
-        if not self.rules.syncs_earlier_names:
+        if self.rules.has_log:
             self._replay_log(draws)
         lost.names = len(self.pending)
         if self.pending:
@@ -305,7 +308,7 @@ class Tree:
     def _replay_log(self, draws: Draws) -> None:
         """May keep some more of the changes before the last sync, without the earlier changes in other folders."""
         earlier = self._list_pending(self._before_last_sync)
-        if earlier and draws.below(2, "log"):
+        if earlier and draws.below(LOG_ODDS, "log") == 1:
             kept = add_required(earlier, draw_logged(earlier, draws), self.rules)
             moves = {each.number for each in kept if len(each.folders) > 1}
             left = list_left_behind([each for each in earlier if each in kept], None)

@@ -106,6 +106,8 @@ class Search(Draws):
                 return self.files[path].answer(identity, 3)  # the other moods add no state
             case "write" | "resized", path, *_:
                 return self.files[path].answer(identity, 2)
+            case ("log",):
+                return self.names.answer(identity, 2)
             case "torn", *_:
                 return 0  # a torn write may still keep all of its sectors
             case "sector", path, write, int(sector):
