@@ -173,11 +173,7 @@ def _compare_answers(
     for _, last in rounds(history)[-1:]:  # such a history contains only the answers that differ
         # A key that was written after the heal is not among the keys of a round.
         counts.keys, no_data = max(last.keys, len(found)) if len(last.nodes) > 1 else 0, last.empty
-    refused = {
-        o.node: o.complete.error or "no answer"
-        for o in history.harness_operations
-        if o.f == "answer" and o.type == "fail" and o.complete is not None
-    }
+    refused = {o.node: o.error for o in history.harness_operations if o.f == "answer" and o.type == "fail"}
     undecided: list[str] = []
     found = found or _too_slow(times, undecided, needs_times=False)
     if not counts.keys and len(history.header.serving) != 1:
