@@ -244,9 +244,9 @@ class _FinalState:
         return ""
 
     def final_operations(self, graph: Graph) -> list[Operation]:
-        """Returns the operations that show the final state of a key."""
+        """Returns the operations that show the final state of a key about which there is no `doubt`."""
         snapshots = [snapshot.op for snapshot in self.snapshots(graph)]
-        if snapshots and snapshots[0].f == "get":
+        if snapshots[0].f == "get":
             return snapshots[:1]
         return [snapshot for snapshot in snapshots if snapshot.node in self.primaries.get(graph.key, ())]
 

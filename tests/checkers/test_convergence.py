@@ -152,6 +152,11 @@ def test_the_time_for_a_hint_counts_from_the_last_heal_before_its_observation() 
     assert verdict.reason == "a hint for n1 was still pending 3.0 s after the heal"
 
 
+def test_a_lost_hint_shows_when_its_holder_first_lacked_it() -> None:
+    scene = hints(), hints(1), probe("hints", [], "n2"), hints(), hints(), replica("n1")
+    assert [each.context for each in check(*scene, after="delivery").anomalies] == [(6,)]
+
+
 def test_the_lost_hints_of_a_key_are_one_anomaly() -> None:
     verdict = check(hints(1, 2, 3, 4), hints(1, 2, 3, 4, 5), hints(), replica("n1", 5), after="delivery")
     assert "3 and 1 more of x as a hint for n1 (event 2)" in verdict.reason
@@ -266,6 +271,8 @@ def test_the_last_complete_answer_says_whether_the_ring_has_settled() -> None:
         == "valid"
     )
     assert sum_up(check(AGREED, settle(False))) == "valid"
+    join = call(NEMESIS, "join", {"verified": False}, family="membership")
+    assert sum_up(check(AGREED, join, one_ring=True)) == "valid"
 
 
 @pytest.mark.parametrize(
@@ -310,5 +317,6 @@ def test_a_node_may_refuse_the_comparison_unless_clients_relied_on_it() -> None:
 def test_a_verdict_says_what_the_comparison_leaves_open() -> None:
     assert "all keys were empty" in check(compared(0, 1, empty=True)).not_judged
     assert not check(compared(0, 1)).not_judged
+    assert not check(answers([])).not_judged
     assert "differ on 1 of 1 keys" in judge("convergence", answers([1], [2]), guarantee=False).not_judged
     assert not judge("convergence", answers([], []), guarantee=False).not_judged
