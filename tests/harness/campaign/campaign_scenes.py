@@ -1,0 +1,66 @@
+"""Builds the logs of campaigns in memory."""
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign.notes import Note
+from sunder.harness.campaign.records import AnyRecord, Outcome, SmallRun, Started, Trace
+from sunder.harness.campaign.triage import Summary, triage
+from sunder.harness.config.settings import Settings
+from sunder.harness.judging.failure import Failure
+from sunder.harness.reproduce.conditions import Conditions
+
+LOST = Failure("dynamo", "lost_writes", "vanished")
+STALE = Failure("dynamo", "linearizability", "stale-read")
+DIVERGED = Failure("dynamo", "convergence", "diverged")
+PANIC = Failure("dynamo", "logs", "panic", "main")
+MUTED = Note(muted=True)
+
+
+def day(number: int) -> datetime:
+    return datetime(2027, 1, number, tzinfo=UTC)
+
+
+def having(*faults: str, **more: Any) -> Conditions:
+    return Conditions(faults=faults, **more)
+
+
+def job(
+    verdict: Valid | None, run: str = "", *failures: Failure, log: Sequence[str] = (), **more: Any
+) -> Outcome:
+    fields: Any = {"configuration": "a", "settings": Settings(), "lines": {each: each for each in log}} | more
+    return Outcome(verdict=verdict, run=run, failures=tuple((each, each.kind) for each in failures), **fields)
+
+
+def green(**more: Any) -> Outcome:
+    return job(Valid.VALID, **more)
+
+
+def red(run: str, *failures: Failure, **more: Any) -> Outcome:
+    return job(Valid.INVALID, run, *(failures or [LOST]), **more)
+
+
+def small(run: str, needs: Conditions | None, failure: Failure = LOST, **more: Any) -> SmallRun:
+    return SmallRun(job=run, run=f"small-{run}", failure=failure, needs=needs, **more)
+
+
+def trace(run: str, **more: Any) -> Trace:
+    return Trace(job=run, failure=LOST, **more)
+
+
+def summarize(
+    *campaigns: Sequence[AnyRecord], notes: dict[str, Note] | None = None, **started: Any
+) -> Summary:
+    """Campaign N starts on day N. Each job gets a seed of its own."""
+    started.setdefault("configurations", {"a": Settings()})
+    log: list[AnyRecord] = []
+    for number, records in enumerate(campaigns, 1):
+        for seed, each in enumerate((Started(name="a", at=day(number), first_seed=1, **started), *records)):
+            own = {"settings": replace(each.settings, seed=seed)} if isinstance(each, Outcome) else {}
+            log.append(replace(each, campaign=number, **own))
+    return triage(Path("runs"), log, notes or {})
