@@ -343,7 +343,7 @@ class DenseInjections(Injections):
 
     def _rotate(self, at_ns: int) -> None:
         self.number += 1
-        has_failpoints = "failpoint" in self._allowed and self._is_tracer_free
+        has_failpoints = "failpoint" in self._allowed and self._is_tracer_free and not self._scope.protected
         draw = partial(self._draw, "rotation", self.number)
         rotation = Rotation(
             self._scope, self._list_away(), has_failpoints, draw, self._election_ns, self._patience_ns
