@@ -1,0 +1,198 @@
+"""What each attempt to repeat a failure runs, and what its result says about the failure."""
+
+from collections.abc import Iterator
+from itertools import product
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from sunder.checkers.obligations import Obligation, Status, checker_of
+from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.harness.config.objects import make_test
+from sunder.harness.config.settings import Settings
+from sunder.harness.judging.failure import Failure
+from sunder.harness.judging.result import Result
+from sunder.harness.reproduce import attempts, refusals, replaying, variations
+from sunder.harness.reproduce.attempts import Attempt, Original
+from sunder.harness.reproduce.inputs import Input
+from sunder.history.op import Header
+from sunder.history.text import parse
+from sunder.nemeses.fault import Kill
+from sunder.nemeses.pins import Pins
+from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
+
+LOST, STALE = (Failure("dynamo", "cart", each) for each in ("lost", "stale"))
+SETTINGS = Settings(world="sim", workload="cart", nemesis=("kill", "pause"), seed=1, time_seconds=1)
+SCHEDULE = Schedule(
+    workload="cart", seed=50, ops=(TimedOp(0, 0, "get"),), faults=(TimedFault(1_000, Kill(("n1",)), 1),)
+)
+IDLE_KILL = """
+nemesis invoke kill {"fault":"kill","nodes":["n1"]} family=kill
+nemesis ok     kill {"verified":false} family=kill
+"""
+
+
+def result(*unproved: str, shows: Failure | None = None, history: str = "") -> Result:
+    statuses = {"cart": Status.BROKEN if shows else Status.MET} | dict.fromkeys(unproved, Status.OPEN)
+    checks = (
+        [Verdict(checker="cart", valid=Valid.INVALID, anomalies=(Anomaly(kind=shows.kind, message=""),))]
+        if shows
+        else []
+    )
+    return Result(
+        verdict=Valid.INVALID if shows else Valid.UNKNOWN if unproved else Valid.VALID,
+        message="said",
+        checks=tuple(checks),
+        obligations=tuple(
+            Obligation(name=n, checker=checker_of(n), status=s, text="") for n, s in statuses.items()
+        ),
+        history=parse(history, Header(guarantees={"cart": True})),
+    )
+
+
+def test_an_attempt_may_leave_open_what_the_failure_left_open_unless_that_is_about_health() -> None:
+    health = "node:n1", "formation", "heal:kill", "progress", "errors"
+    for name in ("load", "fault:kill", *health):
+        outcomes = [
+            Original((), before, None).judge(1, result(name)).outcome for before in ((), (name,), None)
+        ]
+        assert outcomes == (["unknown"] * 3 if name in health else ["unknown", "passed", "passed"]), name
+
+
+def test_each_fault_of_a_small_run_must_have_an_effect_if_it_had_one_before() -> None:
+    messages = [
+        Original((), (), before).judge(1, result(history=IDLE_KILL)).message for before in ((), (1,), None)
+    ]
+    assert messages == ["fault 1, a kill, had no effect", "", ""]
+
+
+def test_the_original_notes_what_its_run_has_broken_and_left_open() -> None:
+    for steps, is_shrunk in product((20, 21), (False, True)):
+        failed = result("load", shows=LOST, history=IDLE_KILL * steps)
+        idle = tuple(range(1, 21)) if is_shrunk and steps == 20 else None
+        assert Original.of(failed, [LOST], is_shrunk=is_shrunk) == Original(
+            [LOST], ("load",), idle, ("cart",)
+        )
+    assert not Original.of(replace(result(shows=LOST), history=parse("")), (), is_shrunk=False).broken
+
+
+def test_an_attempt_fails_in_the_same_way_if_it_shows_any_failure_of_the_original() -> None:
+    for wanted in ([], [LOST], [STALE, LOST], [STALE]):
+        outcome = "failed differently" if wanted == [STALE] else "failed"
+        assert Original(wanted, (), (), ["cart"]).judge(1, result(shows=LOST)) == Attempt(
+            1, outcome, "said", (LOST,), ("cart",)
+        )
+    original = Original([], (), (), ["cart"])
+    assert original.judge(1, result()) == Attempt(1, "passed", tested=("cart",))
+    assert original.judge(1, replace(result(), verdict=Valid.HARNESS_ERROR)) == Attempt(1, "error", "said")
+
+
+def fake_runs(monkeypatch: pytest.MonkeyPatch, *results: Result) -> list[tuple[Schedule, int]]:
+    """Lets the next runs have these results. Returns a list that gets the schedule and the number of each replay."""
+    played, left = list[tuple[Schedule, int]](), iter(results)
+
+    def prepare(source: Input, *_: object, **__: object) -> Any:
+        return lambda number: played.append((source.schedule, number)) or next(left)
+
+    monkeypatch.setattr(replaying, "prepare", prepare)
+    monkeypatch.setattr(attempts, "run_settings", lambda _: next(left))
+    return played
+
+
+def attempt(original: Original, number: int, pins: Pins | None = None) -> Attempt:
+    source = Input(
+        name="run", settings=SETTINGS, schedule=replace(SCHEDULE, pins=pins), environment={"scheduled": True}
+    )
+    return original.prepare(source, SETTINGS)(number)[0]
+
+
+@pytest.mark.parametrize(
+    ("number", "name", "pins", "turn"),
+    [
+        (0, "the run with the original seed", Pins(end_ns=0), 0),
+        (3, "attempt 3", Pins(end_ns=0), 3),
+        (1_003, "branch 3", None, 3),
+        (2_003, "branch 3", Pins(end_ns=10**6), 3),
+        (-1, "variation 1 (other gaps)", None, -1),
+    ],
+)
+def test_the_number_of_an_attempt_chooses_its_pins_and_its_seed(
+    monkeypatch: pytest.MonkeyPatch, number: int, name: str, pins: Pins | None, turn: int
+) -> None:
+    played = fake_runs(monkeypatch, result())
+    made = attempt(Original((), (), ()), number, Pins(end_ns=0))
+    assert [(schedule.pins, each) for schedule, each in played] == [(pins, turn)]
+    assert (made.name, made.pinned_ns) == (name, number in (0, 3))
+
+
+def test_a_new_run_must_carry_its_load_but_may_have_faults_without_an_effect(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    fake_runs(monkeypatch, *[result("load")] * 2, *[result(history=IDLE_KILL)] * 2)
+    outcomes = [attempt(Original((), ["load"], ()), number).outcome for number in (-1, -2, -1, -2)]
+    assert outcomes == ["passed", "unknown", "unknown", "passed"]
+
+
+@pytest.mark.parametrize(
+    ("control", "said"),
+    [
+        (
+            replace(result(), obligations=(replace(result("load").obligations[1], status=Status.MET),)),
+            "passed",
+        ),
+        (result("load"), "unknown: load:"),
+        (result(shows=LOST), "failed: without the faults: said"),
+        (replace(result(), verdict=Valid.HARNESS_ERROR), "error: without the faults: said"),
+        (result(history="0 invoke get key=x"), "unknown: the run and its control"),
+    ],
+)
+def test_a_run_without_faults_decides_about_a_small_run_with_refusals(
+    monkeypatch: pytest.MonkeyPatch, control: Result, said: str
+) -> None:
+    monkeypatch.setattr(refusals, "find_refusal", lambda _: "a put")
+    played = fake_runs(monkeypatch, result("load"), control, result("load"), result())
+    assert str(attempt(Original((), (), ()), 3, Pins())).startswith(f"attempt 3: {said}")
+    assert played[1] == (replace(SCHEDULE, faults=()), 3)
+    assert [attempt(Original((), (), idle), 3).outcome for idle in (None, ())] == ["unknown", "passed"]
+
+
+def test_variations_take_turns_with_other_gaps_the_needed_faults_and_all_faults() -> None:
+    varied = [variations.vary(SETTINGS, SCHEDULE, -n) for n in range(1, 7)]
+    assert [bool(schedule) or (s.nemesis, s.seed) for s, schedule in varied] == [
+        True,
+        (("kill",), 48),
+        (SETTINGS.nemesis, 47),
+        True,
+        (("kill",), 45),
+        (SETTINGS.nemesis, 44),
+    ]
+    assert variations.list_new_runs(5) == [-2, -3, -5]
+    gaps: Iterator[Any] = (variations.vary(SETTINGS, SCHEDULE, -n)[1] for n in range(1, 200, 3))
+    assert {each.length_ns for each in gaps} == {1, 10, 100, 500, 1_000, 2_000, 4_000}
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_dense", "has_weather"),
+    [
+        ({"rounds": 2, "fail_fast": True}, True, True),
+        ({"world": "docker"}, True, False),
+        ({"nemesis": ()}, False, False),
+        ({"outage_max_seconds": 5}, False, False),
+        ({"latency_max_seconds": 5, "weather": True}, False, True),
+    ],
+)
+def test_a_new_run_is_dense_if_it_has_faults_and_measures_no_times(
+    changes: dict[str, Any], is_dense: bool, has_weather: bool
+) -> None:
+    run, schedule = variations.vary(
+        settings := replace(SETTINGS, **changes), replace(SCHEDULE, faults=()), -3
+    )
+    assert (schedule, run.dense, run.weather, run.rounds, run.fail_fast) == (
+        None,
+        is_dense,
+        has_weather,
+        0,
+        None,
+    )
+    assert run.time_seconds == (20 * make_test(settings).election_ns / 1e9 if settings.nemesis else 1)

@@ -1,0 +1,270 @@
+"""The statistics of `sunder fixed` against their definitions, and each decision of a series at its limits."""
+
+from collections.abc import Generator, Sequence
+from itertools import combinations, product
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from sunder.harness.judging.failure import Failure
+from sunder.harness.reproduce.attempts import Attempt, Outcome
+from sunder.harness.reproduce.comparison import Comparison
+from sunder.harness.reproduce.confidence import Rate, attempts_needed
+from sunder.harness.reproduce.series import Series, align, count_test_attempts, find_baseline, is_rarer
+
+MS = 10**6
+LOST, STALE, SLOW = (Failure("dynamo", "cart", each) for each in ("lost", "stale", "slow"))
+LETTERS: dict[str, tuple[Outcome, tuple[Failure, ...]]] = {
+    ".": ("passed", ()),
+    "?": ("unknown", ()),
+    "E": ("error", ()),
+    "F": ("failed", (LOST,)),
+    "D": ("failed differently", (STALE,)),
+    "2": ("failed differently", (STALE, SLOW)),
+}
+
+
+def build(seeds: str, varied: str = ".", original: str = ".", **fields: Any) -> Series:
+    """Each letter is the outcome of an attempt, and the letters repeat. At `|`, the time is up."""
+
+    def make(numbers: Sequence[int]) -> Generator[Attempt]:
+        for number in numbers:
+            letters = varied if number < 0 else seeds if number else original
+            if "|" in letters[: abs(number) or 1]:
+                return
+            outcome, failures = LETTERS[letters[(abs(number) - 1) % len(letters)]]
+            yield Attempt(number, outcome, failures=failures, **fields)
+
+    return Series("build", make)
+
+
+def test_the_certainty_counts_all_ways_to_spread_the_failures_over_two_builds() -> None:
+    for own, other in product(range(6), range(8)):
+        ways = [sum(at < 5 for at in each) for each in combinations(range(12), own + other)]
+        expected = max(0, 1 - 6 * sum(each <= own for each in ways) / len(ways))
+        assert Rate(own, 5).certainty_below(Rate(other, 7)) == pytest.approx(expected)
+        assert Rate(own, 5).is_lower_than(Rate(other, 7)) is (expected >= 0.95)
+        # Attempts without a verdict help neither side to prove a fix.
+        assert Rate(0, 5, own).certainty_below(Rate(other, 7)) == pytest.approx(expected)
+        assert Rate(own, 5).certainty_below(Rate(other, 7, 7 - other)) == pytest.approx(expected)
+
+
+def test_rates_and_their_intervals_leave_out_the_attempts_without_a_verdict() -> None:
+    for own, other, void in product(range(6), range(11), (0, 3)):
+        rate = Rate(own, 5 + void, void)
+        assert rate.accounts_for(Rate(other, 12, 2)) is (own > 0 and 4 * own >= other)
+        assert rate.interval[0] < rate.interval[1]
+        for p in rate.interval:  # the observed rate is 1.96 standard deviations from each end
+            assert (own / 5 - p) ** 2 == pytest.approx(1.96**2 * p * (1 - p) / 5, abs=1e-4)
+    assert (Rate(0, 3, 3).interval, Rate(2, 8).likely) == ((0, 1), 0.3)
+
+
+def test_enough_attempts_overlook_a_failure_in_one_case_of_twenty() -> None:
+    for rate in (each / 50 for each in range(51)):
+        assert attempts_needed(rate) == next((n for n in range(1, 10) if (1 - rate) ** n <= 0.05), 10)
+    assert [*map(count_test_attempts, (Rate(5, 5), Rate(7, 10), Rate(6, 20), Rate()))] == [5, 10, 20, 10]
+
+
+def test_a_build_is_free_of_a_failure_only_if_most_attempts_have_a_verdict() -> None:
+    for letters in map("".join, product(".?EFD|", repeat=4)):
+        made, series = letters.partition("|")[0], build(letters)
+        is_judged = made == letters and made.count("?") + made.count("E") < 2
+        assert series.shows(4) is (True if "F" in made else False if is_judged else None), letters
+        assert len(series.attempts) == (made.find("F") + 1 or len(made))
+
+
+def test_a_build_survives_if_no_variation_fails_and_half_of_the_new_runs_pass() -> None:
+    for letters in map("".join, product(".?EFD|", repeat=4)):
+        is_red, is_void = {*letters.partition("|")[0]} & {*"FD"}, {*letters} & {*"E|"} or letters[1:3] == "??"
+        assert build(".", letters).survives(4) is (False if is_red else None if is_void else True), letters
+
+
+@pytest.mark.parametrize(
+    ("letters", "times_max", "rate", "made"),
+    [
+        ("F", 5, Rate(5, 5), 5),
+        ("F.", 20, Rate(10, 20), 20),
+        ("F.", 19, None, 10),
+        (".", 160, None, 20),
+        ("F....", 160, Rate(8, 40), 40),
+        ("FF|", 160, None, 2),
+        ("E", 160, None, 5),
+        ("EEEE?", 160, None, 10),
+        ("?", 160, None, 10),
+    ],
+)
+def test_measuring_ends_once_it_has_enough_or_is_hopeless(
+    letters: str, times_max: int, rate: Rate | None, made: int
+) -> None:
+    series = build(letters)
+    assert (series.measure(times_max), len(series.attempts)) == (rate, made)
+
+
+@pytest.mark.parametrize(
+    ("letters", "before", "passes", "made"),
+    [
+        (".", Rate(5, 5), True, 5),
+        (".", Rate(), True, 10),
+        ("....?", Rate(5, 5), True, 10),
+        ("..?", Rate(1, 20), True, 20),
+        (".?", Rate(1, 20), None, 20),
+        ("..?", Rate(10, 20), None, 20),
+        ("....?D", Rate(5, 5), False, 6),
+        ("..|", Rate(), None, 2),
+    ],
+)
+def test_a_regression_test_makes_up_for_attempts_without_a_verdict(
+    letters: str, before: Rate, passes: bool | None, made: int
+) -> None:
+    series = build(letters)
+    assert (series.passes(before), series.rate().times) == (passes, made)
+
+
+def test_a_regression_test_also_tries_twenty_seeds_without_its_pins() -> None:
+    assert [build("." * n + "F", pinned_ns=1).passes(Rate(5, 5)) for n in (1_019, 1_020)] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "answer", "made"),
+    [
+        (".", "F", True, 5),
+        ("FFF..", "F", False, 5),
+        ("FF...", "FFFF.", False, 10),
+        ("F" + "." * 19, "F" + "." * 9, False, 20),
+        (".", ".", None, 20),
+        ("?", "F", None, 20),
+        (".", "FF|", None, 5),
+        ("..|", "F", None, 2),
+    ],
+)
+def test_a_comparison_ends_at_the_first_checkpoint_that_decides(
+    one: str, other: str, answer: bool | None, made: int
+) -> None:
+    (series := build(one)).extend([0])
+    assert (is_rarer(series, build(other)), series.rate().times) == (answer, made)
+
+
+@pytest.mark.parametrize(
+    ("seeds", "varied", "prefers", "made"),
+    [
+        ("FFFF.", "F", False, 5),
+        ("FF...", "F", False, 10),
+        (".", "F", True, 5),
+        ("FFF.......", ".FF.F..........", True, 10),
+        ("FFF.......", "FFFF...........", False, 10),
+        ("|", "F", False, 0),
+        ("F....|", "F", False, 5),
+        (".", "|", False, 5),
+    ],
+)
+def test_new_runs_are_the_measure_if_the_schedule_fails_rarely_and_they_no_less(
+    seeds: str, varied: str, prefers: bool, made: int
+) -> None:
+    series = build(seeds, varied)
+    assert (series.prefers_new_runs(), series.rate().times) == (prefers, made)
+
+
+@pytest.mark.parametrize(
+    ("seeds", "pinned_ms", "common_ms", "first"),
+    [
+        ("F", 5, 5, 1),
+        ("F", 5, 4, 5_001),
+        ("F", 5, 0, 1_001),
+        ("FFF..", 0, 4, 1),
+        ("FF...", 0, 4, 5_001),
+        ("FF...", 0, 0, 1),
+        ("|", 0, 4, 1),
+    ],
+)
+def test_two_builds_branch_off_where_they_part(
+    seeds: str, pinned_ms: int, common_ms: int, first: int
+) -> None:
+    new, old = build(".", common_ns=common_ms * MS), build(seeds, pinned_ns=pinned_ms * MS)
+    for each in align(new, old):
+        each.extend([1])
+    assert max(new.attempts) == first and (first == 1 or first in old.attempts)
+
+
+def test_an_attempt_with_only_ignored_bugs_has_no_verdict_unless_it_shows_the_failure() -> None:
+    series = build("FD2.", "F", "F")
+    series.ignored = LOST.symptom, STALE.fingerprint
+    series.extend(range(-1, 5))
+    assert [each.outcome for each in series.attempts.values()] == [
+        "unknown",
+        "failed",
+        "failed",
+        "unknown",
+        "failed differently",
+        "passed",
+    ]
+    series.count_only(LOST)
+    assert series.attempts[-1].outcome == "failed"
+    series.count_only(STALE)
+    assert series.rate() == Rate(2, 4, void=1)
+
+
+def test_a_series_names_its_first_attempt_without_a_verdict() -> None:
+    series = build(".F", "?.")
+    series.needs = frozenset(["sync"])
+    for numbers, said in [
+        ([-1, -2], "no attempt with a new seed has ended"),
+        ([1], "no attempt gave a verdict; attempt 1: unknown: unlike all failures, it did not test sync"),
+        ([2], "failed in 1 of 2 attempts, 1 without a verdict (rate 21% to 100%)"),
+    ]:
+        series.extend(numbers)
+        assert str(series) == f"build: {said}"
+
+
+def test_a_series_continues_its_own_attempts_and_the_oldest_failing_one_is_the_baseline(
+    tmp_path: Path,
+) -> None:
+    for letters in (".", "F.", "F"):
+        Series(letters, build(letters).make, tmp_path, key=letters).extend(range(-2, 3))
+    (later := Series("later", None, tmp_path, key="F.")).extend([-1])
+    assert ([*later.attempts], later.rate()) == ([-1, 0, 1, 2], Rate(1, 2))
+    assert (baseline := find_baseline(tmp_path)) and baseline.name == "F."
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "said"),
+    [
+        (["F"], ["."], "fixed: no attempt fails"),
+        (["F"], [".", ".?"], "fixed: no attempt fails"),
+        (["F"], [".", ".??"], "undecided: too many runs gave no verdict, such as variation 2"),
+        (["F"], ["?"], "undecided: too many runs gave no verdict, such as attempt 1"),
+        (["."], [".?"], "undecided: the failure is too rare"),
+        (["."], [".E"], "undecided: too many runs gave no verdict, such as attempt 2"),
+        (["..E"], ["."], "undecided: too many runs gave no verdict, such as attempt 3"),
+        ([".", "F"], ["."], "fixed: no attempt fails"),
+        (["F", "D.."], [".", "D"], "undecided: both builds show another failure"),
+        (["F", "." * 14 + "D"], [".", "D"], "undecided: both builds show another failure"),
+        (["F", "." * 16 + "D"], [".", "D"], "fails differently"),
+        (["F", "D"], [".", "2"], "fails differently"),
+        (["F", "D"], ["D"], "fails differently"),
+        (["F", "D"], [".", ".", "D"], "fails differently"),
+    ],
+)
+def test_the_answer_names_its_reason(old: list[str], new: list[str], said: str) -> None:
+    word, reason, step = Comparison(build(*old), build(*new), 6).decide(5, lambda: True)
+    assert f"{word}: {reason}".startswith(said)
+    assert ("--ignore=cart/stale" in step) is ("both builds" in said)
+
+
+def test_a_comparison_keeps_to_its_budget_and_to_its_number_of_variations() -> None:
+    assert (
+        Comparison(build("F"), build(".", "..|"), 3).decide(5, lambda: False).reason == "the budget is spent"
+    )
+    assert Comparison(build("F"), build(".", "..F"), 2).decide(5, lambda: False).word == "fixed"
+    assert Comparison(build(".", "F"), build("."), 0).decide(5, lambda: True).word == "undecided"
+
+
+def test_a_failed_variation_points_to_its_report_and_measures_the_build_for_the_next_command(
+    tmp_path: Path,
+) -> None:
+    (new := build(".", "F", folder="varied")).run = tmp_path
+    assert (
+        Comparison(Series("gone"), new, 1).decide(5, lambda: True).step
+        == f"read {tmp_path}/varied/report.html"
+    )
+    assert new.rate() == Rate(0, 5)
