@@ -1,0 +1,315 @@
+"""What the shrinker calls simpler, how often its oracle asks, and what each pass offers."""
+
+import time
+from collections.abc import Callable, Sequence
+from itertools import combinations, product
+from math import inf
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.harness.config.registry import find_world
+from sunder.harness.config.settings import Settings
+from sunder.harness.core import execution
+from sunder.harness.judging.failure import Failure
+from sunder.harness.judging.result import Result
+from sunder.harness.reproduce.inputs import Input
+from sunder.harness.reproduce.shrinking import passes
+from sunder.harness.reproduce.shrinking.oracle import GONE, Failing, Oracle
+from sunder.harness.reproduce.shrinking.pinning import Pinner
+from sunder.harness.reproduce.shrinking.shrinker import Shrinker, rank
+from sunder.history.generator import MS
+from sunder.history.op import Header
+from sunder.history.text import parse
+from sunder.nemeses.fault import Action, Kill, Pause, PowerLoss, Settle
+from sunder.nemeses.pins import Pins
+from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
+
+SETTINGS = Settings(world="sim", workload="register", nodes=3, seed=1)
+N1 = ("n1",)
+LOST, STALE = ("lost_writes", "vanished", "x"), ("linearizability", "stale-read", "x")
+HISTORY = """
+0 invoke put 0 key=x
+0 ok     put 0 key=x
+0 invoke put 1 key=x
+0 info   put 1 key=x
+0 invoke put 2 key=x
+0 ok     put 2 key=x
+nemesis info phase heal
+reader invoke get key=x final=true
+reader ok     get [] key=x
+"""
+
+
+def make(puts: int, *faults: Action, **more: Any) -> Schedule:
+    ops = tuple(TimedOp(2 * n * MS, 0, "put", "x", n, order=n) for n in range(puts))
+    steps = tuple(TimedFault(2 * n * MS, each, n) for n, each in enumerate(faults, puts))
+    return Schedule(workload="register", nodes=("n1", "n2", "n3"), ops=ops, faults=steps, **more)
+
+
+def showing(*keys: tuple[str, str, str], judged: bool = True, **more: Any) -> Result:
+    checks = (
+        Verdict(
+            checker=c,
+            valid=Valid.INVALID,
+            judged=judged,
+            anomalies=(Anomaly(kind=kind, key=key, message="", **more),),
+        )
+        for c, kind, key in keys
+    )
+    return Result(
+        verdict=Valid.INVALID,
+        message="",
+        checks=(*checks,),
+        history=parse(HISTORY, Header(nodes=N1)),
+        repeated=make(3),
+    )
+
+
+def make_oracle(world: str = "sim", key: tuple[str, str, str] = LOST, **more: Any) -> Oracle:
+    return Oracle(find_world(world), key[0], Failure("dynamo", *key[:2]), lambda _: None, inf, inf, **more)
+
+
+def start(
+    best: Schedule,
+    fails: Callable[[Schedule], object],
+    world: str = "sim",
+    key: tuple[str, str, str] = LOST,
+    **more: Any,
+) -> tuple[Shrinker, list[Schedule]]:
+    """Returns a shrinker whose runs fail if `fails` says so, and a list that gets each candidate."""
+    oracle, tried, result = make_oracle(world, key), list[Schedule](), showing(key, **more)
+
+    def once(settings: Settings, schedule: Schedule, doing: str, number: int = 0) -> Failing | None:
+        tried.append(schedule)
+        return Failing(settings, schedule, result, key) if fails(schedule) else None
+
+    oracle.once = once
+    source = Input(name="run", settings=SETTINGS, schedule=best, result=result, stretch=result.history)
+    return Shrinker(
+        oracle, source, key, SETTINGS, best, best.length_ns, Failing(SETTINGS, best, result, key)
+    ), tried
+
+
+def test_each_kind_of_simplicity_outweighs_all_later_ones() -> None:
+    two, best = (Kill(N1), Kill(N1)), dict[str, Any](fails_fast=True, keys=("x",))
+    simplest_first = [
+        (SETTINGS, make(0, *two, **best)),
+        (SETTINGS, make(0, *two, **best, end=9 * MS)),
+        (SETTINGS, make(0, *two, fails_fast=True)),
+        (SETTINGS, make(0, *two, keys=("x",))),
+        (SETTINGS, make(0, Kill(N1), Kill(("n1", "n2")), **best)),
+        (replace(SETTINGS, nodes=5), make(0, *two)),
+        (replace(SETTINGS, synced_start=False), make(0, *two)),
+        (SETTINGS, make(1, PowerLoss(N1))),
+        (SETTINGS, make(0, Kill(N1), Pause(N1))),
+        (SETTINGS, make(3)),
+    ]
+    assert all(rank(*a) < rank(*b) for a, b in combinations(simplest_first, 2))
+
+
+def test_a_candidate_must_be_simpler_and_no_longer_than_the_original() -> None:
+    s, _ = start(make(3), bool)
+    assert [s.consider(each, "") for each in (make(3), make(2, end=4 * MS + 1), make(2, end=4 * MS))] == [
+        False,
+        False,
+        True,
+    ]
+    s.found = None
+    assert s.consider(make(3), ""), "any failure is better than none"
+
+
+def reduce(count: int, needed: set[int], weights: Sequence[float] = ()) -> tuple[set[int], list[set[int]]]:
+    left, tried = {*range(count)}, list[set[int]]()
+
+    def drop(gone: Sequence[int]) -> bool:
+        assert {*gone} <= left and len(tried) < 99
+        tried.append({*gone})
+        left.difference_update(gone if needed.isdisjoint(gone) else ())
+        return needed.isdisjoint(gone)
+
+    passes.remove_most(range(count), drop, weights)
+    return left, tried
+
+
+def test_delta_debugging_leaves_exactly_what_is_needed_and_begins_with_late_and_unlikely_units() -> None:
+    for needed in ({*each} for size in range(9) for each in combinations(range(8), size)):
+        assert reduce(8, needed)[0] == needed
+    tried = reduce(100, {17, 60})[1]
+    assert tried[0] == {*range(67, 100)} and len(tried) < 30
+    assert reduce(8, set(), [0.1] * 4 + [1] * 4)[1][0] == {0, 1, 2, 3}
+
+
+# The oracle
+
+
+@pytest.mark.parametrize(
+    ("world", "options", "is_guess", "counts", "recalled"),
+    [
+        ("sim", {}, False, [1, 1], GONE),
+        ("sim", {"is_thorough": True}, False, [3, 3], f"{GONE} (0 of 3)"),
+        ("lockstep", {"tries_other_seeds": True}, False, [3, 3], f"{GONE} (0 of 3)"),
+        ("docker", {}, False, [3, 3], f"{GONE} (0 of 3)"),
+        ("docker", {}, True, [1, 2], ""),
+    ],
+)
+def test_a_candidate_passes_after_enough_attempts_and_is_remembered(
+    monkeypatch: pytest.MonkeyPatch,
+    world: str,
+    options: dict[str, Any],
+    is_guess: bool,
+    counts: list[int],
+    recalled: str,
+) -> None:
+    monkeypatch.setattr(execution, "run", lambda _: showing())
+    oracle = make_oracle(world, **options)
+    assert [oracle.repeat(SETTINGS, make(1), "", is_guess=is_guess) or oracle.count for _ in counts] == counts
+    assert (oracle.recall(make(1)), oracle.recall(make(2))) == (recalled, "")
+
+
+def test_a_failure_in_the_third_attempt_keeps_its_seed_and_makes_the_oracle_more_patient(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    oracle = make_oracle(is_thorough=True)
+    monkeypatch.setattr(execution, "run", lambda _: showing(LOST) if oracle.count == 3 else showing(STALE))
+    found = oracle.repeat(SETTINGS, make(2), "", is_guess=False)
+    assert found and (found.schedule, found.is_abridged) == (make(2, seed=2), False)
+    oracle.repeat(SETTINGS, make(1), "", is_guess=False)
+    assert oracle.recall(make(1)) == "it fails in another way: stale-read (0 of 5)"
+
+
+@pytest.mark.parametrize(
+    ("result", "options", "counts"),
+    [
+        (showing(STALE, LOST), {}, True),
+        (showing(LOST, judged=False), {}, False),
+        (showing(("lost_writes", "clobbered", "x")), {}, False),
+        (showing(("lost_writes", "clobbered", "x")), {"is_thorough": True}, True),
+        (showing(("lost_writes", "phantom", "x"), ("cart", "lost", "x")), {"is_thorough": True}, False),
+        (showing(LOST), {"only": LOST}, True),
+        (showing(LOST), {"only": (*LOST[:2], "y")}, False),
+        (showing(LOST), {"only": (*LOST[:2], "n1")}, True),
+        (showing(LOST), {"wanted": Failure("dynamo", *LOST[:2], marks=("WARN x",))}, False),
+    ],
+)
+def test_only_the_wanted_failure_counts(
+    monkeypatch: pytest.MonkeyPatch, result: Result, options: dict[str, Any], counts: bool
+) -> None:
+    monkeypatch.setattr(execution, "run", lambda _: result)
+    vars(oracle := make_oracle()).update(options)
+    assert bool(oracle.once(SETTINGS, make(1), "")) is counts
+
+
+def test_only_the_first_attempt_of_a_candidate_may_outlast_its_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    s, _ = start(make(1), bool)
+    monkeypatch.setattr(time, "monotonic", lambda: 100)
+    s.oracle.until = s.oracle.end = 110
+    for share, seconds, is_repeat, count in product((-0.1, 0, 0.5), (5, 6, 10, 11), (False, True), (0, 1)):
+        s.oracle.last_seconds, s.oracle.count, has_time = seconds, count, False
+        with s.within(share):
+            s.oracle.check_time(is_repeat=is_repeat)
+            has_time = True
+        assert has_time is (not count or (share >= 0 and seconds <= (10 * share if is_repeat else 10)))
+        assert s.oracle.until == 110
+
+
+def test_the_proof_is_the_witness_without_its_context_and_is_never_removed() -> None:
+    s, _ = start(make(3), bool, witness=(0, 2, 4, 7), context=(2,), without=("all is well",))
+    assert s.found and (s.found.proof, s.found.list_refused()) == ({0: "all is well", 2: GONE}, {1})
+    assert not replace(s.found, has_witness=False).proof
+    assert not replace(s.found, result=showing(LOST, witness=(0,), unproven="too long")).proof
+    assert s.explain_events() == []
+    assert s.remove(s.best.ops, "all") and s.explain_events() == ["all is well", GONE]
+
+
+# Passes
+
+
+@pytest.mark.parametrize(
+    ("world", "key", "witness", "expected"),
+    [
+        ("sim", STALE, (0, 2), [make(2, end=3 * MS)]),
+        ("lockstep", STALE, (0, 2), [make(2, end=3 * MS, fails_fast=True)]),
+        ("lockstep", ("linearizability", "lost", "x"), (0, 2), [make(2, end=3 * MS)]),
+        ("lockstep", ("convergence", "diverged", "x"), (0, 2), [make(2, end=3 * MS)]),
+        ("lockstep", LOST, (0, 7), [make(3, end=6 * MS, keys=("x",))]),
+        ("lockstep", (*LOST[:2], "n1"), (0, 7), [make(3, end=6 * MS)]),
+        ("lockstep", LOST, (), []),
+        ("docker", STALE, (0, 2), []),
+    ],
+)
+def test_an_exact_run_ends_with_its_witness(
+    world: str, key: Any, witness: tuple[int, ...], expected: list[Schedule]
+) -> None:
+    s, tried = start(make(3, Settle(), end=9 * MS), bool, world, key, witness=witness)
+    passes.cut_after_witness(s)
+    assert tried == expected
+
+
+@pytest.mark.parametrize(
+    ("world", "key", "needed", "sizes"),
+    [
+        ("sim", STALE, 0, [23, 13, 8]),
+        ("sim", STALE, 20, [23, 13]),
+        ("lockstep", LOST, 0, [23, 13, 8]),
+        ("lockstep", STALE, 0, []),
+    ],
+)
+def test_the_events_after_the_proof_are_halved_while_ten_are_left(
+    world: str, key: Any, needed: int, sizes: list[int]
+) -> None:
+    s, tried = start(make(43), lambda each: len(each.ops) >= needed, world, key, witness=(4,))
+    passes.cut_by_halves(s)
+    assert tried == [*map(make, sizes)]
+
+
+def test_a_guess_must_remove_ten_events_and_is_tried_once() -> None:
+    for puts, sizes in ((10, []), (11, [1])):
+        s, tried = start(make(puts), lambda _: False, "docker", witness=(0,))
+        passes.guess_witness(s)
+        assert [len(each.ops) for each in tried] == sizes
+
+
+@pytest.mark.parametrize(
+    ("end_ms", "is_late", "ends_ms"), [(26, False, [18, 20, 22]), (20, False, []), (20, True, [18, 18.5, 19])]
+)
+def test_an_earlier_end_must_gain_a_tenth_until_nothing_else_helps(
+    end_ms: int, is_late: bool, ends_ms: list[float]
+) -> None:
+    s, tried = start(make(10, end=end_ms * MS), lambda _: False)
+    s.oracle.tries_other_seeds = is_late
+    passes.end_sooner(s)
+    assert [*dict.fromkeys(each.end / MS for each in tried)] == ends_ms
+
+
+def test_other_keys_lose_their_operations_and_their_final_reads() -> None:
+    for fails_fast, keys in ((False, ("x",)), (True, ())):
+        s, _ = start(
+            replace(make(1), ops=(*make(1).ops, TimedOp(0, 0, "get", "y", order=1)), fails_fast=fails_fast),
+            bool,
+        )
+        passes.remove_other_keys(s)
+        assert s.best == make(1, keys=keys, fails_fast=fails_fast)
+
+
+def test_a_power_loss_gets_a_synced_start_if_the_failure_allows_it() -> None:
+    s, _ = start(whole := make(1, PowerLoss(N1)), lambda each: each.faults == whole.faults)
+    s.settings = replace(SETTINGS, synced_start=False)
+    passes.find_needs(s)
+    assert s.settings.synced_start and s.best.config == {"synced_start": True}
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "pins", "is_rare"),
+    [("FF.F", None, False), ("FF..FFF", Pins(end_ns=0), False), ("..FF.", None, True)],
+)
+def test_a_failure_is_frequent_after_three_hits_and_may_miss_once_only_without_pins(
+    outcomes: str, pins: Pins | None, is_rare: bool
+) -> None:
+    left = iter(outcomes)
+    s, tried = start(make(1), lambda _: next(left, ".") == "F")
+    (pinner := Pinner(s)).run()
+    assert (s.best.pins, pinner.is_rare) == (pins, is_rare)
+    assert is_rare or len(tried) == len(outcomes)
