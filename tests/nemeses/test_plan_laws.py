@@ -8,6 +8,7 @@ import pytest
 
 from sunder.machine.draws import Draws
 from sunder.nemeses import fault as f
+from sunder.nemeses.base import Family
 from sunder.nemeses.dense import DenseInjections, pair_families, plan_last_crash
 from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.maintenance import add_maintenance, choose_operations
@@ -182,6 +183,29 @@ def test_another_plan_continues_once_the_faults_of_the_same_kind_are_healed() ->
         other = inject(fault, at_ns, 3)
         expected = sorted(begun + (other if at_ns > free_ns else []), key=lambda each: each.time)
         assert continue_plan(begun + inject(f.Kill(A), 20, 2), 1, other, 2) == expected
+
+
+@pytest.mark.parametrize("dense", [False, True])
+def test_a_family_without_any_node_to_hit_is_left_out(dense: bool) -> None:
+    scope = Scope(nodes=THREE, destructible=lambda _: ())
+    for families in (["wipe"], ["wipe", "membership"]):
+        assert not list_injections(plan(families, scope, dense=dense, seconds=20))
+
+
+def test_the_heals_of_own_faults_on_links_come_first_and_the_others_last(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for each in (
+        Family("jam", "", "links"),
+        Family("lock", "", "database"),
+        Family("poke", "", "database", instant=True),
+    ):
+        monkeypatch.setitem(f.FAMILY, each.name, each)
+    assert f.healers(("lock", "poke", "kill", "jam"), A) == [
+        f.EndCustom(A, "jam"),
+        f.Restart(A),
+        f.EndCustom(A, "lock"),
+    ]
 
 
 # Dense rounds

@@ -2,12 +2,13 @@
 
 from collections.abc import Callable
 from itertools import chain, pairwise, product
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
-from sunder.store import exchange, messages, validation, versions
+from sunder.store import exchange, frames, messages, validation, versions
 from sunder.store.__main__ import mistakes
 from sunder.store.api import HEAD_BYTES_MAX, KEY_BYTES_MAX, BadRequest, RequestParser
 from sunder.store.config import Bucket, Config
@@ -217,3 +218,24 @@ def test_nodes_must_agree_on_the_first_members_only_until_the_ring_changes() -> 
     ):
         assert own.difference(other) == other.difference(own) == ""
     assert first_members(replace(CONFIG, join=True)) == ("b", "c")
+
+
+def test_a_damaged_byte_costs_exactly_its_frame_however_the_file_is_sliced() -> None:
+    content = frames.encode_frames([b"a", frames.MAGIC, b"c"], frames.seed_of("log"), 0)
+    whole = [frames.Part(0, 11, b"a"), frames.Part(11, 23, frames.MAGIC), frames.Part(23, 34, b"c")]
+
+    def read(stored: bytes, step: int) -> list[frames.Part]:
+        disk: Any = SimpleNamespace(read=lambda _, offset, size: stored[offset : offset + size])
+        reader = frames.Reader(disk, "log", len(content))
+        found = [reader.slice(step) for _ in range(len(content) + 2)]
+        assert found[-1] is None
+        return [*chain(*filter(None, found))]
+
+    for at, step in product(range(len(content)), (1, 2, 5, 12, 99)):
+        flipped = content[:at] + bytes([content[at] ^ 1]) + content[at + 1 :]
+        assert read(flipped, step) == [
+            replace(p, payload=None) if p.offset <= at < p.end else p for p in whole
+        ]
+        assert read(content[:at], step) == [
+            p if p.end <= at else frames.Part(p.offset, at, None) for p in whole if p.offset < at
+        ]

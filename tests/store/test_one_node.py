@@ -178,6 +178,59 @@ async def test_only_a_newer_heartbeat_keeps_a_silent_peer_up(c: Peers) -> None:
     assert await c.send(m.Ping(1), "n9") == []
 
 
+@scene(play, siblings_bytes_max=1, w=1)
+async def test_a_request_may_reach_the_limit_of_each_parameter(c: Peers) -> None:
+    key, _ = c.find_key()
+    for query in (
+        "w=0",
+        "w=4",
+        "pw=4",
+        "w=-1",
+        "r=1",
+        "timeout_ms=0",
+        "timeout_ms=600001",
+        "ttl_seconds=100000001",
+        "returnbody=1",
+    ):
+        assert (await c.request("PUT", key, query)).status == 400, query
+    for path in (b"b/", b"/k", b"a%2fb/k", b"b/".ljust(1_025, b"k")):
+        assert (await c.request("GET", path)).status == 400, path
+    assert (await c.request("GET", b"b/".ljust(1_024, b"k"), "timeout_ms=1")).status == 503
+    queries = "pw=0&&timeout_ms=600000&returnbody=false", "ttl_seconds=100000000&returnbody=true", ""
+    assert [(await c.request("PUT", key, each)).status for each in queries] == [204, 300, 409]
+
+
+@scene(play, r=1, w=1)
+async def test_a_tombstone_beside_a_value_is_shown_as_a_sibling(c: Peers) -> None:
+    key, _ = c.find_key()
+    expired = versions.encode(versions.put(versions.EMPTY, (), 3, 0, b"old", ttl_ns=1))
+    for record, status, body in [
+        (expired, 404, b'"expired"'),
+        (TOMBSTONE, 404, b"deleted"),
+        (SIBLING, 300, b'[null,"dw=="]'),
+    ]:
+        await c.send(m.Write(1, key, record, "", 0))
+        reply = await c.request("GET", key)
+        assert reply.status == status and body in reply.body
+    assert (await c.ask("n1", "GET", "/admin/replica/other")).body == b"{}"
+    assert (
+        await c.ask("n1", "DELETE", f"/kv/{key.decode()}?returnbody=true", context=reply.context)
+    ).status == 204
+
+
+@scene(play)
+async def test_a_read_repairs_each_fallback_node_with_a_hint_for_another_missing_replica(c: Peers) -> None:
+    key, others = c.find_key()
+    await c.send(m.Write(1, key, VALUE, "", 0))
+    c.request("GET", key, "r=3")
+    asked = dict(await c.listen(300))
+    for each in others[2:]:
+        c.node.handle_frame(each, m.encode(m.ReadDone(asked[each].id, b"")))
+    assert [(dst, each.hint_for) for dst, each in await c.listen()] == [
+        *zip(others[2:], others[:2], strict=True)
+    ]
+
+
 # Eras, tombstones and expiry
 
 
@@ -427,6 +480,25 @@ async def test_a_node_that_goes_takes_no_more_hints(c: Peers, change: tuple[str,
 
 
 @scene(play)
+async def test_after_a_change_a_misplaced_write_becomes_hints_and_a_stale_hint_finds_new_targets(
+    c: Peers,
+) -> None:
+    (own, _), (other, _) = c.find_key(), c.find_key(4)
+    await c.send(m.Write(1, own, VALUE, "n5", 0))
+    await c.send(m.RingState(ring.encode(c.node.membership.propose("replace", "n6", dead="n5"))))
+    assert m.WriteDone(2) in await c.send(m.Write(2, other, VALUE, "", 0, c.node.ring.version))
+    await c.listen(5_000)
+    assert [*c.node.replica.items()] == [(own, VALUE)]
+    holders = {
+        (node, key, VALUE)
+        for key in (own, other)
+        for node in c.node.coordinator.place(key).holders
+        if node not in ("n1", "n5")
+    }
+    assert {*c.node.hints.pending()} == holders
+
+
+@scene(play)
 async def test_a_new_node_needs_an_address_of_its_own(c: Peers) -> None:
     config = replace(c.node.config, peers={"n1": "h:2", "n2": "h:3"}, members=("n1",))
     join = partial(Node(config, c.node.runtime).membership.propose, "join", "n2")
@@ -457,25 +529,3 @@ async def test_a_merged_log_keeps_all_that_a_node_must_remember(c: Peers) -> Non
     await c.listen(500)
     await c.restart()
     assert (remember(c.node), c.node.epochs.generation) == (before, 2)
-
-
-@scene(play, siblings_bytes_max=1, w=1)
-async def test_a_request_may_reach_the_limit_of_each_parameter(c: Peers) -> None:
-    key, _ = c.find_key()
-    for query in (
-        "w=0",
-        "w=4",
-        "pw=4",
-        "w=-1",
-        "r=1",
-        "timeout_ms=0",
-        "timeout_ms=600001",
-        "ttl_seconds=100000001",
-        "returnbody=1",
-    ):
-        assert (await c.request("PUT", key, query)).status == 400, query
-    for path in (b"b/", b"/k", b"a%2fb/k", b"b/".ljust(1_025, b"k")):
-        assert (await c.request("GET", path)).status == 400, path
-    assert (await c.request("GET", b"b/".ljust(1_024, b"k"), "timeout_ms=1")).status == 503
-    queries = "pw=0&&timeout_ms=600000&returnbody=false", "ttl_seconds=100000000&returnbody=true", ""
-    assert [(await c.request("PUT", key, each)).status for each in queries] == [204, 300, 409]

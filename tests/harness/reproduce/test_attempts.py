@@ -196,3 +196,27 @@ def test_a_new_run_is_dense_if_it_has_faults_and_measures_no_times(
         None,
     )
     assert run.time_seconds == (20 * make_test(settings).election_ns / 1e9 if settings.nemesis else 1)
+
+
+def test_an_attempt_lists_the_failpoints_that_it_hit_and_the_maintenance_that_worked() -> None:
+    history = """
+    nemesis invoke hold-at-failpoint {"fault":"hold-at-failpoint","nodes":["n1"]} family=failpoint
+    nemesis ok     hold-at-failpoint {"verified":true,"after":{"failpoint":"sync","injection":"held"}}
+    probe invoke maintenance
+    probe ok     maintenance {"operation":"compact","began_ns":0}
+    probe invoke maintenance
+    probe ok     maintenance {"operation":"move","began_ns":0,"error":"refused"}
+    """
+    made = Original((), (), None).judge(1, result(history=history))
+    assert made.tested == ("the failpoint `sync`", "the operation `compact`")
+
+
+def test_a_power_loss_that_found_all_data_synced_proves_its_fault_but_not_its_heal() -> None:
+    history = """
+    nemesis invoke power-loss {"fault":"power-loss","nodes":["n1"]} family=power
+    nemesis ok     power-loss {"verified":false,"before":{"n1":{"process":"running","unsynced":0}},"after":{}}
+    """
+    made = [
+        Original((), (), ()).judge(1, result(each, history=history)) for each in ("fault:power", "heal:power")
+    ]
+    assert [each.outcome for each in made] == ["passed", "unknown"]

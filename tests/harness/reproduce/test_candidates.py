@@ -106,6 +106,7 @@ def test_a_fault_is_removed_together_with_what_has_ended_it(
 def test_guesses_try_the_witness_with_the_nearest_faults_first() -> None:
     whole = make(CUT, KILL, "x", PAUSE, f.Rollback(N1), "x", KILL, KILL, "y", "x")
     stale, lost = Guesses(whole, seen(2, 5)), Guesses(whole, seen(5, FINAL_READ))
+    assert spell(Guesses(make(KILL, PAUSE, "x", gap_ns=0), seen(2)).of_witness()) == "02 2 12 012"
     assert spell(stale.of_witness()) == "235 25 125 012345"
     assert spell(lost.of_witness()) == "56 5 35 15 0134567"
     assert spell(stale.of_neighbours()) == "2359 1259 259 25 0123459 012345"

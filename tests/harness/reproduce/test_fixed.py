@@ -7,6 +7,7 @@ from collections.abc import Callable, Generator, Sequence
 from itertools import pairwise
 from math import comb
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -21,7 +22,7 @@ from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce import inputs, series, variations
 from sunder.harness.reproduce.attempts import BRANCHES, Attempt, Original, Outcome, Repeater
 from sunder.harness.reproduce.confidence import CERTAINTY_MIN, CHECKPOINTS, Rate
-from sunder.harness.reproduce.executor import Build
+from sunder.harness.reproduce.executor import Build, NoAnswer
 from sunder.nemeses.pins import Pins
 from sunder.nemeses.schedule import Schedule
 
@@ -318,3 +319,17 @@ def test_an_option_replaces_the_drawn_one_but_not_the_release(tmp_path: Path) ->
 def test_a_lost_write_is_worse_than_a_panic_but_a_stale_read_is_not(kind: str, worst: int) -> None:
     failures = (Failure("etcd", "logs", "crash", "main.f"), Failure("etcd", "linearizability", kind))
     assert min(failures, key=lambda each: each.severity) == failures[worst]
+
+
+def test_a_worker_that_hangs_is_an_error_but_one_that_was_stopped_is_no_attempt(failure: Path) -> None:
+    def run_all(tasks: Any, *_: object) -> Generator[object]:
+        first, hung, stopped = tasks
+        yield from (
+            (first, first.run()),
+            (hung, NoAnswer("hung", "silent")),
+            (stopped, NoAnswer("stopped", "")),
+        )
+
+    executor: Any = SimpleNamespace(run_all=run_all)
+    made = Repeater(executor, failure, DIVERGED, lambda: False, print).repeat(Build(), {}, [1, 2, 3])
+    assert [*map(str, made)] == ["attempt 1: passed", "attempt 2: error: silent"]

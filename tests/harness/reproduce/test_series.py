@@ -236,6 +236,7 @@ def test_a_series_continues_its_own_attempts_and_the_oldest_failing_one_is_the_b
         (["."], [".?"], "undecided: the failure is too rare"),
         (["."], [".E"], "undecided: too many runs gave no verdict, such as attempt 2"),
         (["..E"], ["."], "undecided: too many runs gave no verdict, such as attempt 3"),
+        ([".", "F"], ["?", ".??"], "undecided: too many runs gave no verdict"),
         ([".", "F"], ["."], "fixed: no attempt fails"),
         (["F", "D.."], [".", "D"], "undecided: both builds show another failure"),
         (["F", "." * 14 + "D"], [".", "D"], "undecided: both builds show another failure"),

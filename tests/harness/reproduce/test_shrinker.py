@@ -16,7 +16,7 @@ from sunder.harness.core import execution
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.reproduce.shrinking import passes
+from sunder.harness.reproduce.shrinking import Shrunk, passes, shrink
 from sunder.harness.reproduce.shrinking.oracle import GONE, Failing, Oracle
 from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker, rank
@@ -313,3 +313,83 @@ def test_a_failure_is_frequent_after_three_hits_and_may_miss_once_only_without_p
     (pinner := Pinner(s)).run()
     assert (s.best.pins, pinner.is_rare) == (pins, is_rare)
     assert is_rare or len(tried) == len(outcomes)
+
+
+# The whole search
+
+
+def search(
+    monkeypatch: pytest.MonkeyPatch,
+    whole: Schedule,
+    fails: Callable[[Schedule], object],
+    world: str,
+    budget_seconds: float = 1e6,
+    **more: Any,
+) -> tuple[Shrunk, list[Schedule]]:
+    """Each run takes a second. Returns the result, and the schedule of each run."""
+    tried = list[Schedule]()
+
+    def run(test: Any) -> Result:
+        tried.append(test.schedule)
+        return replace(
+            showing(LOST) if fails(test.schedule) else showing(), repeated=test.schedule, history=parse("")
+        )
+
+    monkeypatch.setattr(execution, "run", run)
+    monkeypatch.setattr(time, "monotonic", lambda: 1_000 + len(tried))
+    source = Input(
+        name="run",
+        settings=replace(SETTINGS, world=world),
+        schedule=whole,
+        result=showing(LOST),
+        environment={"scheduled": True},
+    )
+    return shrink(source, {}, [Failure("dynamo", *LOST[:2])], budget_seconds, world, **more)[1], tried
+
+
+@pytest.mark.parametrize(
+    ("world", "budget", "attempts", "pinned"),
+    [("docker", 50, 50, 0), ("lockstep", 50, 50, 10), ("lockstep", 20, 20, 0)],
+)
+def test_a_search_keeps_a_fifth_of_its_time_for_pins_if_five_attempts_fit(
+    monkeypatch: pytest.MonkeyPatch, world: str, budget: int, attempts: int, pinned: int
+) -> None:
+    found, tried = search(
+        monkeypatch, make(60, Kill(N1)), lambda each: len(each.events) == 61 and not each.seed, world, budget
+    )
+    assert attempts <= found.attempts <= attempts + 1, "a complete run may follow"
+    assert sum(bool(each.pins) for each in tried) == pytest.approx(pinned, abs=1)
+    assert found.result and not (found.minimal or found.knows_needs)
+
+
+def test_a_campaign_gives_single_operations_only_the_time_that_it_has_named(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    short, long = (
+        search(
+            monkeypatch,
+            make(60, Kill(N1)),
+            lambda each: len(each.events) == 61,
+            "docker",
+            operations_seconds=each,
+        )[0]
+        for each in (10, 30)
+    )
+    assert short.knows_needs and long.attempts - short.attempts == pytest.approx(20, abs=1)
+
+
+@pytest.mark.parametrize("world", ["lockstep", "docker"])
+def test_a_failure_that_never_returns_has_no_needs_and_is_not_rare(
+    monkeypatch: pytest.MonkeyPatch, world: str
+) -> None:
+    found, _ = search(monkeypatch, make(1, Kill(N1)), lambda _: False, world, operations_seconds=0)
+    assert (found.result, found.knows_needs, found.minimal, found.is_rare) == (None, False, False, False)
+    assert found.why == "it failed in none of 6 attempts in 6 s"
+
+
+def test_a_run_keeps_its_pins_only_if_it_has_drawn_its_other_choices_anew(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for pins, kept in ((Pins(), None), (Pins(attempt=4), Pins(attempt=4))):
+        found, tried = search(monkeypatch, make(1, pins=pins), bool, "lockstep")
+        assert tried[0].pins == found.schedule.pins == kept and found.knows_needs
