@@ -150,4 +150,5 @@ def test_a_checker_has_an_obligation_if_its_guarantee_is_declared_or_it_needs_no
 
 def test_the_waiver_of_one_obligation_comes_before_that_of_its_kind() -> None:
     waived = {"node": "all", "node:n1": "one"}
+    assert decide(["node:n1"], [], waived).obligations[0].text == "one"
     assert [waiver_of(each, waived) for each in ("node:n1", "node:n2", "log:n1")] == ["one", "all", None]

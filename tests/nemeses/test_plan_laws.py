@@ -161,6 +161,16 @@ def test_a_member_that_can_rejoin_is_replaced_by_itself_or_leaves_for_a_while(le
     assert {tuple(s.fault for s in each) for each in list_injections(steps)[:-1]} == expected
 
 
+def test_only_the_last_part_goes_on_for_the_families_that_are_still_owed() -> None:
+    shared = FAMILIES, Scope(nodes=THREE), Draws(1)
+    for each in (
+        Injections(*shared, in_rounds=True),
+        DenseInjections(*shared, election_ns=SECOND, failover_ns=0),
+    ):
+        assert each.plan_rounds(0, 0, 0, SECOND, is_last=False) == []
+        assert each.plan_rounds(1, 0, 0, SECOND, is_last=True)
+
+
 def test_a_run_divides_evenly_into_parts_and_rounds() -> None:
     assert (parts(119, 10), parts(180, 10)) == ([(0, 119)], [(0, 60), (80, 120), (140, 180)])
     steps = divide_into_rounds([TimedFault(30, f.Kill(A))], 3, 90)

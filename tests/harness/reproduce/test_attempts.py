@@ -74,6 +74,8 @@ def test_the_original_notes_what_its_run_has_broken_and_left_open() -> None:
         assert Original.of(failed, [LOST], is_shrunk=is_shrunk) == Original(
             [LOST], ("load",), idle, ("cart",)
         )
+    passed = replace(result(), checks=(Verdict(checker="cart", valid=Valid.VALID),))
+    assert not Original.of(passed, (), is_shrunk=False).broken
     assert not Original.of(replace(result(shows=LOST), history=parse("")), (), is_shrunk=False).broken
 
 

@@ -252,6 +252,13 @@ def test_the_answer_names_its_reason(old: list[str], new: list[str], said: str) 
     assert ("--ignore=cart/stale" in step) is ("both builds" in said)
 
 
+def test_only_a_variation_may_show_another_bug_of_a_build_that_is_gone() -> None:
+    answers = (
+        Comparison(Series("gone"), build(*each), 1).decide(5, lambda: True) for each in ("D..", ".D.", "..D")
+    )
+    assert ["--ignore" in each.step for each in answers] == [False, True, False]
+
+
 def test_a_comparison_keeps_to_its_budget_and_to_its_number_of_variations() -> None:
     assert (
         Comparison(build("F"), build(".", "..|"), 3).decide(5, lambda: False).reason == "the budget is spent"
