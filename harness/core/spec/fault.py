@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, ClassVar, Literal
 
 from sunder.harness.common.errors import UsageError, refuse_unknown
@@ -12,8 +12,8 @@ from sunder.harness.common.options import Option, collect_options
 from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.cluster import Cluster
 from sunder.nemeses import custom
-from sunder.nemeses.fault import FAMILIES, FAMILY, FAULTS
-from sunder.nemeses.harm import DECLARABLE
+from sunder.nemeses.fault import DISRUPTIONS, FAMILIES, FAMILY, FAULTS
+from sunder.nemeses.harm import DECLARABLE, Harm, read_harm
 
 
 class Fault:
@@ -68,6 +68,21 @@ class Fault:
 
 CUSTOM_FAULTS: dict[str, type[Fault]] = {}
 """The faults that users have defined, by name."""
+
+
+def find_harm_of(families: Iterable[str]) -> Harm:
+    """Returns all that the faults of these families can do.
+
+    >>> find_harm_of(["power", "pause"]).words
+    ['down', 'frozen', 'unsynced-lost']
+    """
+    harm = Harm(0)
+    for family in families:
+        if family in CUSTOM_FAULTS or family not in DISRUPTIONS:
+            harm |= read_harm(getattr(CUSTOM_FAULTS.get(family), "harm", ())) or Harm.UNDECLARED
+        for name in DISRUPTIONS.get(family, ()):
+            harm |= FAULTS[name].harm
+    return harm
 
 
 def add_fault(fault: type[Fault], source: str, reserved: tuple[str, ...] = ()) -> None:

@@ -17,6 +17,7 @@ from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.declaration import DAMAGES
+from sunder.harness.core.spec.fault import find_harm_of
 from sunder.harness.core.spec.guarantees import Checks, describe_to
 from sunder.harness.core.spec.parts import (
     Choices,
@@ -40,6 +41,7 @@ from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.simulation import SimWorld, Watcher
 from sunder.harness.worlds.simulator.world import Simulated
 from sunder.nemeses.fault import DESTRUCTIVE, Evidence
+from sunder.nemeses.harm import DISK_ERRORS, TO_CLIENTS, Harm
 from sunder.nemeses.membership import RingFault
 from sunder.store.config import Bucket, Config
 from sunder.store.merkle import HASH_VERSION
@@ -96,8 +98,9 @@ class DynamoChecks(Checks):
 
     def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
         o, test, families = self.database.settings, self.database.test, set(self.database.test.families)
+        harm = find_harm_of(families)
         if workload.name == "api":
-            holds = o.mode == "siblings" and families <= KEEP_DISKS
+            holds = o.mode == "siblings" and not harm & RISKS_COPIES
             declared = describe_to(workload, self.database)._replace(levels={"api": "linearizable"})
             return workload.declare(declared) if holds else {}
         guaranteed: dict[str, Any] = {}
@@ -109,7 +112,7 @@ class DynamoChecks(Checks):
                 "set_full": True,
                 "cart": True,
             }
-            if families <= KEEP_DISKS:
+            if not harm & RISKS_COPIES:
                 if workload.name == "sessions" or self._quorums_overlap():
                     guaranteed["sessions"] = self._sessions()
                 guaranteed["durability"] = {"w": o.w, "pw": o.pw}
@@ -119,10 +122,10 @@ class DynamoChecks(Checks):
             skewed = not test.world.simulated or "clock" in families
             guaranteed["lost_writes"] = "lww-skewed" if skewed else "lww"
             # If clocks differ and a disk is lost, a deleted value may return.
-            if not skewed or not LOSE_DISKS & families:
+            if not skewed or not harm & LOSES_DISK:
                 guaranteed["resurrection"] = True
         guaranteed["convergence"] = self._convergence()
-        if LOSE_DISKS & families and (o.read_repair != "blocking" or o.r < o.w):
+        if harm & LOSES_DISK and (o.read_repair != "blocking" or o.r < o.w):
             # An element may vanish after a read, if its only copies were on disks that are lost later. So do not judge
             # the set.
             guaranteed.pop("set_full", None)
@@ -153,7 +156,7 @@ class DynamoChecks(Checks):
             # Some hints never reach their target: hints for a node that has left go to other nodes, and hints that a
             # replaced node has stored are lost.
             guaranteed |= {"delivery": False, "one_ring": True}
-        if LOSE_DISKS & families:
+        if find_harm_of(families) & LOSES_DISK:
             # Hints on a lost disk are never delivered.
             guaranteed["delivery"] = False
         return guaranteed
@@ -171,8 +174,7 @@ class DynamoChecks(Checks):
         # Hints are lost when a node is replaced. But if membership changes are the only faults, there are hardly any
         # hints to lose.
         families = set(self.database.test.families)
-        unharmed = {"partition", "network", "pause", "clock", "client"}
-        hints_survive = families <= unharmed or families == {"membership"}
+        hints_survive = find_harm_of(families) in SPARES_HINTS or families == {"membership"}
         return "handoff" if o.hinted_handoff and o.sloppy and hints_survive else "delivery"
 
     def _sessions(self) -> dict[str, Any]:
@@ -311,13 +313,13 @@ class Dynamo(Database, Simulated):
         return msgspec.structs.replace(config, **rare_branches.constants_in_config(self.constants))
 
 
-LOSE_DISKS = frozenset(("wipe", "rollback", "rot"))
+LOSES_DISK = Harm.WIPED | Harm.ROLLED_BACK | Harm.DAMAGED
 
 LOSSES = ("lost_writes", "set_full", "cart", "resurrection", "sessions")
 """The checkers to skip if faults may destroy every copy of a write. Even a correct store would fail them."""
 
-KEEP_DISKS = frozenset(
-    ("partition", "network", "kill", "stop", "pause", "clock", "power", "slow-disk", "client")
-)
-"""Fault families that never destroy an acknowledged write on a disk. Session guarantees are judged only in runs where
-all faults belong to these families."""
+RISKS_COPIES = LOSES_DISK | DISK_ERRORS | Harm.MEMBERS | Harm.UNDECLARED
+"""These harms may destroy or move a copy of an acknowledged write. Session guarantees are judged only without them."""
+
+SPARES_HINTS = Harm.CUT | Harm.LOSSY | Harm.FROZEN | Harm.CLOCK | TO_CLIENTS
+"""With no other harms, every hint is delivered in the end."""
