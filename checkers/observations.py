@@ -104,3 +104,20 @@ def select_records(history: History, name: str) -> Sequence[Operation]:
 def is_partial(probe: Operation) -> bool:
     """Whether a record has only what was new at its time. It can break an obligation, but not meet one."""
     return bool(probe.meta.get("partial"))
+
+
+MAJORITY_WRITE = "majority-write"
+
+
+class MajorityWrite(msgspec.Struct, frozen=True):
+    """sunder has tried to write a canary while just a majority was running."""
+
+    paused: tuple[str, ...]
+    seconds: float
+    error: str = ""
+    """The last error, if no attempt has succeeded."""
+
+
+def list_majority_writes(history: History) -> list[tuple[Operation, MajorityWrite]]:
+    """Returns the writes that test the members (health/members.py). Raises Undecidable if one is malformed."""
+    return read_observations(history, MAJORITY_WRITE, MajorityWrite)

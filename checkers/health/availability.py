@@ -103,7 +103,8 @@ class Availability(Checker):
         silent = {node: error for node, error in _silent(load.final).items() if load.nodes[node]["ok"]}
         late, why = _list_late(absent, silent), _explain_failed_start(history, absent)
         scope = Scope.of_answers(history).counting(load.ok, "operations")
-        proofs = [_prove_load(history, load, scope), _prove_readable(load, late, why)]
+        readable = _prove_readable(load, late, why)
+        proofs = [_prove_load(history, load, scope), readable]
         anomalies, figures = load.find_unavailable(why), load.summarize(absent)
         not_judged = [
             *_list_unjudged(history, absent, [node for node in silent if node not in late]),
@@ -115,11 +116,12 @@ class Availability(Checker):
             ledger = errors.Ledger(history, excuses)
             proofs.append(ledger.prove(scope))
             figures |= {"failed": ledger.sum_accounts(), "errors": ledger.list_frequent()}
-            anomalies = (
-                anomalies
-                or recovery.find_lasting_failures(history, excuses)
-                or [*failover.find_missed_failovers(history, excuses)]
-            )
+            recovered = None if anomalies else recovery.judge_recovery(history, excuses)
+            if isinstance(recovered, Anomaly):
+                anomalies.append(recovered)
+            elif recovered and readable.is_met:
+                proofs[proofs.index(readable)] = recovered
+            anomalies = anomalies or [*failover.find_missed_failovers(history, excuses)]
             if isinstance(of_members := members.judge_members(history, excuses), Anomaly):
                 anomalies.append(of_members)
             elif of_members:

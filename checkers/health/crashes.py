@@ -131,7 +131,10 @@ class Crashes(Checker):
             proofs += (
                 [] if judged.crashes else [judged.proof(down.get(node), (last.children or {}).get(node))]
             )
-        hung = [*stops.find_hung_stops(history, excuses)]
+        late = [*stops.judge_stops(history, excuses)]
+        hung = [each for each in late if isinstance(each, Anomaly)]
+        doubts = {each.obligation: each for each in late if isinstance(each, Proof)}
+        proofs = [doubts.get(each.obligation, each) if each.is_met else each for each in proofs]
         unjudged[:0] = [] if hung else [stops.describe_kills(history)]
         if last.children is not msgspec.UNSET and (
             unwatched := [each for each in history.header.nodes if each not in last.children]
@@ -360,8 +363,10 @@ def _excuse_exit(excuses: Excuses, ended: Exit, said: list[Match]) -> Cover | No
     has_panicked = alarm is not None and (alarm.is_alarm or bool(alarm.where))
     if not (signal or has_panicked):
         kinds[0] = Kind.PLAIN_EXIT
-    if signal in (None, "SIGABRT"):  # no declaration excuses a segmentation fault
+    if signal in (None, "SIGABRT"):
         kinds.append(Kind.ALARM)
+    else:  # a segmentation fault is no decision to give up, whatever the log has said before
+        kinds = [Kind.PANIC] if Kind.PANIC in kinds else []
     # A node gives up when it begins its report, however long it then takes to exit.
     began_ns = (
         min(ended.running_ns, logs.span_of(alarm).end_ns) if alarm and has_panicked else ended.running_ns

@@ -1,6 +1,6 @@
 """The timeline of a run: which harm each fault, exit and maintenance operation has done to whom, and for how long.
 
-This is the only place that pairs faults with heals. A fault ends on each of its nodes separately.
+This is the only place that pairs the faults of a history with their heals. A fault ends on each of its nodes separately.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from functools import cached_property
 from typing import NamedTuple
 
 from sunder.checkers.health import maintenance
+from sunder.checkers.health.heals import judge_heal
 from sunder.checkers.health.steps import (
     Snapshot,
     Subject,
@@ -28,12 +29,13 @@ from sunder.checkers.health.steps import (
     seen_after,
     seen_before,
 )
-from sunder.checkers.observations import list_exits, select_records
+from sunder.checkers.observations import list_exits, list_majority_writes, select_records
 from sunder.checkers.verdict import Undecidable, get_guarantee_options
 from sunder.history.cluster_state import STARTING
+from sunder.history.generator import SECOND
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import BACKUP, MAINTENANCE, SETTLE
-from sunder.nemeses.custom import UNHEALED, Custom, EndCustom
+from sunder.history.op import BACKUP, MAINTENANCE, NEMESIS, SETTLE
+from sunder.nemeses.custom import Custom, EndCustom
 from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.fault import (
     FAULTS,
@@ -42,8 +44,10 @@ from sunder.nemeses.fault import (
     STARTS,
     Disruption,
     Heal,
+    Pause,
     ResetClocks,
     Restart,
+    RestoreLinks,
     ResumeClients,
     SettleRing,
     list_similar_families,
@@ -69,27 +73,38 @@ class Episode:
     """One cause on one node or client. A fault on links has an episode for each of their ends."""
 
     cause: Operation
-    """The fault, or the observation that shows the exit or the maintenance."""
+    """The fault, or the observation that shows another cause."""
     family: str
     subject: Subject
     harm: Harm
     possible: Span
     """From its request to its proved heal. Only this excuses anything."""
     certain: Span | None = None
-    """From its proved effect to the start of its heal. Only this proves anything."""
+    """From its proved effect to the start of its heal. Only this counts as time under the fault."""
     heal: type[Heal] | None = None
     """The kind of heal that it needs. None if it ends by itself."""
     endings: tuple[Operation, ...] = ()
     """The steps that have tried to end it, up to the first that did: heals, or a fault that has replaced it."""
     ended_by: Operation | None = None
     """The last of them, if it has succeeded."""
+    remains: str = ""
+    """What the last heal has left of the fault, if none has succeeded."""
     heal_began_ns: int = NEVER
     similar_families: frozenset[str] = field(default_factory=frozenset[str])
     """The families whose declared exits also apply to it, including its own."""
 
     def __str__(self) -> str:
-        name = self.family if self.harm & (Harm.EXITED | Harm.BUSY) else name_of(self.cause)
+        name = name_of(self.cause) if self.cause.process == NEMESIS else self.family
         return f"{name} at {self.possible.begin_ns / 1e9:.1f} s"
+
+
+class _Ending(NamedTuple):
+    """How a fault has ended on one node. `Episode` explains the first three fields."""
+
+    tried: tuple[Operation, ...] = ()
+    ended_by: Operation | None = None
+    remains: str = ""
+    end_ns: int = NEVER
 
 
 def timeline_of(history: History) -> FaultTimeline:
@@ -119,8 +134,8 @@ class FaultTimeline:
 
     @cached_property
     def episodes(self) -> list[Episode]:
-        """The episodes of faults, exits and maintenance."""
-        return [*self.injected, *self._list_exits(), *self._list_maintenance()]
+        """The episodes of faults, exits, maintenance, and the pauses that test the members."""
+        return [*self.injected, *self._list_exits(), *self._list_maintenance(), *self._list_last_pauses()]
 
     def episodes_of(self, fault: Operation) -> list[Episode]:
         """Returns one episode for each node or client of a fault. Heals and refused faults have none."""
@@ -178,11 +193,8 @@ class FaultTimeline:
         effect = find_injection(self.history, fault) if _has_succeeded(fault) else None
         named = self._subjects[fault.index]
         for subject in (self.history.header.nodes or [""]) if named is None else named:
-            endings, ended_by = self._find_endings(fault, heal, subject) if heal else ((), None)
-            end_ns = self._find_healed_ns(ended_by, subject) if ended_by else NEVER
+            endings, ended_by, remains, end_ns = self._find_ending(fault, heal, subject)
             began_ns = endings[0].invoke.time if endings else NEVER
-            if heal is None:
-                end_ns = _find_own_end_ns(fault)
             if settle:
                 # A round settles only when all is healed, unless a heal is known to have failed.
                 if _has_succeeded(settle) and (heal in STARTS or not endings):
@@ -198,6 +210,7 @@ class FaultTimeline:
                 heal=heal,
                 endings=endings,
                 ended_by=ended_by,
+                remains=remains,
                 heal_began_ns=began_ns,
                 similar_families=similar,
             )
@@ -220,19 +233,27 @@ class FaultTimeline:
             harm |= Harm.SHUTDOWN
         return harm | Harm.RESTORED if family_of(fault) == BACKUP else harm
 
-    def _find_endings(
-        self, fault: Operation, heal: type[Heal], subject: Subject
-    ) -> tuple[tuple[Operation, ...], Operation | None]:
-        """Returns `Episode.endings` and `Episode.ended_by`."""
-        tried: list[Operation] = []
+    def _find_ending(self, fault: Operation, heal: type[Heal] | None, subject: Subject) -> _Ending:
+        if heal is None:
+            return _Ending(end_ns=_find_own_end_ns(fault))
+        tried, remains = list[Operation](), ""
         for step in self.list_later(fault):
             if self._replaces(step, heal, subject):
-                return (*tried, step), step
-            if self._heals(step, fault, heal, subject):
+                return _Ending((*tried, step), step, "", self._find_healed_ns(step, subject))
+            if self._repeats(step, fault, subject):
+                fault = step  # a heal must bring back the state from before the latest injection
+            elif self._heals(step, fault, heal, subject):
                 tried.append(step)
-                if _has_healed(step, subject):
-                    return tuple(tried), step
-        return tuple(tried), None
+                # A second `restore-links` measures nothing, because no impairment is left that it could compare with.
+                if step.type == "ok" and not (remains and heal is RestoreLinks):
+                    remains, seen_ns = judge_heal(self.history, fault, step, str(subject))
+                    if not remains:
+                        return _Ending(tuple(tried), step, "", seen_ns or self._find_healed_ns(step, subject))
+        return _Ending(tuple(tried), None, remains)
+
+    def _repeats(self, step: Operation, fault: Operation, subject: Subject) -> bool:
+        is_alike = (step.f, family_of(step)) == (fault.f, family_of(fault))
+        return is_alike and subject in (self._subjects[step.index] or ())
 
     def _heals(self, step: Operation, fault: Operation, heal: type[Heal], subject: Subject) -> bool:
         if FAULTS.get(step.f) is not heal:
@@ -304,6 +325,13 @@ class FaultTimeline:
                 for node in self.history.header.nodes:
                     yield Episode(cause=op, family=MAINTENANCE, subject=node, harm=Harm.BUSY, possible=span)
 
+    def _list_last_pauses(self) -> Iterator[Episode]:
+        with suppress(Undecidable):  # the checker `availability` reports a malformed one
+            for op, write in list_majority_writes(self.history):
+                span = Span(op.invoke.time - round(write.seconds * SECOND), op.end_ns)
+                for node in write.paused:
+                    yield Episode(cause=op, family=Pause.family, subject=node, harm=Pause.harm, possible=span)
+
 
 def _choose_heal(step: Operation) -> type[Heal] | None:
     kind = FAULTS.get(step.f)
@@ -325,16 +353,6 @@ def _completed_ns(step: Operation) -> int:
 
 def _has_succeeded(step: Operation) -> bool:
     return step.type == "ok" and evidence(step).get("verified") is not False
-
-
-def _has_healed(heal: Operation, subject: Subject) -> bool:
-    """Whether a heal has ended a fault on one node. It is the node's own obligation to serve after a start."""
-    seen = seen_after(heal)
-    if FAULTS[heal.f] in STARTS:
-        return heal.type == "ok" and "problem" not in seen
-    if UNHEALED in seen and family_of(heal) != BACKUP:
-        return subject not in as_list(seen[UNHEALED])
-    return _has_succeeded(heal)
 
 
 def _list_started(step: Operation) -> list[str]:

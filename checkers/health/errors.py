@@ -220,7 +220,7 @@ def describe_error(history: History, op: Operation, error_class: ErrorClass, ser
     ):  # it may have several connections, so a success says nothing about the others
         replaced = history.once(_list_replacements).get(client, [])
         served_ns = max((each.invoke.time for each in replaced if each.index < op.index), default=0)
-    elif error_class not in DEFECTS and may_need_lock(op):
+    elif error_class not in DEFECTS and may_need_lock(history, op):
         kinds = (*kinds, Kind.BLOCKED_ERROR)
     span = Span(served_ns, op.end_ns if op.complete else NEVER)
     return Symptom(kinds, span, locate(history, op), client if isinstance(client, int) else None)

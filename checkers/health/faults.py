@@ -3,15 +3,14 @@
 A run whose faults changed nothing proves nothing, and neither does a run whose faults never ended.
 """
 
-import re
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import pairwise
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 from sunder.checkers.health import maintenance, partition_leaks, stops
-from sunder.checkers.health.episodes import Episode, Span, is_fault, timeline_of
+from sunder.checkers.health.episodes import Episode, Span, timeline_of
+from sunder.checkers.health.heals import is_sound
 from sunder.checkers.health.steps import (
     PRINTED,
     UNCONFIRMED,
@@ -49,12 +48,12 @@ from sunder.history.history import History, Operation
 from sunder.history.op import BACKUP, LEFT_OUT, MAINTENANCE, NEMESIS, Header, Op
 from sunder.nemeses.fault import (
     FAULTS,
-    STARTS,
     Custom,
     EndCustom,
     HealPartition,
     Restart,
     RestoreLinks,
+    SettleRing,
     spares_processes,
     tag_of,
 )
@@ -379,18 +378,6 @@ def _explain_bypass(history: History, fault: Operation) -> str:
     return "" if disturbed or end.invoke.time - fault.end_ns < QUIET_NS else NO_PACKETS
 
 
-def links_still_cut(heal: Operation) -> list[str]:
-    """Returns the links, such as `n1>n2`, that were still cut after a partition was healed."""
-    if heal.f != "heal-partition":
-        return []
-    after = seen_after(heal)
-    # On real nodes, the evidence lists the lost links. In the simulator, it contains the state of every link.
-    lost: Any = after.get("lost")
-    if isinstance(lost, list):
-        return cast("list[str]", lost)
-    return [link for link, state in after.items() if state == "cut"]
-
-
 # Faults that ended before their heal
 
 
@@ -430,7 +417,7 @@ def _signs(history: History, episode: Episode) -> Iterator[_Sign]:
         )
     elif about.get("delay_ms", 0) * 1e6 > 2 * SLOW_NS or about.get("loss_percent") == 100:
         yield from (
-            _Sign(partial(_is_sound, link), f"{'>'.join(link)} was sound again", end) for link in links
+            _Sign(partial(is_sound, link), f"{'>'.join(link)} was sound again", end) for link in links
         )
     elif fault.f == "skew" and (fault.index, node) not in history.once(_find_moving_clocks):
         yield _Sign(partial(_is_on_time, node), f"the clock of {node} was right again", end)
@@ -448,10 +435,6 @@ def _runs(node: str, state: ClusterState) -> bool:
 
 def _is_on_time(node: str, state: ClusterState) -> bool:
     return node not in (*state.clocks, *state.processes, *state.silent)
-
-
-def _is_sound(link: tuple[str, str], state: ClusterState) -> bool:
-    return state.carries(*link) and ">".join(link) not in (*state.slow, *state.lossy)
 
 
 def _find_moving_clocks(history: History) -> set[tuple[int, Subject]]:
@@ -547,17 +530,16 @@ def _prove_heals(history: History, family: str) -> Proof:
 
 def _explain_unhealed(history: History, episode: Episode) -> str:
     """Says why a fault may still be active. If another has replaced it, that one needs the heal."""
-    fault, heals = episode.cause, [op for op in episode.endings if op.type == "ok"]
-    if episode.heal is None or any(map(is_fault, episode.endings)):
+    if episode.heal is None or episode.ended_by:
         return ""
-    if not heals:
+    if not episode.remains:
         # A quick replay ends with its clients, so it has no recovery that the fault could spoil.
         is_quick = "safety" in history.phases and "heal" not in history.phases
+        fault = episode.cause
         return "" if is_quick else f"the {name_of(fault)} at {fault.invoke.time / 1e9:.0f} s was never healed"
-    # A second `restore-links` measures nothing, because no impairment is left that it could compare with.
-    counted = heals[:1] if episode.heal is RestoreLinks else heals
-    problems = [_remains(history, fault, heal, str(episode.subject)) for heal in counted]
-    return problems[-1] if all(problems) else ""
+    if episode.heal is SettleRing and get_guarantee_options(history, "convergence").get("one_ring"):
+        return ""  # the store has guaranteed to settle its ring, so `convergence` judges this
+    return episode.remains
 
 
 def find_unhealed_families(history: History) -> list[str]:
@@ -585,88 +567,6 @@ SHOWN = {
     "end-custom": "`observe` showed the end of the fault",
 }
 """What each heal has shown if it is proved."""
-
-
-def _remains(history: History, fault: Operation, heal: Operation, node: str) -> str:
-    """Says what was left of a fault after a heal. Returns "" if the fault has ended.
-
-    Whether a node that was started again serves clients is the node's own obligation.
-    """
-    verified, seen = evidence(heal).get("verified") is True, seen_after(heal)
-    if heal.f == "end-custom":
-        return _custom_remains(fault, heal, node)
-    if FAULTS[heal.f] in STARTS:
-        return str(seen.get("problem") or "")
-    if verified:
-        return ""
-    later = [snapshot.state for snapshot in select_snapshots(history, heal.end, len(history))]
-    match heal.f:
-        case "heal-partition" if cut := links_still_cut(heal):
-            cut = [str(link) for link in cut if all(link in state.lost for state in later)]
-            return f"the partition is only partly healed ({', '.join(cut)} still cut)" if cut else ""
-        case "restore-links" if any(all(_is_sound(link, s) for link in list_links(fault)) for s in later):
-            return ""
-        case "resume":
-            paused = seen.get(node, "paused") == "paused" and all(
-                s.processes.get(node) == "paused" for s in later
-            )
-            return f"resume had no visible effect: {node} is still paused" if paused else ""
-        case "reset-clocks" if any(not state.clocks for state in later):
-            return ""
-        case "settle-ring" if get_guarantee_options(history, "convergence").get("one_ring"):
-            return ""  # the store has guaranteed to settle its ring, so `convergence` judges this
-        case "settle-ring":
-            why = seen.get("refused") or seen.get("failed") or "no reason is known"
-            return f"a change of the members was never completed: {why}"
-        case _:
-            return f"{heal.f} had no visible effect"
-
-
-def _custom_remains(fault: Operation, heal: Operation, node: str) -> str:
-    name, seen = name_of(fault), seen_after(heal)
-    if seen.get(node) == "dead" and evidence(heal).get("verified") is not True:
-        return f"the fault {name} could not be ended on {node}, because this node is dead"
-    usual, during = seen_before(fault), seen_after(fault)
-    is_observed = node in usual and node in seen_before(heal) and usual[node] != during.get(node)
-    if is_observed and node in seen and seen[node] == during.get(node):
-        return (
-            f"the fault {name} is still active on {node}: `observe` returns {seen[node]!r} after `heal`, as during "
-            f"the fault, and not {usual[node]!r}. Correct `heal`"
-        )
-    values = (usual, during, seen_before(heal), seen)
-    if is_observed and all(node in each for each in values) and not has_reverted(*(v[node] for v in values)):
-        return (
-            f"the fault {name} may still be active on {node}: `observe` returns {seen[node]!r} after `heal`, and not "
-            f"{usual[node]!r} as before the fault. Correct `heal`. If this value never returns by design, such as a "
-            "counter or a leader, set `reverts = False`"
-        )
-    left: Any = seen.get("unhealed")
-    if evidence(heal).get("verified") is True or (isinstance(left, list) and node not in left):
-        return ""
-    return (
-        f"the fault {name} is still active on {node}: {seen.get('problem') or '`heal` had no visible effect'}"
-    )
-
-
-def has_reverted(usual: Any, during: Any, unhealed: Any, healed: Any) -> bool:
-    """Whether a heal has undone a change that its fault made. Other parts of the value may move on, such as counters.
-
-    The arguments are what `observe` returned before the fault, after it, before the heal, and after the heal.
-
-    >>> has_reverted("rw, term 3", "ro, term 3", "ro, term 4", "rw, term 5"), has_reverted(0, 9, 9, 5)
-    (True, False)
-    """
-    old, faulty, before, now = map(_parts, (usual, during, unhealed, healed))
-    added = faulty - old
-    is_removed = bool(added & (before - old)) and not added & (now - old) and now <= old | before
-    return healed == usual or bool((old - faulty) & (now - faulty)) or is_removed
-
-
-def _parts(value: Any) -> Counter[str]:
-    if isinstance(value, dict):
-        items = cast("dict[Any, Any]", value).items()
-        return Counter(f"{key}={part}" for key, each in items for part in _parts(each).elements())
-    return Counter(re.findall(r"[^\s,;\[\]]+", str(value)))
 
 
 def _faults(count: int) -> str:

@@ -6,35 +6,24 @@ with writes during which a minority is paused (harness/core/participants/members
 
 from collections.abc import Iterator
 
-import msgspec
-
 from sunder.checkers.health.episodes import Span
 from sunder.checkers.health.excuses import Excuses
-from sunder.checkers.health.recovery import advise_restart
+from sunder.checkers.health.recovery import advise_restart, excuse_lasting_failure
 from sunder.checkers.health.symptoms import Kind, Symptom
-from sunder.checkers.observations import read_observations
+from sunder.checkers.observations import list_majority_writes
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Proof, anomaly, mark_met, mark_unmet
 from sunder.history.history import History
 
 OBLIGATION = "members"
 
-OBSERVATION, UNTESTED = "majority-write", "members-untested"
-"""The value of the first observation is a `MajorityWrite`. That of the second says why the run has none."""
-
-
-class MajorityWrite(msgspec.Struct, frozen=True):
-    """sunder has tried to write a canary while just a majority was running."""
-
-    paused: tuple[str, ...]
-    seconds: float
-    error: str = ""
-    """The last error, if no attempt has succeeded."""
+UNTESTED = "members-untested"
+"""The observation that says why a run has not tested its members."""
 
 
 def judge_members(history: History, excuses: Excuses) -> Anomaly | Proof | None:
     """Each member must have taken part in a write. Returns None if the run has not tested that."""
-    writes, members = read_observations(history, OBSERVATION, MajorityWrite), history.header.serving
+    writes, members = list_majority_writes(history), history.header.serving
     if not writes:
         return None
     accepted = [write for _, write in writes if not write.error]
@@ -47,8 +36,13 @@ def judge_members(history: History, excuses: Excuses) -> Anomaly | Proof | None:
     failed = [(op, write) for op, write in writes if write.error]
     op, first = failed[0]
     text = f"while {', '.join(first.paused)} was paused, no write succeeded for {first.seconds:.0f} s ({first.error})"
-    if cover := excuses.excuse(Symptom((Kind.NO_FAILOVER,), Span(op.end_ns, op.end_ns))):
-        return mark_unmet(OBLIGATION, f"{text}, which the {cover.episode} may explain")
+    # Nothing says when a member has last worked, or whether it refuses or hangs.
+    causes = [excuse_lasting_failure(excuses, "timeout", Span(0, op.end_ns), node) for node in unproved]
+    absence = excuses.excuse(Symptom((Kind.SECOND_ABSENCE,), Span(op.end_ns, op.end_ns)))
+    if cover := absence or (causes[0] if all(causes) else None):
+        return mark_unmet(
+            OBLIGATION, f"{text}, which the {cover.episode} may explain{advise_restart(history)}"
+        )
     if not accepted and len(first.paused) > 1:  # `fails_over` promises only that one node may be away
         return mark_unmet(OBLIGATION, f"{text}. If a majority is not enough by design, waive {OBLIGATION}")
     who = (

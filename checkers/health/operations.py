@@ -45,9 +45,19 @@ def identify_client(header: Header, process: Process) -> Process:
     )
 
 
-def may_need_lock(op: Operation) -> bool:
-    """Whether another client's lock or open transaction can hold up an operation."""
-    return op.f not in ("get", "put", "delete") and op.error_class not in UNSENT
+def may_need_lock(history: History, op: Operation) -> bool:
+    """Whether another client's lock or open transaction can hold up an operation, or one of the requests that it consists of."""
+    requests = history.once(_list_requests).get(op.f, {op.f})
+    return not requests <= {"get", "put", "delete"} and op.error_class not in UNSENT
+
+
+def _list_requests(history: History) -> dict[str, set[str]]:
+    """Returns the names of the requests inside each larger operation. For example, an `add` may be a `get` and a `put`."""
+    found: dict[str, set[str]] = {}
+    for op in history.client:
+        if op.parent is not None:
+            found.setdefault(history.event(op.parent).f, set()).add(op.f)
+    return found
 
 
 def has_direct_clients(history: History) -> bool:

@@ -192,12 +192,12 @@ class Outages(Checker):
                 for fault, outage in zip(faults, worst, strict=True)
                 if outage is not None and outage.ns > allowed * 1e9
             ]
+            # The limit also holds before the first fault, and without any.
+            if history.header.keeps_books or not history.header.families:
+                first_ns = faults[0].op.invoke.time if faults else sys.maxsize
+                early = [each for each in unexcused if _began_early(each, first_ns, allowed * 1e9)]
+                anomalies[:0] = [_too_long(None, each, allowed) for each in early]
             evidence |= excuses.summarize()
-        # The limit also holds before the first fault, and without any.
-        if allowed is not None and (history.header.keeps_books or not history.header.families):
-            first_ns = faults[0].op.invoke.time if faults else sys.maxsize
-            early = [each for each in every if min(each.end_ns, first_ns) - each.begin_ns > allowed * 1e9]
-            anomalies[:0] = [_too_long(None, each, allowed) for each in early]
         judged = allowed is not None
         has_measured = faults or (judged and not history.header.families)
         undecided = "" if has_measured else "no fault took effect, so there was nothing to measure"
@@ -234,6 +234,14 @@ def _faults(history: History) -> list[Fault]:
     return sorted(found, key=lambda fault: fault.at_ns)
 
 
+def _began_early(outage: Outage, first_ns: int, limit_ns: float) -> bool:
+    """Whether an outage needs its time before the first fault to exceed the limit, or exceeds it in that time alone."""
+    before_ns = min(outage.end_ns, first_ns) - outage.begin_ns
+    return before_ns > limit_ns or (
+        before_ns >= OUTAGE_NS_MIN and outage.ns - before_ns <= limit_ns < outage.ns
+    )
+
+
 def _is_excused(history: History, excuses: Excuses, outage: Outage, allowed: float) -> bool:
     """Whether an outage exceeds the limit only because of the time in which faults have hindered its clients."""
     if outage.ns <= allowed * 1e9:
@@ -249,7 +257,7 @@ def _is_excused(history: History, excuses: Excuses, outage: Outage, allowed: flo
 
 def _describe_wait(history: History, outage: Outage, op: Operation) -> Symptom:
     client = identify_client(history.header, op.process)
-    kinds = (Kind.OUTAGE, Kind.BLOCKED_OUTAGE) if may_need_lock(op) else (Kind.OUTAGE,)
+    kinds = (Kind.OUTAGE, Kind.BLOCKED_OUTAGE) if may_need_lock(history, op) else (Kind.OUTAGE,)
     span = Span(outage.begin_ns, outage.end_ns)
     return Symptom(kinds, span, locate(history, op), client if isinstance(client, int) else None)
 
@@ -437,7 +445,7 @@ def _slowest_ms(operations: Sequence[Operation], times: Sequence[int]) -> list[f
 def _too_long(fault: Fault | None, outage: Outage, allowed: float) -> Anomaly:
     back = "" if outage.after else ", and none later"
     what = f"no {outage.only} succeeded" if outage.only else "no client was served"
-    when = f"after {fault}" if fault else f"from {outage.begin_ns / 1e9:.1f} s on, without a fault"
+    when = f"after {fault}" if fault else f"from {outage.begin_ns / 1e9:.1f} s on, before any fault"
     message = f"Outage: {what} for {outage.ns / 1e9:.3g} s {when}{back}; the limit is {allowed:g} s"
     steps: list[Step] = [(fault.op, "the last fault before the outage")] if fault else []
     steps.append((outage.before, "the last operation that succeeded before the outage"))

@@ -6,37 +6,68 @@ still starting may only be slow, and one whose data sunder has destroyed may nee
 
 from collections.abc import Iterator
 from contextlib import suppress
+from typing import NamedTuple
 
 import msgspec
 
 from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.errors import is_answer, is_fault_of_client, is_known
-from sunder.checkers.health.excuses import Excuses
+from sunder.checkers.health.excuses import Cover, Excuses
 from sunder.checkers.health.formation import Formation, Formed
 from sunder.checkers.health.operations import is_write, kind_of
 from sunder.checkers.health.symptoms import Kind, Symptom
-from sunder.checkers.verdict import Anomaly, Step, anomaly
+from sunder.checkers.verdict import Anomaly, Proof, Step, anomaly, mark_unmet
 from sunder.history.durations import duration_seconds
 from sunder.history.errors import ErrorClass, classify_text, generalize
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import SETTLE
 from sunder.nemeses.harm import DISK_ERRORS
 
+OBLIGATION = "availability"
+
 ATTEMPTS_MIN = 5
 SECONDS_MIN = 5.0
 
 
-def find_lasting_failures(history: History, excuses: Excuses) -> list[Anomaly]:
-    """Returns one anomaly if the cluster did not recover, and otherwise none."""
+class _Failure(NamedTuple):
+    text: str
+    error_class: ErrorClass
+    span: Span
+    """From the last success to the last attempt."""
+    steps: list[Step]
+    faults: list[Operation]
+    """The faults before it."""
+
+
+def judge_recovery(history: History, excuses: Excuses) -> Anomaly | Proof | None:
+    """Returns None if the cluster has recovered. If a fault may explain that it has not, the obligation stays open."""
     if "final" not in history.phases or history.select_observations("absent"):
-        return []
-    timeline = timeline_of(history)
+        return None
+    timeline, doubts = timeline_of(history), list[Proof]()
     healed_ns = max((op.end_ns for op in timeline.steps if op.f != SETTLE), default=0)
-    found = [
+    for each in (
         *_find_failing_kinds(history, timeline.faults, healed_ns),
         *_find_decline(history, timeline.faults),
-    ]
-    return [each for symptom, each in found if not excuses.excuse(symptom)][:1]
+    ):
+        if not (cover := excuse_lasting_failure(excuses, each.error_class, each.span)):
+            context = [(fault, "the last fault before that") for fault in each.faults[-1:]]
+            message = f"Never recovered: {each.text}"
+            return anomaly(
+                "never-recovered", None, message, each.steps, context=context, obligation=OBLIGATION
+            )
+        reason = f"{each.text}, which the {cover.episode} may explain{advise_restart(history)}"
+        doubts.append(mark_unmet(OBLIGATION, reason))
+    return next(iter(doubts), None)
+
+
+def excuse_lasting_failure(
+    excuses: Excuses, error_class: ErrorClass, span: Span, node: str | None = None
+) -> Cover | None:
+    """Returns a harm that has hit since the last success, or one that has lasted until the last attempt."""
+    last = Kind.LAST_TIMEOUT if error_class == "timeout" else Kind.LAST_REFUSAL
+    return excuses.excuse(Symptom((Kind.LASTING_FAILURE,), span, node)) or excuses.excuse(
+        Symptom((last,), Span(span.end_ns, span.end_ns), node)
+    )
 
 
 def advise_restart(history: History) -> str:
@@ -51,13 +82,6 @@ def advise_restart(history: History) -> str:
     return ""
 
 
-def _describe_failure(error_class: ErrorClass, served_ns: int, failed_ns: int) -> Symptom:
-    """The cause must lie after the last success."""
-    return Symptom(
-        (Kind.LASTING_HANG if error_class == "timeout" else Kind.LASTING_REFUSAL,), Span(served_ns, failed_ns)
-    )
-
-
 def _list_kinds(history: History, op: Operation) -> list[str]:
     """Returns what an operation stands for: its kind, and for a write also its key. An excerpt has too few of each key."""
     if op.parent is not None or op.f in ("acquire", "release"):  # a client may never have released its lock
@@ -67,9 +91,7 @@ def _list_kinds(history: History, op: Operation) -> list[str]:
     return [kind_of(op)]
 
 
-def _find_failing_kinds(
-    history: History, faults: list[Operation], healed_ns: int
-) -> Iterator[tuple[Symptom, Anomaly]]:
+def _find_failing_kinds(history: History, faults: list[Operation], healed_ns: int) -> Iterator[_Failure]:
     """Finds the kinds of operation that no node has served since the last heal, for all keys or for one."""
     served: dict[str, Operation] = {}
     failed: dict[str, list[Operation]] = {}
@@ -94,11 +116,9 @@ def _find_failing_kinds(
                 f"no {kind} succeeded after {last.end_ns / 1e9:.1f} s, although clients tried for {seconds:.0f} s "
                 f"without any fault ({late[-1].error})"
             )
-            yield (
-                _describe_failure(late[-1].error_class, last.invoke.time, late[-1].end_ns),
-                _describe(
-                    text, [(last, "the last one that was served"), (late[-1], "the last attempt")], earlier
-                ),
+            steps = [(last, "the last one that was served"), (late[-1], "the last attempt")]
+            yield _Failure(
+                text, late[-1].error_class, Span(last.invoke.time, late[-1].end_ns), steps, earlier
             )
 
 
@@ -109,7 +129,7 @@ def _find_patience(history: History) -> float:
     return float("inf")
 
 
-def _find_decline(history: History, faults: list[Operation]) -> Iterator[tuple[Symptom, Anomaly]]:
+def _find_decline(history: History, faults: list[Operation]) -> Iterator[_Failure]:
     """Compares the canaries of the end with those before the faults. This also finds a single node that serves nothing."""
     probes = history.select_observations(Formation.name)
     with suppress(msgspec.ValidationError, ValueError):  # `formation` reports this
@@ -122,14 +142,5 @@ def _find_decline(history: History, faults: list[Operation]) -> Iterator[tuple[S
                 op.node: op.invoke.time for op in history.client if op.type == "ok" and is_write(op)
             }
             served_ns = min((written_ns.get(node, 0) for node in history.header.serving), default=0)
-            yield (
-                _describe_failure(classify_text(decline), served_ns, probes[-1].end_ns),
-                _describe(text, [(probes[0], before.summary()), (probes[-1], decline)], faults),
-            )
-
-
-def _describe(text: str, steps: list[Step], faults: list[Operation]) -> Anomaly:
-    context = [(fault, "the last fault before that") for fault in faults[-1:]]
-    return anomaly(
-        "never-recovered", None, f"Never recovered: {text}", steps, context=context, obligation="availability"
-    )
+            steps = [(probes[0], before.summary()), (probes[-1], decline)]
+            yield _Failure(text, classify_text(decline), Span(served_ns, probes[-1].end_ns), steps, faults)

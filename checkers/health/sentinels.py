@@ -13,7 +13,7 @@ from sunder.nemeses.harm import Harm
 
 
 def explain_missing_sentinel(history: History) -> str:
-    """Says that no value has rested across any of the faults that test durability. Returns "" if one has."""
+    """Says that no value has rested across any fault of a family that tests durability. Otherwise, returns ""."""
     faults = [op for op in timeline_of(history).faults if _tests_durability(history, op)]
     if history.is_excerpt or not faults or not any(history.select("get")):
         return ""  # in a long run, audits read the retired keys
@@ -21,14 +21,15 @@ def explain_missing_sentinel(history: History) -> str:
     has_siblings = history.header.guarantees.get("siblings")
     overwrites = (op for op in history.select("put") if op.parent is None or has_siblings)
     first = next((op.end for op in overwrites if op.type == "ok"), NEVER)
-    faults = [op for op in faults if first < op.end]
-    rests = (
-        rest for own in history.by_key("get", "put", "cas", "delete").values() for rest in _list_rests(own)
-    )
-    if not faults or any(written < fault.end < read for written, read in rests for fault in faults):
+    unproved = {family_of(op): op for op in faults if first < op.end}
+    for own in history.by_key("get", "put", "cas", "delete").values():
+        for written, read in _list_rests(own) if unproved else ():
+            for fault in (op for op in faults if written < op.end < read):
+                unproved.pop(family_of(fault), None)
+    if not unproved:
         return ""
     return (
-        f"around the faults of the family {family_of(faults[0])}, clients overwrote or deleted the keys before they "
+        f"around the faults of the family {next(iter(unproved))}, clients overwrote or deleted the keys before they "
         "read them, which hides lost writes: use more --keys or more faults"
     )
 

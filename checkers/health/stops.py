@@ -9,7 +9,7 @@ from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.steps import INJECTION, describe_failpoint, seen_after, seen_before
 from sunder.checkers.health.symptoms import Kind, Symptom
-from sunder.checkers.verdict import Anomaly, Undecidable, anomaly
+from sunder.checkers.verdict import Anomaly, Proof, Step, Undecidable, anomaly, mark_unmet
 from sunder.history.history import History, Operation
 from sunder.nemeses.process import Stop
 
@@ -18,6 +18,8 @@ KILLED_LATE = "killed after its grace period"
 
 OVERDUE = "overdue"
 """The entry in the evidence of a stop that has an `Overdue` for each node that has outlasted a declared limit."""
+
+_ADVICE = "If it may need longer, raise its declared time to stop"
 
 
 class Overdue(msgspec.Struct, frozen=True):
@@ -42,23 +44,36 @@ def list_requests(history: History) -> Iterator[Request]:
             yield Request(step, node, KILLED_LATE in str(seen.get(INJECTION, seen.get(node))))
 
 
-def find_hung_stops(history: History, excuses: Excuses) -> Iterator[Anomaly]:
-    """Yields one anomaly for each node that has outlasted its limit. Raises Undecidable if the evidence is malformed."""
+def judge_stops(history: History, excuses: Excuses) -> Iterator[Anomaly | Proof]:
+    """Yields one finding for each node that has outlasted its limit. Raises Undecidable if the evidence is malformed.
+
+    If other faults may have used up some of a node's time, it was killed too early to tell. Its obligation stays open.
+    """
     requests = [*list_requests(history)]
     for node in history.header.nodes:
-        own = [each for each in requests if each.node == node]
-        hung = [(each.step, late) for each in own if (late := _find_unexcused(each, excuses))]
-        for step, late in hung[:1]:
-            message = (
-                f"Hung stop: {node} still ran {late.limit_ns / 1e9:g} s after it was asked to stop at "
-                f"{late.asked_ns / 1e9:.1f} s{describe_failpoint(step)}, so sunder killed it ({len(hung)} of its {len(own)} stops). "
-                "If it may need longer, raise its declared time to stop"
+        own, hung, doubts = [each for each in requests if each.node == node], list[Step](), list[str]()
+        for step, late in ((each.step, late) for each in own if (late := _read_overdue(each))):
+            held = Symptom((Kind.SLOW_STOP,), Span(late.asked_ns, late.killed_ns), node, test=step)
+            hindered = held._replace(kinds=(Kind.SLOW_STOP, Kind.BLOCKED_STOP))
+            text = (
+                f"{node} still ran {late.limit_ns / 1e9:g} s after it was asked to stop at "
+                f"{late.asked_ns / 1e9:.1f} s{describe_failpoint(step)}, so sunder killed it"
             )
+            cover = excuses.find_unexplained_ns(hindered) < late.limit_ns and excuses.excuse(hindered)
+            if not cover:
+                hung.append((step, text))
+            elif excuses.find_unexplained_ns(held):
+                doubts.append(f"{text}. The {cover.episode} may explain that. {_ADVICE}")
+        if hung:
+            step, text = hung[0]
+            message = f"Hung stop: {text} ({len(hung)} of its {len(own)} stops). {_ADVICE}"
             if all(each.was_killed for each in requests):
                 message += ". No stop has worked, so also check that the signal reaches the server"
             yield anomaly(
                 "hung-stop", None, message, [(step, f"{node} did not exit")], obligation=f"node:{node}"
             )
+        elif doubts:
+            yield mark_unmet(f"node:{node}", doubts[0])
 
 
 def describe_kills(history: History) -> str:
@@ -67,13 +82,9 @@ def describe_kills(history: History) -> str:
     return f"{sum(outcomes)} of {len(outcomes)} orderly stops needed a kill" if any(outcomes) else ""
 
 
-def _find_unexcused(request: Request, excuses: Excuses) -> Overdue | None:
+def _read_overdue(request: Request) -> Overdue | None:
     step, node, _ = request
     try:
-        late = msgspec.convert(seen_after(step).get(OVERDUE, {}), dict[str, Overdue]).get(node)
+        return msgspec.convert(seen_after(step).get(OVERDUE, {}), dict[str, Overdue]).get(node)
     except msgspec.ValidationError as problem:
         raise Undecidable(f"the stop (event {step.index}) is malformed: {problem}") from None
-    if late is None:
-        return None
-    symptom = Symptom((Kind.SLOW_STOP,), Span(late.asked_ns, late.killed_ns), node, test=step)
-    return None if excuses.find_unexplained_ns(symptom) < late.limit_ns and excuses.excuse(symptom) else late

@@ -37,9 +37,12 @@ class Kind(StrEnum):
     DAMAGE_ALARM = "logged damage of a file"
 
     SLOW_STOP = "a stop that needs a kill"
+    BLOCKED_STOP = "a stop that may wait for peers"
     NO_FAILOVER = "a missing failover"
-    LASTING_REFUSAL = "refusals that never end"
-    LASTING_HANG = "timeouts that never end"
+    SECOND_ABSENCE = "a majority that accepts no write"
+    LASTING_FAILURE = "failures that never end"
+    LAST_REFUSAL = "a refusal at the end of the run"
+    LAST_TIMEOUT = "a timeout at the end of the run"
     UNREADABLE_PROPERTY = "an exception in a property"
     STEP_BACK = "a growing property that goes back"
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.excuses import TABLE, Excuses
 from sunder.checkers.health.symptoms import Kind, Symptom
-from sunder.checkers.running import check_all
+from sunder.checkers.running import check_all, run_checker
 from sunder.harness.judging.health_sample import HealthSample
 from sunder.history.history import NEVER, History
 from sunder.history.op import Header, Op
@@ -116,12 +116,19 @@ FAILED = {"verified": False}
 CUT = step(1, "partition", blocked=[["n1", "n2"]])
 OWN, BACKUP = step(1, "custom", "n1", "n2", family="own"), step(1, "custom", "n1", family="backup")
 ONLY_N1 = FAILED | {"after": {"unhealed": ["n2"]}}
+STILL_CUT = FAILED | {"after": {"lost": ["n1>n2", "n2>n1"]}}
+BETTER = (
+    probe(3, "cluster-state", {"clocks": {"n1": {"offset_ns": 1}}, "lost": ["n2>n1"]}),
+    probe(4, "cluster-state", {}),
+)
 
 ENDS = {
     "a partition replaces another": ([2, 2], CUT, step(2, "partition", blocked=[["n3", "n2"]])),
     "a replacement has not completed": ([None, None], CUT, step(2, "partition", blocked=[["n3", "n2"]])[:1]),
     "a heal counts from its effect": ([3, 3], CUT, step(2, "heal-partition", takes=2, seen={"injected_ns": 3 * S})),
     "a failed heal outlasts its round": ([None, None], CUT, step(2, "heal-partition", seen=FAILED), step(3, "settle")),
+    "a later probe proves a heal": ([4], step(1, "skew", offsets_ns={"n1": 1}), step(2, "reset-clocks", seen=FAILED), *BETTER),
+    "the last link ends a partition": ([4, 4], CUT, step(2, "heal-partition", seen=STILL_CUT), *BETTER),
     "a round that fails ends nothing": ([None], step(1, "kill", "n1"), step(3, "settle", seen=FAILED)),
     "a reset ends no impairment": ([None], step(1, "impair", "n1"), step(2, "reset-connections", "n1")),
     "a skew replaces that of its node": ([2, None], step(1, "skew", offsets_ns={"n1": 1, "n2": 1}), step(2, "drift", rates_ppm={"n1": 1})),
@@ -141,6 +148,27 @@ ENDS = {
 def test_a_fault_ends_with_its_proved_heal(name: str) -> None:
     ends, *steps = ENDS[name]
     assert list_ends(*steps) == ends
+
+
+@pytest.mark.parametrize("f", [f for f in BUILT_IN if FAULTS[f] not in INSTANT])
+@pytest.mark.parametrize("proof", ["its own", "a later one", "none"])
+def test_a_heal_is_proved_exactly_if_its_episodes_end(f: str, proof: str) -> None:
+    *asked, healed = inject(f, 1)
+    done = healed if proof == "its own" else replace(healed, value=FAILED)
+    later = probe(5, "cluster-state", {}) if proof == "a later one" else []
+    history = tell([*asked, done], later, families=(FAULTS[f].family,))
+    [heal] = (each for each in run_checker("faults", history).proofs if each.obligation.startswith("heal:"))
+    assert heal.is_met == all(each.possible.end_ns < NEVER for each in timeline_of(history).injected)
+
+
+def test_the_pauses_that_test_the_members_are_episodes_too() -> None:
+    [pause] = timeline_of(tell(probe(9, "majority-write", {"paused": ["n2"], "seconds": 2}))).episodes
+    assert (str(pause), pause.subject, pause.harm, pause.possible.end_ns) == (
+        "pause at 7.0 s",
+        "n2",
+        Harm.FROZEN,
+        9 * S,
+    )
 
 
 @pytest.mark.parametrize(
@@ -217,6 +245,9 @@ FILE_ERROR = step(9, "error-at-failpoint", "n1", takes=1, kills=False) + step(12
         ("held-node", 17, step(10, "kill", "n1") + start(12, "n1", takes=5)),
         ("reaction", 72, inject("kill", 10)),
         ("waiting-client", 14, inject("cut-off-clients", 10)),
+        ("cut-off-lock", 14, inject("cut-off-clients", 10)),
+        ("frozen-lock", 12, inject("pause-clients", 10)),
+        ("out-of-space", 40, step(10, "fill-disk", "n1") + step(12, "mend-disk", "n1") + start(40, "n1")),
         ("hidden-damage", 50, inject("wipe", 1) + inject("rot", 10) + inject("wipe", 30, number=1) + inject("wipe", 50)),
         ("signalled", 6, OWN),
         ("gives-up-with-the-error", 40, FILE_ERROR + start(30, "n2") + start(40, "n1")),
@@ -259,17 +290,40 @@ RUNS = st.fixed_dictionaries(
             st.tuples(TIMES, st.sampled_from(["panic: odd", "panic: EIO", "panic: no room"]), NUMBERS),
             max_size=1,
         ),
+        "hung": st.lists(st.tuples(TIMES, NUMBERS), max_size=1),
+        "outages": st.lists(st.tuples(TIMES, st.sampled_from(["get", "acquire"])), max_size=1),
+        "broken": st.lists(NUMBERS, max_size=1),
     }
 )
 
 
-def record(faults: Any, errors: Any, exits: Any, nodes: tuple[str, ...] = NODES, shift: int = 0) -> History:
+def record(
+    faults: Any,
+    errors: Any,
+    exits: Any,
+    hung: Any,
+    outages: Any,
+    broken: Any,
+    nodes: tuple[str, ...] = NODES,
+    shift: int = 0,
+) -> History:
     def list_steps() -> Iterator[list[Op]]:
         yield probe(shift, "formation", {"writer": nodes[0], "saw": nodes})
         yield from (inject(f, shift + at, seconds, number, nodes) for f, at, seconds, number in faults)
         for at, error, number in errors:
             yield call(shift + at + 0.1, "get", client=number, node=nodes[number])
             yield call(shift + at + 0.2, "get", error, number, node=nodes[number])
+        for at, number in hung:
+            late = {"limit_ns": 2 * S, "asked_ns": ns(shift + at + 0.3), "killed_ns": ns(shift + at + 2.3)}
+            seen = {"before": {nodes[number]: "running"}, "after": {"overdue": {nodes[number]: late}}}
+            yield step(shift + at + 0.3, "stop", nodes[number], seen=seen) + start(
+                shift + at + 2.4, nodes[number]
+            )
+        for (at, f), n in product(outages, range(10)):
+            yield call(shift + at + n / 3 + 0.01, f, "timeout" if 0 < n < 9 else "", n % 3, node=nodes[n % 3])
+        for number, node in product(broken, nodes):
+            write = {"paused": [node], "seconds": 0, "error": "" if node == nodes[number] else "timeout"}
+            yield probe(shift + 60, "majority-write", write)
         ended = [(ns(shift + at + 0.5), text, nodes[number]) for at, text, number in exits]
         how = [{"node": node, "how": "exit status 2", "running_ns": at, "at_ns": at} for at, _, node in ended]
         said = {
@@ -283,16 +337,19 @@ def record(faults: Any, errors: Any, exits: Any, nodes: tuple[str, ...] = NODES,
     return tell(
         *list_steps(),
         nodes=nodes,
-        guarantees={"crashes": {"expected": [{"fault": "disk-full", "log": "no room"}]}},
+        guarantees={
+            "crashes": {"expected": [{"fault": "disk-full", "log": "no room"}]},
+            "outages": {"seconds_max": 2},
+        },
     )
 
 
 def list_unmet(history: History) -> set[str]:
-    availability, *others = check_all(history, ["availability", "crashes", "logs"], witnesses=False)
-    [errors] = (each for each in availability.proofs if each.obligation == "errors")
-    return {each.checker for each in others if each.valid != "valid"} | (
-        set() if errors.is_met else {"errors"}
-    )
+    """Returns the obligations that are broken, and those that depend only on excuses and are open."""
+    verdicts = check_all(history, ["availability", "crashes", "logs", "outages"], witnesses=False)
+    broken = {each.obligation or verdict.checker for verdict in verdicts for each in verdict.anomalies}
+    doubted = {each.obligation for verdict in verdicts for each in verdict.proofs if not each.is_met}
+    return {each.partition(":")[0] for each in broken | doubted - {"load", "availability"}}
 
 
 @given(RUNS)
@@ -312,7 +369,7 @@ def test_removing_a_fault_never_makes_a_broken_obligation_met(run: Any) -> None:
 @given(RUNS)
 def test_the_sample_of_a_run_in_windows_has_the_verdict_of_the_whole_run(run: Any) -> None:
     calm = (call(at / 64 + 0.001, "get", client=at % 3) for at in range(2_500))
-    short = record(**run)
+    short = record(**run | {"outages": []})  # other clients are served meanwhile
     history, sample = (
         tell([*short.events], *calm, guarantees=short.header.guarantees),
         HealthSample(short.header),

@@ -2,6 +2,7 @@
 
 from contextlib import closing
 from pathlib import Path
+from types import NoneType
 from typing import Any
 
 import pytest
@@ -9,8 +10,10 @@ from msgspec.structs import replace
 
 from sunder.checkers.health.errors import Ledger, find_read_broken_by_maintenance
 from sunder.checkers.health.excuses import Excuses
-from sunder.checkers.health.recovery import find_lasting_failures
+from sunder.checkers.health.recovery import judge_recovery
+from sunder.checkers.running import run_checker
 from sunder.checkers.scope import Scope
+from sunder.checkers.verdict import Anomaly, Proof
 from sunder.harness.judging.health_sample import HealthSample
 from sunder.harness.judging.windows import judge_windows
 from sunder.history.errors import CLIENT_EXITED, CLIENT_KILLED, UNCHANGED, UNREADABLE
@@ -297,38 +300,62 @@ STUCK_KEY = [
     for key in ("k0", "k1")
 ]
 
+WIPE, FULL = fault(1, "wipe", nodes=["n3"]), fault(1, "fill-disk", "disk-full", nodes=["n3"])
+FILE_ERROR = fault(1, "error-at-failpoint", "failpoint", nodes=["n3"], kills=False)
+STARTED, SETTLE_OK = (
+    heal(2, "restart", nodes=["n3"], before={"n3": "dead"}),
+    heal(3, "settle", "settle", verified=True),
+)
+
 ENDINGS = {
-    "one key takes no write again": (True, [KILL, RESTART, *STUCK_KEY, FINAL]),
-    "the key is free at last": (False, [KILL, RESTART, *STUCK_KEY, pair(15, 0, "put", key="k0"), FINAL]),
-    "writes stop without a fault": (True, [*refuse(12), FINAL]),
-    "writes fail for the whole recovery": (True, [KILL, RESTART, *refuse(12), FINAL]),
-    "the recovery had time left": (False, [KILL, RESTART, *refuse(11), FINAL]),
-    "a write succeeds at last": (False, [KILL, RESTART, *refuse(20), ask(21, f="put"), FINAL]),
-    "one node was never asked": (False, [KILL, RESTART, *refuse(20, clients=2), FINAL]),
-    "the condition is false": (False, [KILL, RESTART, *refuse(20, UNCHANGED), FINAL]),
-    "the client is broken": (False, [KILL, RESTART, *refuse(20, CLIENT_EXITED), FINAL]),
-    "only the new key fails": (False, [KILL, RESTART, *refuse(6), *LATE, FINAL]),
-    "the run was interrupted": (False, [KILL, RESTART, *refuse(20)]),
-    "the data was destroyed": (False, [fault(1, "wipe", nodes=["n3"]), RESTART, *refuse(20), FINAL]),
+    "one key takes no write again": ("broken", [KILL, RESTART, *STUCK_KEY, FINAL]),
+    "the key is free at last": ("met", [KILL, RESTART, *STUCK_KEY, pair(15, 0, "put", key="k0"), FINAL]),
+    "writes stop without a fault": ("broken", [*refuse(12), FINAL]),
+    "writes fail for the whole recovery": ("broken", [KILL, RESTART, *refuse(12), FINAL]),
+    "the recovery had time left": ("met", [KILL, RESTART, *refuse(11), FINAL]),
+    "a write succeeds at last": ("met", [KILL, RESTART, *refuse(20), ask(21, f="put"), FINAL]),
+    "one node was never asked": ("met", [KILL, RESTART, *refuse(20, clients=2), FINAL]),
+    "the condition is false": ("met", [KILL, RESTART, *refuse(20, UNCHANGED), FINAL]),
+    "the client is broken": ("met", [KILL, RESTART, *refuse(20, CLIENT_EXITED), FINAL]),
+    "only the new key fails": ("met", [KILL, RESTART, *refuse(6), *LATE, FINAL]),
+    "the run was interrupted": ("met", [KILL, RESTART, *refuse(20)]),
+    "the data was destroyed": ("open", [WIPE, RESTART, *refuse(20), FINAL]),
+    "one key is stuck after a wipe": ("open", [WIPE, RESTART, *STUCK_KEY, FINAL]),
+    "writes have worked since the wipe": (
+        "broken",
+        [WIPE, RESTART, SETTLE_OK, ask(3.5, f="put"), *refuse(20)[1:], FINAL],
+    ),
+    "read-only since a file error": ("open", [FILE_ERROR, *refuse(20), FINAL]),
+    "hung since a file error": ("broken", [FILE_ERROR, *refuse(20, "timeout"), FINAL]),
+    "read-only despite a restart": ("broken", [FILE_ERROR, STARTED, *refuse(20), FINAL]),
+    "one key is stuck despite a restart": ("broken", [FILE_ERROR, STARTED, *STUCK_KEY, FINAL]),
+    "stalled since a full disk": ("open", [FULL, *refuse(20, "timeout"), FINAL]),
+    "stalled despite a restart": ("broken", [FULL, STARTED, *refuse(20, "timeout"), FINAL]),
     "a node still starts": (
-        False,
+        "met",
         [KILL, RESTART, *refuse(20), observe(21, "absent", {"n3": "starts"}), FINAL],
     ),
     "a node serves nothing": (
-        True,
+        "broken",
         [KILL, RESTART, FINAL, observe(40, "formation", ZOMBIE | {"waited_seconds": 30})],
     ),
-    "an older sunder has not waited": (False, [KILL, RESTART, FINAL, observe(40, "formation", ZOMBIE)]),
+    "an older sunder has not waited": ("met", [KILL, RESTART, FINAL, observe(40, "formation", ZOMBIE)]),
 }
 
 
 @pytest.mark.parametrize("name", ENDINGS)
 def test_only_what_certainly_never_works_again_is_broken(name: str) -> None:
-    is_broken, steps = ENDINGS[name]
+    status, steps = ENDINGS[name]
     history = tell(*steps)
-    assert [each.kind for each in find_lasting_failures(history, Excuses(history))] == (
-        ["never-recovered"] if is_broken else []
-    )
+    found = judge_recovery(history, Excuses(history))
+    assert {Anomaly: "broken", Proof: "open", NoneType: "met"}[type(found)] == status
+
+
+def test_a_failure_that_a_fault_may_explain_leaves_the_run_unknown_although_other_keys_work() -> None:
+    last_read = ask(30, key="k1", meta={"final": True})
+    verdict = run_checker("availability", tell(FILE_ERROR, *STUCK_KEY, FINAL, last_read))
+    [reason] = (each.text for each in verdict.proofs if each.obligation == "availability" and not each.is_met)
+    assert "no put of k0 succeeded" in reason and "`needs_restart: [file-error]`" in reason
 
 
 @pytest.mark.parametrize(

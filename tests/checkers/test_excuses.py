@@ -119,7 +119,11 @@ PROBES = [*observe(3, "cluster-state", {"silent": ["n1"]}), *observe(4, "cluster
         ("kill", heal(2, "resume", "pause"), NEVER),
         ("kill", SLOW_START, NEVER),
         ("kill", SLOW_START + PROBES, 4 * S),
-        ("pause", heal(2, "resume", "pause", verified=False) + heal(3, "resume", "pause"), 3 * S),
+        (
+            "pause",
+            heal(2, "resume", "pause", verified=False) + heal(3, "resume", "pause", verified=True),
+            3 * S,
+        ),
     ],
 )
 def test_a_fault_excuses_exits_until_all_its_nodes_are_back(

@@ -11,6 +11,7 @@ from sunder.checkers.health.sentinels import explain_missing_sentinel
 from sunder.checkers.health.stops import KILLED_LATE
 from sunder.checkers.running import run_checker
 from sunder.harness.judging.verdicts import judge
+from sunder.harness.results.report.charts.fault_spans import facts, read_faults
 from sunder.harness.results.report.page import render
 from sunder.history.errors import CLIENT_KILLED
 from sunder.history.op import Op
@@ -29,13 +30,25 @@ def stop(at: float, end: str, **after: Any) -> list[Op]:
     [
         ([], LIMIT, "invalid"),
         (inject("pause", 12, 1), LIMIT, "invalid"),
-        (inject("pause", 12, 2), LIMIT, "valid"),
+        (inject("pause", 12, 2), LIMIT, "unknown"),
+        (inject("slow-fsync", 9, 9), LIMIT, "valid"),
         (inject("pause", 12, 2, number=1), LIMIT, "invalid"),
-        (inject("partition", 9, 9), LIMIT, "invalid"),
+        (inject("partition", 9, 9), LIMIT, "unknown"),
+        (step(9, "kill", "n2", "n3"), LIMIT, "unknown"),
         ([], None, "valid"),
         ([], {"limit_ns": "long"}, "unknown"),
     ],
-    ids=["alone", "held briefly", "held", "another is held", "cut off", "no limit", "malformed"],
+    ids=[
+        "alone",
+        "held briefly",
+        "held in part",
+        "held",
+        "another is held",
+        "cut off",
+        "without peers",
+        "no limit",
+        "malformed",
+    ],
 )
 def test_each_stop_must_keep_its_limit_apart_from_the_time_in_which_it_is_held(
     other: list[Op], limit: Any, valid: str
@@ -44,7 +57,7 @@ def test_each_stop_must_keep_its_limit_apart_from_the_time_in_which_it_is_held(
     verdict = run_checker("crashes", tell(call(0), stop(1, "dead"), hung, other, probe(30, "processes", {})))
     assert verdict.valid == valid
     assert ("(1 of its 2 stops)" in verdict.reason) == (valid == "invalid")
-    assert ("1 of 2 orderly stops needed a kill" in verdict.not_judged) == (valid == "valid")
+    assert valid != "valid" or "1 of 2 orderly stops needed a kill" in verdict.not_judged
 
 
 @pytest.mark.parametrize(
@@ -57,6 +70,12 @@ def test_each_stop_must_keep_its_limit_apart_from_the_time_in_which_it_is_held(
         (3, "1+ 2-", [], "open", "before n1 had been tested"),
         (3, "1+ 1+ 1+", [], "open", "before n1 had been tested"),
         (3, "1+ 2- 3-", inject("rot", 1), "open", "the rot at 1.0 s may explain"),
+        (3, "1+ 2- 3-", inject("rot", 1, number=1), "broken", "do not need n1;"),
+        (3, "1+ 2- 3-", inject("wipe", 1), "open", "the wipe at 1.0 s may explain"),
+        (3, "1+ 2- 3-", step(1, "fill-disk", "n1"), "open", "`needs_restart: [disk-full]`"),
+        (3, "1+ 2- 3-", step(1, "fill-disk", "n1") + start(2, "n1"), "broken", "do not need n1;"),
+        (3, "1+ 2- 3-", step(1, "leave", "n2"), "open", "the leave at 1.0 s may explain"),
+        (3, "1- 2- 3-", inject("rot", 1), "broken", "no node can be spared"),
         (3, "1+ 2- 3-", FILE_ERROR, "broken", "`needs_restart: [file-error]`"),
         (5, "12+ 23+ 34- 45- 51-", [], "broken", "do not need n2;"),
         (5, "12- 23- 34- 45- 51-", [], "open", "not enough by design"),
@@ -88,6 +107,7 @@ def test_each_member_must_take_part_in_a_write(
         ([0, 1], 7, "put", "timeout", "valid"),
         ([0], 7, "put", "timeout", "invalid"),
         ([0], 7, "acquire", "timeout", "valid"),
+        ([0], 4, "acquire", "timeout", "invalid"),
         ([0], 7, "acquire", "connection refused", "invalid"),
     ],
 )
@@ -97,6 +117,34 @@ def test_a_paused_client_excuses_only_its_own_time_of_an_outage(
     calls = (call(n / 10, f, error if 20 < n < 100 else "", n % 3) for n in range(120))
     pause = step(3, "pause-clients", clients=paused) + step(3 + seconds, "resume-clients")
     history = tell(step(2, "kill", *NODES), pause, *calls, guarantees={"outages": {"seconds_max": 2}})
+    assert run_checker("outages", history).valid == valid
+
+
+@pytest.mark.parametrize(
+    ("fault_at", "limit", "words"),
+    [(3.5, 2, "from 2.1 s on, before any fault"), (3.5, 3, ""), (2.5, 2, "after kill n1"), (2.15, 2.88, "")],
+)
+def test_the_first_fault_does_not_split_an_outage_into_two_short_ones(
+    fault_at: float, limit: float, words: str
+) -> None:
+    calls = (call(n / 10, "put", "timeout" if 20 < n < 50 else "", n % 3) for n in range(60))
+    history = tell(inject("kill", fault_at), *calls, guarantees={"outages": {"seconds_max": limit}})
+    assert [words in each.message for each in run_checker("outages", history).anomalies] == (
+        [True] if words else []
+    )
+
+
+@pytest.mark.parametrize(("request_f", "valid"), [("get", "invalid"), ("cas", "valid")])
+def test_a_larger_operation_can_wait_for_a_lock_only_if_one_of_its_requests_can(
+    request_f: str, valid: str
+) -> None:
+    calls = (
+        call(n / 10, "add", "timeout" if 20 < n < 100 else "", n % 3, takes=0.05)
+        + call(n / 10 + 0.01, request_f, client=n % 3)
+        for n in range(120)
+    )
+    pause = step(3, "pause-clients", clients=[0]) + step(10, "resume-clients")
+    history = tell(step(2, "pause", *NODES), pause, *calls, guarantees={"outages": {"seconds_max": 2}})
     assert run_checker("outages", history).valid == valid
 
 
@@ -129,6 +177,28 @@ def test_an_alarm_that_a_node_survives_is_no_way_of_giving_up(node: str, at: flo
         ).valid
         == valid
     )
+
+
+@pytest.mark.parametrize(("status", "valid"), [(1, "valid"), (134, "valid"), (139, "invalid")])
+def test_a_later_segmentation_fault_is_a_crash_although_the_log_ends_with_the_file_error(
+    status: int, valid: str
+) -> None:
+    said = {"line": 9, "kind": "last", "text": "append: Input/output error", "between_ns": [100 * S] * 2}
+    exits = [{"node": "n1", "how": f"exit status {status}", "running_ns": 100 * S, "at_ns": 100 * S}]
+    history = tell(
+        call(0), FILE_ERROR, probe(200, "processes", {"exits": exits}), probe(200, "logs", {"n1": [said]})
+    )
+    assert run_checker("crashes", history).valid == valid
+
+
+def test_each_family_needs_a_value_that_has_rested_across_it() -> None:
+    kill = step(2, "kill", *NODES, seen={"after": dict.fromkeys(NODES, "dead")})
+    rested = call(1, value=1) + kill + call(3, "get", value=[1])
+    overwritten = (
+        step(4, "power-loss", "n1", seen={"fired": 1}) + call(5, value=2) + call(6, "get", value=[2])
+    )
+    assert not explain_missing_sentinel(tell(rested))
+    assert "the family power" in explain_missing_sentinel(tell(rested, overwritten))
 
 
 OVERWRITE = call(3, value=2)
@@ -176,3 +246,16 @@ def test_nothing_succeeds_while_all_nodes_are_dead_and_the_report_names_the_excu
         .partition("</section>")[0]
     )
     assert "closed-port" in excused and "after the kill at 1.0 s" in excused
+
+
+def test_the_report_ends_a_fault_on_each_node_separately() -> None:
+    history = tell(
+        step(1, "kill", "n1", "n2"),
+        start(2, "n1"),
+        start(5, "n2"),
+        step(6, "pause", "n3"),
+        step(7, "resume", "n3", seen={"verified": False}),
+    )
+    kill, pause = read_faults(history, history.nemesis)
+    assert [kill.find_end_ns(node) for node in ("n1", "n2")] == [2 * S, 5 * S]
+    assert "on n1 at 2" in facts(kill)["Ended"][1] and facts(pause)["Ended"][0] == "never"

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.faults import has_reverted
+from sunder.checkers.health.heals import has_reverted
 from sunder.checkers.health.steps import PRINTED
 from sunder.harness.common.options import Option
 from sunder.harness.common.tasks import from_each

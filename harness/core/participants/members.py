@@ -8,7 +8,8 @@ from itertools import product
 
 import msgspec
 
-from sunder.checkers.health.members import OBSERVATION, UNTESTED, MajorityWrite
+from sunder.checkers.health.members import UNTESTED
+from sunder.checkers.observations import MAJORITY_WRITE, MajorityWrite
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.cluster.canaries import Canary, list_canary_operations
 from sunder.harness.core.interpreter import RETRY_NS
@@ -38,7 +39,7 @@ class MemberProof(Participant):
         unproved = {*nodes}
         for first in range(len(nodes)):
             write = await self._write_without(begin_at(nodes, first)[: (len(nodes) - 1) // 2])
-            session.recorder.observe(OBSERVATION, msgspec.to_builtins(write))
+            session.recorder.observe(MAJORITY_WRITE, msgspec.to_builtins(write))
             unproved = unproved if write.error else unproved.intersection(write.paused)
             if not await self._await_nodes() or not unproved:
                 return

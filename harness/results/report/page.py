@@ -398,6 +398,7 @@ def _drawn_faults(run: RunData) -> list[dict[str, Any]]:
             "from": f.start_ns // 1_000,
             "seen": None if f.verified_ns is None else f.verified_ns // 1_000,
             "to": None if f.healed_ns is None else f.healed_ns // 1_000,
+            "earlier": {node: at_ns // 1_000 for node, at_ns in f.earlier_ns.items()},
             "verified": f.verified,
             "instant": f.instant,
             "merged": id(f) not in shown,

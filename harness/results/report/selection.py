@@ -127,6 +127,7 @@ def _merge(group: Sequence[FaultSpan]) -> FaultSpan:
         label=f"{count(len(group), 'fault')} of the family {first.family}, {sum(f.verified for f in group):,} verified",
         effects={node: count(number, "fault") for node, number in hit.items()},
         verified_ns=None,
+        earlier_ns={},
         healed_ns=max(f.start_ns if f.healed_ns is None else f.healed_ns for f in group),
         verified=any(f.verified for f in group),
         instant=False,

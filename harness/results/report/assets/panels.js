@@ -214,20 +214,21 @@ function faultsPanel(run) {
   function placed(pen) {
     const found = [];
     for (const fault of run.faults) {
-      const to = fault.to === null ? run.span[1] : fault.to;
-      if (to < pen.from || fault.from > pen.to) continue;
+      if (fault.from > pen.to) continue;
       const effects = Object.entries(fault.effects);
       for (const [name, effect] of effects.length ? effects : [["other", fault.label]]) {
+        const ended = fault.earlier[name] ?? fault.to, to = ended ?? run.span[1];
+        if (to < pen.from) continue;
         const trackIndex = Math.max(0, tracks.indexOf(trackOf[fault.family]));
         const x = Math.max(0, pen.x(fault.from));
-        found.push({ fault, effect, x, width: Math.max(fault.instant ? 5 : 2, Math.min(pen.width, pen.x(to)) - x), y: rows.indexOf(name) * rowHeight + 4 + trackIndex * track });
+        found.push({ fault, effect, ended, x, width: Math.max(fault.instant ? 5 : 2, Math.min(pen.width, pen.x(to)) - x), y: rows.indexOf(name) * rowHeight + 4 + trackIndex * track });
       }
     }
     return found;
   }
 
   // Marks when a fault was requested, verified and ended, if it is wide enough.
-  function moments(pen, { fault, y, width }) {
+  function moments(pen, { fault, ended, y, width }) {
     if (width < 8) return;
     const { g, theme } = pen;
     const middle = y + (track - 2) / 2, asked = pen.x(fault.requested), made = pen.x(fault.from);
@@ -238,7 +239,7 @@ function faultsPanel(run) {
     g.moveTo(asked, middle - 3); g.lineTo(asked, middle + 3);
     g.moveTo(asked, middle); g.lineTo(made, middle);
     g.stroke();
-    if (fault.to !== null) g.fillRect(pen.x(fault.to) - 2, y - 1, 2, track);
+    if (ended !== null) g.fillRect(pen.x(ended) - 2, y - 1, 2, track);
     if (fault.seen === null) return;
     const x = pen.x(fault.seen);
     g.beginPath();

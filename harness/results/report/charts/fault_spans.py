@@ -7,7 +7,8 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.health.episodes import timeline_of
-from sunder.checkers.health.faults import ONLY_KILLED, faults_without_effect, links_still_cut
+from sunder.checkers.health.faults import ONLY_KILLED, faults_without_effect
+from sunder.checkers.health.heals import links_still_cut
 from sunder.checkers.health.steps import find_injection
 from sunder.harness.results.report.charts.fault_text import describe_fault, read_fault
 from sunder.harness.results.wording import cut, duration, integer, mapping, plain, seconds
@@ -75,6 +76,8 @@ class FaultSpan(msgspec.Struct, frozen=True, kw_only=True):
     start_ns: int
     verified_ns: int | None = None
     healed_ns: int | None
+    earlier_ns: dict[str, int] = {}
+    """The nodes on which the fault ended before `healed_ns`, each with this time."""
     verified: bool = False
     instant: bool = False
     """Whether the fault lasted only a moment, so that it needs no heal."""
@@ -95,6 +98,10 @@ class FaultSpan(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def injected(self) -> bool:
         return self.error is None
+
+    def find_end_ns(self, node: str) -> int | None:
+        """Returns when the fault ended on one node. None if it never did."""
+        return self.earlier_ns.get(node, self.healed_ns)
 
 
 def read_faults(history: History, operations: Sequence[Operation]) -> list[FaultSpan]:
@@ -195,7 +202,10 @@ def _span(history: History, fault: Operation, doubts: Mapping[int, str]) -> Faul
     instant = wanted is not None and is_instant(wanted)
     heal = timeline_of(history).find_heal(fault)
     begun = find_injection(history, fault) or (fault.index, fault.invoke.time)
-    ended_by = fault if family == "other" or instant else heal
+    still_cut = tuple(links_still_cut(heal)) if heal is not None else ()
+    episodes = timeline_of(history).episodes_of(fault)
+    has_ended = still_cut or all(each.possible.end_ns < NEVER for each in episodes)
+    ended_by = fault if family == "other" or instant else heal if has_ended else None
     end, healed_ns = (find_injection(history, ended_by) if ended_by is not None else None) or (NEVER, None)
     claimed = evidence.get("verified") is True
     verified = claimed and fault.index not in doubts
@@ -226,6 +236,13 @@ def _span(history: History, fault: Operation, doubts: Mapping[int, str]) -> Faul
         start_ns=start_ns,
         verified_ns=integer(evidence.get("verified_ns")) if verified else None,
         healed_ns=healed_ns,
+        earlier_ns={
+            str(each.subject): moment[1]
+            for each in episodes
+            if each.ended_by
+            and each.ended_by is not ended_by
+            and (moment := find_injection(history, each.ended_by))
+        },
         verified=verified,
         instant=instant,
         mechanism=str(evidence.get("mechanism", "")),
@@ -234,7 +251,7 @@ def _span(history: History, fault: Operation, doubts: Mapping[int, str]) -> Faul
         hits=integer(hits),
         error=error,
         doubt=doubt,
-        still_cut=tuple(links_still_cut(heal)) if heal is not None else (),
+        still_cut=still_cut,
     )
 
 
@@ -289,6 +306,8 @@ def facts(fault: FaultSpan) -> dict[str, tuple[str, str]]:
         found["Ended"] = seconds(fault.healed_ns), lasted
     elif not fault.instant and not (fault.family == "membership" and fault.doubt):
         found["Ended"] = "never", ""
+    if earlier := [f"on {node} at {seconds(at_ns)}" for node, at_ns in fault.earlier_ns.items()]:
+        found["Ended"] = found["Ended"][0], "; ".join(filter(None, (found["Ended"][1], *earlier)))
     return {**found, "Hits": ("—" if fault.hits is None else f"{fault.hits:,}", "")}
 
 

@@ -101,7 +101,11 @@ class Clues:
             found = fault_spans.during(self.run.faults, proof, self.run.healed)
         else:  # the harm is older than the probe that has seen it
             own = (each for each in self.run.faults if self.scene.node in ("", *each.effects))
-            found = [each for each in own if each.injected and (each.healed_ns or NEVER) >= self.start_ns]
+            found = [
+                each
+                for each in own
+                if each.injected and (each.find_end_ns(self.scene.node) or NEVER) >= self.start_ns
+            ]
         return [each for each in found if each.start_ns <= self.end_ns]
 
     def describe_faults(self) -> list[str]:
@@ -115,9 +119,11 @@ class Clues:
         """Returns the events in which the disks lose something to a fault."""
         if not (fault.fault.startswith("power-loss") or fault.family == "disk"):
             return []
-        end_ns = fault.healed_ns or self.end_ns
+        ends = {node: fault.find_end_ns(node) or self.end_ns for node in fault.effects}
         return [
-            at for node in fault.effects for at in self.traffic.list_notes(node, fault.start_ns, end_ns, DISK)
+            at
+            for node, end_ns in ends.items()
+            for at in self.traffic.list_notes(node, fault.start_ns, end_ns, DISK)
         ]
 
     def describe_losses(self, losses: Sequence[int]) -> Iterator[str]:
@@ -129,7 +135,9 @@ class Clues:
 
     def _list_spans(self, kind: str) -> list[Span]:
         faults = (each for each in self.run.faults if each.fault.startswith(kind) and each.injected)
-        return [(node, each.start_ns, each.healed_ns or NEVER) for each in faults for node in each.effects]
+        return [
+            (node, each.start_ns, each.find_end_ns(node) or NEVER) for each in faults for node in each.effects
+        ]
 
     def _find_period(self) -> tuple[int, int]:
         """Returns the time from the end of the last round before the witness, until the witness ends.

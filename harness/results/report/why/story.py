@@ -97,6 +97,9 @@ class Story:
             yield from self._list_events(self._clues.list_losses(each)[:2])
             if each.healed_ns is not None and each.healed_ns <= self._clues.end_ns and not each.instant:
                 yield Row(each.healed_ns, "heal", "", f"end of {each.label}")
+            for node, at_ns in each.earlier_ns.items():
+                if at_ns <= self._clues.end_ns:
+                    yield Row(at_ns, "heal", "", f"end of {each.label}, only on {node}")
 
     def _list_leaders(self) -> Iterator[Row]:
         for at_ns, node in [each for each in self._leaders if each[0] <= self._clues.end_ns][-LEADERS_MAX:]:
