@@ -45,7 +45,7 @@ class Digest(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def __str__(self) -> str:
         at = "" if self.position is None else f" at position {self.position}"
-        return self.error or self.away or f"{self.digest or 'no digest'}{at}"
+        return self.error or f"{self.digest or 'no digest'}{at}"
 
 
 class Loop(msgspec.Struct, frozen=True):
@@ -101,10 +101,10 @@ def find_arrivals(answers: Mapping[str, Sequence[Digest]], *, is_loaded: bool = 
     """
     if common := find_common_digest(answers):
         return {node: own.index(common) for node, own in answers.items()}
-    firsts = (next((e.position for e in own if e.position is not None), None) for own in answers.values())
-    goal = max((position for position in firsts if position is not None), default=None)
-    if not is_loaded or goal is None:
+    if not is_loaded:
         return {}
+    firsts = (next((e.position for e in own if e.position is not None), None) for own in answers.values())
+    goal = max((position for position in firsts if position is not None), default=0)
     reached = {
         node: [at for at, each in enumerate(own) if each.position is not None and each.position >= goal]
         for node, own in answers.items()

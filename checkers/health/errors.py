@@ -185,7 +185,8 @@ def _is_same_error(first: str, second: str) -> bool:
 
 
 def is_fault_of_client(op: Operation) -> bool:
-    return op.type != "ok" and op.error_class in OF_CLIENT
+    """Whether an operation that did not succeed has failed in the client's own code."""
+    return op.error_class in OF_CLIENT
 
 
 def is_answer(op: Operation) -> bool:

@@ -95,7 +95,8 @@ class Formed(msgspec.Struct, frozen=True, omit_defaults=True):
     def decline(self, before: "Formed") -> str:
         """Says what the nodes no longer do, although they did it `before` the faults. Returns "" if there is nothing.
 
-        A failover exchanges the roles of nodes, so only the numbers of standbys and of read-only nodes are compared.
+        A failover exchanges the roles of nodes, so only the numbers of standbys are compared. Read-only nodes count only
+        if no node had such a role before.
         """
         if not self.saw:
             return f"no node accepted a write ({self.canary_error})"
@@ -245,13 +246,11 @@ def _proof(history: History) -> Proof:
         )
     if formed.unanswered and not linked:
         return mark_unmet(name, f"no node accepted a write before the first fault ({formed.canary_error})")
-    scope = Scope.of(
-        history.select_observations(name), "checks", formed.saw or linked or history.header.serving
-    )
     if formed.saw:
         reached = [node for node in formed.saw if node not in formed.bypassed]
         scope = Scope.of(history.select_observations(name), "checks", reached)
         return mark_met(name, formed.summary() + ("; this held again at the end" if later else ""), scope)
+    scope = Scope.of(history.select_observations(name), "checks", linked or history.header.serving)
     if linked:
         return mark_met(name, f"{weaker}, but {', '.join(linked)} shared data of the workload", scope)
     return mark_met(name, f"{weaker}, {ONLY_OPEN}", scope)
@@ -276,7 +275,7 @@ def _by_workload(history: History) -> tuple[list[str], list[str]]:
     # In a sample of operations, a value may seem to come from the node that only read it first.
     end = history.complete_ranges[0][1] + 1 if history.complete_ranges else len(history)
     for op in takewhile(lambda op: op.index < end, history.client):
-        if op.f == "balances" and op.type == "ok" and first.setdefault(op.node, op.value) == op.value:
+        if op.type != "ok" or (op.f == "balances" and first.setdefault(op.node, op.value) == op.value):
             continue
         for value, is_read in _values(op) if op.node else ():
             if value not in origins:
@@ -298,14 +297,12 @@ def _by_workload(history: History) -> tuple[list[str], list[str]]:
 
 
 def _values(op: Operation) -> Iterator[tuple[Any, bool]]:
-    """Yields the messages, records and balances of an operation, each with whether the operation has read it."""
-    if op.f in ("enqueue", "send") and op.type == "ok":
+    """Yields the messages, records and balances of a successful operation, each with whether it has read the value."""
+    if op.f in ("enqueue", "send"):
         yield repr(op.invoke.value), False
-    elif (op.f == "dequeue" and op.type == "ok" and op.value is not None) or (
-        op.f == "balances" and op.type == "ok"
-    ):
+    elif op.f in ("dequeue", "balances") and op.value is not None:
         yield repr(op.value), True
-    elif op.f == "poll" and op.type == "ok":
+    elif op.f == "poll":
         with suppress(msgspec.ValidationError):
             records = msgspec.convert(op.value, list[tuple[Any, Any, Any]])
             yield from ((repr(record), True) for _, _, record in records)

@@ -69,15 +69,15 @@ def prove_maintenance(history: History) -> Proof:
     """At least one operation must have worked, and none may be broken. Each one in a user's schedule must have begun."""
     attempts, failed = group_attempts(history), list_failed(history)
     refused = [
-        op.complete
+        op
         for op in history.harness_operations
         if op.process == NEMESIS and op.invoke.meta.get("family") == MAINTENANCE
-        if op.complete is not None and op.type == "fail"
+        if op.type == "fail"
     ]
     if refused and (history.header.config.get("faults") or not attempts):
         first = refused[0]
         return mark_untested(
-            OBLIGATION, f"the operation at {first.time / 1e9:.1f} s did not begin: {first.error}"
+            OBLIGATION, f"the operation at {first.end_ns / 1e9:.1f} s did not begin: {first.error}"
         )
     if not attempts:
         return mark_untested(OBLIGATION, "no maintenance operation was begun: make the run longer")

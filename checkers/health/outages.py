@@ -20,6 +20,7 @@ import msgspec
 
 from sunder.checkers.guarantees import OutageGuarantee
 from sunder.checkers.health.episodes import Span, timeline_of
+from sunder.checkers.health.errors import is_answer
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.faults import faults_without_effect
 from sunder.checkers.health.operations import identify_client, kind_of, locate, may_need_lock
@@ -36,7 +37,6 @@ from sunder.checkers.verdict import (
     conclude,
     get_guarantee_options,
 )
-from sunder.history.errors import ANSWERS
 from sunder.history.history import History, Operation
 from sunder.history.op import is_auditor
 
@@ -322,7 +322,7 @@ def _count_refused_ns(outage: Outage, complete: Sequence[Outage]) -> int:
         all(op.end_ns < each.begin_ns or each.end_ns < op.invoke.time for each in near)
         for op in outage.waiting
     )
-    if not is_own or any(op.type == "fail" and op.error_class in ANSWERS for op in outage.waiting):
+    if not is_own or any(map(is_answer, outage.waiting)):
         return 0
     return min(outage.end_ns, max(op.end_ns for op in outage.waiting)) - outage.begin_ns
 

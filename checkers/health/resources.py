@@ -290,7 +290,7 @@ def _slow_nodes(history: History, limit_ns: int) -> Iterator[Anomaly]:
 
 def _find_slowest(history: History, node: str | None) -> list[Operation]:
     """Returns the node's slowest successful operation, or an empty list."""
-    if history.suits_kernels and not history.is_excerpt:
+    if history.suits_kernels:
         with suppress(NoColumns):
             from sunder.history.columns import OK  # noqa: PLC0415  loads numpy
 
