@@ -2,8 +2,8 @@
 
 from typing import Any
 
-import msgspec
 import pytest
+from msgspec.structs import replace
 
 from sunder.checkers.running import run_checker
 from sunder.checkers.verdict import Valid, Verdict
@@ -81,9 +81,8 @@ def run(
         invoked = recorder.invoke(Op(NEMESIS, "invoke", f, None, {"nodes": ["n1"]}, meta=meta))
         now[0] += SECOND
         recorder.complete(invoked.complete_as("ok", {"verified": True, **seen}))
-    recorder.observe(
-        "processes", Processes(tuple(exits), more.pop("down", {}), more.pop("up", msgspec.UNSET))
-    )
+    at_end = {name: more.pop(name) for name in ("down", "up", "children") if name in more}
+    recorder.observe("processes", Processes(tuple(exits), **at_end))
     recorder.observe("logs", {"n1": [], "n2": [], exits[0].node if exits else "n1": lines or []}, **more)
     return read_journal(journal.bytes())
 
@@ -184,7 +183,7 @@ FRAMES = "\n\tat db.Log.sync(Log.java:7)" * 35
 )
 def test_a_long_assertion_must_name_the_file_error_too(report: str, end: str, valid: Valid) -> None:
     [found] = scan(Output(report.replace("CAUSE", end))).matches
-    found = msgspec.structs.replace(logged(4, found.text, found.kind), trace=found.trace)
+    found = replace(logged(4, found.text, found.kind), trace=found.trace)
     seen = {"injected_ns": 5 * SECOND // 2, "after": {"reached": "before sync log"}}
     faults: list[Fault] = [(2, "error-at-failpoint", "failpoint", seen), *RESTARTS]
     for verdict in verdicts(run([ended(4)], [found], faults)):
@@ -202,9 +201,10 @@ ROT: list[Fault] = [(2, "rot", "rot", {}), (4, "mend-disk", "disk-full", {})]
         (FILLED, 7, "No space left on device", False),
         (ROT, 3, "No space left on device", False),
         (ROT, 7, "2 damaged records skipped", True),
+        (ROT, 7, "the log could not be read back: No space left on device", False),
         ([*ROT, (5, "wipe", "wipe", {}), *RESTARTS], 15, "2 damaged records skipped", False),
     ],
-    ids=["during", "before", "after", "other cause", "lasting damage", "after a wipe"],
+    ids=["during", "before", "after", "other cause", "lasting damage", "no damage", "after a wipe"],
 )
 def test_a_disk_error_needs_an_earlier_fault_that_can_still_cause_it(
     faults: list[Fault], second: float, text: str, is_excused: bool
@@ -296,7 +296,7 @@ def test_only_a_missing_peer_and_a_restart_excuse_an_exit_before_the_run(
 def test_a_fault_explains_only_some_failures_of_children(
     second: int, status: int, child: Child, valid: Valid
 ) -> None:
-    end = msgspec.structs.replace(ended(second, status), program="worker", child=child)
+    end = replace(ended(second, status), program="worker", child=child)
     assert verdicts(run([end], faults=FILLED))[0].valid == valid
 
 
@@ -306,7 +306,7 @@ def test_a_node_that_hangs_and_a_log_that_could_not_be_read_are_open() -> None:
 
 
 def test_a_malformed_observation_proves_nothing() -> None:
-    history = run([msgspec.structs.replace(ended(1), at_ns="soon")], unread=7)
+    history = run([replace(ended(1), at_ns="soon")], unread=7)
     assert [v.valid for v in verdicts(history)] == [Valid.UNKNOWN] * 2
 
 
@@ -335,7 +335,7 @@ def test_the_headline_of_the_report_names_the_panic_and_its_frame() -> None:
     [(RESTARTED, "serving", "invalid"), (RESTARTED, "Killed", "unknown"), (REPLACED, "serving", "valid")],
 )
 def test_a_replaced_server_has_crashed_only_if_nothing_stopped_it(how: str, last: str, valid: Valid) -> None:
-    crashes, _ = verdicts(run([msgspec.structs.replace(ended(3), how=how)], [logged(3, last, "last")]))
+    crashes, _ = verdicts(run([replace(ended(3), how=how)], [logged(3, last, "last")]))
     assert crashes.valid == valid
     assert ("was replaced at 3.000 s" in str(crashes.not_judged)) == (how == REPLACED)
 
@@ -354,7 +354,7 @@ def test_a_replaced_server_has_crashed_only_if_nothing_stopped_it(how: str, last
 def test_only_a_manager_and_a_fault_explain_the_end_of_a_daemon(
     hows: list[str], second: int, valid: Valid
 ) -> None:
-    exits = [msgspec.structs.replace(ended(second), how=how) for how in hows]
+    exits = [replace(ended(second), how=how) for how in hows]
     assert verdicts(run(exits, faults=FILLED, up={"n1": "ready", "n2": "ready"}))[0].valid == valid
 
 
@@ -372,7 +372,7 @@ def test_only_a_manager_and_a_fault_explain_the_end_of_a_daemon(
 def test_a_service_without_faults_may_end_only_as_a_job(
     is_job: bool, second: int, status: int, valid: Valid
 ) -> None:
-    end = msgspec.structs.replace(ended(second, status, node="init"), is_job=is_job)
+    end = replace(ended(second, status, node="init"), is_job=is_job)
     assert verdicts(run([end], faults=FILLED, others=("init",)))[0].valid == valid
 
 
@@ -395,3 +395,185 @@ def test_an_error_status_after_sigterm_is_mentioned_but_is_no_crash() -> None:
     crashes, _ = verdicts(run([ended(3, 70, "SIGTERM")]))
     assert crashes.valid == "valid"
     assert "n1 answered SIGTERM with exit status 70" in str(crashes.not_judged)
+
+
+SDK_ASSERTION = replace(logged(3, "size > 0", "assertion"), line=0)
+
+ALARMS_BEFORE_EXITS = {
+    "a panic explains a kill": ("invalid", ended(3, 137), logged(3, "panic: x")),
+    "the last line does not": ("unknown", ended(3, 137), logged(3, "serving", "last")),
+    "an assertion of the SDK ends no process": ("unknown", ended(3, 137), SDK_ASSERTION),
+    "a panic ten seconds earlier": ("invalid", ended(13, 137), logged(3, "panic: x")),
+    "a still earlier panic": ("unknown", ended(13.1, 137), logged(3, "panic: x")),
+    "a later panic": ("unknown", ended(2.9, 137), logged(3, "panic: x")),
+    "a panic during a stop": ("invalid", ended(3, 2, "SIGTERM"), logged(3, "panic: x")),
+    "a dead thread during a stop": ("valid", ended(3, 2, "SIGTERM"), logged(3, "thread died", "thread")),
+    "a panic at an unknown time before a stop": (
+        "valid",
+        ended(3, 2, "SIGTERM"),
+        Match(1, "crash", "panic: x"),
+    ),
+}
+
+
+@pytest.mark.parametrize("name", ALARMS_BEFORE_EXITS)
+def test_only_an_alarm_that_has_ended_the_process_makes_a_kill_or_a_stop_a_crash(name: str) -> None:
+    valid, end, line = ALARMS_BEFORE_EXITS[name]
+    assert run_checker("crashes", run([end], [line])).valid == valid
+
+
+@pytest.mark.parametrize(("kind", "valid"), [("last", "valid"), ("crash", "invalid")])
+def test_a_wrapper_can_show_that_a_fault_has_killed_its_server_but_a_panic_cannot(
+    kind: str, valid: Valid
+) -> None:
+    end, line = replace(ended(3), how=RESTARTED), logged(3, "db terminated by SIGKILL", kind)
+    assert run_checker("crashes", run([end], [line], [(2, "custom", "own", {})])).valid == valid
+
+
+@pytest.mark.parametrize(("origin", "name"), [("db.apply", "crash/db.apply"), ("", "")])
+def test_the_last_lines_name_a_bug_only_if_they_have_frames(origin: str, name: str) -> None:
+    [crash] = run_checker("crashes", run([ended(3)], [logged(3, "KeyError: 7", "last", origin)])).anomalies
+    assert crash.origin == name
+
+
+def before_run(status: int, cause: str = PEERS_READY, **fields: Any) -> Exit:
+    return replace(ended(-2, status, cause), **fields)
+
+
+NEEDLESS = "n1 exited before the run (exit status {}), and nothing shows that it lacked a peer: read its log"
+GONE = f"n1 did not serve clients again after the last fault ({EXITED})"
+
+EARLY_EXITS = {
+    "a manager replaces its server": ("", [before_run(0, how=REPLACED)], ""),
+    "a manager stops its server": ("", [before_run(0, how=MANAGED)], ""),
+    "a job finishes": ("", [before_run(0, is_job=True)], ""),
+    "a job fails": (NEEDLESS.format(1), [before_run(1, is_job=True)], ""),
+    "a server finishes": (NEEDLESS.format(0), [before_run(0)], ""),
+    "a server gives up silently while its peers start": ("", [before_run(1, PEERS_STARTING)], ""),
+    "a fatal signal": (
+        "Crash: n1 exited before the run (exit status 139, SIGSEGV), although sunder did not stop it",
+        [before_run(139, PEERS_STARTING)],
+        "",
+    ),
+    "a server never runs again": (
+        "Crash: n1 exited before the run (exit status 1), although sunder did not stop it",
+        [before_run(1, PEERS_STARTING)],
+        "n1",
+    ),
+    "a killed server never runs again": (GONE, [before_run(137, PEERS_STARTING)], "n1"),
+    "only a later exit is final": (GONE, [before_run(1, PEERS_STARTING), ended(3, 137, "SIGKILL")], "n1"),
+    "another service never runs again": (
+        "init exited before the run (exit status 1), so the set-up may be incomplete: read its log",
+        [before_run(1, PEERS_STARTING, node="init")],
+        "init",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", EARLY_EXITS)
+def test_a_silent_exit_before_the_run_is_judged_by_its_status_and_by_what_follows(name: str) -> None:
+    reason, exits, dead = EARLY_EXITS[name]
+    history = run(exits, down={dead: EXITED} if dead else {}, others=("init",))
+    assert run_checker("crashes", history).reason == reason
+
+
+def java(*trace: str) -> Match:
+    return replace(logged(-2, "IllegalStateException: start", origin="Db.start"), trace=trace)
+
+
+EARLY_ALARMS = {
+    "an assertion names a missing peer": ("valid", logged(-2, "AssertionError: no leader", "assertion")),
+    "an assertion names none": ("invalid", logged(-2, "AssertionError: size", "assertion")),
+    "a race names a missing peer": ("invalid", logged(-2, "DATA RACE in connect", "race")),
+    "a thread misses a peer": ("valid", logged(-2, "no leader", "thread")),
+    "a cause names a missing peer": ("valid", java("Caused by: java.net.ConnectException")),
+    "only a frame names one": ("invalid", java("at Db.connect(Db.java:7)")),
+    "a peer is missed as the run begins": ("valid", logged(0, "panic: no leader")),
+    "a peer is missed during the run": ("invalid", logged(0.1, "panic: no leader")),
+}
+
+
+@pytest.mark.parametrize("name", EARLY_ALARMS)
+def test_an_alarm_before_the_run_needs_a_missing_peer_and_an_exit_of_its_own_node(name: str) -> None:
+    valid, line = EARLY_ALARMS[name]
+    assert run_checker("logs", run([before_run(1)], [line])).valid == valid
+    only_another_node = [ended(3, 137, "SIGKILL"), before_run(1, node="n2")]
+    assert run_checker("logs", run(only_another_node, [line])).valid == "invalid"
+
+
+@pytest.mark.parametrize(("kind", "valid"), [("last", "unknown"), ("crash", "invalid")])
+def test_a_job_may_give_up_under_a_fault_but_must_not_panic(kind: str, valid: Valid) -> None:
+    end = replace(ended(3, 1, node="init"), is_job=True)
+    history = run([end], [logged(3, "no answer", kind)], FILLED, others=("init",))
+    assert run_checker("crashes", history).valid == valid
+
+
+def worker(second: float, status: int, age: float = 1) -> Exit:
+    return replace(ended(second, status), program="worker", child=Child(round(age * SECOND)))
+
+
+CHILDREN = {
+    "one kill ends both": (False, ended(3, 137, "SIGKILL"), worker(3, 137)),
+    "the child may have ended with it": (False, ended(3, 137, "SIGKILL"), worker(3 - 1e-9, 137)),
+    "the parent may have ended with it": (False, ended(3 - 1e-9, 137, "SIGKILL"), worker(3, 137)),
+    "the child was killed earlier": (True, ended(3, 137, "SIGKILL"), worker(2.9, 137)),
+    "the child was killed later": (True, ended(3, 137, "SIGKILL"), worker(3.1, 137)),
+    "the child fails as sunder kills its parent": (True, ended(3, 137, "SIGKILL"), worker(3, 7)),
+    "the child fails as its parent exits": (False, ended(3, 137), worker(3, 7)),
+    "the child crashes as its parent exits": (True, ended(3, 137), worker(3, 139)),
+    "the child fails as a manager stops the server": (True, replace(ended(3), how=MANAGED), worker(3, 7)),
+    "the child fails as a loop restarts the server": (True, replace(ended(3), how=LOOPED), worker(3, 7)),
+}
+
+
+@pytest.mark.parametrize("name", CHILDREN)
+def test_a_child_is_judged_unless_it_has_ended_together_with_its_parent(name: str) -> None:
+    is_judged, parent, child = CHILDREN[name]
+    verdict = run_checker("crashes", run([parent, child], faults=FILLED))
+    assert ("worker on n1" in f"{verdict.reason} {verdict.not_judged}") is is_judged
+
+
+@pytest.mark.parametrize(("age", "valid"), [(3, "valid"), (3.1, "unknown")])
+def test_a_child_may_fail_in_any_way_only_if_a_fault_hit_its_first_two_seconds(
+    age: float, valid: Valid
+) -> None:
+    history = run([worker(11, 7, age)], faults=[(10, "fill-disk", "disk-full", {})])
+    assert run_checker("crashes", history).valid == valid
+
+
+def test_the_verdict_counts_ordinary_children_and_names_the_nodes_without_a_watch() -> None:
+    verdict = run_checker("crashes", run([], children={"n1": 3}))
+    assert [each.text for each in verdict.proofs] == [
+        "n1 never crashed; child processes ended in an ordinary way 3 times",
+        "n2 never crashed",
+    ]
+    assert verdict.not_judged == "child processes that end silently on n2"
+
+
+@pytest.mark.parametrize(("left_out", "valid"), [({"n1": 1}, "unknown"), ({"n2": 1}, "valid")])
+def test_expected_alarms_prove_nothing_if_their_log_has_more_than_were_recorded(
+    left_out: dict[str, int], valid: Valid
+) -> None:
+    verdict = run_checker("logs", run([], [logged(3, "no space left")], FILLED, FULL, left_out=left_out))
+    assert (verdict.valid, verdict.evidence["left_out"]) == (valid, 1)
+
+
+def test_a_sometimes_that_never_happened_is_listed_but_breaks_nothing() -> None:
+    verdict = run_checker("logs", run([], sometimes={"election": True, "snapshot": False}))
+    assert verdict.valid == "valid"
+    assert (verdict.evidence["happened"], verdict.evidence["never"]) == (["election"], ["snapshot"])
+
+
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        (logged(3, "panic: x"), ": panic: x"),
+        (logged(3, "KeyError: 7", "last", "apply"), ": KeyError: 7 (apply)"),
+        (logged(3, "serving", "last"), ", although sunder did not stop it; its log says: serving"),
+    ],
+)
+def test_a_crash_gives_a_line_as_its_reason_only_if_that_is_an_alarm_or_has_frames(
+    line: Match, said: str
+) -> None:
+    [crash] = run_checker("crashes", run([ended(3)], [line])).anomalies
+    assert crash.message == f"Crash: n1 exited at 3.000 s (exit status 2){said}"

@@ -36,10 +36,12 @@ HURRIED = observe(3, DEPARTURE, {"node": "n1", "text": "started early"})
 @pytest.mark.parametrize(
     ("state", "ended", "is_excused"),
     [
-        ({}, exited(4), True),
+        ({}, exited(3), True),
+        ({}, exited(5), True),
         ({}, exited(2), False),
         ({}, exited(4, "n2"), False),
         ({}, exited(6), False),
+        ({}, {"exits": exited(4, cause="SIGTERM")["exits"] + exited(6)["exits"]}, False),
         ({"silent": ["n2"]}, exited(6), False),
         ({"silent": ["n1"]}, exited(6), True),
         ({"processes": {"n1": "dead"}}, exited(6), True),
@@ -85,16 +87,29 @@ def test_an_always_must_be_evaluated() -> None:
     assert (found["assertion:kept"], found["assertion:rare"]) == ("met", "open")
 
 
-def test_only_a_fault_explains_that_a_thread_dies_as_in_a_shutdown() -> None:
-    text = 'Exception in thread "flusher" java.lang.InterruptedException'
-    found = {"n1": [{"line": 1, "kind": "exception", "text": text, "between_ns": [2 * S, 2 * S]}]}
+@pytest.mark.parametrize(
+    ("exception", "at_ns", "steps", "status"),
+    [
+        ("InterruptedException", 2 * S, [], "open"),
+        ("InterruptedException", 2 * S, STOP, "met"),
+        ("IOException", 2 * S, [], "met"),
+        ("InterruptedException", 0, [], "met"),
+        ("InterruptedException", 1, [], "open"),
+        ("RejectedExecutionException", 9 * S - 1, [], "open"),
+        ("RejectedExecutionException", 9 * S, [], "met"),
+    ],
+)
+def test_only_a_fault_explains_that_a_thread_dies_as_in_a_shutdown_during_the_run(
+    exception: str, at_ns: int, steps: list[Op], status: str
+) -> None:
+    text = f'Exception in thread "flusher" java.lang.{exception}'
+    found = {"n1": [{"line": 1, "kind": "exception", "text": text, "between_ns": [at_ns, at_ns]}]}
     end = [Op("nemesis", "info", "phase", value="final", time=9 * S), *observe(9, "logs", found)]
-    for steps, status in (([], "open"), (STOP, "met")):
-        decision = judge(tell(steps, end, guarantees={"logs": True}, keeps_books=True))
-        assert [each.status for each in decision.obligations if each.name == "log:n1"] == [status]
+    decision = judge(tell(steps, end, guarantees={"logs": True}, keeps_books=True))
+    assert [each.status for each in decision.obligations if each.name == "log:n1"] == [status]
 
 
-@pytest.mark.parametrize(("age_ns", "verdict"), [(S // 10, "unknown"), (5 * S, "invalid")])
+@pytest.mark.parametrize(("age_ns", "verdict"), [(S - 1, "unknown"), (S, "invalid")])
 def test_a_young_child_may_try_out_the_processor(age_ns: int, verdict: str) -> None:
     ended = exited(6, how="exit status 132", child={"age_ns": age_ns})
     assert judge(tell(observe(9, "processes", ended), guarantees={"crashes": True})).verdict == verdict
@@ -144,6 +159,8 @@ CALM = tried("repair", error="timeout", was_calm=True)
         (REFUSED + tried(), "", "met"),
         (REFUSED + tried(), "mine", "untested"),
         (fault(1, "kill", outcome="fail") + tried(), "mine", "met"),
+        (fault(1, "custom", "maintenance") + tried(), "mine", "met"),
+        (tried() + tried("repair", was_idle=True, was_calm=True) * ATTEMPTS_MAX, "", "met"),
         (tried(was_idle=True), "", "untested"),
         (tried(error="timeout"), "", "untested"),
         (CALM, "", "open"),
@@ -159,6 +176,11 @@ def test_maintenance_must_work_unless_a_fault_hinders_it(
 ) -> None:
     proof = prove_maintenance(tell(steps, config={"faults": schedule}))
     assert ("met" if proof.is_met else "untested" if proof.is_untested else "open") == outcome
+
+
+def test_a_refusal_says_why_no_maintenance_has_begun() -> None:
+    refused = pair(1.5, "nemesis", "custom", "fail", error="no node is up", meta={"family": "maintenance"})
+    assert prove_maintenance(tell(refused)).text == "the operation at 1.5 s did not begin: no node is up"
 
 
 @pytest.mark.parametrize(

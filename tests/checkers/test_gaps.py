@@ -10,6 +10,7 @@ from test_excuses import S, exited, tell
 from sunder.checkers.health.gaps import list_doubts
 from sunder.checkers.registry import find_checker
 from sunder.harness.judging.verdicts import judge
+from sunder.history.history import History
 
 GAP = {
     "node": "n1",
@@ -39,9 +40,10 @@ def test_a_gap_explains_only_the_exit_that_has_it(seen: Any, verdict: str) -> No
 @pytest.mark.parametrize(
     ("text", "at", "verdict"),
     [
-        ("panic: function not implemented", 4, "unknown"),
+        ("panic: function not implemented", 3, "unknown"),
+        ("panic: function not implemented", 13, "unknown"),
         ("panic: function not implemented", 2, "invalid"),
-        ("panic: function not implemented", 20, "invalid"),
+        ("panic: function not implemented", 14, "invalid"),
         ("panic: index out of range", 4, "invalid"),
     ],
 )
@@ -51,10 +53,19 @@ def test_a_gap_explains_an_alarm_only_if_that_soon_quotes_its_error(text: str, a
     assert judge(history).verdict == verdict
 
 
-@pytest.mark.parametrize(("where", "verdict"), [("db.py:7 in recover", "unknown"), ("", "invalid")])
-def test_a_gap_explains_a_last_traceback_that_quotes_it_but_no_last_warning(where: str, verdict: str) -> None:
+@pytest.mark.parametrize(
+    ("kind", "where", "verdict"),
+    [
+        ("last", "db.py:7 in recover", "unknown"),
+        ("last", "", "invalid"),
+        ("exception", "db.py:7 in recover", "invalid"),
+    ],
+)
+def test_a_gap_explains_a_last_traceback_that_quotes_it_but_no_warning(
+    kind: str, where: str, verdict: str
+) -> None:
     [ended] = exited(4)["exits"]
-    last = {"line": 1, "kind": "last", "text": GAP["symptom"], "at_ns": ended["at_ns"], "where": where}
+    last = {"line": 1, "kind": kind, "text": GAP["symptom"], "at_ns": ended["at_ns"], "where": where}
     seen = observe(8, "logs", {"n1": [last]}), observe(9, "processes", exited(4) | {"gaps": [GAP]})
     assert judge(tell(*seen, guarantees={"crashes": True})).verdict == verdict
 
@@ -68,9 +79,10 @@ def test_a_gap_explains_no_lost_write() -> None:
 @pytest.mark.parametrize(
     ("message", "at", "is_explained"),
     [
-        ("n1 says: Function not implemented", 4, True),
-        ("n1 says: Function not implemented", 1, False),
-        ("n1 says: Function not implemented", 20, False),
+        ("n1 says: Function not implemented", 3, True),
+        ("n1 says: Function not implemented", 13, True),
+        ("n1 says: Function not implemented", 2, False),
+        ("n1 says: Function not implemented", 14, False),
         ("n2 says: Function not implemented", 4, False),
         ("n1 says: no leader", 4, False),
     ],
@@ -82,3 +94,40 @@ def test_a_gap_explains_an_outage_only_if_that_soon_quotes_it(
     outage: Any = SimpleNamespace(message=message, proof=(history.client[-1].index,))
     [doubt] = list_doubts(history)
     assert doubt.explains(find_checker("availability"), outage) == is_explained
+
+
+def explains_outage(history: History) -> bool:
+    """Whether a gap explains an outage that all operations of the clients prove, and that quotes no error."""
+    outage: Any = SimpleNamespace(message="", proof=tuple(op.index for op in history.client))
+    return any(each.explains(find_checker("outages"), outage) for each in list_doubts(history))
+
+
+@pytest.mark.parametrize(
+    ("first", "last", "is_explained"), [(1, 3.9, False), (1, 4, True), (8, 12, True), (8.1, 12, False)]
+)
+def test_a_gap_explains_an_outage_only_between_its_exit_and_the_return_of_the_node(
+    first: float, last: float, is_explained: bool
+) -> None:
+    seen = observe(8, "cluster-state", {}), observe(29, "processes", exited(4, gap=GAP))
+    assert explains_outage(tell(pair(first, 0, "get"), pair(last, 0, "get"), *seen)) is is_explained
+
+
+@pytest.mark.parametrize(
+    ("ended", "is_explained"),
+    [
+        (exited(4), True),
+        (exited(4, at_ns=4 * S + S // 10), True),
+        (exited(4, at_ns=4 * S + S // 10 + 1), False),
+        (exited(4, at_ns=4 * S - 1), False),
+        (exited(4, "n2"), False),
+        (exited(4, cause="SIGKILL"), False),
+        (exited(4, child={"age_ns": S}), False),
+    ],
+    ids=["at once", "soon", "later", "earlier", "another node", "a kill", "a child"],
+)
+def test_a_gap_explains_the_outage_after_a_node_has_died_quoting_it(ended: Any, is_explained: bool) -> None:
+    alarm = observe(
+        28, "logs", {"n1": [{"line": 1, "kind": "crash", "text": GAP["symptom"], "at_ns": 4 * S}]}
+    )
+    history = tell(pair(5, 0, "get"), alarm, observe(29, "processes", ended | {"gaps": [GAP]}))
+    assert explains_outage(history) is is_explained
