@@ -58,9 +58,9 @@ def observe(at: float, f: str, value: Any) -> list[Op]:
     return pair(at, "probe", f, value=value)
 
 
-def tell(*steps: list[Op], formed: Any = FORMED) -> History:
+def tell(*steps: list[Op], formed: Any = FORMED, **header: Any) -> History:
     begun = [observe(0, "formation", formed), *(ask(0, f=f) for f in ("get", "put", "cas"))]
-    return History(HEADER, [event for step in (*begun, *steps) for event in step])
+    return History(replace(HEADER, **header), [event for step in (*begun, *steps) for event in step])
 
 
 KILL, RESTART = fault(1, "kill", nodes=["n3"]), heal(2, "restart", nodes=["n3"])
@@ -80,6 +80,10 @@ SCENES = {
     "a stream delivers old changes before its end": (
         "kill",
         [opened(0), KILL, SETTLE, ask(4, f="watch"), ask(5, "closed", "watch")],
+    ),
+    "an old stream explains no timeout": (
+        "open",
+        [opened(0), KILL, SETTLE, ask(4, f="watch"), ask(5, "timeout", "watch")],
     ),
     "a later stream ends": ("open", [opened(0), KILL, SETTLE, opened(4), ask(5, "closed", "watch")]),
     "a write is refused": ("judged", [ask(1, "read only", "put")]),
@@ -109,11 +113,13 @@ SCENES = {
         "known",
         [ask(1, "Oom: 90 bytes are missing", error_class="damage")],
     ),
+    "the user knows the code of a damage": ("known", [ask(1, "code E18", error_class="damage")]),
     "a known code hides no other": ("open", [ask(1, "code E19", error_class="damage")]),
     "a node passes on a refusal": ("kill", [KILL, ask(2, "no leader: Connection refused")]),
     "a node never takes a write": ("open", [ask(1, "status 500", "put", 1, "info")]),
     "a replica never takes a write": ("not yet served", [ask(1, "READONLY", "put", 1, "info")]),
     "a plain read has no conflicts": ("open", [ask(1, "please retry")]),
+    "a plain read meets no deadlock": ("open", [ask(1, "Deadlock found")]),
     "the fault comes later": ("open", [ask(0.5, "timeout"), KILL]),
     "the fault was refused": ("open", [fault(1, "kill", outcome="fail"), ask(2, "timeout")]),
     "the fault lasts": ("kill", [KILL, ask(50), ask(60, "timeout")]),
@@ -194,6 +200,36 @@ def test_neither_a_partition_nor_the_election_after_it_explains_a_defect(error: 
     assert Ledger(history).sum_accounts() == {"partition": 2, "open": 2}
 
 
+@pytest.mark.parametrize(
+    ("known", "error", "account"),
+    [
+        ("bad checksum", "page 7 has a bad checksum", "known"),
+        ("bad checksum", "page 7 is corrupt", "open"),
+        ("page 7", "page 7 has a bad checksum", "open"),
+        ("request 1 got status 507", "request 2 got status 507", "known"),
+        ("request 1 got status 503", "request 2 got status 507", "open"),
+        ("got status 507 x1", "got status 507 x2", "open"),
+    ],
+)
+def test_a_known_error_hides_a_defect_only_if_it_names_that_defect(
+    known: str, error: str, account: str
+) -> None:
+    assert Ledger(tell(ask(1, error), known_errors=(known,))).sum_accounts() == {account: 1}
+
+
+def test_a_single_client_has_no_conflicts() -> None:
+    history = tell(ask(1, "contention", "cas", outcome="info"), config={"concurrency": 1})
+    assert Ledger(history).sum_accounts() == {"open": 1}
+
+
+@pytest.mark.parametrize(("is_direct", "account"), [(True, "kill"), (False, "open")])
+def test_a_dead_node_explains_an_unreadable_answer_only_if_no_other_can_have_sent_it(
+    is_direct: bool, account: str
+) -> None:
+    steps = KILL, ask(2, UNREADABLE, client=2), observe(9, "connections", {"direct": is_direct})
+    assert Ledger(tell(*steps, simulated=False)).sum_accounts() == {account: 1}
+
+
 def test_a_series_of_refusals_needs_a_fault_or_a_role() -> None:
     def book(error: str, *before: list[Op]) -> dict[str, int]:
         return Ledger(tell(*before, *(ask(at, error, "put") for at in range(3, 9)))).sum_accounts()
@@ -243,13 +279,21 @@ def test_a_standby_may_refuse_until_it_has_served() -> None:
 
 
 def test_a_node_that_serves_must_read_every_key_in_the_end() -> None:
-    def read(node: str, key: str, outcome: str = "ok") -> list[Op]:
-        return pair(5, f"reader-{node}", "get", outcome, key=key, node=node)
+    def read(node: str, key: str, outcome: str = "ok", **more: Any) -> list[Op]:
+        return pair(5, f"reader-{node}", "get", outcome, key=key, node=node, **more)
 
     tries = read("n1", "k0"), read("n2", "k0", "fail"), read("n2", "k0", "fail")
     assert Ledger(tell(*tries, read("n2", "k1"))).sum_accounts() == {"open": 2}
     assert Ledger(tell(*tries, read("n2", "k0"))).sum_accounts() == {"judged": 2}
     assert Ledger(tell(*tries)).sum_accounts() == {"judged": 2}
+
+    served = read("n1", "k0"), read("n2", "k1")
+    assert Ledger(tell(*served, tries[1])).sum_accounts() == {"judged": 1}
+    assert Ledger(tell(KILL, *served, *tries)).sum_accounts() == {"judged": 2}
+    assert Ledger(tell(*served, *tries, has_quorums=True)).sum_accounts() == {"judged": 2}
+    for error in ("not the leader", "no connection", REFUSED):
+        refusal = read("n2", "k0", "fail", error=error)
+        assert Ledger(tell(*served, refusal, refusal)).sum_accounts() == {"judged": 2}
 
 
 def test_a_failover_may_restart_a_node_if_the_nodes_have_roles() -> None:
@@ -337,6 +381,12 @@ def test_only_what_certainly_never_works_again_is_broken(name: str) -> None:
 )
 def test_maintenance_may_delay_a_read_but_not_break_it(error: str, other: list[Op], is_found: bool) -> None:
     assert bool(find_read_broken_by_maintenance(tell(other, COMPACTED, ask(3, error)))) is is_found
+
+
+def test_maintenance_may_break_a_write() -> None:
+    history = tell(COMPACTED, ask(3, "server error", "put", outcome="info"))
+    assert Ledger(history).sum_accounts() == {"maintenance": 1}
+    assert find_read_broken_by_maintenance(history) is None
 
 
 def test_a_short_run_in_windows_shows_a_key_that_never_recovers(tmp_path: Path) -> None:

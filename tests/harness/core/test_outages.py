@@ -5,10 +5,13 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 import pytest
+from msgspec.structs import replace
+from timed_histories import call, phase, step, tell
 
 import sunder
 from sunder.checkers.health.outages import Outages
 from sunder.checkers.verdict import Valid, Verdict
+from sunder.history.errors import UNCHANGED
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 
@@ -167,3 +170,126 @@ def test_an_outage_that_the_clients_did_not_see_to_its_end_is_open() -> None:
     heal = Op("nemesis", "info", "phase", value="heal", time=1500 * 10**6)
     assert "the clients stopped too early" in with_limit(*before, heal, *txn(9000, "w", "ok")).reason
     assert with_limit(*before, heal, *txn(2500, "w", "ok")).valid is Valid.VALID
+
+
+def calls(begin: int, end: int, f: str = "put", error: str = "", every: int = 50, **more: Any) -> list[Op]:
+    """Returns operations of one client that take no time. All times are milliseconds."""
+    return [op for ms in range(begin, end, every) for op in call(ms / 1000, f, error, **more)]
+
+
+STOPPED_EARLY = (
+    "the clients stopped too early to measure the outage after kill n1 at 1.0 s, "
+    "and the next operation succeeded {} s later: make the run longer"
+)
+UNTIL_3, HEAL = calls(0, 3001, every=100), phase(3.5, "heal")
+
+LAST_OPERATIONS = {
+    "five fail": (STOPPED_EARLY.format(6), [UNTIL_3, calls(3200, 3450, error="down"), HEAL, call(9)]),
+    "four fail": ("", [UNTIL_3, calls(3200, 3400, error="down"), HEAL, call(9)]),
+    "one of five fails right after the success": (
+        "",
+        [UNTIL_3, calls(3100, 3350, error="down"), HEAL, call(9)],
+    ),
+    "five fail after the heal": ("", [UNTIL_3, HEAL, calls(3600, 3850, error="down"), call(9)]),
+    "service is back at the limit": ("", [UNTIL_3, calls(3200, 3450, error="down"), HEAL, call(5)]),
+    "the last succeeds right after the fault": (STOPPED_EARLY.format(7.91), [call(1.09), HEAL, call(9)]),
+    "the last succeeds later": ("", [call(1.1), HEAL, call(9)]),
+    "none succeeds, which `availability` judges": ("", [HEAL, call(9)]),
+}
+
+
+@pytest.mark.parametrize("name", LAST_OPERATIONS)
+def test_an_outage_is_open_only_if_the_last_operations_before_the_heal_hint_at_one(name: str) -> None:
+    reason, parts = LAST_OPERATIONS[name]
+    assert with_limit(*(op for part in parts for op in part)).reason == reason
+
+
+def with_rare_swaps(*failures: list[Op], down: tuple[range, ...] = ()) -> str:
+    """Returns why a run is invalid in which no `cas` succeeds from 2.9 s to 5.9 s. Reads fail in the times `down`."""
+    reads = [call(ms / 1000, "get", "down" * any(ms in each for each in down)) for ms in range(25, 7000, 50)]
+    swaps = [call(at, "cas") for at in (0.9, 1.9, 2.9, 5.9, 6.9)]
+    return with_limit(*(op for part in (*reads, *swaps, *failures) for op in part)).reason
+
+
+NO_SWAP = "Outage: no cas succeeded for {} s after kill n1 at 1.0 s; the limit is 2 s"
+
+
+def test_errors_of_a_rare_kind_are_an_outage_if_they_last_longer_than_the_limit() -> None:
+    two_seconds = calls(3000, 5001, "cas", "down", every=500)
+    assert with_rare_swaps(two_seconds) == ""
+    assert with_rare_swaps(two_seconds, call(5.1, "cas", "down")) == NO_SWAP.format(2.9)
+    assert with_rare_swaps(two_seconds, call(5.1, "cas", UNCHANGED)) == ""
+
+
+def test_errors_of_a_rare_kind_do_not_join_short_outages_unless_one_lies_between_them() -> None:
+    down = range(3000, 3500), range(3900, 4400), range(4800, 5500)
+    during = [call(at, "cas", "down") for at in (3.2, 4.1, 5, 5.4)]
+    assert with_rare_swaps(*during, down=down) == ""
+    assert with_rare_swaps(*during, call(3.7, "cas", "down"), down=down) == NO_SWAP.format(2.7)
+
+
+@pytest.mark.parametrize(("served_at", "valid"), [(1.9, "valid"), (5, "invalid")])
+def test_failed_final_reads_count_only_until_their_key_was_read(served_at: float, valid: Valid) -> None:
+    final = {"f": "get", "meta": {"final": True}}
+    failed = calls(2000, 5000, error="down", every=500, **final)
+    assert with_limit(*call(1.5, "get"), *failed, *call(served_at, **final)).valid == valid
+
+
+def test_a_fault_inside_another_step_has_no_cost_of_its_own() -> None:
+    without_lane = [replace(op, key=None) for op in step(2, "settle", takes=2) + step(3, "kill", "n2")]
+    history = tell(call(0), step(1, "kill", "n1"), without_lane)
+    assert [cost["fault"] for cost in Outages().check(history).evidence["faults"]] == ["kill n1 at 1.0 s"]
+
+
+@pytest.mark.parametrize(
+    ("nodes", "concurrency", "seconds"),
+    [
+        ([None], 4, 0),
+        ([None, None], 4, 0),
+        ([None, None, None], 4, 1),
+        (["n1"], 4, 1),
+        (["n1"], 0, 1),
+        ([None, None, None], 0, 0),
+    ],
+)
+def test_an_outage_needs_most_clients_or_most_of_the_nodes_that_they_use(
+    nodes: list[str | None], concurrency: int, seconds: int
+) -> None:
+    failed = [calls(2000, 3000, error="down", every=500, client=n, node=node) for n, node in enumerate(nodes)]
+    served = call(1.5, node=nodes[0]), call(3, node=nodes[0])
+    history = tell(step(1, "kill", "n1"), *served, *failed, config={"concurrency": concurrency})
+    assert Outages().check(history).evidence["down_seconds"] == {"kill": seconds}
+
+
+@pytest.mark.parametrize("fault_at", [1, 9], ids=["after the fault", "before it"])
+@pytest.mark.parametrize(("back", "valid"), [(4, "valid"), (4.001, "invalid")])
+def test_an_outage_may_last_as_long_as_the_limit(fault_at: int, back: float, valid: Valid) -> None:
+    steps = step(fault_at, "kill", "n1"), call(1.9), calls(2000, 4000, error="down", every=500), call(back)
+    history = tell(*steps, families=("kill",), guarantees={"outages": {"seconds_max": 2}})
+    assert Outages().check(history).valid == valid
+
+
+FIRST_ERROR = call(2, error="down", takes=0.01)
+
+DOWN_TIMES = {
+    "a tenth of a second counts": (0.1, [FIRST_ERROR, call(2.1)]),
+    "less does not": (0, [FIRST_ERROR, call(2.099)]),
+    "a tenth of a second counts at the end": (0.1, [call(2, error="down", takes=0.1)]),
+    "clients may pause for a second": (2, [FIRST_ERROR, call(3, error="down"), call(4)]),
+    "a longer pause ends the outage": (0.5, [FIRST_ERROR, call(2.5, error="down"), call(3.501)]),
+    "a slow success ends it a second after its request": (1.5, [FIRST_ERROR, call(2.5, takes=1)]),
+    "a slower one ends it at its request": (0.5, [FIRST_ERROR, call(2.5, takes=1.001)]),
+    "one of two nodes fails": (0, [call(0, client=1), FIRST_ERROR, call(3)]),
+}
+
+
+@pytest.mark.parametrize("name", DOWN_TIMES)
+def test_an_outage_lasts_while_clients_keep_asking_most_nodes_in_vain(name: str) -> None:
+    seconds, steps = DOWN_TIMES[name]
+    history = tell(step(1, "kill", "n1"), call(2), *steps)
+    assert Outages().check(history).evidence["down_seconds"] == {"kill": seconds}
+
+
+def test_a_part_of_a_failed_operation_ends_no_outage() -> None:
+    events = [op for at in (2, 3, 4) for op in (*call(at, "read", "down", takes=0.5), *call(at + 0.25))]
+    assert with_limit(*call(1.5), *events, *call(5)).reason.startswith("Outage: no client was served for 3 s")

@@ -11,13 +11,18 @@ import signal
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 from commands import printed
 from local_shell import LocalShell
+from msgspec.structs import replace
+from timed_histories import NODES, call, ending, phase, probe, step, tell
 
 import sunder
-from sunder.checkers.health.resources import Point, Usage, find_growth
+from sunder.checkers.health.resources import Point, Resources, Usage, find_growth
+from sunder.checkers.running import run_checker
+from sunder.checkers.verdict import Verdict
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.worlds.nodes import usage
 from sunder.harness.worlds.nodes.node import connection_problem
@@ -129,6 +134,31 @@ def test_a_short_run_shows_no_growth():
     assert find_growth(points(lambda t: 200 + 100 * t, minutes=4), "memory", "n1") is None
 
 
+@pytest.mark.parametrize(
+    ("floors", "grows"),
+    [
+        ((0, 10, 20, 30, 40, 50, 60), True),
+        ((0, 26, 20, 30, 40, 50, 60), True),
+        ((0, 27, 20, 30, 40, 50, 60), False),
+        ((0, 3, 6, 20, 40, 50, 60), True),
+        ((0, 3, 5, 20, 40, 50, 60), False),
+        ((0, 15, 30, 40, 45, 50, 60), True),
+        ((0, 15, 30, 40, 46, 50, 60), False),
+        ((0, 2, 3, 5, 7, 8, 10), True),
+        ((0, 2, 3, 5, 6, 8, 9), False),
+    ],
+)
+def test_growth_rises_enough_in_each_third_and_hardly_falls_or_slows(floors: tuple[int, ...], grows: bool):
+    amounts = [0] * 9 + [each for each in floors for _ in range(4)]
+    samples = [Point(at * MINUTE_NS, amount) for at, amount in enumerate(amounts)]
+    assert (find_growth(samples, "files", "n1") is not None) is grows
+
+
+def test_samples_of_one_moment_show_no_growth():
+    samples = [Point(0, 0), *(Point(60 * MINUTE_NS, amount) for amount in range(40))]
+    assert find_growth(samples, "files", "n1") is None
+
+
 def soak(use: Callable[[float, str], dict], took_ms: Shape = lambda t: 2, **limits: float) -> History:
     """Returns an hour of two nodes. `use` returns the sample of a node at a minute."""
     events = [Op(NEMESIS, "info", "phase", value="safety")]
@@ -175,6 +205,126 @@ def test_a_limit_is_broken_by_the_first_sample_above_it():
 def test_the_limit_for_latency_concerns_the_99th_percentile_of_each_node(slow_minutes: float, status: str):
     history = soak(lambda *_: {}, lambda t: 300 if t < slow_minutes else 2, latency_seconds_max=0.2)
     assert next(each.status for each in judge(history).obligations if each.name == "limit:latency") == status
+
+
+def test_growth_that_outlasts_many_restarts_is_found():
+    samples = [
+        probe(60 * at, "resources", {"disk": at * MB, "exits": at // 5}, node="n1") for at in range(40)
+    ]
+    [growth] = run_checker("resources", tell(*samples)).evidence["growth"]
+    assert growth == {
+        "resource": "disk",
+        "node": "n1",
+        "first": 10 * MB,
+        "last": 35 * MB,
+        "per_hour": 60 * MB,
+    }
+
+
+@pytest.mark.parametrize(("first", "heal", "grows"), [(30, 300, True), (31, 300, False), (0, 299, False)])
+def test_growth_needs_five_minutes_of_load_and_samples_from_nine_tenths_of_that(
+    first: int, heal: int, grows: bool
+):
+    samples = [probe(at, "resources", {"files": at}, node="n1") for at in (*range(first, 300, 5), 300)]
+    assert bool(run_checker("resources", tell(*samples, phase(heal, "heal"))).evidence["growth"]) is grows
+
+
+@pytest.mark.parametrize(("seconds", "is_noticed"), [(299, False), (300, True)])
+def test_samples_are_examined_without_a_limit_after_five_minutes(seconds: int, is_noticed: bool):
+    assert Resources.notices(tell(probe(seconds, "resources", {}, node="n1"))) is is_noticed
+
+
+@pytest.mark.parametrize(
+    ("name", "amount", "text"),
+    [
+        ("disk", 0, "the data directories stayed empty"),
+        ("disk", 1, "the highest of 3 samples is 1 B, on n1"),
+        ("memory", 0, "the highest of 3 samples is 0 B, on n1"),
+    ],
+)
+def test_empty_data_directories_prove_no_limit(name: str, amount: int, text: str):
+    samples = [probe(1, "resources", {name: amount}, node=node) for node in NODES]
+    history = tell(*samples, guarantees={"resources": {f"{name}_bytes_max": MB}})
+    [proof] = run_checker("resources", history).proofs
+    assert proof.text.partition(":")[0] == text
+
+
+def limit_latency(*steps: list[Op], fast: int = 100) -> Verdict:
+    """Judges these steps with a limit of one second, after some operations through n1 have succeeded at once."""
+    history = tell(*[call(0)] * fast, *steps, guarantees={"resources": {"latency_seconds_max": 1}})
+    return run_checker("resources", history)
+
+
+def twice(error: str, **more: Any) -> list[list[Op]]:
+    return [call(at, error=error, **more) for at in (10, 20)]
+
+
+def nested(inner: list[Op]) -> list[Op]:
+    """Puts an operation into a `read` that fails without an answer in time."""
+    return [replace(inner[0], f="read"), *inner, replace(inner[1], f="read", type="fail", error="timeout")]
+
+
+TIMEOUTS = "2 of 102 operations through n1 got no answer in time, while no fault was active"
+
+LATENCIES = {
+    "a rare node is fast": ("", [call(1, client=1)]),
+    "a rare node is slow": (
+        "only 1 operations succeeded through n2, and one took 2.1 s",
+        [call(1, client=1, takes=2.1)],
+    ),
+    "a rare node never answers": (
+        "only 0 operations succeeded through n2, and 1 got no answer",
+        [step(0, "kill", "n2"), ending(call(1, client=1), type="info")],
+    ),
+    "a rare node answers once": (
+        "",
+        [step(0, "kill", "n2"), ending(call(1, client=1), type="info"), call(2, client=4)],
+    ),
+    "a rare node refuses": ("", [call(1, error="standby", client=1)]),
+    "one call times out": ("", [call(10, error="timeout")]),
+    "two calls time out": (TIMEOUTS, twice("timeout")),
+    "one call times out, and one fails late": (
+        TIMEOUTS,
+        [call(10, error="timeout"), call(20, error="busy", takes=1.1)],
+    ),
+    "two calls fail at the limit": ("", twice("busy", takes=1)),
+    "two calls fail late": (
+        "Limit exceeded: 2 of 102 operations through n1 failed after 1.1 s or more, while no fault was active; the limit is 1 s",
+        twice("busy", takes=1.1),
+    ),
+    "two calls time out under a fault": ("", [step(1, "kill", "n2"), *twice("timeout")]),
+    "two calls of sunder time out": (
+        "",
+        [[replace(op, process="reader") for op in each] for each in twice("timeout")],
+    ),
+    "one call times out together with its part": ("", [nested(call(10, error="timeout"))]),
+}
+
+
+@pytest.mark.parametrize("name", LATENCIES)
+def test_the_limit_for_latency_is_met_only_if_few_calls_are_slow_or_unanswered(name: str):
+    reason, steps = LATENCIES[name]
+    assert limit_latency(*steps).reason.partition(": raise")[0] == reason
+
+
+def test_the_limit_for_latency_needs_a_hundred_operations():
+    assert limit_latency(fast=99).reason == "no node has served 100 operations: raise --time or --rate"
+
+
+@pytest.mark.parametrize(("fast", "valid"), [(97, "unknown"), (98, "invalid"), (198, "valid")])
+def test_two_slow_calls_break_the_limit_only_as_more_than_one_percent_of_a_hundred(fast: int, valid: str):
+    assert limit_latency(call(10, takes=2), call(20, takes=2), fast=fast).valid == valid
+
+
+@pytest.mark.parametrize(("slow", "valid"), [(4, "unknown"), (5, "invalid")])
+def test_five_slow_calls_break_the_limit_on_a_rare_node(slow: int, valid: str):
+    assert limit_latency(*(call(10 * at, client=1, takes=2) for at in range(slow))).valid == valid
+
+
+def test_the_witness_of_a_slow_node_is_its_slowest_whole_success():
+    slower = call(30, error="busy", takes=5), nested(call(40, takes=5)), call(50, client=1, takes=5)
+    [found] = limit_latency(step(1, "kill", "n2"), call(10, takes=2), call(20, takes=3), *slower).anomalies
+    assert found.why == ("one of them, which took 3 s",)
 
 
 @pytest.mark.nightly
