@@ -21,7 +21,9 @@ from replica_scenes import (
     subsets,
     sum_up,
 )
+from timed_histories import ns, tell
 
+from sunder.checkers.health.agreement import measure
 from sunder.checkers.verdict import Verdict
 from sunder.history.generator import SECOND
 from sunder.history.op import NEMESIS
@@ -224,6 +226,38 @@ def test_digests_that_differ_for_five_seconds_break_a_limit_of_five(
     options: dict[str, Any], expected: str
 ) -> None:
     assert sum_up(check(RECOVERY, digests("a", "b") * 2, AGREED, **options)) == expected
+
+
+@pytest.mark.parametrize(
+    ("agreed", "last", "seconds"), [(5, 10.2, None), (5.1, 10.2, 5.1), (1, 10.2, None), (1, 10, 1)]
+)
+def test_an_early_agreement_counts_unless_digests_differ_for_the_second_half_and_over_five_seconds(
+    agreed: float, last: float, seconds: float | None
+) -> None:
+    def at(second: float, *values: str) -> Events:
+        return [replace(op, time=ns(second)) for op in digests(*values)]
+
+    history = tell(RECOVERY, at(agreed, "a", "a"), at(last, "a", "b"))
+    assert measure(history, None).agreement.seconds == seconds
+
+
+def test_a_digest_without_a_node_is_not_compared() -> None:
+    history = tell(RECOVERY, probe("digest", {"r": "b"}), digests("a", "a"))
+    assert measure(history, None).agreement.curve == ((0, 0),)
+
+
+@pytest.mark.parametrize(
+    ("seen", "siblings"),
+    [
+        ({"keys": 4, "siblings": 2}, 2),
+        ({"keys": 0, "siblings": 0}, None),
+        ({"keys": 4, "siblings": "2"}, None),
+    ],
+)
+def test_a_round_shows_its_siblings_if_they_were_counted(seen: dict[str, Any], siblings: int | None) -> None:
+    begin, end = call(NEMESIS, "settle", {"after": seen})
+    [bounds] = check([begin], timed(1, 3), [end], RECOVERY).evidence["agreement"]["rounds"]
+    assert bounds["siblings"] == siblings
 
 
 def test_a_difference_is_blamed_on_the_digests_only_if_all_values_agree() -> None:

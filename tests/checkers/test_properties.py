@@ -1,6 +1,9 @@
 """The sentences about properties that users define."""
 
+import json
+
 import pytest
+from timed_histories import probe, step, tell
 
 from sunder.checkers.running import run_checker
 from sunder.history.op import Header
@@ -95,6 +98,8 @@ def test_a_property_must_be_evaluated_until_the_end(told: str, text: str, *, is_
 BACKUP = 'nemesis invoke custom {} family=backup\nnemesis ok custom {"verified":true}\n'
 RESTORE = 'nemesis invoke end-custom {} family=backup heal=true\nnemesis ok end-custom {"verified":true}\n'
 OLD, UNDONE, OTHER = answer('{"1":"a"}'), answer('{"2":"b"}'), answer('{"2":"c"}')
+FAILED_RESTORE = RESTORE.replace('"verified":true', '"verified":false')
+VIOLATED = answer("false", more="violated=gap")
 
 
 @pytest.mark.parametrize(
@@ -105,6 +110,12 @@ OLD, UNDONE, OTHER = answer('{"1":"a"}'), answer('{"2":"b"}'), answer('{"2":"c"}
         (OLD + BACKUP + UNDONE + OTHER + RESTORE, ["contradiction"]),
         (OLD + BACKUP + RESTORE + answer('{"1":"z"}'), ["contradiction"]),
         (OLD + BACKUP + RESTORE + OLD + UNDONE + OTHER, ["contradiction"]),
+        (OLD + BACKUP + RESTORE + UNDONE + OTHER, []),  # the first answer may be older than the restore
+        (BACKUP + RESTORE + VIOLATED + OLD, []),
+        (BACKUP + RESTORE + VIOLATED, ["violated"]),  # it never held again
+        (BACKUP + VIOLATED + RESTORE + OLD, ["violated"]),
+        (BACKUP + RESTORE + OLD + VIOLATED + OLD, ["violated"]),
+        (BACKUP + FAILED_RESTORE + OLD + VIOLATED, []),
         (answer("5", "term") + BACKUP + answer("7", "term") + RESTORE + answer("1", "term"), []),
         (BACKUP + RESTORE + "".join(answer(each, "term") for each in "1373"), ["went-back"]),
     ],
@@ -113,3 +124,21 @@ def test_a_restore_undoes_only_what_came_after_its_backup(told: str, kinds: list
     guaranteed = {"properties": {"always": {"past": "The past stays"}, "grows": {"term": "The term grows"}}}
     verdict = run_checker("properties", parse(told, Header(guarantees=guaranteed, families=("backup",))))
     assert [each.kind for each in verdict.anomalies] == kinds
+
+
+@pytest.mark.parametrize(("first", "second"), [('{"a":1}', "2"), ("2", '{"a":1}')])
+def test_a_contradiction_between_facts_of_different_types_shows_both(first: str, second: str) -> None:
+    header = Header(guarantees={"properties": {"always": {"past": "The past stays"}}})
+    told = answer(f'{{"7":{first}}}') + answer(f'{{"7":{second}}}')
+    [found] = run_checker("properties", parse(told, header)).anomalies
+    assert found.message.endswith(f"For 7, n1 said {json.loads(first)}, but n1 said {json.loads(second)}")
+
+
+@pytest.mark.parametrize(("at", "kinds"), [(2.999, []), (3, ["violated"])])
+def test_an_answer_may_predate_a_restore_if_it_arrives_within_a_second(at: float, kinds: list[str]) -> None:
+    restored = step(1, "custom", family="backup"), step(2, "end-custom", family="backup")
+    violated = probe(at, "property", False, key="past", node="n1", meta={"violated": "gap"})
+    guaranteed = {"properties": {"always": {"past": "The past stays"}}}
+    holds = probe(9, "property", True, key="past", node="n1")
+    history = tell(*restored, violated, holds, guarantees=guaranteed, families=("backup",))
+    assert [each.kind for each in run_checker("properties", history).anomalies] == kinds

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from building import make_test, open_cluster
+from timed_histories import probe, tell
 from virtual_world import VirtualWorld
 
 import sunder
@@ -152,3 +153,42 @@ def test_the_chart_blames_the_members_that_are_behind_or_silent(
     assert [node for node, [catchup] in members.items() if catchup.seconds is None] == late
     assert all(catchup.waited_seconds > 1 for [catchup] in members.values())
     assert heading in progress.chart(members)
+
+
+def judge_answers(stage: str, **answers: list[tuple[str, int | None]]) -> sunder.Verdict:
+    """Each node gives a digest and a position every 30 seconds, which is the limit."""
+    probes = [
+        probe(
+            30 * at,
+            "member-digest",
+            {"digest": digest, "position": position},
+            node=node,
+            meta={"stage": stage},
+        )
+        for node, own in answers.items()
+        for at, (digest, position) in enumerate(own)
+    ]
+    return run_checker("digests", tell(*probes, nodes=(*answers,)))
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "kinds"), [(1, 2, ["other-position"]), (2, 2, []), (None, 2, []), (1, None, [])]
+)
+def test_a_member_that_stands_still_is_behind_a_changing_one_only_by_their_positions(
+    own: int | None, other: int | None, kinds: list[str]
+) -> None:
+    verdict = judge_answers("after", n1=[("a", own), ("a", own)], n2=[("b", other), ("c", other)])
+    assert [each.kind for each in verdict.anomalies] == kinds
+    assert kinds or verdict.reason.startswith("n1, n2 never reported the same digest")
+
+
+def test_under_load_a_member_has_caught_up_when_it_reaches_the_highest_first_position() -> None:
+    verdict = judge_answers("loaded", n1=[("a", 5), ("b", 9)], n2=[("", None), ("c", 4), ("d", 5)])
+    assert {node: own[0][1] for node, own in verdict.evidence["progress"].items()} == {"n1": 0, "n2": 60}
+
+
+@pytest.mark.parametrize(("stage", "nodes"), [("loaded", []), ("after", ["n1", "n2"])])
+def test_digests_without_positions_show_progress_only_while_the_clients_rest(
+    stage: str, nodes: list[str]
+) -> None:
+    assert [*judge_answers(stage, n1=[("a", None)], n2=[("a", None)]).evidence["progress"]] == nodes

@@ -10,10 +10,12 @@ import simulated_time
 from building import open_cluster
 from commands import printed
 from containers import node_image
+from timed_histories import call, ending, probe, tell
 from virtual_world import VirtualWorld
 
 import sunder
 from sunder.checkers.health.formation import Formation, Formed
+from sunder.checkers.verdict import Proof
 from sunder.harness.common import exits
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.registry import database_of
@@ -133,6 +135,86 @@ def test_a_standby_that_starts_slowly_may_name_its_leader_at_the_end() -> None:
         for kind in ("invoke", "ok")
     ]
     assert Formation().check(History(Header(nodes=NODES), events)).reason == ""
+
+
+def prove(first: dict[str, Any], *later: list[Op]) -> Proof:
+    [proof] = Formation().check(tell(probe(0, "formation", first), *later)).proofs
+    return proof
+
+
+def test_standbys_have_joined_if_one_of_them_takes_over() -> None:
+    first = {"writer": "n1", "saw": ["n1"], "standbys": ["n2", "n3"]}
+    assert prove(first, call(1, node="n2")).is_met
+    assert prove(
+        first, probe(9, "formation", {"writer": "n2", "saw": ["n2"], "standbys": ["n1", "n3"]})
+    ).is_met
+    assert prove(first, call(1, node="n1"), call(2, error="standby", node="n2")).is_untested
+
+
+def test_a_node_may_refuse_writes_at_the_end_only_if_nodes_had_roles_before() -> None:
+    last = probe(9, "formation", {"writer": "n1", "saw": NODES, "read_only": {"n3": "replica"}})
+    assert prove({"writer": "n1", "saw": ["n1", "n2"], "standbys": ["n3"]}, last).is_met
+    assert "n3 refused all writes (replica)" in prove({"writer": "n1", "saw": NODES}, last).text
+
+
+def gives(node: str, value: int, error: str = "") -> list[Op]:
+    return call(1, "enqueue", error, node=node, value=value)
+
+
+def gets(node: str, value: Any, f: str = "dequeue") -> list[Op]:
+    return ending(call(1, f, node=node), value=value)
+
+
+def keeps(*values: int) -> list[list[Op]]:
+    """n1 returns its own messages, while n2 takes others."""
+    return [each for at, value in enumerate(values) for each in (gives("n2", 100 + at), gets("n1", value))]
+
+
+SHARED = "no canary could be written (no key), but n1, n2 shared data of the workload"
+UNSHARED = "no canary could be written (no key), so it is only known that all nodes accepted connections"
+ALONE = "the cluster never formed: n1 never returned data that came through another node"
+OLD, NEW = [5, 5], [4, 6]
+
+WORKLOADS = {
+    "a message passes": (SHARED, [gives("n1", 1), gets("n2", 1)]),
+    "a record passes": (SHARED, [call(1, "send", node="n1", value=1), gets("n2", [[0, 7, 1]], "poll")]),
+    "a refused message is sent again": (UNSHARED, [gives("n1", 1, "full"), gives("n2", 1), gets("n2", 1)]),
+    "both queues are empty": (UNSHARED, [gets("n1", None), gets("n2", None)]),
+    "both have the first balances": (UNSHARED, [gets(node, OLD, "balances") for node in ("n1", "n2")] * 2),
+    "both have them after an error": (
+        UNSHARED,
+        [
+            each
+            for node in ("n1", "n2")
+            for each in (call(1, "balances", "busy", node=node), gets(node, OLD, "balances"))
+        ],
+    ),
+    "both have new balances": (
+        SHARED,
+        [gets(node, each, "balances") for each in (OLD, NEW) for node in ("n1", "n2")],
+    ),
+    "a node returns four of its own": (ALONE, keeps(1, 2, 3, 4)),
+    "a node returns four while no other takes any": (UNSHARED, [gets("n1", each) for each in range(4)]),
+    "a node only takes messages": (
+        UNSHARED,
+        [gives(node, 9 * at + int(node[1])) for at in range(5) for node in NODES],
+    ),
+    "a node returns three, and one of them again": (UNSHARED, keeps(1, 2, 3, 3)),
+}
+
+
+@pytest.mark.parametrize("name", WORKLOADS)
+def test_without_a_canary_only_a_value_from_another_node_links_two_nodes(name: str) -> None:
+    text, steps = WORKLOADS[name]
+    proof = prove({"canary_error": "no key"}, *steps)
+    assert proof.text.partition(". ")[0] == text
+    assert (proof.scope and proof.scope.nodes) == {SHARED: ("n1", "n2"), UNSHARED: NODES, ALONE: None}[text]
+
+
+def test_shared_data_makes_up_for_a_canary_that_got_no_answer() -> None:
+    first = {"canary_error": "no key", "unanswered": True}
+    assert prove(first, gives("n1", 1), gets("n2", 1)).text == SHARED
+    assert prove(first).text == "no node accepted a write before the first fault (no key)"
 
 
 def test_after_a_failover_other_nodes_may_refuse_requests_but_not_more_of_them() -> None:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import pytest
 from building import open_cluster
+from timed_histories import NODES, probe, tell
 from virtual_world import VirtualWorld
 
 import sunder
@@ -94,3 +95,25 @@ def test_the_data_is_read_back_through_every_node(
     journal = MemoryJournal(Header(guarantees={"preload": True}))
     filled(2, Recorder(journal, lambda: 0))
     assert Preload().check(read_journal(journal.bytes())).reason == reason
+
+
+UNREAD = "2 of 2 preloaded values could not be read through n2: standby"
+INTACT, REFUSED = {"asked": 2, "intact": 2}, {"asked": 2, "error": "standby"}
+
+
+@pytest.mark.parametrize(
+    ("served", "reads", "text"),
+    [
+        (["n1"], {"n1": INTACT, "n2": REFUSED}, "2 values were read back through n1"),
+        (NODES, {"n1": INTACT, "n2": REFUSED}, UNREAD),
+        (["n1"], {"n2": REFUSED}, UNREAD),
+        (NODES, {"n1": {"asked": 0}}, "the preloaded data was never read back"),
+    ],
+    ids=["a standby", "a node that has served", "the only node", "no key"],
+)
+def test_only_a_standby_may_refuse_to_read_the_data_back(
+    served: Any, reads: dict[str, Any], text: str
+) -> None:
+    answers = [probe(9, "preload", read, node=node) for node, read in reads.items()]
+    [proof] = Preload().check(tell(probe(0, "formation", {"writer": "n1", "saw": served}), *answers)).proofs
+    assert (proof.is_met, proof.text) == (text.endswith("through n1"), text)
