@@ -459,7 +459,7 @@ def _idle_share(history: History, windows: list[tuple[int, int]], served: list[O
     `served` has all successes. Returns 0 if too few operations succeeded while no fault was
     active, because there is then nothing to compare with.
     """
-    if not (windows and served):
+    if not served:
         return 0.0
     served = sorted(served, key=attrgetter("end_ns"))
     times, counts = [op.end_ns for op in served], [0, *accumulate(map(history.weigh, served))]
@@ -504,7 +504,7 @@ def fault_windows(history: History) -> list[tuple[int, int]]:
     """Returns the ranges of events in which operations have tested some fault. The ranges do not overlap."""
     timeline, spans = timeline_of(history), list[tuple[int, int]]()
     end = history.phases.get("heal", len(history))
-    for fault in (op for op in timeline.faults if op.type == "ok" and op.index < end):
+    for fault in (op for op in timeline.faults if op.type == "ok"):
         begun, settle = find_injection(history, fault), timeline.find_settle(fault)
         assert begun is not None, fault
         for each in timeline.episodes_of(fault):

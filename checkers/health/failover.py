@@ -10,11 +10,11 @@ from sunder.checkers.health.errors import is_answer
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.operations import is_write
 from sunder.checkers.health.recovery import ATTEMPTS_MIN, advise_restart
-from sunder.checkers.health.steps import description, evidence, family_of
+from sunder.checkers.health.steps import description, evidence
 from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.verdict import Anomaly, anomaly, get_guarantee_options
 from sunder.history.history import History, Operation
-from sunder.history.op import MAINTENANCE, SETTLE
+from sunder.history.op import SETTLE
 from sunder.nemeses.harm import Harm
 
 AWAY = {
@@ -35,7 +35,7 @@ def find_missed_failovers(history: History, excuses: Excuses) -> Iterator[Anomal
     declared = get_guarantee_options(history, "availability")
     if not (seconds_max := declared.get("failover_seconds_max")):
         return
-    steps = [op for op in history.nemesis if op.parent is None and family_of(op) != MAINTENANCE]
+    steps = [op for op in history.nemesis if op.parent is None]
     for before, (fault, after) in zip([None, *steps], pairwise(steps), strict=False):
         due_ns = fault.end_ns + seconds_max * 1e9
         is_settled = before is None or (before.f == SETTLE and evidence(before).get("verified"))

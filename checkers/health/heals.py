@@ -18,7 +18,7 @@ from sunder.checkers.health.steps import (
     select_snapshots,
 )
 from sunder.history.cluster_state import ClusterState
-from sunder.history.history import NEVER, History, Operation
+from sunder.history.history import History, Operation
 from sunder.history.op import BACKUP
 from sunder.nemeses.custom import DEAD, UNHEALED, EndCustom
 from sunder.nemeses.fault import FAULTS, STARTS, HealPartition, ResetClocks, RestoreLinks, Resume, SettleRing
@@ -51,7 +51,7 @@ def judge_heal(history: History, fault: Operation, heal: Operation, node: str) -
         links = {str(link): await_state(lambda state, link=link: link not in state.lost) for link in cut}
         if left := [link for link, outcome in links.items() if outcome.remains]:
             return Outcome(f"the partition is only partly healed ({', '.join(left)} still cut)")
-        return max(links.values(), key=lambda each: each.seen_ns or NEVER)
+        return max(links.values(), key=lambda each: each.seen_ns or 0)
     if kind is RestoreLinks:
         return await_state(lambda state: all(is_sound(link, state) for link in list_links(fault)))
     if kind is Resume:

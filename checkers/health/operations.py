@@ -67,7 +67,7 @@ def has_direct_clients(history: History) -> bool:
 
 def locate(history: History, op: Operation) -> str | None:
     """Returns the only node that can have refused an operation, or None. If nodes have roles, a failover may restart any."""
-    return op.node if op.node and history.once(_refuses_alone) else None
+    return op.node if history.once(_refuses_alone) else None
 
 
 def _refuses_alone(history: History) -> bool:
