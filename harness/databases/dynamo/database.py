@@ -40,7 +40,7 @@ from sunder.harness.worlds.nodes.program import CODE, FOLDER, SITE, VERSION
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.simulation import SimWorld, Watcher
 from sunder.harness.worlds.simulator.world import Simulated
-from sunder.nemeses.fault import DESTRUCTIVE, Evidence
+from sunder.nemeses.fault import Evidence
 from sunder.nemeses.harm import DISK_ERRORS, TO_CLIENTS, Harm
 from sunder.nemeses.membership import RingFault
 from sunder.store.config import Bucket, Config
@@ -97,8 +97,8 @@ class DynamoChecks(Checks):
     database: Dynamo
 
     def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
-        o, test, families = self.database.settings, self.database.test, set(self.database.test.families)
-        harm = find_harm_of(families)
+        o, test = self.database.settings, self.database.test
+        harm = find_harm_of(test.families)
         if workload.name == "api":
             holds = o.mode == "siblings" and not harm & RISKS_COPIES
             declared = describe_to(workload, self.database)._replace(levels={"api": "linearizable"})
@@ -119,7 +119,7 @@ class DynamoChecks(Checks):
         else:
             # On real nodes and after clock faults, the nodes' clocks may differ. If so, the value with the newest
             # timestamp may not be the last one written.
-            skewed = not test.world.simulated or "clock" in families
+            skewed = not test.world.simulated or Harm.CLOCK in harm
             guaranteed["lost_writes"] = "lww-skewed" if skewed else "lww"
             # If clocks differ and a disk is lost, a deleted value may return.
             if not skewed or not harm & LOSES_DISK:
@@ -129,7 +129,7 @@ class DynamoChecks(Checks):
             # An element may vanish after a read, if its only copies were on disks that are lost later. So do not judge
             # the set.
             guaranteed.pop("set_full", None)
-        if test.unrestricted and families & set(DESTRUCTIVE):
+        if test.unrestricted and harm & (LOSES_DISK | Harm.DISK_ERROR):
             for name in LOSSES:
                 guaranteed.pop(name, None)
         return guaranteed
