@@ -5,9 +5,11 @@ from typing import Any
 
 import msgspec
 import pytest
+from test_episodes import FAILED, call, start, step, tell
 
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.failover import find_missed_failovers, list_untested_states
+from sunder.checkers.running import run_checker
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.guarantees import collect
@@ -110,3 +112,57 @@ def test_a_run_that_cannot_test_a_declared_failover_says_so() -> None:
         return list_untested_states(History(Header(guarantees=collect(test.database, test.workload)), []))
 
     assert "--dense" in list_untested(dense=False)[0] and "--dense" not in "".join(list_untested(dense=True))
+
+
+def refuse(*times: float, f: str = "put", clients: Sequence[int] = (1, 2)) -> list[Op]:
+    """Returns operations that fail. By default, they go through n2 and n3 in turn."""
+    return [e for n, at in enumerate(times) for e in call(at, f, "no leader", clients[n % len(clients)])]
+
+
+def garble(at: float) -> list[Op]:
+    asked, _ = call(at, client=1)
+    return [asked, msgspec.structs.replace(asked, type="fail", error="odd", error_class="garbled")]
+
+
+KILL, FIVE = step(9, "kill", "n1", takes=1), refuse(11, 12, 13, 16, 21)
+SETTLE_WITH_START = [
+    msgspec.structs.replace(e, key=None) for e in step(1, "settle", takes=2) + start(2, "n2")
+]
+
+FAILOVERS = {
+    "five writes fail": (5, KILL, FIVE),
+    "four writes fail": (0, KILL, refuse(11, 12, 16, 21)),
+    "the fifth goes through the absent node": (0, KILL, refuse(11, 12, 16, 21), refuse(13, clients=[0])),
+    "the last write fails at the limit": (0, KILL, refuse(11, 12, 13, 16, 20)),
+    "a node is last asked at half of the time": (0, KILL, refuse(11, 12, 13, 15, 21)),
+    "a node is last asked just after that": (5, KILL, refuse(11, 12, 13, 15.001, 21)),
+    "the kill has missed": (0, step(9, "kill", "n1", takes=1, seen=FAILED), FIVE),
+    "two nodes are dead": (0, step(9, "kill", "n1", "n2", takes=1), FIVE),
+    "the round before has settled": (5, step(1, "settle"), KILL, FIVE),
+    "a node was started while it settled": (5, SETTLE_WITH_START, KILL, FIVE),
+    "the round before has not settled": (0, step(1, "settle", seen=FAILED), KILL, FIVE),
+    "another fault comes first": (0, step(1, "pause", "n2"), KILL, FIVE),
+    "maintenance comes between": (5, KILL, step(14, "custom", "n2", family="maintenance"), FIVE),
+    "a write succeeds": (0, KILL, FIVE, call(22, client=1)),
+    "a write gets a garbled answer": (0, KILL, FIVE, garble(22)),
+    "a write succeeds that began during the kill": (5, KILL, FIVE, call(9.5, client=4, takes=1)),
+    "a write succeeds only after the restart": (5, KILL, FIVE, call(22, client=1, takes=9)),
+    "a write never completes": (5, KILL, FIVE, call(22, client=1)[:1]),
+    "a read succeeds": (5, KILL, FIVE, call(22, "get", client=1)),
+    "reads fail": (0, KILL, refuse(11, 12, 13, 16, 21, f="get")),
+    "the dead node may hold the lock": (0, KILL, refuse(11, 12, 13, 16, 21, f="acquire")),
+    "the lock may have been lost": (0, KILL, refuse(11, 12, 13, 16, 21, f="release")),
+    "a request fails inside a larger write": (6, KILL, FIVE, call(22, "add", "no leader", 1, 2), refuse(23)),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("name", FAILOVERS)
+def test_a_failover_is_missed_only_if_the_other_nodes_have_refused_enough_writes_for_long_enough(
+    name: str,
+) -> None:
+    """The node is dead from 10 s to 30 s, and the failover is due at 20 s."""
+    count, *steps = FAILOVERS[name]
+    history = tell(*steps, start(30, "n1"), guarantees={"availability": {"failover_seconds_max": 10}})
+    found = [each.message.partition(" writes")[0] for each in run_checker("availability", history).anomalies]
+    message = f"No failover: while only n1 was dead, the other nodes accepted none of {count}"
+    assert found == ([message] if count else [])

@@ -29,6 +29,7 @@ def stop(at: float, end: str, **after: Any) -> list[Op]:
     ("other", "limit", "valid"),
     [
         ([], LIMIT, "invalid"),
+        ([], LIMIT | {"killed_ns": 15 * S - 1}, "invalid"),
         (inject("pause", 12, 1), LIMIT, "invalid"),
         (inject("pause", 12, 2), LIMIT, "unknown"),
         (inject("slow-fsync", 9, 9), LIMIT, "valid"),
@@ -40,6 +41,7 @@ def stop(at: float, end: str, **after: Any) -> list[Op]:
     ],
     ids=[
         "alone",
+        "the timer is a moment early",
         "held briefly",
         "held in part",
         "held",
