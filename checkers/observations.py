@@ -121,3 +121,14 @@ class MajorityWrite(msgspec.Struct, frozen=True):
 def list_majority_writes(history: History) -> list[tuple[Operation, MajorityWrite]]:
     """Returns the writes that test the members (health/members.py). Raises Undecidable if one is malformed."""
     return read_observations(history, MAJORITY_WRITE, MajorityWrite)
+
+
+SILENCE = "silence"
+
+
+class Silence(msgspec.Struct, frozen=True):
+    """A node that has survived an error of its disk has answered none of sunder's requests after the heal."""
+
+    node: str
+    seconds: float
+    error: str

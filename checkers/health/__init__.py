@@ -18,7 +18,7 @@ Faults make correct databases misbehave. This package tells that from a bug, by 
        outages.py                 clients have waited longer than the limit   invalid
        crashes.py, logs.py        a node has exited, or has raised an alarm   invalid
        stops.py                   a node has outlasted its time to stop       invalid
-       recovery.py                what once worked never works again          invalid
+       recovery.py                a node hangs, or something never recovers   invalid
        failover.py, members.py    a majority accepts no write                 invalid
 
    What never works again is not valid even with an excuse, but unknown. So is a stop that was hindered for a part of its

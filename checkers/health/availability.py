@@ -116,11 +116,13 @@ class Availability(Checker):
             ledger = errors.Ledger(history, excuses)
             proofs.append(ledger.prove(scope))
             figures |= {"failed": ledger.sum_accounts(), "errors": ledger.list_frequent()}
-            recovered = None if anomalies else recovery.judge_recovery(history, excuses)
-            if isinstance(recovered, Anomaly):
-                anomalies.append(recovered)
-            elif recovered and readable.is_met:
-                proofs[proofs.index(readable)] = recovered
+            findings: list[Anomaly | Proof | None] = [*recovery.judge_silences(history, excuses)]
+            findings += [] if anomalies else [recovery.judge_recovery(history, excuses)]
+            anomalies[:0] = [each for each in findings if isinstance(each, Anomaly)][:1]
+            if readable.is_met:
+                proofs[proofs.index(readable)] = next(
+                    (each for each in findings if isinstance(each, Proof)), readable
+                )
             anomalies = anomalies or [*failover.find_missed_failovers(history, excuses)]
             if isinstance(of_members := members.judge_members(history, excuses), Anomaly):
                 anomalies.append(of_members)

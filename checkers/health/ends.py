@@ -2,6 +2,7 @@
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 from typing import NamedTuple
 
 from sunder.checkers.health.episodes import Episode, FaultTimeline, Span
@@ -83,6 +84,18 @@ def _find_carrying_on_ns(timeline: FaultTimeline, episode: Episode) -> int:
     return found_ns
 
 
+def _find_later_write_ns(timeline: FaultTimeline, episode: Episode) -> int:
+    """Returns when a node had accepted a write so long after its error that it was not shutting down."""
+    operations, since_ns = (
+        timeline.history.client,
+        _find_error_ns(timeline, episode) + AT_ONCE_SECONDS * SECOND,
+    )
+    later = islice(operations, bisect_left(operations, since_ns, key=lambda op: op.invoke.time), None)
+    return next(
+        (op.end_ns for op in later if op.node == episode.subject and op.type == "ok" and is_write(op)), NEVER
+    )
+
+
 def _list_commands(_: FaultTimeline, episode: Episode) -> Iterator[Span]:
     for call in (episode.cause, *episode.endings):
         yield Span(call.invoke.time, call.end_ns + COMMAND_SECONDS * SECOND)
@@ -104,7 +117,11 @@ WIPE = _from_request("when the node's disk is wiped", FaultTimeline.find_wipe_ns
 COMMANDS = End(f"{COMMAND_SECONDS} s after each call of `inject` or `heal`", _list_commands)
 
 PROCESS = _from_error("when the node restarts")
-SHUTDOWN = _from_error("when the node restarts, or as for `election`", _find_calm_ns)
+SHUTDOWN = _from_error(
+    f"when the node restarts, or accepts a write {AT_ONCE_SECONDS} s after the error, or as for `election`",
+    _find_later_write_ns,
+    _find_calm_ns,
+)
 CARRYING_ON = _from_error(
     f"when the node answers with an error, accepts another write, or has run for {AT_ONCE_SECONDS} s",
     _find_carrying_on_ns,

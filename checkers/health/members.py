@@ -45,14 +45,15 @@ def judge_members(history: History, excuses: Excuses) -> Anomaly | Proof | None:
         )
     if not accepted and len(first.paused) > 1:  # `fails_over` promises only that one node may be away
         return mark_unmet(OBLIGATION, f"{text}. If a majority is not enough by design, waive {OBLIGATION}")
-    who = (
-        f"writes succeed only if they do not need {', '.join(unproved)}"
-        if accepted
-        else "no node can be spared"
-    )
-    message = f"Broken member: after the faults, {who}; {text}{advise_restart(history)}"
+    if accepted:
+        message = f"Broken member: after the faults, writes succeed only if they do not need {', '.join(unproved)}; {text}"
+    else:
+        message = f"No failover: after the faults, no node can be spared; {text}. If a failover may take longer, raise --recovery-time"
+    message += advise_restart(history)
     steps = [(op, f"no write succeeded without {', '.join(write.paused)}") for op, write in failed]
-    return anomaly("broken-member", None, message, steps, obligation=OBLIGATION)
+    return anomaly(
+        "broken-member" if accepted else "no-failover", None, message, steps, obligation=OBLIGATION
+    )
 
 
 def list_untested(history: History) -> Iterator[str]:

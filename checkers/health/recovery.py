@@ -16,6 +16,7 @@ from sunder.checkers.health.excuses import Cover, Excuses
 from sunder.checkers.health.formation import Formation, Formed
 from sunder.checkers.health.operations import is_write, kind_of
 from sunder.checkers.health.symptoms import Kind, Symptom
+from sunder.checkers.observations import SILENCE, Silence, read_observations
 from sunder.checkers.verdict import Anomaly, Proof, Step, anomaly, mark_unmet
 from sunder.history.durations import duration_seconds
 from sunder.history.errors import ErrorClass, classify_text, generalize
@@ -58,6 +59,31 @@ def judge_recovery(history: History, excuses: Excuses) -> Anomaly | Proof | None
         reason = f"{each.text}, which the {cover.episode} may explain{advise_restart(history)}"
         doubts.append(mark_unmet(OBLIGATION, reason))
     return next(iter(doubts), None)
+
+
+def judge_silences(history: History, excuses: Excuses) -> Iterator[Anomaly | Proof]:
+    """After an error of its disk, a node must answer or exit. A later restart ends such a hang, but does not excuse it."""
+    errors = timeline_of(history).select(DISK_ERRORS)
+    for probe, silence in read_observations(history, SILENCE, Silence):
+        causes = [each for each in errors if each.subject == silence.node and each.cause.index < probe.index]
+        after = f" after the {causes[-1]}" if causes else ""
+        text = f"{silence.node} has neither answered nor exited for {silence.seconds:.0f} s{after} ({silence.error})"
+        last_ns = probe.end_ns - 1  # the next fault may begin at once
+        cover = excuse_lasting_failure(excuses, "timeout", Span(0, last_ns)) or excuses.excuse(
+            Symptom((Kind.SILENT_NODE,), Span(last_ns, last_ns))
+        )
+        if cover:
+            yield mark_unmet(
+                OBLIGATION, f"{text}, which the {cover.episode} may explain: read the node's log"
+            )
+        else:
+            steps, context = (
+                [(probe, "all requests timed out")],
+                [(each.cause, "the error") for each in causes[-1:]],
+            )
+            yield anomaly(
+                "hung-node", None, f"Hung node: {text}", steps, context=context, obligation=OBLIGATION
+            )
 
 
 def excuse_lasting_failure(

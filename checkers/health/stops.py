@@ -66,7 +66,7 @@ def judge_stops(history: History, excuses: Excuses) -> Iterator[Anomaly | Proof]
                 doubts.append(f"{text}. The {cover.episode} may explain that. {_ADVICE}")
         if hung:
             step, text = hung[0]
-            message = f"Hung stop: {text} ({len(hung)} of its {len(own)} stops). {_ADVICE}"
+            message = f"Hung stop: {text} ({sum(each.was_killed for each in own)} of its {len(own)} stops). {_ADVICE}"
             if all(each.was_killed for each in requests):
                 message += ". No stop has worked, so also check that the signal reaches the server"
             yield anomaly(

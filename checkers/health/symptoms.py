@@ -37,12 +37,13 @@ class Kind(StrEnum):
     DAMAGE_ALARM = "logged damage of a file"
 
     SLOW_STOP = "a stop that needs a kill"
-    BLOCKED_STOP = "a stop that may wait for peers"
+    BLOCKED_STOP = "a stop that may wait for a disk or for peers"
     NO_FAILOVER = "a missing failover"
     SECOND_ABSENCE = "a majority that accepts no write"
+    SILENT_NODE = "a node that answers nothing after an error of its disk"
     LASTING_FAILURE = "failures that never end"
-    LAST_REFUSAL = "a refusal at the end of the run"
-    LAST_TIMEOUT = "a timeout at the end of the run"
+    LAST_REFUSAL = "the last of these failures, if it is a refusal"
+    LAST_TIMEOUT = "the last of these failures, if it is a timeout"
     UNREADABLE_PROPERTY = "an exception in a property"
     STEP_BACK = "a growing property that goes back"
 

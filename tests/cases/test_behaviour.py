@@ -11,6 +11,7 @@ JOURNAL, RAFT = Path(__file__).parent / "inputs/one-journal", ROOT / "tests/benc
 
 FAILED_SYNC = "{at: 0.3s, fault: error-at-failpoint, nodes: n1, failpoint: 'before *sync *', for: 0.2s}"
 CRASH = "{at: 0.3s, fault: kill-at-failpoint, nodes: n1, failpoint: 'before *sync *', for: 0.1s}"
+KILL = "{at: 1s, fault: kill, nodes: n1, for: 0.1s}"
 STOPS = "{at: 0.3s, fault: stop, nodes: n1, for: 0.1s}, {at: 0.8s, fault: stop, nodes: n1, for: 0.1s}"
 
 UNCHANGED = "", ""
@@ -31,12 +32,14 @@ def run(folder: Path, faults: str, declared: tuple[str, str], words: str) -> str
 @pytest.mark.parametrize(
     ("form", "faults", "declared", "verdict", "words"),
     [
-        ("keeps-lock", FAILED_SYNC, UNCHANGED, "INVALID", "could not be read after the heal"),
+        ("keeps-lock", FAILED_SYNC, UNCHANGED, "INVALID", "Hung node: n1"),
+        ("keeps-lock", FAILED_SYNC, NEEDS_RESTART, "INVALID", "Hung node: n1"),
         ("asserts-at-once", FAILED_SYNC, UNCHANGED, "VALID", "excused as `gives-up-at-once`"),
         ("asserts-later", FAILED_SYNC, UNCHANGED, "INVALID", "Crash: n1 exited"),
         ("read-only", FAILED_SYNC, UNCHANGED, "UNKNOWN", "`needs_restart: [file-error]`"),
         ("read-only", FAILED_SYNC, NEEDS_RESTART, "VALID", "all checks passed"),
         ("forgets", CRASH, UNCHANGED, "INVALID", "Lost write"),
+        ("drops-tail", KILL, UNCHANGED, "INVALID", "Lost write"),
         ("second-stop-hangs", STOPS, STOP_LIMIT, "INVALID", "Hung stop: n1 still ran 0.5 s"),
         ("second-stop-hangs", STOPS, UNCHANGED, "VALID", "1 of 2 orderly stops needed a kill"),
     ],
@@ -57,7 +60,7 @@ BEHIND = "{at: 0.3s, fault: partition, shape: isolate, nodes: follower, for: 1.5
     ("bug", "faults", "words"),
     [
         pytest.param("follower-cannot-append", BEHIND, "Broken member", marks=pytest.mark.slow),
-        pytest.param("failed-sync-keeps-lock", FAILED_SYNC, "Never recovered", marks=pytest.mark.nightly),
+        pytest.param("failed-sync-keeps-lock", FAILED_SYNC, "Hung node", marks=pytest.mark.nightly),
         pytest.param(
             "leader-hangs-at-stop", STOPS.replace("n1", "all"), "Hung stop", marks=pytest.mark.nightly
         ),

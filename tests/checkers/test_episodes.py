@@ -201,14 +201,16 @@ FILE_ERROR = step(9, "error-at-failpoint", "n1", takes=1, kills=False) + step(12
         ("active-fault", 12, step(10, "kill", "n1") + start(12, "n1", takes=5)),
         ("held-node", 17, step(10, "kill", "n1") + start(12, "n1", takes=5)),
         ("reaction", 72, inject("kill", 10)),
-        ("waiting-client", 14, inject("cut-off-clients", 10)),
-        ("cut-off-lock", 14, inject("cut-off-clients", 10)),
-        ("frozen-lock", 12, inject("pause-clients", 10)),
+        ("cut-off-client", 14, inject("cut-off-clients", 10)),
+        ("cut-off-holder", 14, inject("cut-off-clients", 10)),
+        ("paused-holder", 12, inject("pause-clients", 10)),
+        ("paused-client", 12, inject("pause-clients", 10)),
         ("out-of-space", 40, step(10, "fill-disk", "n1") + step(12, "mend-disk", "n1") + start(40, "n1")),
         ("hidden-damage", 50, inject("wipe", 1) + inject("rot", 10) + inject("wipe", 30, number=1) + inject("wipe", 50)),
         ("signalled", 6, OWN),
         ("gives-up-with-the-error", 40, FILE_ERROR + start(30, "n2") + start(40, "n1")),
-        ("shuts-down", 22, FILE_ERROR),
+        ("shuts-down", 22, FILE_ERROR + call(10.9) + call(12, "get") + call(13, client=1) + call(14, error="closed")),
+        ("shuts-down", 11.5, FILE_ERROR + call(11, takes=0.5)),
         ("gives-up-at-once", 11, FILE_ERROR + call(10.1, "get") + call(10.2, client=1) + call(10.3, error="closed")),
         ("gives-up-at-once", 11, FILE_ERROR + call(9.5, error="EIO") + call(9.9, takes=0.2)),
         ("gives-up-at-once", 10.3, FILE_ERROR + call(10.1, takes=0.2)),
@@ -222,7 +224,7 @@ def test_each_excuse_ends_where_the_table_says(row: str, last: float, steps: lis
 def test_the_unexplained_time_is_what_no_fault_covers() -> None:
     spans = [*combinations(range(6), 2)]
     for (a, b), (c, d) in product(spans, spans):
-        excuses = Excuses(tell(inject("pause", a, b - a), inject("slow-fsync", c, d - c)))
+        excuses = Excuses(tell(inject("pause", a, b - a), step(c, "kill", "n1") + start(d, "n1")))
         left = {1, 2, 3} - {*range(a, b), *range(c, d)}
         assert excuses.find_unexplained_ns(Symptom((Kind.SLOW_STOP,), Span(S, 4 * S), "n1")) == len(left) * S
 

@@ -32,7 +32,9 @@ def stop(at: float, end: str, **after: Any) -> list[Op]:
         ([], LIMIT | {"killed_ns": 15 * S - 1}, "invalid"),
         (inject("pause", 12, 1), LIMIT, "invalid"),
         (inject("pause", 12, 2), LIMIT, "unknown"),
-        (inject("slow-fsync", 9, 9), LIMIT, "valid"),
+        (inject("pause", 9, 9), LIMIT, "valid"),
+        (inject("slow-fsync", 9, 9), LIMIT, "unknown"),
+        (inject("fill-disk", 9, 9), LIMIT, "unknown"),
         (inject("pause", 12, 2, number=1), LIMIT, "invalid"),
         (inject("partition", 9, 9), LIMIT, "unknown"),
         (step(9, "kill", "n2", "n3"), LIMIT, "unknown"),
@@ -45,6 +47,8 @@ def stop(at: float, end: str, **after: Any) -> list[Op]:
         "held briefly",
         "held in part",
         "held",
+        "slow disk",
+        "full disk",
         "another is held",
         "cut off",
         "without peers",
@@ -107,6 +111,7 @@ def test_each_member_must_take_part_in_a_write(
     [
         ([0, 1, 2], 0.1, "put", "timeout", "invalid"),
         ([0, 1], 7, "put", "timeout", "valid"),
+        ([0, 1], 4, "put", "timeout", "invalid"),
         ([0], 7, "put", "timeout", "invalid"),
         ([0], 7, "acquire", "timeout", "valid"),
         ([0], 4, "acquire", "timeout", "invalid"),
@@ -191,6 +196,31 @@ def test_a_later_segmentation_fault_is_a_crash_although_the_log_ends_with_the_fi
         call(0), FILE_ERROR, probe(200, "processes", {"exits": exits}), probe(200, "logs", {"n1": [said]})
     )
     assert run_checker("crashes", history).valid == valid
+
+
+@pytest.mark.parametrize(
+    ("steps", "status", "words"),
+    [
+        (
+            FILE_ERROR + inject("kill", 42),
+            "broken",
+            "for 30 s after the error-at-failpoint at 9.0 s (timeout)",
+        ),
+        (FILE_ERROR + inject("kill", 20, number=1), "broken", "Hung node: n1"),
+        (FILE_ERROR + inject("kill", 40, 9, number=1), "open", "the kill at 40.0 s may explain"),
+        (inject("fill-disk", 9)[:2], "open", "the fill-disk at 9.0 s may explain"),
+    ],
+    ids=["restarted later", "another fault has ended", "another fault lasts", "full disk"],
+)
+def test_a_node_that_has_answered_nothing_after_an_error_of_its_disk_is_never_valid(
+    steps: list[Op], status: str, words: str
+) -> None:
+    silence = probe(42, "silence", {"node": "n1", "seconds": 30, "error": "timeout"})
+    history = tell(
+        call(0), steps, silence, call(60, "get", meta={"final": True}), guarantees={"availability": True}
+    )
+    [found] = (each for each in judge(history).obligations if each.name == "availability")
+    assert found.status == status and words in found.text
 
 
 def test_each_family_needs_a_value_that_has_rested_across_it() -> None:

@@ -60,7 +60,7 @@ class _Sentinels:
             return None
         ask, self._operations = step
         if isinstance(ask, Ask) and ask.f in self._parts and ask.key in self._keys:
-            ask = self._move(ask) if self._has_new_keys else self._read_first(ask)
+            ask = self._read_first(ask) or (self._move(ask) if self._has_new_keys else ask)
         return ask, self
 
     def _move(self, ask: Ask) -> Ask:
@@ -96,12 +96,12 @@ class _Sentinels:
         gone = {*nodes_in(fault), *nemesis.effects.list_away()}
         return Harm.DOWN in nemesis.find_harm(fault) and 2 * len(gone) >= len(self._session.world.nodes)
 
-    def _read_first(self, ask: Ask) -> Ask:
-        """Without new keys, the old ones rest: once all nodes were dead, clients only read until a read has succeeded."""
+    def _read_first(self, ask: Ask) -> Ask | None:
+        """Once all nodes were dead, clients only read until a read has succeeded. So the very last writes rest too."""
         part = self._parts[ask.f]
         read = part.recorder.latest_served.get(part.workload.final_f)
         if part.nemesis.effects.all_dead_ns <= (read.time if read else 0):
-            return ask
+            return None
         return replace(ask_for(part, ask.key), thread=ask.thread)
 
 

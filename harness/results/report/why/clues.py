@@ -426,7 +426,8 @@ class Clues:
             line = next((each.decode(errors="replace") for each in lines if each in first.content), "")
             logged = f"logged `{cut(line, QUOTE_MAX)}`" if line else "wrote its last log lines"
             logged = f"{node} {logged} at {clock(first.at_ns)}"
-            starts = traffic.list_notes(node, first.at_ns - CRASH_NS, first.at_ns, b"the process ")[-1:]
+            notes = traffic.list_notes(node, first.at_ns - CRASH_NS, first.at_ns, b"the process ")
+            starts = [at for at in notes if events[at].content.endswith(b" starts")][-1:]
             if starts and not traffic.list_heard(node, first.at_ns):
                 scene.facts = [
                     f"{logged}, {duration(first.at_ns - events[starts[0]].at_ns)} after its start."
