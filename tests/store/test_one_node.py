@@ -163,6 +163,43 @@ async def test_a_hint_stays_until_its_target_confirms_it(c: Peers) -> None:
     assert c.node.hints.pending() == [("n3", key, VALUE)]
 
 
+@pytest.mark.parametrize("delivered", ["n2", "n3", "n4"])
+@scene(play)
+async def test_no_hint_replaces_another_after_a_restart(c: Peers, delivered: str) -> None:
+    key, _ = c.find_key(4)
+    for target in ("n2", "n3", "n4"):
+        await c.send(m.Write(1, key, VALUE, target, 0), "n5")
+    await c.listen(11_000)
+    [sent] = (each for each in await c.send(m.Ping(1), delivered) if isinstance(each, m.Write))
+    await c.send(m.WriteDone(sent.id), delivered)
+    await c.listen(3_000)
+    await c.restart()
+    kept = c.node.hints.pending()
+    for target, _, _ in kept:
+        await c.send(m.Write(2, key, SIBLING, target, 0), "n5")
+    assert sorted(c.node.hints.pending()) == sorted([*kept, *((each, key, SIBLING) for each, _, _ in kept)])
+    assert len(kept) == 2
+
+
+@pytest.mark.parametrize("is_moving", [False, True])
+@pytest.mark.parametrize(("query", "status"), [("w=2", 204), ("pw=2", 503)])
+@scene(play)
+async def test_a_hint_counts_towards_w_but_never_towards_pw(
+    c: Peers, is_moving: bool, query: str, status: int
+) -> None:
+    key, (_, third, *_) = c.find_key()
+    if is_moving:
+        c.node.membership.begin(c.node.membership.propose("leave", third))
+        await c.listen()
+    assert bool(c.node.coordinator.place(key).groups) == is_moving
+    client = c.request("PUT", key, query)
+    while not client.done():
+        for dst, each in await c.listen():
+            if isinstance(each, m.Write) and each.hint_for:
+                c.node.handle_frame(dst, m.encode(m.WriteDone(each.id)))
+    assert client.result().status == status
+
+
 @scene(play, suspect_after_ms=1_000)
 async def test_only_a_newer_heartbeat_keeps_a_silent_peer_up(c: Peers) -> None:
     for beat, is_up in [((1, 5), True), ((1, 5), False), ((0, 9), False), ((2, 0), True)]:

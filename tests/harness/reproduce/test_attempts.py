@@ -18,8 +18,10 @@ from sunder.harness.reproduce.attempts import Attempt, Original
 from sunder.harness.reproduce.inputs import Input
 from sunder.history.op import Header
 from sunder.history.text import parse
+from sunder.nemeses.failpoint import KillAtFailpoint, PowerLossAtFailpoint
 from sunder.nemeses.fault import Kill
 from sunder.nemeses.pins import Pins
+from sunder.nemeses.process import PowerLoss
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 
 LOST, STALE = (Failure("dynamo", "cart", each) for each in ("lost", "stale"))
@@ -172,6 +174,21 @@ def test_variations_take_turns_with_other_gaps_the_needed_faults_and_all_faults(
     assert variations.list_new_runs(5) == [-2, -3, -5]
     gaps: Iterator[Any] = (variations.vary(SETTINGS, SCHEDULE, -n)[1] for n in range(1, 200, 3))
     assert {each.length_ns for each in gaps} == {1, 10, 100, 500, 1_000, 2_000, 4_000}
+
+
+@pytest.mark.parametrize(
+    ("fault", "families"),
+    [
+        (PowerLossAtFailpoint(("n1",)), ("failpoint", "power")),
+        (KillAtFailpoint(("n1",)), ("failpoint",)),
+        (PowerLoss(("n1",)), ("power",)),
+    ],
+)
+def test_a_new_run_has_the_families_that_can_repeat_the_needed_faults(
+    fault: Any, families: tuple[str, ...]
+) -> None:
+    schedule = replace(SCHEDULE, faults=(TimedFault(0, fault),))
+    assert variations.vary(replace(SETTINGS, world="lockstep"), schedule, -2)[0].nemesis == families
 
 
 @pytest.mark.parametrize(
