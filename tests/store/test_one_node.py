@@ -144,6 +144,21 @@ async def test_no_answer_shows_a_record_before_it_is_durable(c: Peers, place: in
     assert (len(answers), answers[4].record) == (5, TOMBSTONE)
 
 
+@pytest.mark.parametrize(("place", "target"), [(0, ""), (4, "n3")])
+@scene(play)
+async def test_a_read_waits_at_every_moment_of_the_sync(c: Peers, place: int, target: str) -> None:
+    key, _ = c.find_key(place)
+    await c.listen()
+    c.node.handle_frame("n2", m.encode(m.Write(1, key, VALUE, target, 0)))
+    moments = 0
+    while c.node.log.settled:
+        c.node.handle_frame("n2", m.encode(m.Read(2, key, 0)))
+        assert not c.valve("n1").kept
+        await c.world.sleep(MS // 20)
+        moments += 1
+    assert moments > 1
+
+
 @scene(play)
 async def test_a_hint_stays_until_its_target_confirms_it(c: Peers) -> None:
     key, _ = c.find_key(4)
