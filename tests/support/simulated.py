@@ -56,7 +56,8 @@ class Scene(Cluster):
         await self.until(poll, [*left], seconds)
 
     def play(self: S, scene: Callable[[S], Awaitable[None]]) -> dict[str, str]:
-        """Starts the nodes, runs the scene and stops the nodes. Returns their logs."""
+        """Starts the nodes, runs the scene and stops the nodes. Returns their logs. Fails if a task or callback of a
+        node has raised an exception, because the node itself only logs it."""
 
         async def main() -> None:
             await self.world.start()
@@ -67,7 +68,10 @@ class Scene(Cluster):
 
         self.world.run(main())
         assert self.world.errors == []
-        return self.world.logs()
+        logs = self.world.logs()
+        for log in logs.values():
+            assert "Traceback" not in log, log
+        return logs
 
 
 def play(scene: Callable[[Scene], Awaitable[None]], **settings: Any) -> dict[str, str]:
