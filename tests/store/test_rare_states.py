@@ -715,3 +715,66 @@ async def test_a_removal_spares_what_changed_during_the_vote(c: Peers, reason: s
         reason != "none",
         reason == "ring",
     ]
+
+
+# Anti-entropy
+
+
+@pytest.mark.parametrize("is_syncing", [False, True])
+@pytest.mark.parametrize("kind", ["roots", "compare", "entries", "new era", "repair", "repeated repair"])
+@scene(play, token_ranges=1)
+async def test_an_exchange_answers_only_once_the_data_and_the_era_are_durable(
+    c: Peers, kind: str, is_syncing: bool
+) -> None:
+    version, items = c.node.exchange.version, ((b"b/k", VALUE),)
+    question, answer = {
+        "roots": (m.Roots(1, version, (), b""), m.RootsDone(1, version)),
+        "compare": (m.Compare(1, 0, 0, 0, 0, (0,), bytes(3)), m.CompareDone(1, (0,))),
+        "entries": (m.Entries(1, 0, 0, 0, (0,), (0,), b"", 0), m.EntriesDone(1, (), items, 0, 0)),
+        "new era": (m.Entries(1, 0, 0, 0, (0,), (0,), b"", 2), m.EntriesDone(1, (), items, 0, 2)),
+        "repair": (m.Repair(1, (*items, (b"b/l", VALUE)), 0), m.RepairDone(1)),
+        "repeated repair": (m.Repair(1, items, 0), m.RepairDone(1)),
+    }[kind]
+    await c.listen()
+    c.node.replica.store(b"b/k", VALUE)
+    if is_syncing:
+        await c.world.sleep(1)
+    receive(c, question)
+    while c.node.log.settled:
+        assert not c.valve("n1").kept
+        await c.world.sleep(MOMENT_NS)
+    assert await c.listen() == [("n2", answer)]
+
+
+@pytest.mark.parametrize("is_equal", [True, False])
+@scene(play, token_ranges=1)
+async def test_an_exchange_neither_counts_nor_sends_records_that_are_not_durable(c: Peers, is_equal: bool) -> None:
+    await c.listen()
+    if is_equal:
+        c.node.replica.store(b"b/k", VALUE)
+    done = start_task(c.node.runtime, c.node.anti_entropy.exchange, "n2", [0], name="exchange")
+    await c.world.sleep(1)
+    [(_, question)] = await c.listen(0)
+    durable = c.node.log.settled if is_equal else c.node.replica.store(b"b/k", TOMBSTONE)
+    assert durable is not None
+    receive(c, m.RootsDone(question.id, question.version, () if is_equal else ((0, 0, 0),)))
+    while not durable.done():
+        assert not (done.done() or c.valve("n1").kept or c.node.anti_entropy.exchanged_ns)
+        await c.world.sleep(MOMENT_NS)
+    assert [each.items for _, each in await c.listen()] == ([] if is_equal else [((b"b/k", TOMBSTONE),)])
+    assert done.done() is is_equal
+
+
+@pytest.mark.parametrize("failing", [None, 0, 1, 2])
+@scene(play, token_ranges=3)
+async def test_an_exchange_is_complete_only_if_every_range_was_repaired(c: Peers, failing: int | None) -> None:
+    for span in range(3):
+        c.node.replica.store(next(key for key in all_keys() if c.node.ring.range_of(key) == span), VALUE)
+    done = start_task(c.node.runtime, c.node.anti_entropy.exchange, "n2", [0, 1, 2], name="exchange")
+    [(_, roots)] = await c.listen()
+    for each in await c.send(m.RootsDone(roots.id, roots.version, tuple((span, 0, 0) for span in range(3)))):
+        assert not done.done()
+        await c.send(m.RepairDone(each.id, 5 if c.node.ring.range_of(each.items[0][0]) == failing else 0))
+    assert done.result() is (failing is None)
+    assert {span for span, _ in c.node.anti_entropy.exchanged_ns} == {0, 1, 2} - {failing}
+    assert c.node.eras.floors == [5 * (span == failing) for span in range(3)]
