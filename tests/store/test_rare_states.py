@@ -16,8 +16,10 @@ from sunder.store import messages as m
 from sunder.store import ring, versions
 from sunder.store.coordinator import Quorum, QuorumFailed
 from sunder.store.frames import Reader
-from sunder.store.log import MERGE, mark
+from sunder.store.log import HINT_DONE, MERGE, mark
+from sunder.store.quorum import Calls
 from sunder.store.read import Read
+from sunder.store.replica import pack_payload, unpack_payload
 from sunder.store.timing import start_task
 from sunder.store.transfer import Transfer
 from sunder.store.write import Write
@@ -276,24 +278,151 @@ async def test_a_fallback_node_is_repaired_only_when_the_repair_of_a_replica_is_
     assert (len(c.node.calls), c.node.eras.outstanding(key)) == (0, False)
 
 
-@pytest.mark.parametrize("phases", range(5))
+@pytest.mark.parametrize("steps", range(3), ids=["joint", "moved", "settling"])
+@pytest.mark.parametrize("change", [JOIN, LEAVE], ids=["goes", "comes"])
 @scene(play, w=1, replica_timeout_ms=NEVER_MS)
-async def test_two_writes_never_get_the_same_dot_while_a_range_comes_or_goes(c: Peers, phases: int) -> None:
-    change = (JOIN, LEAVE)[phases % 2]
+async def test_two_writes_never_get_the_same_dot_while_a_range_comes_or_goes(
+    c: Peers, change: Any, steps: int
+) -> None:
     advance(c, change)
     key = moving_key(c, (change == JOIN, change == LEAVE))
-    advance(c, change, min(phases, 3))
+    advance(c, change, steps)
     set_down(c, c.node.ring.nodes)
     place, quorum = c.node.coordinator.place(key), Quorum(1, 0, SECOND)
     for body in (b"a", b"b"):
         start_task(c.node.runtime, c.node.coordinator.put, key, body, (), quorum, name="put")
-    await c.listen()
+    _, last = (await sent(c, m.Write))[-1]
+    assert len(versions.decode(last.record).versions) == 2, "the second write includes the first"
     record = c.node.replica.record(key) if place.holds else c.node.hints.record(key)
     assert record is not None and len(record.versions) == 2
     assert len(record.clock) == (1 if place.is_primary else 2)
 
 
+@pytest.mark.parametrize("steps", [0, 1], ids=["settled", "joint"])
+@scene(play, hint_retry_ms=NEVER_MS)
+async def test_without_fallback_nodes_a_write_keeps_hints_that_never_count(c: Peers, steps: int) -> None:
+    advance(c, JOIN, steps)
+    keys = keys_like(c, moving_key(c, (True, True)) if steps else c.find_key()[0])
+    for w, answers in [(1, False), (2, False), (2, True)]:
+        set_down(c, c.node.ring.nodes)
+        write = Write(c.node.coordinator, key := next(keys), VALUE, Quorum(w, 0, SECOND))
+        others = sorted({*c.node.coordinator.place(key).holders} - {"n1"})
+        asked = [(dst, each) for dst, each in await sent(c, m.Write, 600) if each.key == key]
+        assert sorted(dst for dst, each in asked if not each.hint_for) == others
+        assert sorted(target for target, each, _ in c.node.hints.pending() if each == key) == others
+        assert (write.future.done(), c.node.eras.outstanding(key)) == (w == 1, w == 2)
+        for dst, each in asked if answers else ():
+            if not each.hint_for:
+                receive(c, m.WriteDone(each.id), dst)
+        await c.listen(450)
+        assert (write.future.exception() is None) is (w == 1 or answers)
+
+
+@pytest.mark.parametrize("steps", [1, 2], ids=["joint", "moved"])
+@pytest.mark.parametrize(("record", "pr"), [(b"", 0), (VALUE, 2)], ids=["missing key", "pr"])
+@scene(play)
+async def test_a_replica_that_only_takes_writes_is_a_fallback_node_for_reads(
+    c: Peers, steps: int, record: bytes, pr: int
+) -> None:
+    advance(c, JOIN, steps)
+    key = moving_key(c, (True, True))
+    place = c.node.coordinator.place(key)
+    [extra] = {*place.holders} - {*place.primaries}
+    if record:
+        c.node.replica.store(key, record)
+    read = Read(c.node.coordinator, key, Quorum(2, pr, SECOND))
+    asked = dict(await sent(c, m.Read, 300))
+    receive(c, m.ReadDone(asked[extra].id, record), extra)
+    await c.listen(250)
+    assert not read.future.done()
+    assert [*filter(c.node.gossip.up, asked)] == [extra]
+    primary = next(each for each in place.primaries if each != "n1")
+    receive(c, m.ReadDone(asked[primary].id, record), primary)
+    assert read.future.result() == record
+
+
+@pytest.mark.parametrize("late", [b"", VALUE, SIBLING], ids=["empty", "equal", "concurrent"])
+@scene(play, sloppy=False)
+async def test_a_late_answer_can_complete_a_read_but_never_changes_its_result(c: Peers, late: bytes) -> None:
+    key, (second, third, *_) = c.find_key()
+    await c.send(m.Write(1, key, VALUE, "", 0))
+    set_down(c, [second, third])
+    read = Read(c.node.coordinator, key, Quorum(2, 0, 100 * MS))
+    asked = dict(await sent(c, m.Read))
+    await c.send(m.ReadDone(asked[second].id, b""), second)
+    repairs = await c.send(m.ReadDone(asked[third].id, late), third)
+    assert [each.record for each in repairs] == ([] if late == VALUE else [merge(VALUE, late)])
+    assert read.future.result() == VALUE if late == VALUE else read.future.exception()
+    assert len(c.node.calls) == 0
+
+
+def test_an_answer_counts_only_if_it_is_expected_from_this_node_for_an_open_request() -> None:
+    for src, kind, is_open in product(("n2", "n3"), (m.WriteDone, m.Pong), (True, False)):
+        calls, heard = Calls(), {}
+        id = calls.open(heard.__setitem__, m.WriteDone, ["n2"])
+        if not is_open:
+            calls.close(id)
+        calls.deliver_answer(src, id, kind(id))
+        assert bool(heard) is (src == "n2" and kind is m.WriteDone and is_open)
+
+
+@scene(play, mode="lww")
+async def test_the_later_of_two_writes_in_the_same_instant_wins_on_every_replica(c: Peers) -> None:
+    key, (second, *_) = c.find_key()
+    for body in (b"b", b"a"):
+        start_task(c.node.runtime, c.node.coordinator.put, key, body, (), Quorum(1, 0, SECOND), name="put")
+    for records in permutations(each.record for dst, each in await sent(c, m.Write) if dst == second):
+        assert [
+            each.body for each in versions.decode(c.node.coordinator.merge_answers(key, records)).versions
+        ] == [b"a"]
+
+
+@pytest.mark.parametrize(("change", "steps"), [(LEAVE, 0), (JOIN, 1)], ids=["comes", "goes"])
+@scene(play)
+async def test_a_replica_that_only_takes_writes_answers_reads_with_its_durable_hints(
+    c: Peers, change: Any, steps: int
+) -> None:
+    advance(c, change)
+    key = moving_key(c, (change == JOIN, change == LEAVE))
+    advance(c, change, steps)
+    await c.send(m.Write(1, key, VALUE, "", 0, version := c.node.ring.version))
+    receive(c, m.Write(2, key, SIBLING, "n3", 0, version))
+    receive(c, m.Read(3, key, 0, version))
+    assert not c.valve("n1").kept
+    assert await sent(c, m.ReadDone) == [("n2", m.ReadDone(3, merge(VALUE, SIBLING)))]
+
+
 # Hints
+
+
+@pytest.mark.parametrize("deliveries", [1, 2])
+@scene(play, hint_retry_ms=NEVER_MS)
+async def test_a_hint_or_its_delivery_may_be_in_the_log_twice(c: Peers, deliveries: int) -> None:
+    key, _ = c.find_key(4)
+    await c.send(m.Write(1, key, VALUE, "n3", 0))
+    [payload] = c.node.hints.payloads()
+    await finish(c, c.node.log.append(payload))
+    for _ in range(deliveries):
+        await finish(c, c.node.log.append(pack_payload(HINT_DONE, *unpack_payload(payload)[:2])))
+    await c.restart()
+    assert (c.node.hints.holds(key), c.node.hints.pending()) == (False, [])
+
+
+@pytest.mark.parametrize("place", [0, 4])
+@scene(play, hint_retry_ms=10, hint_retry_max_ms=10)
+async def test_a_hint_for_a_departed_node_stays_until_its_successors_are_durable(
+    c: Peers, place: int
+) -> None:
+    key, others = c.find_key(place)
+    set_down(c, others)
+    await finish(c, c.node.hints.store(dead := others[0], key, VALUE))
+    advance(c, ("replace", "n6", "", dead))
+    for _ in range(1_000):
+        if dead not in c.node.hints.depths():
+            break
+        await c.world.sleep(MOMENT_NS)
+    assert {*c.node.hints.depths()} == {*c.node.coordinator.place(key).holders} - {"n1", dead}
+    assert not c.node.log.get_pending_sync(key)
 
 
 @pytest.mark.parametrize("confirmed", [(), (0,), (1,), (0, 1)], ids=str)
@@ -717,6 +846,71 @@ async def test_a_removal_spares_what_changed_during_the_vote(c: Peers, reason: s
     ]
 
 
+@pytest.mark.parametrize("steps", [1, 2, 3, 4])
+@pytest.mark.parametrize("change", [("leave", "n1"), ("replace", "n6", "", "n1"), JOIN], ids=lambda c: c[0])
+@scene(play, token_ranges=8)
+async def test_a_node_has_the_same_role_after_a_merge_and_a_restart(
+    c: Peers, change: Any, steps: int
+) -> None:
+    async def observe() -> object:
+        node = c.node
+        reports = dict(await sent(c, m.RingProgress))
+        assert node.hints.frozen is (change[0] == "replace")
+        return (
+            reports,
+            node.membership.stays,
+            node.membership.payload(),
+            node.coordinator.place(b"b/k").holders,
+        )
+
+    receive(c, m.RingState(ring.encode(c.nodes["n2"].membership.propose(*change))))
+    advance(c, change, steps - 1)
+    before = await observe()
+    await finish(c, start_task(c.node.runtime, c.node.compaction.merge, name="merge"))
+    await c.restart()
+    assert await observe() == before
+
+
+@scene(play)
+async def test_a_node_fetches_a_range_again_in_each_change_that_brings_it(c: Peers) -> None:
+    first = c.node.ring.state
+    joint = c.node.membership.propose(*LEAVE)
+    for epoch in (1, 5):
+        receive(c, m.RingState(ring.encode(replace(joint, epoch=epoch))))
+        for peer in c.node.ring.nodes[1:]:
+            receive(c, m.RingProgress(c.node.ring.version, False, "data"), peer)
+        fetches = 0
+        while asked := await sent(c, m.Roots):
+            for dst, each in asked:
+                receive(c, m.RootsDone(each.id, each.version), dst)
+                fetches += 1
+        assert fetches >= 3
+        receive(c, m.RingState(ring.encode(replace(first, epoch=epoch + 1))))
+
+
+@pytest.mark.parametrize("state", ["steady", "after a change", "during a change", "a peer is down"])
+@scene(play, token_ranges=8, reap_after_ms=1, reap_interval_ms=80)
+async def test_a_removal_is_proposed_only_in_a_steady_ring_and_a_durable_era(c: Peers, state: str) -> None:
+    advance(c, LEAVE, {"after a change": 4, "during a change": 1}.get(state, 0))
+    key, others = c.find_key()
+    set_down(c, others[-1:] if state == "a peer is down" else ())
+    actor = c.node.epochs.fresh()
+    record = versions.put(versions.EMPTY, (), actor, 0, b"", deleted=True)
+    c.node.replica.store(key, versions.encode(record))
+    await c.listen(60)
+    asked = []
+    for _ in range(400):
+        await c.world.sleep(MOMENT_NS)
+        if asked := [(dst, m.decode(frame)) for dst, frame in c.valve("n1").kept]:
+            break
+    assert bool(asked) is (state in ("steady", "after a change"))
+    for dst, each in asked:
+        assert (each.era, each.ring) == (max(c.node.eras.stamps), c.node.ring.version)
+        receive(c, m.ReapAnswer(each.id, each.era, (0,)), dst)
+    await c.listen(1)
+    assert bool(c.node.replica.load(key)) is (c.node.epochs.actor(record.clock, {}) == actor) is (not asked)
+
+
 # Anti-entropy
 
 
@@ -748,7 +942,9 @@ async def test_an_exchange_answers_only_once_the_data_and_the_era_are_durable(
 
 @pytest.mark.parametrize("is_equal", [True, False])
 @scene(play, token_ranges=1)
-async def test_an_exchange_neither_counts_nor_sends_records_that_are_not_durable(c: Peers, is_equal: bool) -> None:
+async def test_an_exchange_neither_counts_nor_sends_records_that_are_not_durable(
+    c: Peers, is_equal: bool
+) -> None:
     await c.listen()
     if is_equal:
         c.node.replica.store(b"b/k", VALUE)
@@ -767,7 +963,9 @@ async def test_an_exchange_neither_counts_nor_sends_records_that_are_not_durable
 
 @pytest.mark.parametrize("failing", [None, 0, 1, 2])
 @scene(play, token_ranges=3)
-async def test_an_exchange_is_complete_only_if_every_range_was_repaired(c: Peers, failing: int | None) -> None:
+async def test_an_exchange_is_complete_only_if_every_range_was_repaired(
+    c: Peers, failing: int | None
+) -> None:
     for span in range(3):
         c.node.replica.store(next(key for key in all_keys() if c.node.ring.range_of(key) == span), VALUE)
     done = start_task(c.node.runtime, c.node.anti_entropy.exchange, "n2", [0, 1, 2], name="exchange")
