@@ -99,7 +99,7 @@ async def test_a_write_succeeds_exactly_when_each_group_has_its_quorum(
     groups = (old, new) if steps < 3 else (new,)
     holders = [*dict.fromkeys(node for group in groups for node in group)]
     others = [node for node in holders if node != "n1"]
-    for (w, pw), down, order in product([(2, 0), (3, 0), (1, 2)], [[], others[:1], others[-1:]], [1, -1]):
+    for (w, pw), down, order in product([(2, 0), (3, 1), (1, 2)], [[], others[:1], others[-1:]], [1, -1]):
         set_down(c, down)
         write = Write(c.node.coordinator, key := next(keys), VALUE, Quorum(w, pw, SECOND))
         assert not write.future.done()
@@ -303,19 +303,18 @@ async def test_two_writes_never_get_the_same_dot_while_a_range_comes_or_goes(
 async def test_without_fallback_nodes_a_write_keeps_hints_that_never_count(c: Peers, steps: int) -> None:
     advance(c, JOIN, steps)
     keys = keys_like(c, moving_key(c, (True, True)) if steps else c.find_key()[0])
-    for w, answers in [(1, False), (2, False), (2, True)]:
+    for w, answers in [(1, 0), (2, 0), (2, 3), (3, 1)]:
         set_down(c, c.node.ring.nodes)
         write = Write(c.node.coordinator, key := next(keys), VALUE, Quorum(w, 0, SECOND))
         others = sorted({*c.node.coordinator.place(key).holders} - {"n1"})
         asked = [(dst, each) for dst, each in await sent(c, m.Write, 600) if each.key == key]
         assert sorted(dst for dst, each in asked if not each.hint_for) == others
         assert sorted(target for target, each, _ in c.node.hints.pending() if each == key) == others
-        assert (write.future.done(), c.node.eras.outstanding(key)) == (w == 1, w == 2)
-        for dst, each in asked if answers else ():
-            if not each.hint_for:
-                receive(c, m.WriteDone(each.id), dst)
+        assert (write.future.done(), c.node.eras.outstanding(key)) == (w == 1, w > 1)
+        for dst, each in [(dst, each) for dst, each in asked if not each.hint_for][:answers]:
+            receive(c, m.WriteDone(each.id), dst)
         await c.listen(450)
-        assert (write.future.exception() is None) is (w == 1 or answers)
+        assert (write.future.exception() is None) is (1 + answers >= w)
 
 
 @pytest.mark.parametrize("steps", [1, 2], ids=["joint", "moved"])
@@ -354,6 +353,17 @@ async def test_a_late_answer_can_complete_a_read_but_never_changes_its_result(c:
     assert [each.record for each in repairs] == ([] if late == VALUE else [merge(VALUE, late)])
     assert read.future.result() == VALUE if late == VALUE else read.future.exception()
     assert len(c.node.calls) == 0
+
+
+@scene(play)
+async def test_a_read_without_repairs_stays_open_for_the_last_answer(c: Peers) -> None:
+    key, (second, third, *_) = c.find_key()
+    await c.send(m.Write(1, key, VALUE, "", 0))
+    read = Read(c.node.coordinator, key, Quorum(2, 0, SECOND))
+    asked = dict(await sent(c, m.Read))
+    assert await c.send(m.ReadDone(asked[second].id, VALUE), second) == []
+    assert read.future.result() == VALUE
+    assert [each.record for each in await c.send(m.ReadDone(asked[third].id, b""), third)] == [VALUE]
 
 
 def test_an_answer_counts_only_if_it_is_expected_from_this_node_for_an_open_request() -> None:
@@ -743,6 +753,7 @@ async def test_a_node_keeps_a_range_if_the_ring_may_have_changed_during_the_hand
     actor = c.node.epochs.fresh()
     record = versions.put(versions.EMPTY, (), actor, 0, b"v")
     c.node.replica.store(key, versions.encode(record))
+    c.node.replica.store(own := c.find_key()[0], VALUE)
     c.node.anti_entropy.exchange = exchange
     c.node.membership._transfer = transfer = Transfer(c.node)
     if event.startswith("newer"):
@@ -752,6 +763,7 @@ async def test_a_node_keeps_a_range_if_the_ring_may_have_changed_during_the_hand
     is_kept = event in ("newer request", "range moves")
     assert bool(await transfer.hand_over()) is bool(c.node.replica.load(key)) is is_kept
     assert (c.node.epochs.actor(record.clock, {}) == actor) is is_kept
+    assert c.node.replica.load(own) == VALUE
 
 
 @pytest.mark.parametrize(("leaver", "waits"), [("n1", True), ("n5", False)])
