@@ -1,19 +1,24 @@
 """What the nemesis does around each step, and the steps that it adds to its plan. A script stands for the world."""
 
-from collections.abc import Awaitable, Callable
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
 from itertools import product
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 
 import pytest
 from building import StandIn, open_cluster
 from virtual_world import VirtualWorld
 
 import sunder
+from sunder.checkers.health.faults import UNAIMED
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.nemesis import nemesis as module
 from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.nemesis.survivors import Survivors
-from sunder.harness.core.spec.running_world import Unsupported
+from sunder.harness.core.nemesis.targets import UPDATE_EVERY_NS, Targets
+from sunder.harness.core.spec.fault import CUSTOM_FAULTS
+from sunder.harness.core.spec.running_world import ON_INJECTED, Unsupported
 from sunder.history.cluster_state import EXITED, STARTING
 from sunder.history.generator import NEVER, SECOND, draws
 from sunder.history.journal import MemoryJournal, read_journal
@@ -21,6 +26,7 @@ from sunder.history.op import BACKUP, ENDED_EARLY, LEFT_OUT, MAINTENANCE, NEMESI
 from sunder.history.recorder import Recorder
 from sunder.nemeses import custom
 from sunder.nemeses import fault as f
+from sunder.nemeses.harm import HARM
 from sunder.nemeses.schedule import LEFT_STARTING, LOOKAHEAD, TimedFault
 from sunder.nemeses.target import FOLLOWER, LAST, LEADER, RECEIVER, SENDER, VICTIM, nodes_in
 
@@ -69,6 +75,7 @@ class Scene(VirtualWorld):
     async def inject(self, fault: f.Action, until_ns: int = NEVER) -> f.Evidence:
         self.calls.append((fault, self.now_ns(), until_ns))
         await self.sleep(10)
+        ON_INJECTED.get()()
         after = (self.answers.get(type(fault)) or [{}]).pop(0)
         if isinstance(after, Exception):
             raise after
@@ -84,6 +91,7 @@ class Scene(VirtualWorld):
     def play(self, *steps: f.Action, then: Callable[[], Awaitable[Any]] | None = None) -> Any:
         async def play_all() -> Any:
             done = await self.perform(*steps) if steps else None
+            await self.nemesis.probes.idle()
             return await then() if then else done
 
         return self.run(play_all())
@@ -385,3 +393,111 @@ def test_the_faults_that_were_never_injected_are_recorded_without_heals_and_main
     assert [(op.f, op.error) for op in early] == ([(ENDED_EARLY, reason)] if reason else [])
     assert (left.f, left.meta) == (LEFT_OUT, {"family": "power"})
     assert left.value == {"at_ns": 3, "fault": "power-loss", "nodes": ["n1"]}
+
+
+def test_a_step_beside_another_has_its_lane_as_its_key_and_frees_the_others_when_it_can() -> None:
+    w = Scene(
+        TimedFault(0, CUT), TimedFault(1, f.Kill(N1)), TimedFault(5, HEAL), TimedFault(6, f.ResetClocks())
+    )
+    lanes, freed = w.nemesis.lanes, list[tuple[int, bool]]()
+    lanes.on_free = lambda: freed.append((w.now_ns(), lanes.has_room()))
+    active = list[bool]()
+    w.nemesis.administrator.note_fault = lambda *, is_active: active.append(is_active)
+
+    async def overlap() -> None:
+        await w.perform(CUT)
+        w.answers[f.Kill] = [Unsupported("no")]
+        await w.perform(f.Kill(N1))
+        await asyncio.gather(w.perform(HEAL), w.perform(f.ResetClocks()))
+
+    w.play(then=overlap)
+    assert [op.key for op in w.events if op.type == "invoke" and op.process == NEMESIS] == [None] * 3 + [
+        "clocks"
+    ]
+    assert (active[-2:], lanes.open) == ([True, False], {})
+    assert freed[:2] == [(10, False), (20, True)]
+
+
+def test_the_next_step_may_begin_once_a_late_heal_has_waited() -> None:
+    w = Scene(TimedFault(0, CUT), TimedFault(5, HEAL), TimedFault(6, f.ResetClocks()))
+    lanes, freed = w.nemesis.lanes, list[tuple[int, bool]]()
+    lanes.on_free = lambda: freed.append((w.now_ns(), lanes.has_room()))
+    w.play(CUT, HEAL)
+    assert freed == [(10, False), (15, True), (25, True)]
+
+
+def test_a_late_fault_does_not_delay_a_heal_of_the_next_round() -> None:
+    w = Scene(TimedFault(0, CUT), TimedFault(1, f.Settle()), TimedFault(5, HEAL))
+    w.play(CUT)
+    w.nemesis.end_settle(w.nemesis.begin_settle(), f.Evidence(True, "", 0, 0))
+    w.nemesis.prepare(Op(NEMESIS, "invoke", "inject", None, HEAL))
+    assert w.nemesis.lanes.open[None].lookahead.delay_ns == 0
+
+
+def test_only_a_fault_of_the_user_records_the_harm_that_it_declares(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(CUSTOM_FAULTS, "quota", SimpleNamespace(harm=("slow",)))
+    w = Scene()
+    w.play(QUOTA, END_QUOTA, f.Custom(N1, "unknown"), CUT, HEAL)
+    assert [op.meta for op in w.events if op.type == "invoke"] == [
+        {"family": "quota", HARM: ["slow"]},
+        {"family": "quota", "heal": True},
+        {"family": "unknown"},
+        {"family": "partition"},
+        {"family": "partition", "heal": True},
+    ]
+    assert len(w.injected) == 5
+
+
+def test_the_final_heals_also_reach_supporting_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    use_families(monkeypatch, "kill")
+    w = Scene()
+    monkeypatch.setattr(sunder.Test, "all_nodes", (*NODES, "zk"))
+    w.answers[f.Restart] = [unhealed("zk")]  # only heals of the user's code are repeated
+    w.play(f.Kill(("zk", "n1")), then=w.nemesis.heal_all)
+    assert w.injected[1:] == [f.Restart(("n1", "zk"))]
+
+
+def test_only_a_hold_that_lasts_leaves_no_heal_for_its_target() -> None:
+    for lasting in (False, True):
+        leaders = iter(BOTH)
+        targets = Targets(VirtualWorld(), draws(0), cast("Any", None), single={LEADER: leaders.__next__})
+        targets.resolve(f.HoldAtFailpoint((LEADER,), lasting=lasting))
+        assert targets.resolve(f.Restart((LEADER,)))[0] == f.Restart(N2 if lasting else N1)
+
+
+@pytest.mark.parametrize("count", [2, 3, 4, 5])
+def test_a_group_has_its_size_in_any_cluster_and_a_named_node_adds_to_it_if_one_is_left(count: int) -> None:
+    sizes = {LEADER: 1, FOLLOWER: 1, "minority with leader": 2 if count == 5 else 1}
+    sizes["majority with leader"] = count // 2 + 1
+    for (target, size), leader, named in product(sizes.items(), ("n1", ""), ((), N1, N2, BOTH)):
+        targets = Targets(
+            VirtualWorld(NODES[:count]), draws(0), cast("Any", None), single={LEADER: leader.__str__}
+        )
+        fault, aim = targets.resolve(f.Kill((target, *named)))
+        assert aim == (target if leader else f"{target}, {UNAIMED}")
+        assert {*named} <= {*nodes_in(fault)}
+        if leader or not named:
+            assert len(nodes_in(fault)) == min(count, size + len(named)) or target == FOLLOWER
+
+
+def test_the_replicas_of_a_key_are_updated_regularly_and_kept_while_nobody_knows_them() -> None:
+    world, target = VirtualWorld(), "primaries of k"
+    answers: list[dict[str, list[str]] | None] = [{"k": ["n1"]}, None, {"k": ["n2"]}]
+
+    class Finder:
+        async def find_replicas(self, keys: Sequence[str]) -> dict[str, list[str]] | None:
+            return answers.pop(0)
+
+    async def watch() -> list[tuple[f.Action, str]]:
+        targets, found = (
+            Targets(world, draws(0), cast("Any", Finder()), [TimedFault(0, f.Kill((target,)))]),
+            [],
+        )
+        world.spawn(targets.watch(), name="watch")
+        await world.sleep(1)
+        for _ in range(4):
+            found.append(targets.resolve(f.Kill((target,))))
+            await world.sleep(UPDATE_EVERY_NS if answers else 0)
+        return found
+
+    assert world.run(watch()) == [(f.Kill((target,)), ""), *((f.Kill(n), target) for n in (N1, N1, N2))]

@@ -24,6 +24,7 @@ ANSWERS = {
     ".": Op(0, "ok", ""),
     "R": Op(0, "fail", "", error="connection refused"),
     "T": Op(0, "info", "", error="timed out"),
+    "C": Op(0, "info", "", error="busy", error_class="timeout"),
     "N": Op(0, "info", ""),
 }
 
@@ -60,6 +61,7 @@ def test_a_survivor_has_met_a_file_error_or_a_declared_harm_and_has_not_gone_dow
         ("n1", FORMED, ".", "g", ""),
         ("n1", FORMED, "R", "g", ""),
         ("n1", FORMED, "T.", "gp", ""),
+        ("n1", FORMED, "C.", "gp", ""),
         ("n1", FORMED, "NR", "gp", ""),
         ("n1", FORMED, "TTTTT.", "gpgpgp", ""),
         ("n1", FORMED, "NNNNNT", "gpgpgp", "timed out"),
