@@ -10,15 +10,16 @@ from msgspec.structs import replace
 from sunder.checkers.obligations import Obligation, Status, checker_of
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.objects import make_test
+from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import attempts, refusals, replaying, variations
-from sunder.harness.reproduce.attempts import Attempt, Original
+from sunder.harness.reproduce.attempts import START_ATTEMPTS, Attempt, Original, Repeat
 from sunder.harness.reproduce.inputs import Input
 from sunder.history.op import Header
 from sunder.history.text import parse
-from sunder.nemeses.failpoint import KillAtFailpoint, PowerLossAtFailpoint
+from sunder.nemeses.failpoint import SEND_UNSYNCED, KillAtFailpoint, PowerLossAtFailpoint
 from sunder.nemeses.fault import Kill
 from sunder.nemeses.pins import Pins
 from sunder.nemeses.process import PowerLoss
@@ -221,12 +222,14 @@ def test_an_attempt_lists_the_failpoints_that_it_hit_and_the_maintenance_that_wo
     history = """
     nemesis invoke hold-at-failpoint {"fault":"hold-at-failpoint","nodes":["n1"]} family=failpoint
     nemesis ok     hold-at-failpoint {"verified":true,"after":{"failpoint":"sync","injection":"held"}}
+    nemesis invoke hold-at-failpoint {"fault":"hold-at-failpoint","nodes":["n1"]} family=failpoint
+    nemesis ok     hold-at-failpoint {"verified":true,"after":{"failpoint":"UNSYNCED","injection":"held"}}
     probe invoke maintenance
     probe ok     maintenance {"operation":"compact","began_ns":0}
     probe invoke maintenance
     probe ok     maintenance {"operation":"move","began_ns":0,"error":"refused"}
     """
-    made = Original((), (), None).judge(1, result(history=history))
+    made = Original((), (), None).judge(1, result(history=history.replace("UNSYNCED", SEND_UNSYNCED)))
     assert made.tested == ("the failpoint `sync`", "the operation `compact`")
 
 
@@ -239,3 +242,29 @@ def test_a_power_loss_that_found_all_data_synced_proves_its_fault_but_not_its_he
         Original((), (), ()).judge(1, result(each, history=history)) for each in ("fault:power", "heal:power")
     ]
     assert [each.outcome for each in made] == ["passed", "unknown"]
+
+
+def test_an_attempt_says_until_when_its_choices_were_pinned(monkeypatch: pytest.MonkeyPatch) -> None:
+    fake_runs(monkeypatch, *[result()] * 3)
+    made = [attempt(Original((), (), ()), 3, pins) for pins in (None, Pins(end_ns=0), Pins(2, 70))]
+    assert [(each.pinned_ns, each.common_ns) for each in made] == [(0, 0), (1, 0), (70, 0)]
+
+
+def test_a_new_run_passes_if_nothing_is_known_of_what_the_failure_left_open(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    fake_runs(monkeypatch, result("load"))
+    assert attempt(Original((), None, None), -2).outcome == "passed"
+
+
+def test_an_attempt_proves_nothing_about_a_broken_guarantee_that_it_has_not_judged() -> None:
+    made = Original((), (), None, ("causality",)).judge(1, result())
+    assert (made.outcome, made.message) == ("unknown", "causality was not judged")
+
+
+def test_an_attempt_has_time_for_its_run_and_a_control_with_their_recovery() -> None:
+    def allow(seconds: float, recovery_seconds: float) -> float:
+        settings = Settings(world="docker", time_seconds=seconds, recovery_time_seconds=recovery_seconds)
+        return Repeat(settings=settings, folder="", failure=Failure("", "", ""), number=1, own={}).seconds_max
+
+    assert allow(10, 3) == 26 + START_ATTEMPTS * find_world("docker").attempt_seconds

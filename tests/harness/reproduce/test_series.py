@@ -276,3 +276,15 @@ def test_a_failed_variation_points_to_its_report_and_measures_the_build_for_the_
         == f"read {tmp_path}/varied/report.html"
     )
     assert new.rate() == Rate(0, 5)
+
+
+def test_a_regression_test_makes_all_its_attempts_before_it_leaves_its_pins() -> None:
+    series = build("....F", pinned_ns=1)
+    assert (series.passes(Rate(5, 5)), [*series.attempts]) == (False, [*range(6)])
+
+
+def test_counting_only_one_failure_changes_no_attempt_without_failures() -> None:
+    (series := build(".?EFD")).extend(range(1, 6))
+    series.count_only(STALE)
+    outcomes = [each.outcome for each in series.attempts.values()]
+    assert outcomes == ["passed", "unknown", "error", "failed differently", "failed"]

@@ -15,17 +15,20 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import Result
+from sunder.harness.reproduce import shrinking
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.reproduce.shrinking import Shrunk, passes, shrink
+from sunder.harness.reproduce.shrinking import SIMULATOR_SEEDS, Shrunk, passes, shrink
 from sunder.harness.reproduce.shrinking.oracle import GONE, Failing, Oracle
 from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker, rank
-from sunder.history.generator import MS
+from sunder.history.generator import MS, SECOND
 from sunder.history.op import Header
 from sunder.history.text import parse
-from sunder.nemeses.fault import Action, Kill, Pause, PowerLoss, Settle
-from sunder.nemeses.pins import Pins
+from sunder.nemeses.fault import Action, Impair, Kill, Partition, Pause, PowerLoss, Restart, Settle
+from sunder.nemeses.pins import CLIENTS, Choice, Pins
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
+from sunder.nemeses.target import nodes_in
+from sunder.workloads import find_workload
 
 SETTINGS = Settings(world="sim", workload="register", nodes=3, seed=1)
 N1 = ("n1",)
@@ -315,6 +318,74 @@ def test_a_failure_is_frequent_after_three_hits_and_may_miss_once_only_without_p
     assert is_rare or len(tried) == len(outcomes)
 
 
+@pytest.mark.parametrize("needed", [("disk", "n2"), ("random", CLIENTS)])
+def test_pins_keep_only_the_choice_and_the_gap_that_the_failure_needs(needed: Choice) -> None:
+    steps = tuple(TimedFault(n * 100 * SECOND, Kill(N1), n) for n in (1, 2, 3))
+    s, _ = start(
+        replace(make(1), faults=steps, end=400 * SECOND),
+        lambda each: each.pins and replace(each.pins, attempt=1).holds(*needed, 250 * SECOND),
+    )
+    Pinner(s).run()
+    assert s.best.pins == Pins(200 * SECOND + s.test.election_ns // 4, 300 * SECOND, (needed,))
+
+
+def test_a_fault_keeps_only_the_nodes_and_links_that_it_needs_but_at_least_one() -> None:
+    nodes, links = ("n1", "n2", "n3"), (("n1", "n2"), ("n2", "n3"))
+    s, _ = start(
+        make(0, Kill(nodes), Partition("", links), Impair("", links), Pause(nodes)),
+        lambda each: "n2" in nodes_in(each.faults[0].fault) and "n3" in nodes_in(each.faults[1].fault),
+    )
+    passes.simplify_events(s)
+    assert s.best == make(0, Kill(("n2",)), Partition("", links[1:]), Impair("", links[:1]), Pause(N1))
+
+
+def test_each_operation_gets_the_smallest_value_that_still_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    def with_values(*values: str) -> Schedule:
+        return replace(
+            make(0), ops=tuple(TimedOp(n, 0, "put", "x", v, order=n) for n, v in enumerate(values))
+        )
+
+    workload = type(find_workload("register"))
+    monkeypatch.setattr(workload, "simplify", lambda _, f, value: [value[1:], value[:-1]] if value else [])
+    s, _ = start(with_values("ab", "abc", "cab"), lambda each: all("b" in op.value for op in each.ops))
+    passes.simplify_events(s)
+    assert s.best == with_values("b", "b", "b")
+
+
+@pytest.mark.parametrize(
+    ("run", "steps", "left"),
+    [
+        (passes.remove_steps, [Kill(N1), Restart(N1), Pause(N1)], [Kill(N1)]),
+        (passes.remove_faults, [Kill(N1), Restart(N1), Pause(N1)], [Kill(N1), Restart(N1)]),
+        (passes.end_sooner, [Kill(N1), Settle()], [Kill(N1)]),
+        (passes.find_needs, [PowerLoss(N1), Pause(N1)], [Kill(N1)]),
+    ],
+)
+def test_each_pass_leaves_the_mildest_steps_that_take_a_node_down(
+    run: passes.Pass, steps: list[Action], left: list[Action]
+) -> None:
+    s, _ = start(
+        make(1, *steps), lambda each: any(isinstance(e.fault, Kill | PowerLoss) for e in each.faults)
+    )
+    run(s)
+    assert [each.fault for each in s.best.faults] == left
+
+
+def test_the_inner_ones_of_similar_operations_are_removed_first() -> None:
+    s, tried = start(make(12), lambda _: False)
+    passes.remove_operations(s)
+    assert {0, 11} <= {op.order for op in tried[0].ops} and len(tried[0].ops) < 6
+
+
+def test_rounds_are_tried_only_until_a_schedule_has_failed_again() -> None:
+    whole = replace(make(3), faults=(TimedFault(MS, Settle(), 9),))
+    for has_failed in (True, False):
+        s, tried = start(whole, lambda _: False, witness=(0,))
+        s.found = s.found if has_failed else None
+        passes.keep_rounds(s)
+        assert bool(tried) is not has_failed
+
+
 # The whole search
 
 
@@ -393,3 +464,91 @@ def test_a_run_keeps_its_pins_only_if_it_has_drawn_its_other_choices_anew(
     for pins, kept in ((Pins(), None), (Pins(attempt=4), Pins(attempt=4))):
         found, tried = search(monkeypatch, make(1, pins=pins), bool, "lockstep")
         assert tried[0].pins == found.schedule.pins == kept and found.knows_needs
+
+
+def test_polishing_waits_for_a_sweep_that_gains_little_and_a_useless_guess_loses_its_turn(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each letter is a pass: `o` opens, `g` guesses, `r` reduces and `p` polishes. A digit is the sweep."""
+    sizes, calls = [10, 9], list[str]()
+
+    def opening(s: Shrinker) -> None:
+        calls.append(f" {s.sweep}o")
+        passes.keep_all(s)
+
+    def reducing(s: Shrinker) -> None:
+        calls.append("R" if s.oracle.tries_other_seeds else "r")
+        s.consider(make(sizes.pop(0) if sizes else 8), "")
+
+    def guess(_: Shrinker) -> None:
+        calls.append("g")
+
+    monkeypatch.setattr(passes, "GUESSES", (guess,))
+    monkeypatch.setattr(passes, "OPENING", {opening: 1, guess: 1})
+    monkeypatch.setattr(passes, "REDUCING", {reducing: 1})
+    monkeypatch.setattr(passes, "POLISHING", {lambda _: calls.append("p"): 1})
+    found, _ = search(monkeypatch, make(20), lambda each: len(each.ops) > 8, "sim")
+    assert "".join(calls) == " 0ogr 1orp 2orp 2oRp"
+    assert (found.schedule.ops, found.minimal, found.is_rare) == (make(9).ops, False, False)
+
+
+@pytest.mark.parametrize(
+    ("fails", "expected"),
+    [
+        (True, ["keep_rounds", "cut_after_witness", "find_needs", "remove_other_failures", "remove_nodes"]),
+        (False, ["keep_rounds", "cut_after_witness"]),
+    ],
+)
+def test_a_campaign_first_finds_what_the_bug_needs_and_is_thorough_only_in_that(
+    monkeypatch: pytest.MonkeyPatch, fails: bool, expected: list[str]
+) -> None:
+    calls = list[tuple[str, bool]]()
+
+    def note(name: str) -> passes.Pass:
+        return lambda s: calls.append((name, s.oracle.is_thorough))
+
+    for name in ("keep_rounds", "cut_after_witness", "find_needs", "remove_other_failures", "remove_nodes"):
+        monkeypatch.setattr(passes, name, note(name))
+    monkeypatch.setattr(passes, "OPENING", {note("later"): 1, passes.keep_rounds: 1})
+    search(monkeypatch, make(1), lambda _: fails, "sim", operations_seconds=50 if fails else -1)
+    assert calls[: len(expected) + 1] == [*((name, True) for name in expected), ("later", False)]
+
+
+@pytest.mark.parametrize(
+    ("world", "failing_seed", "shrunk_in"),
+    [
+        (None, 0, "sim"),
+        (None, SIMULATOR_SEEDS - 1, "sim"),
+        (None, SIMULATOR_SEEDS, "docker"),
+        ("sim", 0, "sim"),
+        ("sim", SIMULATOR_SEEDS, ""),
+        ("docker", 0, "docker"),
+    ],
+)
+def test_a_run_moves_to_the_simulator_if_it_fails_there_unless_the_user_names_a_world(
+    monkeypatch: pytest.MonkeyPatch, world: str | None, failing_seed: int, shrunk_in: str
+) -> None:
+    searches = list[tuple[str, float, float | None]]()
+
+    def note(_: Input, settings: Settings, wanted: Failure, end: float, seconds: float | None) -> Any:
+        searches.append((settings.world, end, seconds))
+        return settings, None
+
+    monkeypatch.setattr(time, "monotonic", lambda: 100)
+    monkeypatch.setattr(shrinking, "_search", note)
+    monkeypatch.setattr(
+        shrinking, "run_settings", lambda _, each: showing(LOST if each.seed == failing_seed else STALE)
+    )
+    source = Input(
+        name="run", settings=replace(SETTINGS, world="docker"), schedule=make(1), result=showing(LOST)
+    )
+    shrink(source, {}, [Failure("dynamo", *LOST[:2])], 30, world, operations_seconds=7)
+    assert searches == ([(shrunk_in, 130, 7)] if shrunk_in else [])
+
+
+def test_the_oracle_knows_how_long_its_last_attempt_took(monkeypatch: pytest.MonkeyPatch) -> None:
+    oracle, runs = make_oracle(), list[object]()
+    monkeypatch.setattr(execution, "run", lambda test: runs.append(test) or showing())
+    monkeypatch.setattr(time, "monotonic", lambda: 100 + 7 * len(runs))
+    oracle.once(SETTINGS, make(1), "")
+    assert oracle.last_seconds == 7
