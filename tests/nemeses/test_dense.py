@@ -1,12 +1,20 @@
 """The plans of dense rounds have the rare events that a database and its world allow, and no others."""
 
 from collections import Counter
+from itertools import product
 from typing import Any
 
 from sunder.machine.draws import Draws
 from sunder.nemeses.dense import DenseInjections, plan_last_crash
 from sunder.nemeses.disk import HANGS, SlowFsync
-from sunder.nemeses.failpoint import StopAtFailpoint
+from sunder.nemeses.failpoint import (
+    STOP_HOLD_NS_MIN,
+    AtFailpoint,
+    ErrorAtFailpoint,
+    HoldAtFailpoint,
+    KillAtFailpoint,
+    StopAtFailpoint,
+)
 from sunder.nemeses.fault import Disruption, Kill, Partition, Settle, tag_of
 from sunder.nemeses.plan import Scope, plan_parts
 from sunder.nemeses.rotation import Rotation
@@ -102,3 +110,65 @@ def test_after_errors_of_the_disk_every_run_ends_with_a_power_loss() -> None:
     assert list_endings("power") == {(), crash}
     assert list_endings("kill", "power", "fsync") == {crash}
     assert list_endings("power", "disk-full") == {("fill-disk", "mend-disk", *crash)}
+
+
+def test_calls_fail_only_if_the_world_sees_them_and_the_database_survives_errors_of_files() -> None:
+    for sees_calls, excluded in product((True, False), ("kill", "disk-full", "error-at-failpoint")):
+        scope = Scope(nodes=NODES, sees_calls=sees_calls, excluded=(excluded,))
+        assert scope.can_fail_calls is (sees_calls and excluded == "kill")
+
+
+def test_faults_at_failpoints_take_each_of_their_forms_outside_rotations() -> None:
+    scope = Scope(nodes=NODES, sees_calls=True)
+    injections = DenseInjections(("failpoint",), scope, Draws(1), election_ns=SECOND, failover_ns=0)
+    steps, faults = plan_parts(injections, [(0, 600 * SECOND)], SECOND), list[Any]()
+    while steps:
+        own, _ = split_round(steps)
+        found = [each.fault for each in own if isinstance(each.fault, AtFailpoint)]
+        assert [each.during for each in found] == ["", *["faults"] * (len(found) - 1)]
+        steps, faults = steps[len(own) + 1 :], faults + found
+
+    def select(kind: type) -> list[Any]:
+        return [each for each in faults if isinstance(each, kind)]
+
+    for halves in (
+        [each.lasting for each in select(HoldAtFailpoint)],
+        [each.kills for each in select(ErrorAtFailpoint)],
+        [each.hold_ns >= SECOND // 4 for each in select(KillAtFailpoint)],
+    ):
+        assert 0.3 < sum(halves) / len(halves) < 0.7
+    assert min(each.hold_ns for each in select(StopAtFailpoint)) > STOP_HOLD_NS_MIN
+
+
+def test_each_half_alive_state_gets_its_round_at_once_and_later_only_now_and_then() -> None:
+    steps = plan(half_alive_states=("deaf", "hung-disk"))
+    tested = [
+        each
+        for each in list_failover_tests(steps)
+        if each.family == "slow-disk" or getattr(each, "shape", "") == "one-way"
+    ]
+    rounds = sum(isinstance(each.fault, Settle) for each in steps)
+    assert [each.family for each in tested[:3]] == ["slow-disk", "partition", "slow-disk"]
+    assert len(tested) < rounds / 4
+
+
+def test_a_rotation_prefers_living_nodes_and_then_crashes_that_need_no_wait() -> None:
+    def list_first(*families: str) -> Counter[str]:
+        rotations = (
+            Rotation(Scope(nodes=NODES), families, False, Draws(n), SECOND, SECOND) for n in range(60)
+        )
+        return Counter(each.plan(0)[0].fault.family for each in rotations)
+
+    mixed = list_first("pause", "kill", "power")
+    assert mixed.keys() == {"pause", "kill"} and mixed["pause"] > 4 * mixed["kill"]
+    assert list_first("kill", "power", "stop").keys() == {"kill"}
+    assert list_first("power", "stop").keys() == {"power", "stop"}
+
+
+def test_half_of_the_counted_turns_kill_the_receiver_if_the_run_has_kills() -> None:
+    scope = Scope(nodes=NODES, sees_calls=True)
+    for families, low, high in ((("pause",), 0, 0), (("pause", "kill"), 0.3, 0.7)):
+        plans = (Rotation(scope, families, False, Draws(n), SECOND, SECOND).plan(0) for n in range(40))
+        steps = [step for each in plans for step in each]
+        kills = sum(step.fault == Kill((RECEIVER,)) for step in steps)
+        assert low <= kills / sum(bool(step.awaits_messages) for step in steps) <= high
