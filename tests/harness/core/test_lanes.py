@@ -17,7 +17,7 @@ from sunder.harness.core.nemesis.lanes import (
 from sunder.harness.core.nemesis.plan import Plan
 from sunder.history.generator import NEVER, SECOND
 from sunder.nemeses import fault as f
-from sunder.nemeses.schedule import Lookahead, Schedule, TimedFault
+from sunder.nemeses.schedule import SERIES_MAX, Lookahead, Schedule, TimedFault
 
 N1, N2 = ("n1",), ("n2",)
 KILL, RESTART, PAUSE, RESUME, SETTLE = f.Kill(N1), f.Restart(N1), f.Pause(N2), f.Resume(N2), f.Settle()
@@ -229,3 +229,11 @@ def test_each_change_of_a_plan_concerns_only_the_rest_of_its_present_round(
     ]
     assert dropped.steps == (steps[: end + 1] if end else steps)
     assert replaced.steps == [*steps[:taken], *other, *steps[taken + 1 :]]
+
+
+def test_another_plan_takes_over_from_the_present_time_of_the_plan() -> None:
+    plan = Plan(own := timed(CUT, HEAL), lambda: 9 * SECOND)
+    plan.take()
+    plan.align(4 * SECOND, 9 * SECOND)
+    plan.replace_rest(other := [TimedFault(n * SECOND, KILL, n * SERIES_MAX) for n in (3, 5)])
+    assert plan.steps == [*own, other[1]]

@@ -501,3 +501,30 @@ def test_the_replicas_of_a_key_are_updated_regularly_and_kept_while_nobody_knows
         return found
 
     assert world.run(watch()) == [(f.Kill((target,)), ""), *((f.Kill(n), target) for n in (N1, N1, N2))]
+
+
+def test_only_a_run_that_observes_has_probes_and_quiesce_has_none_of_its_own(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(StandIn, "pacing", StandIn.pacing._replace(overlaps_faults=False))
+    for observes, step in product((True, False), (CUT, f.Quiesce())):
+        monkeypatch.setattr(sunder.Test, "observes", observes)
+        (w := Scene()).play(step)
+        probes = [op.meta["when"] for op in w.events if op.f == "cluster-state" and op.type == "ok"]
+        assert probes == (["before", "after"] if observes and step == CUT else [])
+
+
+def test_quiesce_is_refused_if_the_replicas_need_not_converge(monkeypatch: pytest.MonkeyPatch) -> None:
+    w = Scene()
+    monkeypatch.setattr(sunder.Replication, "of", lambda _: sunder.Replication())
+    assert w.play(f.Quiesce()).error == "this database cannot show whether its replicas agree"
+
+
+def test_a_change_that_has_ended_in_the_background_is_noticed_by_the_next_step() -> None:
+    w = Scene(TimedFault(0, f.SettleRing()), TimedFault(4, CUT), TimedFault(50, HEAL))
+    w.play(f.SettleRing(), CUT, HEAL)
+    assert [op.meta.get(LEFT_STARTING) for op in w.events if op.type == "ok" and op.process == NEMESIS] == [
+        True,
+        True,
+        None,
+    ]
