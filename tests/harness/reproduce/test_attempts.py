@@ -229,7 +229,10 @@ def test_an_attempt_lists_the_failpoints_that_it_hit_and_the_maintenance_that_wo
     probe invoke maintenance
     probe ok     maintenance {"operation":"move","began_ns":0,"error":"refused"}
     """
-    made = Original((), (), None).judge(1, result(history=history.replace("UNSYNCED", SEND_UNSYNCED)))
+    history = history.replace(
+        "UNSYNCED", SEND_UNSYNCED.replace(" ", r"\u0020")
+    )  # a space would end the value
+    made = Original((), (), None).judge(1, result(history=history))
     assert made.tested == ("the failpoint `sync`", "the operation `compact`")
 
 

@@ -238,3 +238,17 @@ def test_a_tail_begins_with_a_fault_before_the_harm_and_keeps_its_original_times
 def test_a_tail_keeps_the_burst_before_its_first_fault_and_a_heal_that_it_shares() -> None:
     whole = make("x", "x", KILL, f.Kill(N2), f.Restart(BOTH), gap_ns=25 * MS)
     assert spell([next(excerpts.list_tails(make_test(SETTINGS), whole, None, 1))]) == "134"
+
+
+def test_a_last_round_without_an_end_lasts_a_second_beyond_its_witness() -> None:
+    assert spell(select_rounds(make(*"xxxxx", gap_ns=SECOND // 2), seen(1))) == "0123"
+
+
+def test_a_tail_begins_a_little_before_its_first_event_and_never_before_its_run() -> None:
+    test = make_test(SETTINGS)
+    late, early = (
+        [*excerpts.list_tails(test, make(KILL, PAUSE, "x", gap_ns=gap_ns), None, 1)]
+        for gap_ns in (9 * SECOND, 1)
+    )
+    assert max(each.faults[0].time for each in late) > test.election_ns // 4
+    assert {each.skipped_ticks for each in early} == {0}

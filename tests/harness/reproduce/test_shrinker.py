@@ -552,3 +552,22 @@ def test_the_oracle_knows_how_long_its_last_attempt_took(monkeypatch: pytest.Mon
     monkeypatch.setattr(time, "monotonic", lambda: 100 + 7 * len(runs))
     oracle.once(SETTINGS, make(1), "")
     assert oracle.last_seconds == 7
+
+
+@pytest.mark.parametrize(("world", "pinned"), [("lockstep", 10), ("docker", 0)])
+def test_a_campaign_gives_pins_a_fifth_of_its_budget_and_only_in_a_world_that_has_them(
+    monkeypatch: pytest.MonkeyPatch, world: str, pinned: int
+) -> None:
+    spans = list[float]()
+    monkeypatch.setattr(Pinner, "run", lambda pinner: spans.append(pinner.s.oracle.until - time.monotonic()))
+    found, _ = search(monkeypatch, make(1), bool, world, 50, operations_seconds=3)
+    assert (sum(spans), found.is_rare) == (pinned, False)
+
+
+def test_a_schedule_is_known_to_pass_in_real_time_only_after_three_attempts(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(execution, "run", lambda _: showing())
+    oracle = make_oracle("docker")
+    known = [oracle.once(SETTINGS, make(1), "", number) or oracle.recall(make(1)) for number in range(3)]
+    assert known == ["", "", f"{GONE} (0 of 3)"]
