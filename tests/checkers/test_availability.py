@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from itertools import combinations
 from typing import Any
 
 import pytest
+from timed_histories import call, phase, step, tell
 
 from sunder.checkers.health.availability import Availability
 from sunder.checkers.verdict import Valid
@@ -127,3 +129,19 @@ def test_the_load_of_a_user_must_test_the_guarantee(
     )
     assert verdict.valid is (Valid.UNKNOWN if reason else Valid.VALID)
     assert reason in verdict.reason
+
+
+def test_an_operation_counts_as_under_a_fault_if_any_fault_is_active() -> None:
+    """The two faults may be apart, overlap, or lie one within the other."""
+    puts = [at + 0.5 for at in range(6)]
+    for first, second in combinations(combinations(range(1, 6), 2), 2):
+        faults = [
+            step(at, f, node)
+            for node, span in (("n1", first), ("n2", second))
+            for at, f in zip(span, ("pause", "resume"), strict=True)
+        ]
+        end = [phase(7, "heal"), call(8, "get", meta={"final": True})]
+        run = tell(phase(0, "safety"), *faults, *map(call, puts), *end, keeps_books=False)
+        active = sum(any(begin < at < stop for begin, stop in (first, second)) for at in puts)
+        [load] = [each for each in Availability().check(run).proofs if each.obligation == "load"]
+        assert f", {active} of them while a fault was active" in load.text, (first, second)

@@ -241,6 +241,22 @@ def test_a_series_of_refusals_needs_a_fault_or_a_role() -> None:
     assert book("status 500", KILL) == book("read only") == {"judged": 6}
 
 
+@pytest.mark.parametrize(
+    ("between", "accounts"),
+    [
+        (ask(3, f="put"), {"judged": 8}),
+        (ask(3, f="get"), {"judged": 4, "open": 4}),
+        (ask(3, f="put", client=1), {"judged": 4, "open": 4}),
+    ],
+    ids=["its own write", "its own read", "the write of another client"],
+)
+def test_only_a_write_of_the_same_client_ends_a_series_of_refusals(
+    between: list[Op], accounts: dict[str, int]
+) -> None:
+    refusals = [ask(3, "status 500", "put")] * 4
+    assert Ledger(tell(*refusals, between, *refusals)).sum_accounts() == accounts
+
+
 def test_a_conditional_write_loses_a_race_only_to_a_rival() -> None:
     def book(rival: list[Op]) -> dict[str, int]:
         race = [*rival[:1], *ask(3, "outdated", "put", error_class="lost-race"), *rival[1:]]

@@ -93,6 +93,20 @@ def test_a_fault_that_was_not_healed_excuses_only_what_needs_the_heal(checker: s
     assert decide([checker, "heal:partition"], [broken, stuck]).verdict is verdict
 
 
+@pytest.mark.parametrize("heal", Status)
+def test_only_an_open_heal_excuses_replicas_that_differ(heal: Status) -> None:
+    name = "heal:partition"
+    proof = mark_met(name, "healed", Scope(1, "heals")) if heal is Status.MET else mark_unmet(name, "cut")
+    anomalies = [Anomaly(kind="x", message="Cut", obligation=name)] if heal is Status.BROKEN else []
+    verdicts = [
+        conclude(EMPTY, "faults", anomalies, proofs=[proof]),
+        conclude(EMPTY, "convergence", [Anomaly(kind="x", message="Wrong")]),
+    ]
+    decision = decide([name, "convergence"], verdicts, {name: "known"} if heal is Status.WAIVED else {})
+    expected = Status.OPEN if heal is Status.OPEN else Status.BROKEN
+    assert [each.status for each in decision.obligations] == [heal, expected]
+
+
 LOST = """
     0 invoke put 1 key=x context=[]
     0 ok     put 1 key=x returned=[1]
