@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from timed_histories import call, phase, step, tell
 
-from sunder.checkers.health.availability import Availability
+from sunder.checkers.health.availability import Availability, fault_windows
 from sunder.checkers.verdict import Valid
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header, Op
@@ -145,3 +145,47 @@ def test_an_operation_counts_as_under_a_fault_if_any_fault_is_active() -> None:
         active = sum(any(begin < at < stop for begin, stop in (first, second)) for at in puts)
         [load] = [each for each in Availability().check(run).proofs if each.obligation == "load"]
         assert f", {active} of them while a fault was active" in load.text, (first, second)
+
+
+def test_the_windows_of_faults_cover_each_event_under_a_fault_once() -> None:
+    for spans in combinations([(1, 2), (3, 8), (4, 5), (6, 9), (10, 11)], 3):
+        faults = [
+            step(at, f, node)
+            for node, span in zip(("n1", "n2", "n3"), spans, strict=True)
+            for at, f in zip(span, ("pause", "resume"), strict=True)
+        ]
+        run = tell(*faults, *(call(at + 0.5) for at in range(12)))
+        windows = fault_windows(run)
+        for op in run.client:
+            is_active = any(begin * SECOND < op.end_ns < stop * SECOND for begin, stop in spans)
+            assert sum(begin <= op.index < stop for begin, stop in windows) == is_active, (spans, op)
+
+
+@pytest.mark.parametrize(("successes", "is_met"), [(4, False), (5, True)])
+def test_five_successes_under_a_fault_are_enough_however_many_operations_fail(
+    successes: int, is_met: bool
+) -> None:
+    puts = [call(2 + at / 100, error="" if at < successes else "refused") for at in range(60)]
+    gets = [call(2 + at / 100, "get") for at in range(10)]
+    end = [step(4, "resume", "n1"), phase(5, "heal"), call(6, "get", meta={"final": True})]
+    run = tell(phase(0, "safety"), step(1, "pause", "n1"), *puts, *gets, *end, keeps_books=False)
+    [load] = [each for each in Availability().check(run).proofs if each.obligation == "load"]
+    assert load.is_met is is_met, load
+
+
+@pytest.mark.parametrize(("last", "valid"), [(1, Valid.UNKNOWN), (2, Valid.INVALID)])
+def test_a_key_is_unavailable_only_if_its_last_read_has_ended(last: int, valid: Valid) -> None:
+    first, second = (call(at, "get", "refused", meta={"final": True}) for at in (3, 4))
+    run = tell(call(1), phase(2, "heal"), first, second[:last], keeps_books=False)
+    assert Availability().check(run).valid is valid
+
+
+@pytest.mark.parametrize(("gap", "share"), [(9, 0), (11, 0.275)])
+def test_a_gap_is_idle_if_it_is_long_compared_with_all_the_time_without_faults(
+    gap: int, share: float
+) -> None:
+    """Without faults, two puts succeed per second, so a gap counts from about 10 s on. Faults last for 40 s."""
+    faults = [step(at, f, "n1") for begin in (20, 60) for at, f in ((begin, "pause"), (begin + 20, "resume"))]
+    times = [at / 2 + 0.25 for at in range(200)]
+    run = tell(*faults, *(call(at) for at in times if not 21.25 < at < 21.25 + gap), keeps_books=False)
+    assert Availability().check(run).evidence["under_faults"]["put"]["idle_share"] == share

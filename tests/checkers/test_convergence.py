@@ -354,3 +354,9 @@ def test_a_verdict_says_what_the_comparison_leaves_open() -> None:
     assert not check(answers([])).not_judged
     assert "differ on 1 of 1 keys" in judge("convergence", answers([1], [2]), guarantee=False).not_judged
     assert not judge("convergence", answers([], []), guarantee=False).not_judged
+
+
+def test_an_unsettled_ring_is_described_as_it_was_seen_last() -> None:
+    rings = [{"n1": {"epoch": epoch, "phase": "joint"}} for epoch in (1, 2)]
+    attempts = [call(NEMESIS, "settle-ring", {"verified": False, "after": each}) for each in rings]
+    assert check(AGREED, *attempts, one_ring=True).reason.endswith("still report epoch 2 joint")

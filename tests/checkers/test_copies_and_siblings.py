@@ -58,6 +58,15 @@ def test_copies_are_counted_after_the_handoff_and_before_the_reads(more: Events,
     assert sum_up(judge("durability", put(1), primaries("n1"), replica("n1"), more)) == expected
 
 
+def test_a_write_needs_as_many_copies_as_it_asked_for_but_at_most_one_on_each_primary() -> None:
+    nodes = ("n1", "n2")
+    for asked, holders in product((1, 2, 3), subsets(nodes)):
+        replicas = [replica(node, 1) if node in holders else replica(node) for node in nodes]
+        verdict = judge("durability", put(1, w=asked), primaries(*nodes), *replicas)
+        is_enough = len(holders) >= asked or len(holders) == len(nodes)
+        assert sum_up(verdict) == ("valid" if is_enough else "too-few-copies"), (asked, holders)
+
+
 def test_a_lost_copy_shows_the_last_hint_that_should_have_brought_it() -> None:
     others = hints(1, target="n2"), hints(1, target="n3"), hints(2), hints(1, key="y"), hints()
     scene = put(1, w=2), hints(1), hints(1), *others, primaries("n1", "n2"), replica("n1"), replica("n2", 1)

@@ -61,6 +61,43 @@ def test_a_fault_is_certain_inside_the_time_in_which_it_is_possible_on_each_node
     assert timeline.find_heal(timeline.faults[0]) is timeline.steps[-1]
 
 
+@pytest.mark.parametrize(
+    ("later", "certain_end", "possible_end"),
+    [
+        ([step(5, "settle", takes=2)], 5, 7),
+        ([step(2, "settle", takes=5)], 3, 7),
+        ([step(5, "settle", takes=2, seen={"verified": False}), start(8, "n1")], 5, 8),
+        ([start(4, "n1", takes=0.5), step(5, "settle", takes=2)], 4, 4.5),
+    ],
+    ids=["no heal", "the round ends during the fault", "a late heal", "an early heal"],
+)
+def test_a_kill_ends_with_its_heal_or_its_round_whichever_comes_first(
+    later: list[list[Op]], certain_end: float, possible_end: float
+) -> None:
+    [episode] = timeline_of(tell(step(1, "kill", "n1", takes=2), *later)).injected
+    assert episode.certain
+    assert (episode.heal_began_ns, episode.certain.end_ns) == (ns(certain_end), ns(certain_end))
+    assert episode.possible.end_ns == ns(possible_end)
+
+
+def test_a_fault_is_certain_until_its_first_heal_and_is_healed_by_the_last() -> None:
+    timeline = timeline_of(tell(CUT, step(2, "heal-partition", seen=FAILED), step(3, "heal-partition")))
+    assert {(each.certain, each.possible) for each in timeline.injected} == {((S, 2 * S), (S, 3 * S))}
+    assert timeline.find_heal(timeline.faults[0]) is timeline.steps[-1]
+
+
+def test_a_fault_has_no_heal_until_each_of_its_nodes_has_one() -> None:
+    timeline = timeline_of(tell(step(1, "kill", "n1", "n2"), start(2, "n1")))
+    assert timeline.find_heal(timeline.faults[0]) is None
+
+
+def test_an_exited_node_is_away_until_it_is_started_or_seen_whichever_comes_first() -> None:
+    exited = probe(9, "processes", {"exits": [{"node": "n1", "how": "", "running_ns": S, "at_ns": 2 * S}]})
+    for started, seen in ((3, 5), (5, 3)):
+        timeline = timeline_of(tell(start(started, "n1"), probe(seen, "cluster-state", {}), exited))
+        assert [each.possible for each in timeline.episodes] == [(S, 3 * S)]
+
+
 def test_spans_overlap_if_they_share_a_moment() -> None:
     spans = [Span(*each) for each in combinations(range(4), 2)]
     for one, other in product(spans, spans):

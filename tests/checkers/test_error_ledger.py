@@ -444,3 +444,20 @@ def test_a_short_run_in_windows_shows_a_key_that_never_recovers(tmp_path: Path) 
         journal.extend(tell(*writes, [replace(FINAL[0], time=20 * 10**9)]).events)
     checks = judge_windows(journal.path).decision.checks
     assert [each.kind for check in checks for each in check.anomalies] == ["never-recovered"]
+
+
+def test_the_first_of_the_most_frequent_open_errors_is_named() -> None:
+    errors = ask(1, "rare"), ask(2, "status 500"), ask(3, "status 500"), ask(4, "odd")
+    text = Ledger(tell(*errors)).prove(Scope(1, "operations")).text
+    assert "at 2.0 s (event 10): status 500." in text
+
+
+@pytest.mark.parametrize(("replaced", "accounts"), [([], {"client": 2}), ([6], {"client": 2, "open": 1})])
+def test_a_kill_explains_one_death_of_its_client(replaced: list[int], accounts: dict[str, int]) -> None:
+    kills = [fault(at, "kill-clients", "client", clients=[0]) for at in (1, 3)]
+    first, second, *more = (
+        ask(at, CLIENT_KILLED, outcome="info") for at in (2, 4, *[5 + at for at in replaced])
+    )
+    early = ask(0.5, "too many", outcome="info")
+    found = Ledger(tell(early, kills[0], first, kills[1], second, *more)).sum_accounts()
+    assert found == {"known": 1, **accounts}

@@ -265,3 +265,36 @@ def test_a_met_obligation_says_what_its_proof_covers() -> None:
     scope = Scope(3, "reads", ("n1",), 5, 9)
     decision = decide(["cart"], [conclude(EMPTY, "cart", scope=scope)])
     assert (decision.verdict, decision.obligations[0].scope) == (Valid.VALID, scope)
+
+
+@pytest.mark.parametrize("status", Status)
+@pytest.mark.parametrize("cause", ["none", "an open heal", "an error of sunder"])
+def test_a_cause_outside_the_database_reopens_only_a_broken_obligation(status: Status, cause: str) -> None:
+    name, is_wrong = "convergence", status in (Status.BROKEN, Status.WAIVED)
+    proof = mark_unmet(name, "unseen") if status is Status.OPEN else mark_met(name, "same", Scope(1, "keys"))
+    verdicts = [
+        conclude(EMPTY, name, [Anomaly(kind="x", message="Wrong")] if is_wrong else [], proofs=[proof])
+    ]
+    [found, *_] = decide(
+        [name, "heal:partition"] if cause == "an open heal" else [name],
+        verdicts,
+        {name: "known"} if status is Status.WAIVED else {},
+        failure=(lambda *_: True) if cause == "an error of sunder" else None,
+    ).obligations
+    is_reopened = status is Status.BROKEN and cause != "none"
+    assert found.status is (Status.OPEN if is_reopened else status)
+    assert ("which may explain this" in found.text) is is_reopened
+
+
+def test_a_waived_obligation_says_that_it_would_have_been_open() -> None:
+    hung = conclude(EMPTY, "crashes", proofs=[mark_unmet("node:n1", "it hung")])
+    [found] = decide(["node:n1"], [hung], {"node:n1": "known"}).obligations
+    assert found.text == "known; it would be open: it hung"
+
+
+def test_a_verdict_keeps_exactly_the_anomalies_that_are_not_waived() -> None:
+    nodes = ["n1", "n2", "n3"]
+    crashes = conclude(EMPTY, "crashes", [*map(crash, nodes)])
+    for waived in nodes:
+        [kept] = decide([f"node:{each}" for each in nodes], [crashes], {f"node:{waived}": "known"}).checks
+        assert [*kept.anomalies] == [crash(each) for each in nodes if each != waived]

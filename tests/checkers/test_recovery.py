@@ -72,6 +72,25 @@ def test_an_operation_that_never_works_again_breaks_availability(name: str) -> N
     assert explain("availability", check(*steps, read("n1"))) == text
 
 
+@pytest.mark.parametrize(
+    ("served", "patience", "last", "is_broken"),
+    [(20, "10s", 29.9, False), (20, "10s", 30, True), (1, "1s", 8.9, False), (1, "1s", 9, True)],
+)
+def test_the_time_to_recover_follows_the_heal_and_the_last_success_and_is_at_least_five_seconds(
+    served: float, patience: str, last: float, is_broken: bool
+) -> None:
+    attempts = [call(last - n / 10, "put", "read-only", n % 3) for n in range(5)]
+    verdict = check(KILL, call(served), *attempts, read("n1"), config={"recovery_time": patience})
+    assert explain("availability", verdict).startswith("Never recovered") is is_broken
+
+
+def test_an_operation_that_never_works_again_is_shown_with_its_last_attempt() -> None:
+    history = record(KILL, refuse(), call(15, error="full"), read("n1"))
+    [found] = run_checker("availability", history).anomalies
+    assert found.message.endswith("for 11 s without any fault (full)")
+    assert [op.error for op in history.at(found.witness) if op.type == "fail"] == ["full"]
+
+
 def test_a_known_error_may_last_on_one_key_but_not_on_all() -> None:
     steps, known = (KILL, refuse(), read("n1")), ("read-only",)
     assert not explain("availability", check(*steps, OTHER_KEY, known_errors=known))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import combinations, permutations, product
 from typing import Any, NamedTuple
 
 import pytest
@@ -9,10 +10,10 @@ from msgspec.structs import replace
 from timed_histories import call, phase, step, tell
 
 import sunder
-from sunder.checkers.health.outages import Outages
+from sunder.checkers.health.outages import Outage, Outages
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.history.errors import UNCHANGED
-from sunder.history.history import History
+from sunder.history.history import History, Operation
 from sunder.history.op import Header, Op
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
@@ -293,3 +294,63 @@ def test_an_outage_lasts_while_clients_keep_asking_most_nodes_in_vain(name: str)
 def test_a_part_of_a_failed_operation_ends_no_outage() -> None:
     events = [op for at in (2, 3, 4) for op in (*call(at, "read", "down", takes=0.5), *call(at + 0.25))]
     assert with_limit(*call(1.5), *events, *call(5)).reason.startswith("Outage: no client was served for 3 s")
+
+
+def test_two_outages_have_the_time_in_common_that_lies_in_both() -> None:
+    before = Operation(Op(0, "invoke", "put"))
+    for one, other in product(combinations(range(5), 2), repeat=2):
+        first, second = (Outage("", *span, (), before, None) for span in (one, other))
+        assert first.common_ns(second) == len({*range(*one)} & {*range(*other)})
+
+
+def down(*spans: tuple[int, int], end: int, f: str = "put") -> list[Request]:
+    """Returns requests that are refused within these spans, and served at all other times."""
+    return [
+        each._replace(outcome="fail") if any(begin <= each.begin < stop for begin, stop in spans) else each
+        for each in served(0, end, f)
+    ]
+
+
+@pytest.mark.parametrize("lengths", [*permutations((300, 600, 900))])
+def test_a_fault_and_a_family_each_cost_their_longest_outage(lengths: tuple[int, ...]) -> None:
+    requests = down(
+        *((at, at + ms) for at, ms in zip((1_000, 2_000, 3_000), lengths, strict=True)), end=4_200
+    )
+    for faults in ((1_000,), (1_000, 2_000, 3_000)):
+        evidence = Outages().check(history(*requests, faults=faults)).evidence
+        assert evidence["down_seconds"] == {"kill": 0.905}
+        assert [each["down_seconds"] for each in evidence["faults"]] == [0.905, 0.605, 0.305][: len(faults)]
+
+
+def test_an_outage_that_began_before_all_faults_counts_from_the_first_one() -> None:
+    evidence = Outages().check(history(*down((500, 2_000), end=3_500), faults=(1_000, 3_000))).evidence
+    assert [each["down_seconds"] for each in evidence["faults"]] == [1.005, 0]
+
+
+def test_an_outage_begins_with_the_last_success_even_if_clients_waited_before() -> None:
+    waiting = [Request(500, 2_000, node, "info") for node in NODES]
+    requests = *served(0, 1_050), *waiting, *served(2_000, 2_500)
+    [cost] = Outages().check(history(*requests)).evidence["faults"]
+    assert cost["down_seconds"] == 1
+
+
+def test_a_request_that_runs_into_the_first_fault_counts_for_its_latency() -> None:
+    requests = *served(0, 3_000), Request(950, 1_030, "n1", "ok")
+    evidence = Outages().check(history(*requests, faults=(1_000, 2_000))).evidence
+    assert (evidence["p99_ms_before"], [each["p99_ms"] for each in evidence["faults"]]) == (5, [80, 5])
+
+
+@pytest.mark.parametrize(
+    ("outage", "kind"), [((200, 900), "outage-without-fault"), ((1_200, 1_900), "outage")]
+)
+def test_only_an_outage_before_the_first_fault_has_no_fault(outage: tuple[int, int], kind: str) -> None:
+    run = history(*down(outage, end=3_500), faults=(1_000, 3_000))
+    header = replace(run.header, keeps_books=True, guarantees={"outages": {"seconds_max": 0.5}})
+    assert [each.kind for each in Outages().check(History(header, run.events)).anomalies] == [kind]
+
+
+def test_an_outage_without_an_end_names_the_last_success() -> None:
+    run = history(*down((1_000, 2_000), end=2_000))
+    header = replace(run.header, guarantees={"outages": {"seconds_max": 0.5}})
+    [outage] = Outages().check(History(header, run.events)).anomalies
+    assert max(op.end_ns for op in run.at(outage.witness) if op.type == "ok" and op.f == "put") == 955 * 10**6
