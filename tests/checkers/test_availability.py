@@ -189,3 +189,12 @@ def test_a_gap_is_idle_if_it_is_long_compared_with_all_the_time_without_faults(
     times = [at / 2 + 0.25 for at in range(200)]
     run = tell(*faults, *(call(at) for at in times if not 21.25 < at < 21.25 + gap), keeps_books=False)
     assert Availability().check(run).evidence["under_faults"]["put"]["idle_share"] == share
+
+
+@pytest.mark.parametrize(("gap", "share"), [(0.2, 0), (0.3, 0.3)])
+def test_a_very_short_gap_is_never_idle(gap: float, share: float) -> None:
+    times = [at / 200 for at in range(21)] + [
+        0.1 + at / 10 for at in range(1, 10) if not 0.15 < at / 10 < 0.05 + gap
+    ]
+    run = tell(*map(call, times), step(0.1, "pause", "n1"), step(1.1, "resume", "n1"), keeps_books=False)
+    assert Availability().check(run).evidence["under_faults"]["put"]["idle_share"] == share

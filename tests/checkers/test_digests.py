@@ -84,3 +84,15 @@ def test_a_member_has_stood_still_since_its_last_change() -> None:
     others = [answer(node, "a") for node in ("n1", "n2")] * 2
     [differs] = check(*others, *(answer("n3", each) for each in "xyzzz")).anomalies
     assert "The answer of n3 did not change for 4 s" in differs.message
+
+
+def test_the_evidence_has_the_last_digest_of_each_member() -> None:
+    early = [answer(node, "old") for node in ("n1", "n2")]
+    verdict = check(*early, answer("n1", "new"), answer("n2", "new"))
+    assert verdict.evidence["digests"] == {"n1": "new", "n2": "new"}
+
+
+def test_a_member_that_differs_after_an_error_is_blamed() -> None:
+    others = [answer(node, "a") for node in ("n1", "n2")] * 2
+    verdict = check(*others, answer("n3", error="busy"), answer("n3", "b"), answer("n3", "b"))
+    assert [each.key for each in verdict.anomalies] == ["n3"]

@@ -1,6 +1,7 @@
 """Every failed operation is judged, explained by a fault that can cause it, or open. What never works again is broken."""
 
 from contextlib import closing
+from itertools import permutations
 from pathlib import Path
 from types import NoneType
 from typing import Any
@@ -8,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from sunder.checkers.health.errors import Ledger, find_read_broken_by_maintenance
+from sunder.checkers.health.errors import Ledger, find_losers, find_read_broken_by_maintenance
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.recovery import judge_recovery
 from sunder.checkers.running import run_checker
@@ -461,3 +462,26 @@ def test_a_kill_explains_one_death_of_its_client(replaced: list[int], accounts: 
     early = ask(0.5, "too many", outcome="info")
     found = Ledger(tell(early, kills[0], first, kills[1], second, *more)).sum_accounts()
     assert found == {"known": 1, **accounts}
+
+
+def test_a_write_has_lost_a_race_exactly_if_it_overlaps_a_success() -> None:
+    calls = (
+        ask(1, f="put", client=0),
+        ask(1, f="put", client=1),
+        ask(1, "outdated", "put", client=2, error_class="lost-race"),
+    )
+    for order in sorted({*permutations((0, 0, 1, 1, 2, 2))}):
+        events = [calls[client][order[:at].count(client)] for at, client in enumerate(order)]
+        *rivals, (begin, end) = (
+            [at for at, each in enumerate(order) if each == client] for client in range(3)
+        )
+        has_lost = any(first < end and begin < last for first, last in rivals)
+        assert find_losers(History(HEADER, events)) == ({begin} if has_lost else set()), order
+
+
+def test_a_standby_has_served_since_its_earliest_answer() -> None:
+    formed = {"writer": "n1", "saw": ["n1"], "standbys": ["n2", "n3"]}
+    slow, fast = pair(1, 2, "get", node="n2"), pair(1, 5, "get", node="n2")
+    write = ask(1, "status 500", "put", client=1, outcome="info")
+    for events in ([*fast, *write, *slow], [slow[0], *fast, *write, slow[1]]):
+        assert Ledger(tell(events, formed=formed)).sum_accounts() == {"open": 1}

@@ -298,3 +298,10 @@ def test_a_verdict_keeps_exactly_the_anomalies_that_are_not_waived() -> None:
     for waived in nodes:
         [kept] = decide([f"node:{each}" for each in nodes], [crashes], {f"node:{waived}": "known"}).checks
         assert [*kept.anomalies] == [crash(each) for each in nodes if each != waived]
+
+
+@pytest.mark.parametrize("is_waived", [False, True])
+def test_a_valid_verdict_is_judged_unless_it_is_waived(is_waived: bool) -> None:
+    ran = conclude(EMPTY, "crashes", proofs=[mark_met("node:n1", "it ran", Scope(1, "processes"))])
+    [check] = decide(["node:n1"], [ran], {"node:n1": "known"} if is_waived else {}).checks
+    assert check.judged is not is_waived

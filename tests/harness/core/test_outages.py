@@ -354,3 +354,21 @@ def test_an_outage_without_an_end_names_the_last_success() -> None:
     header = replace(run.header, guarantees={"outages": {"seconds_max": 0.5}})
     [outage] = Outages().check(History(header, run.events)).anomalies
     assert max(op.end_ns for op in run.at(outage.witness) if op.type == "ok" and op.f == "put") == 955 * 10**6
+
+
+def test_the_first_client_to_become_free_decides_whether_the_clients_are_silent() -> None:
+    """All clients wait from 1 s on. The others still wait at 4 s, but one is free earlier and sends nothing."""
+    for free, seconds in ((2_000, 1), (3_500, 3.005)):
+        waiting = [Request(1_000, free if node == "n1" else 4_000, node, "info") for node in NODES]
+        [cost] = (
+            Outages().check(history(*served(0, 1_000), *waiting, *served(4_000, 4_500))).evidence["faults"]
+        )
+        assert cost["down_seconds"] == seconds
+
+
+def test_a_fault_counts_no_time_in_which_clients_were_still_served() -> None:
+    """The injection takes from 1 s to 2 s, and the last success comes within this time."""
+    kill = step(1, "kill", "n1", takes=1, seen={"injected_ns": 2 * 10**9})
+    calls = [call(at / 10, error="down" if 15 < at < 30 else "", client=at % 3) for at in range(35)]
+    [cost] = Outages().check(tell(kill, *calls, families=("kill",))).evidence["faults"]
+    assert cost["down_seconds"] == 1.4
