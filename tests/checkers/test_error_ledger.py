@@ -1,6 +1,7 @@
 """Every failed operation is judged, explained by a fault that can cause it, or open. What never works again is broken."""
 
 from contextlib import closing
+from itertools import permutations
 from pathlib import Path
 from types import NoneType
 from typing import Any
@@ -8,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from sunder.checkers.health.errors import Ledger, find_read_broken_by_maintenance
+from sunder.checkers.health.errors import Ledger, find_losers, find_read_broken_by_maintenance
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.recovery import judge_recovery
 from sunder.checkers.running import run_checker
@@ -241,6 +242,22 @@ def test_a_series_of_refusals_needs_a_fault_or_a_role() -> None:
     assert book("status 500", KILL) == book("read only") == {"judged": 6}
 
 
+@pytest.mark.parametrize(
+    ("between", "accounts"),
+    [
+        (ask(3, f="put"), {"judged": 8}),
+        (ask(3, f="get"), {"judged": 4, "open": 4}),
+        (ask(3, f="put", client=1), {"judged": 4, "open": 4}),
+    ],
+    ids=["its own write", "its own read", "the write of another client"],
+)
+def test_only_a_write_of_the_same_client_ends_a_series_of_refusals(
+    between: list[Op], accounts: dict[str, int]
+) -> None:
+    refusals = [ask(3, "status 500", "put")] * 4
+    assert Ledger(tell(*refusals, between, *refusals)).sum_accounts() == accounts
+
+
 def test_a_conditional_write_loses_a_race_only_to_a_rival() -> None:
     def book(rival: list[Op]) -> dict[str, int]:
         race = [*rival[:1], *ask(3, "outdated", "put", error_class="lost-race"), *rival[1:]]
@@ -428,3 +445,43 @@ def test_a_short_run_in_windows_shows_a_key_that_never_recovers(tmp_path: Path) 
         journal.extend(tell(*writes, [replace(FINAL[0], time=20 * 10**9)]).events)
     checks = judge_windows(journal.path).decision.checks
     assert [each.kind for check in checks for each in check.anomalies] == ["never-recovered"]
+
+
+def test_the_first_of_the_most_frequent_open_errors_is_named() -> None:
+    errors = ask(1, "rare"), ask(2, "status 500"), ask(3, "status 500"), ask(4, "odd")
+    text = Ledger(tell(*errors)).prove(Scope(1, "operations")).text
+    assert "at 2.0 s (event 10): status 500." in text
+
+
+@pytest.mark.parametrize(("replaced", "accounts"), [([], {"client": 2}), ([6], {"client": 2, "open": 1})])
+def test_a_kill_explains_one_death_of_its_client(replaced: list[int], accounts: dict[str, int]) -> None:
+    kills = [fault(at, "kill-clients", "client", clients=[0]) for at in (1, 3)]
+    first, second, *more = (
+        ask(at, CLIENT_KILLED, outcome="info") for at in (2, 4, *[5 + at for at in replaced])
+    )
+    early = ask(0.5, "too many", outcome="info")
+    found = Ledger(tell(early, kills[0], first, kills[1], second, *more)).sum_accounts()
+    assert found == {"known": 1, **accounts}
+
+
+def test_a_write_has_lost_a_race_exactly_if_it_overlaps_a_success() -> None:
+    calls = (
+        ask(1, f="put", client=0),
+        ask(1, f="put", client=1),
+        ask(1, "outdated", "put", client=2, error_class="lost-race"),
+    )
+    for order in sorted({*permutations((0, 0, 1, 1, 2, 2))}):
+        events = [calls[client][order[:at].count(client)] for at, client in enumerate(order)]
+        *rivals, (begin, end) = (
+            [at for at, each in enumerate(order) if each == client] for client in range(3)
+        )
+        has_lost = any(first < end and begin < last for first, last in rivals)
+        assert find_losers(History(HEADER, events)) == ({begin} if has_lost else set()), order
+
+
+def test_a_standby_has_served_since_its_earliest_answer() -> None:
+    formed = {"writer": "n1", "saw": ["n1"], "standbys": ["n2", "n3"]}
+    slow, fast = pair(1, 2, "get", node="n2"), pair(1, 5, "get", node="n2")
+    write = ask(1, "status 500", "put", client=1, outcome="info")
+    for events in ([*fast, *write, *slow], [slow[0], *fast, *write, slow[1]]):
+        assert Ledger(tell(events, formed=formed)).sum_accounts() == {"open": 1}

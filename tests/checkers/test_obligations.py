@@ -93,6 +93,20 @@ def test_a_fault_that_was_not_healed_excuses_only_what_needs_the_heal(checker: s
     assert decide([checker, "heal:partition"], [broken, stuck]).verdict is verdict
 
 
+@pytest.mark.parametrize("heal", Status)
+def test_only_an_open_heal_excuses_replicas_that_differ(heal: Status) -> None:
+    name = "heal:partition"
+    proof = mark_met(name, "healed", Scope(1, "heals")) if heal is Status.MET else mark_unmet(name, "cut")
+    anomalies = [Anomaly(kind="x", message="Cut", obligation=name)] if heal is Status.BROKEN else []
+    verdicts = [
+        conclude(EMPTY, "faults", anomalies, proofs=[proof]),
+        conclude(EMPTY, "convergence", [Anomaly(kind="x", message="Wrong")]),
+    ]
+    decision = decide([name, "convergence"], verdicts, {name: "known"} if heal is Status.WAIVED else {})
+    expected = Status.OPEN if heal is Status.OPEN else Status.BROKEN
+    assert [each.status for each in decision.obligations] == [heal, expected]
+
+
 LOST = """
     0 invoke put 1 key=x context=[]
     0 ok     put 1 key=x returned=[1]
@@ -251,3 +265,43 @@ def test_a_met_obligation_says_what_its_proof_covers() -> None:
     scope = Scope(3, "reads", ("n1",), 5, 9)
     decision = decide(["cart"], [conclude(EMPTY, "cart", scope=scope)])
     assert (decision.verdict, decision.obligations[0].scope) == (Valid.VALID, scope)
+
+
+@pytest.mark.parametrize("status", Status)
+@pytest.mark.parametrize("cause", ["none", "an open heal", "an error of sunder"])
+def test_a_cause_outside_the_database_reopens_only_a_broken_obligation(status: Status, cause: str) -> None:
+    name, is_wrong = "convergence", status in (Status.BROKEN, Status.WAIVED)
+    proof = mark_unmet(name, "unseen") if status is Status.OPEN else mark_met(name, "same", Scope(1, "keys"))
+    verdicts = [
+        conclude(EMPTY, name, [Anomaly(kind="x", message="Wrong")] if is_wrong else [], proofs=[proof])
+    ]
+    [found, *_] = decide(
+        [name, "heal:partition"] if cause == "an open heal" else [name],
+        verdicts,
+        {name: "known"} if status is Status.WAIVED else {},
+        failure=(lambda *_: True) if cause == "an error of sunder" else None,
+    ).obligations
+    is_reopened = status is Status.BROKEN and cause != "none"
+    assert found.status is (Status.OPEN if is_reopened else status)
+    assert ("which may explain this" in found.text) is is_reopened
+
+
+def test_a_waived_obligation_says_that_it_would_have_been_open() -> None:
+    hung = conclude(EMPTY, "crashes", proofs=[mark_unmet("node:n1", "it hung")])
+    [found] = decide(["node:n1"], [hung], {"node:n1": "known"}).obligations
+    assert found.text == "known; it would be open: it hung"
+
+
+def test_a_verdict_keeps_exactly_the_anomalies_that_are_not_waived() -> None:
+    nodes = ["n1", "n2", "n3"]
+    crashes = conclude(EMPTY, "crashes", [*map(crash, nodes)])
+    for waived in nodes:
+        [kept] = decide([f"node:{each}" for each in nodes], [crashes], {f"node:{waived}": "known"}).checks
+        assert [*kept.anomalies] == [crash(each) for each in nodes if each != waived]
+
+
+@pytest.mark.parametrize("is_waived", [False, True])
+def test_a_valid_verdict_is_judged_unless_it_is_waived(is_waived: bool) -> None:
+    ran = conclude(EMPTY, "crashes", proofs=[mark_met("node:n1", "it ran", Scope(1, "processes"))])
+    [check] = decide(["node:n1"], [ran], {"node:n1": "known"} if is_waived else {}).checks
+    assert check.judged is not is_waived
