@@ -217,6 +217,13 @@ def test_a_fault_of_the_user_excuses_what_a_built_in_one_with_its_harm_does(f: s
         assert list_rows(own, at) == list_rows(built_in, at) | (of_commands if at < 17 else set())
 
 
+def test_a_harm_reaches_the_other_nodes_once_it_has_hit_half_of_the_cluster() -> None:
+    for hit, count in combinations(range(1, 6), 2):
+        nodes = tuple(f"n{n}" for n in range(count))
+        history = tell(step(1, "kill", *nodes[:hit]), nodes=nodes)
+        assert ("closed-port" in list_rows(history, 2, nodes[-1])) == (hit >= count / 2), (count, hit)
+
+
 @pytest.mark.parametrize(("harm", "is_expected"), [("disk-full", True), ("slow", False)])
 def test_a_declared_exit_applies_to_a_fault_of_the_user_with_the_same_harm(
     harm: str, is_expected: bool

@@ -376,6 +376,10 @@ ENDINGS = {
     "the recovery had time left": ("met", [KILL, RESTART, *refuse(11), FINAL]),
     "a write succeeds at last": ("met", [KILL, RESTART, *refuse(20), ask(21, f="put"), FINAL]),
     "one node was never asked": ("met", [KILL, RESTART, *refuse(20, clients=2), FINAL]),
+    "one node was asked only before a success": (
+        "met",
+        [KILL, RESTART, *refuse(6), ask(6.5, f="put"), *refuse(20, clients=2)[4:], FINAL],
+    ),
     "the condition is false": ("met", [KILL, RESTART, *refuse(20, UNCHANGED), FINAL]),
     "the client is broken": ("met", [KILL, RESTART, *refuse(20, CLIENT_EXITED), FINAL]),
     "only the new key fails": ("met", [KILL, RESTART, *refuse(6), *LATE, FINAL]),

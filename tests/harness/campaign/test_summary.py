@@ -40,6 +40,10 @@ def test_a_fifth_of_the_jobs_may_be_unknown_and_half_may_test_too_little() -> No
         assert (len(summary.jobs), len(summary.unfinished)) == (total, 1)
 
 
+def test_unknown_jobs_of_earlier_campaigns_do_not_count_against_the_last_one() -> None:
+    assert summarize([UNKNOWN] * 5, [*[green()] * 9, UNKNOWN]).verdict == "valid"
+
+
 def test_the_worst_finding_that_is_not_muted_decides() -> None:
     log = [green(), red("a"), job(Valid.HARNESS_ERROR, "b", STALE), job(Valid.UNKNOWN, "c", DIVERGED)]
     for failure, error, unknown, untested, doubt in product((False, True), repeat=5):
