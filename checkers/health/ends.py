@@ -6,10 +6,10 @@ from itertools import islice
 from typing import NamedTuple
 
 from sunder.checkers.health.episodes import Episode, FaultTimeline, Span
-from sunder.checkers.health.operations import is_write
+from sunder.checkers.health.operations import has_direct_clients, is_write
 from sunder.checkers.health.steps import find_injection
 from sunder.history.generator import SECOND
-from sunder.history.history import NEVER
+from sunder.history.history import NEVER, Operation
 
 AFTERMATH_SECONDS = 10
 """After a heal, nodes may need this long for elections and new connections."""
@@ -74,7 +74,7 @@ def _find_carrying_on_ns(timeline: FaultTimeline, episode: Episode) -> int:
         bisect_left(operations, each, key=lambda op: op.invoke.time)
         for each in (error_ns - AT_ONCE_SECONDS * SECOND, found_ns)
     )
-    for op in (each for each in operations[first:last] if each.node == episode.subject):
+    for op in _select_answered(timeline, episode, operations[first:last]):
         if op.type == "ok":
             goes_on = op.invoke.time > error_ns and is_write(op)
         else:
@@ -91,9 +91,16 @@ def _find_later_write_ns(timeline: FaultTimeline, episode: Episode) -> int:
         _find_error_ns(timeline, episode) + AT_ONCE_SECONDS * SECOND,
     )
     later = islice(operations, bisect_left(operations, since_ns, key=lambda op: op.invoke.time), None)
-    return next(
-        (op.end_ns for op in later if op.node == episode.subject and op.type == "ok" and is_write(op)), NEVER
-    )
+    answered = _select_answered(timeline, episode, later)
+    return next((op.end_ns for op in answered if op.type == "ok" and is_write(op)), NEVER)
+
+
+def _select_answered(
+    timeline: FaultTimeline, episode: Episode, operations: Iterable[Operation]
+) -> Iterable[Operation]:
+    """Returns the operations that certainly went to the node of an episode. A driver with its own routing may use any node."""
+    is_direct = len(timeline.history.header.nodes) == 1 or has_direct_clients(timeline.history)
+    return (op for op in operations if op.node == episode.subject) if is_direct else ()
 
 
 def _list_commands(_: FaultTimeline, episode: Episode) -> Iterator[Span]:

@@ -262,7 +262,16 @@ FILE_ERROR = step(9, "error-at-failpoint", "n1", takes=1, kills=False) + step(12
     ],
 )  # fmt: skip
 def test_each_excuse_ends_where_the_table_says(row: str, last: float, steps: list[Op]) -> None:
-    assert row in list_rows(tell(steps), last) - list_rows(tell(steps), last + 1e-6)
+    history = tell(steps, probe(99, "connections", {"direct": True}))
+    assert row in list_rows(history, last) - list_rows(history, last + 1e-6)
+
+
+@pytest.mark.parametrize(("nodes", "rows"), [(NODES, {"gives-up-at-once", "shuts-down"}), (("n1",), set())])
+def test_a_driver_with_its_own_routing_cannot_show_that_a_node_has_carried_on(
+    nodes: tuple[str, ...], rows: set[str]
+) -> None:
+    history = tell(FILE_ERROR, call(10.1), call(11), nodes=nodes, world="docker")
+    assert list_rows(history, 10.5) & {"gives-up-at-once"} | list_rows(history, 12) & {"shuts-down"} == rows
 
 
 def test_the_unexplained_time_is_what_no_fault_covers() -> None:

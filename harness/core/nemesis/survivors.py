@@ -4,10 +4,12 @@ Such a node must still answer. The next kill would hide a hang, so sunder asks t
 a restart by design, it then gets one.
 """
 
+import asyncio
 from contextlib import closing
 
 import msgspec
 
+from sunder.checkers.health.recovery import SECONDS_MIN
 from sunder.checkers.observations import SILENCE, Silence
 from sunder.harness.core.cluster.canaries import Canary, list_canary_operations
 from sunder.harness.core.cluster.cluster import RunningCluster
@@ -50,26 +52,46 @@ class Survivors:
 
     async def ask(self, node: str) -> None:
         """Waits for any answer of a node, even an error. Records a `Silence` if none comes within the time to recover."""
-        world = self._cluster.world
-        began_ns = world.now_ns()
-        while error := await self._try_requests(node):
-            if (waited_ns := world.now_ns() - began_ns) >= self._cluster.test.recovery_ns:
-                silence = Silence(node, round(waited_ns / SECOND, 3), error)
-                self._recorder.observe(SILENCE, msgspec.to_builtins(silence))
-                return
-            await world.sleep(RETRY_NS)
+        world, error = self._cluster.world, "no answer"
+        patience_ns = max(round(SECONDS_MIN * SECOND), self._cluster.test.recovery_ns)
+
+        async def await_answer() -> None:
+            nonlocal error
+            while await self._must_answer(node) and (error := await self._try_requests(node)):
+                await world.sleep(RETRY_NS)
+
+        # A client's own timeout may be longer than the time that is left for this step.
+        asking, alarm = (
+            world.spawn(await_answer(), name="survivor"),
+            asyncio.ensure_future(world.sleep(patience_ns)),
+        )
+        try:
+            await asyncio.wait([asking, alarm], return_when=asyncio.FIRST_COMPLETED)
+            if asking.done():
+                return asking.result()
+            self._recorder.observe(SILENCE, msgspec.to_builtins(Silence(node, patience_ns / SECOND, error)))
+        finally:
+            asking.cancel()
+            alarm.cancel()
+
+    async def _must_answer(self, node: str) -> bool:
+        """A standby may ignore clients by design, and some drivers report an exit as a timeout."""
+        formation = self._cluster.formation
+        if (formed := formation.first) is None or formed.canary_error:
+            return False
+        has_role = node in (*formed.standbys, *formed.silent) or formation.refuses_by_design(node)
+        return not has_role and await self._cluster.world.node(node).state() != DEAD
 
     async def _try_requests(self, node: str) -> str:
-        """Returns the last error if all requests time out. A write follows the read, because some reads wait for their key."""
-        cluster, formed = self._cluster, self._cluster.formation.first
-        operations = next(list_canary_operations(cluster), None)
-        if operations is None or formed is None or node in (*formed.standbys, *formed.silent):
-            return ""
-        with closing(Canary(cluster, operations)) as canary:
-            done = await canary.read(node)
-            if _is_timeout(done):
-                done = await canary.write(node)
-        return (done.error or "no answer") if _is_timeout(done) else ""
+        """Returns the last error if all requests time out. A write follows each read, because some reads wait for their key."""
+        error = ""
+        for operations in list_canary_operations(self._cluster):
+            with closing(Canary(self._cluster, operations)) as canary:
+                for request in (canary.read, canary.write):
+                    if not _is_timeout(done := await request(node)):
+                        return ""
+                    error = done.error or "no answer"
+        return error
 
 
 def _is_timeout(done: Op) -> bool:

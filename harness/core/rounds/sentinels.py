@@ -54,6 +54,8 @@ class _Sentinels:
         """The position in the plan of the crash that gets sentinels now. The first ones serve for any crash."""
         self._tried, self._acknowledged = set[str](), set[str]()
         self._has_new_keys = _has_new_keys(session)
+        self._reads_first = not self._has_new_keys or session.cluster.client.load is None
+        """The client's own `load` may choose too few reads, and ours must not hide that."""
 
     def op(self, ctx: Context) -> Step | None:
         if (step := self._operations.op(ctx)) is None:
@@ -100,7 +102,7 @@ class _Sentinels:
         """Once all nodes were dead, clients only read until a read has succeeded. So the very last writes rest too."""
         part = self._parts[ask.f]
         read = part.recorder.latest_served.get(part.workload.final_f)
-        if part.nemesis.effects.all_dead_ns <= (read.time if read else 0):
+        if not self._reads_first or part.nemesis.effects.all_dead_ns <= (read.time if read else 0):
             return None
         return replace(ask_for(part, ask.key), thread=ask.thread)
 

@@ -1,6 +1,7 @@
 """A node that survives an error of its disk must answer after the heal."""
 
 from itertools import product
+from types import SimpleNamespace
 
 import pytest
 from building import open_cluster
@@ -63,9 +64,12 @@ def test_a_survivor_has_met_a_file_error_or_a_declared_harm_and_has_not_gone_dow
         ("n1", FORMED, "T.", "gp", ""),
         ("n1", FORMED, "C.", "gp", ""),
         ("n1", FORMED, "NR", "gp", ""),
-        ("n1", FORMED, "TTTTT.", "gpgpgp", ""),
-        ("n1", FORMED, "NNNNNT", "gpgpgp", "timed out"),
-        ("n1", FORMED, "TTTTTN", "gpgpgp", "no answer"),
+        ("n1", FORMED, "TT.", "gpg", ""),
+        ("n1", FORMED, "NTTT", "gpgp", "timed out"),
+        ("n1", FORMED, "TNTT", "gpgp", "no answer"),
+        ("n1", FORMED, "TTD", "gp", ""),
+        ("n1", Formed(canary_error="timed out"), "", "", ""),
+        ("n1", Formed(saw=("n1",), standbys=("n2",)), "F", "", ""),
         ("n2", FORMED, "", "", ""),
         ("n3", FORMED, "", "", ""),
         ("n1", None, "", "", ""),
@@ -74,7 +78,10 @@ def test_a_survivor_has_met_a_file_error_or_a_declared_harm_and_has_not_gone_dow
 def test_a_node_that_used_to_answer_is_silent_if_all_requests_time_out_until_it_should_have_recovered(
     monkeypatch: pytest.MonkeyPatch, node: str, formed: Formed | None, answers: str, requests: str, error: str
 ) -> None:
-    """Each letter of `requests` is a get or a put, and each letter of `answers` is its answer."""
+    """Each letter of `requests` is a get or a put of 1.5 s, and each letter of `answers` is its answer.
+
+    At D, the node is dead. At F, it follows another leader.
+    """
     world, journal, asked = VirtualWorld(), MemoryJournal(Header()), list[str]()
     cluster = open_cluster(Toy(), world, recovery_time_seconds=0.5)
     cluster.formation.first = formed
@@ -82,14 +89,16 @@ def test_a_node_that_used_to_answer_is_silent_if_all_requests_time_out_until_it_
     async def perform(_: Canary, through: str, ask: Ask) -> Op:
         assert through == node
         asked.append(ask.f[0])
+        await world.sleep(1_500_000_000)
         return ANSWERS[answers[len(asked) - 1]]
 
-    async def ask() -> None:
-        await world.sleep(10**9)
-        await Survivors(cluster, Recorder(journal, world.now_ns)).ask(node)
+    async def state() -> str:
+        return "dead" if answers[len(asked) :] == "D" else "running"
 
     monkeypatch.setattr(Canary, "perform", perform)
-    world.run(ask())
+    monkeypatch.setattr(world, "node", lambda _: SimpleNamespace(state=state))
+    monkeypatch.setattr(cluster, "follows", lambda _: answers == "F")
+    world.run(Survivors(cluster, Recorder(journal, world.now_ns)).ask(node))
     seen = [(op.f, op.value) for op in read_journal(journal.bytes()).events if op.type == "ok"]
-    assert "".join(asked) == requests
-    assert seen == ([(SILENCE, {"node": node, "seconds": 0.5, "error": error})] if error else [])
+    assert "".join(asked) == requests and world.now_ns() <= 5 * 10**9
+    assert seen == ([(SILENCE, {"node": node, "seconds": 5, "error": error})] if error else [])
