@@ -17,7 +17,7 @@ from pathlib import Path
 from weakref import WeakKeyDictionary, WeakValueDictionary
 from zlib import crc32
 
-from sunder.machine.disk.file_systems import DEFAULT_FILE_SYSTEM, OLDER_NAMES, RULES
+from sunder.machine.disk.file_systems import DEFAULT_FILE_SYSTEM, OLDER_NAMES, RENAMED_CONTENT, RULES
 from sunder.machine.disk.journal import READ_BYTES, Draws, File, Inode, Lost, list_blocks
 from sunder.machine.disk.names import (
     Change,
@@ -288,6 +288,10 @@ class Tree:
                 write_attributes(change.inode, change.old_attributes)
         for file, path in {file: path for path, file in self._files(live=False)}.items():
             file.lose(draws, path, written_back, lost)
+        if (
+            self.rules.syncs_on_replace
+        ):  # even ext4 loses the content if a sync has only just saved the rename
+            lost.beyond_ext4.discard(RENAMED_CONTENT)
         os.mkdir(NEW)
         _build(self.root, _open_folder(NEW, self.root))
         _clear(NEW)

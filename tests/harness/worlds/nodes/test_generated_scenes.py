@@ -10,7 +10,7 @@ from disk_scenes import START, State, parse_state
 from disk_strategies import scenes
 from hypothesis import given
 from hypothesis import strategies as st
-from modelled_disk import is_possible, lose_power
+from modelled_disk import is_possible, lose_power, open_tree, play
 from real_file_systems import SCENE_COUNTS, STATES
 
 from sunder.machine.disk.file_systems import RULES, FileSystemName
@@ -94,3 +94,13 @@ def test_a_write_into_a_preallocated_page_commits_names_only_the_first_time(
 ) -> None:
     scene = f"allocate b/log 0 8192, {filling}, syncfs ., touch c, write b/log 4097 1, fdatasync b/log"
     assert any("c" not in lose_power("ext4", scene, Draws(seed)) for seed in range(10)) == can_lose
+
+
+def test_no_loss_in_the_model_of_ext4_is_said_to_need_a_harsher_file_system() -> None:
+    sizes = set[int]()
+    for seed in range(10):
+        with open_tree("ext4") as tree:
+            play(tree, f"{START}, append a/new, rename a/new a/old, fsync a")
+            assert not tree.power_loss(Draws(seed), written_back=True).beyond_ext4
+            sizes.add(Path("a/old").stat().st_size)
+    assert 0 in sizes
