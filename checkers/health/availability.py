@@ -509,7 +509,7 @@ def fault_windows(history: History) -> list[tuple[int, int]]:
     for fault in (op for op in timeline.faults if op.type == "ok"):
         begun, settle = find_injection(history, fault), timeline.find_settle(fault)
         assert begun is not None, fault
-        for each in timeline.episodes_of(fault):
+        for each in (each for each in timeline.episodes_of(fault) if each.certain):
             ends = [settle] if each.harm & TESTED_AFTERWARDS else [settle, *each.endings[:1]]
             # A fault that replaces this one leaves no gap.
             spans.append(

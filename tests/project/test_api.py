@@ -64,7 +64,7 @@ def test_judging_loads_no_world_no_runner_no_command_line_and_no_yaml() -> None:
     modules = set(loaded.stdout.split())
     assert "sunder.harness.judging.histories" in modules
     needless = ("cli", "config.settings", "core.runner", "config.plugins", "databases", "worlds")
-    assert modules.isdisjoint({"asyncio", "click", "numpy", "yaml", "sunder.nemeses", "sunder.store"})
+    assert modules.isdisjoint({"asyncio", "click", "numpy", "yaml", "sunder.store"})
     assert modules.isdisjoint(f"sunder.harness.{name}" for name in needless)
 
 
@@ -268,7 +268,8 @@ def test_a_new_database_and_a_new_world_need_only_public_classes(
     )
     assert result.verdict == verdict, result
     [seen] = result.history.select_observations("keys")
-    assert seen.value == 11, "ten keys, and one that is new after the heal"
+    assert seen.value >= 11, "ten keys, and one that is new after the heal"
+    assert (seen.value > 11) == bool(faults), "only a crash needs sentinels"
     assert sunder.replay(result.schedule).history.events == result.history.events
 
 

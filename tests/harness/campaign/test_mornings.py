@@ -40,7 +40,7 @@ def test_lost_data_is_not_listed_under_a_stale_read_and_replays_as_itself(tmp_pa
     assert [each["title"] for each in project.entries] == ["Lost write", "Stale read"]
 
     project.commit("Sync, but keep the cache", "stale-cache")
-    replays = [project.sunder("replay", str(each)) for each in project.results.glob("*/*Z-[123]")]
+    replays = [project.sunder("replay", str(each)) for each in project.results.glob("*/*Z-[123]*")]
     assert any("NOT REPRODUCED" in each.said and "now invalid" in each.said for each in replays)
 
 

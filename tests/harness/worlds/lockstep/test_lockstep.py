@@ -363,8 +363,8 @@ def test_a_failure_shrinks_to_a_test_that_fails_until_the_fix(failed: Path) -> N
 
 @pytest.mark.slow
 def test_fail_fast_stops_at_the_first_anomaly_and_its_run_repeats_a_year_later(place: Path) -> None:
-    """Only writes of keys that never retire get lost."""
-    (place / "faults.yaml").write_text("- {at: 0.4s, fault: power-loss, nodes: n1, for: 0.01s}")
+    """Only writes of keys that never retire get lost. The very first writes are sentinels, which are read only at the end."""
+    (place / "faults.yaml").write_text("- {at: 1.6s, fault: power-loss, nodes: n1, for: 0.01s}")
     sunder(f"{RUN} --time 1m --faults faults.yaml --option syncs=false --fail-fast", place, 1)
     history = read_journal(place / "runs/latest/history.jsonl.gz")
     assert [*history.phases] == ["safety"] and history.last_ns < 10 * SECOND
