@@ -22,7 +22,7 @@ from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import resource_limits
-from sunder.harness.judging.failure import Failure
+from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import inputs, refusals, replaying, variations
@@ -72,6 +72,8 @@ class Attempt(msgspec.Struct, frozen=True):
     """Until when it has had pinned choices."""
     common_ns: int = 0
     """For the original seed in a world with pins: how long it has followed the course of the failure."""
+    messages: tuple[str, ...] = ()
+    """The message of each of its failures. Attempts that an earlier release has saved have none."""
 
     @property
     def name(self) -> str:
@@ -167,7 +169,9 @@ class Original(msgspec.Struct, frozen=True):
         if result.verdict is Valid.INVALID:
             shown = replaying.list_shown(result, result.history.header.system, self.failures)
             is_same = not self.failures or any(each.is_among(shown) for each in self.failures)
-            return Attempt(number, "failed" if is_same else "failed differently", message, shown, tested)
+            messages = tuple(list_failures(result.history.header.system, result.checks).values())
+            outcome = "failed" if is_same else "failed differently"
+            return Attempt(number, outcome, message, shown, tested, messages=messages)
         gap = next(self._list_gaps(result, judged), "" if judged else message)
         return Attempt(number, "unknown" if gap else "passed", gap, tested=tested)
 
