@@ -9,13 +9,19 @@ from math import inf
 from sunder.harness.common import screen
 
 PREPARE, RECHECK = 0.15, 0.5
-"""The largest shares for a smoke test or the build of a clean clone, and for repeating the small runs of open bugs."""
+"""The largest shares for a smoke test or the build of a clean clone, and for repeating the runs of open failures."""
 
 BACKLOG = 0.5
-"""The largest share for the shrinking that a resumed campaign has left undone."""
+"""The largest share for the shrinking, and then for the tracing, that a resumed campaign has left undone."""
 
 SHRINK, TRACE, TRACE_SECONDS_MAX = 0.2, 0.4, 3600.0
 """The shares that the search leaves to shrinking and to other commits, if these have work."""
+
+FIRST_TRACE = 0.25
+"""In the first campaign, all failures may be old. Its preparation and other commits together get only this share."""
+
+BASE_MIN = 0.05
+"""The smallest share that the search of a pull request leaves for trying its last failure on the base."""
 
 CLOSE, CLOSE_SECONDS_MAX = 0.04, 60.0
 """The share for judging the last jobs, and for writing the results."""
@@ -65,9 +71,24 @@ class Budget:
         """Returns the time at which this share of the rest is spent."""
         return Deadline(time.monotonic() + share * self.end.seconds_left) if share else Deadline(0)
 
-    def plan_turn(self, *, shrinks: bool, traces: bool) -> Turn:
+    def take_seconds(self, seconds: float) -> Deadline:
+        return Deadline(min(self.end.at, time.monotonic() + seconds))
+
+    def allow_tracing(self, *, is_first: bool) -> float:
+        """Returns how many seconds the search may lose to other commits in all. Call it when the preparation has ended."""
+        if is_first:
+            return min(self.began + FIRST_TRACE * self.seconds - time.monotonic(), TRACE_SECONDS_MAX)
+        return min(TRACE * self.seconds, TRACE_SECONDS_MAX)
+
+    def leave_for_base(self, job_seconds: float) -> Deadline:
+        """Returns when the search of a pull request must end, so that the base can be built, and repeat such a job."""
+        if self.seconds == inf:
+            return self.end
+        return Deadline(self.end.at - min(BASE_MIN * self.seconds + job_seconds, TRACE * self.seconds))
+
+    def plan_turn(self, *, shrinks: bool, trace_seconds: float) -> Turn:
         """Divides the rest among the phases that this campaign has."""
-        trace = min(TRACE, TRACE_SECONDS_MAX / max(1, self.end.seconds_left)) if traces else 0
+        trace = min(TRACE, max(0, trace_seconds) / max(1, self.end.seconds_left))
         reserve = (shrink := SHRINK if shrinks else 0) + trace
         return Turn(self.take(1 - reserve), self.take(1 - reserve / 2), shrink and shrink / reserve)
 

@@ -6,9 +6,10 @@ import secrets
 import subprocess
 import time
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -19,13 +20,13 @@ from sunder.harness.campaign import commits, hashes, render, small_runs
 from sunder.harness.campaign.budget import Budget, Deadline, Turn
 from sunder.harness.campaign.cluster import Cluster
 from sunder.harness.campaign.config import Plan
-from sunder.harness.campaign.entries import Entry
-from sunder.harness.campaign.job import Job, name_run
+from sunder.harness.campaign.entries import Entry, Run, list_entries, list_reports, select
+from sunder.harness.campaign.job import Job, copy_sighting, name_run
 from sunder.harness.campaign.log import Log, NotWritten
 from sunder.harness.campaign.planner import Planner
-from sunder.harness.campaign.records import Hashes, Outcome, Recheck, SmallRun, Started
+from sunder.harness.campaign.records import Hashes, Outcome, Recheck, Reported, SmallRun, Started, State
 from sunder.harness.campaign.repository import Checkout, copy_repository, explain
-from sunder.harness.campaign.triage import Summary, list_reports, triage
+from sunder.harness.campaign.triage import Summary, triage
 from sunder.harness.common import screen
 from sunder.harness.common.cpu_clock import CpuShare
 from sunder.harness.common.errors import UsageError
@@ -34,6 +35,7 @@ from sunder.harness.config.registry import find_world
 from sunder.harness.judging import run_files
 from sunder.harness.reproduce.attempts import Repeater
 from sunder.harness.reproduce.executor import STOPPED, Build, Executor, NoAnswer
+from sunder.harness.reproduce.other_failures import list_attempts
 from sunder.harness.results import environment
 from sunder.harness.results.recording import discard_folder, point_latest
 from sunder.harness.results.wording import join_items
@@ -61,7 +63,8 @@ class Campaign:
         self.summary: Summary
         self.planner: Planner
         self.has_work = False
-        """Whether a failure waits to be shrunk or traced."""
+        """Whether a failure waits to be shrunk or traced, and may take time from the search."""
+        self._is_resumed, self._trace_seconds, self._rechecked = False, 0.0, set[str]()
         self._counts, self._folders, self._announced = Counter[Valid](), Counter[object](), set[object]()
         self._refresh_at, self._cpu = 0.0, CpuShare()
 
@@ -73,12 +76,14 @@ class Campaign:
         self._judge_begun_jobs()
         started = self.plan.describe(_now(), secrets.randbelow(SEEDS))
         self.hashes = hashes.hash_build(self.plan.configurations)
-        if last := resume and self.log.select(Started):
+        if (last := self.log.select(Started)) and resume:
             self._check_build(last[-1])
             started = replace(started, at=last[0].at, first_seed=last[0].first_seed)
-        else:
-            render.delete_summaries(self.plan.folder)
-        self.log.append(started, begins_campaign=not last)
+        elif last and (last[-1].state == "running" or not self.log.select(Reported)):
+            self.log.append(replace(last[-1], state="killed"))
+            self._report()
+        self._is_resumed = bool(last and resume)
+        self.log.append(started, begins_campaign=not self._is_resumed)
         self.log.append(Hashes(hashes=dict(self.hashes)))
         failpoints = Counter[str]()
         for each in (each for each in list_reports(self.log.records) if each.campaign < self.log.campaign):
@@ -86,10 +91,34 @@ class Campaign:
         with without_gc():
             self.planner = Planner(self.plan, started.first_seed, self.log.select(Outcome), failpoints)
             self._counts.update(self._refresh().counts)
-        return not last
+            self._remember(last[0].at if last else started.at)
+        self._trace_seconds = self._allow_tracing()
+        return not self._is_resumed
+
+    def _remember(self, since: datetime) -> None:
+        """Hashes the files that the runs of open failures have read. Lists what other commands have found `since`."""
+        nights = {each.last_seen.campaign for each in self.summary.unproved}
+        self._hash_inputs(
+            hashes.merge(each for each in select(self.log.records, Hashes) if each.campaign in nights)
+        )
+        for entry in list_entries(self.log.records, self.plan.notes):
+            for run in (run for run in entry.all_runs if run.job.run):
+                for folder in {run.job.run, run.folder}:
+                    for attempt in list_attempts(self.plan.folder / folder, since):
+                        self._notice(run.job, attempt, "the build of an earlier command")
+        self._refresh()
+
+    def _allow_tracing(self) -> float:
+        """If the test is as new as the campaign, the failures are probably older than both."""
+        if not (self.plan.traces and self.plan.repository):
+            return 0
+        is_first = self.summary.previous is None and not (self._is_resumed or self.plan.base)
+        if is_first and not self.plan.repository.has_older_test():
+            return 0
+        return self.budget.allow_tracing(is_first=is_first)
 
     def _check_build(self, last: Started) -> None:
-        then = {name: digest for each in self.log.select(Hashes) for name, digest in each.hashes.items()}
+        then = hashes.merge(self.log.select(Hashes))
         changed = hashes.list_changes(then, self.hashes) if last.base == self.plan.base else ["the base"]
         options = {(each.system, each.options) for each in self.plan.configurations}
         if any((each.system, each.options) not in options for each in last.configurations.values()):
@@ -104,16 +133,19 @@ class Campaign:
     def run(self) -> None:
         """Works until the budget is spent, or nothing is left to do. Raises MachineProblem if it cannot go on."""
         self._recheck(self.budget.take(shares.RECHECK))
-        if self._list_backlog() and not self.plan.base:  # the user has resumed in order to finish this
+        if self._is_resumed and not self.plan.base:  # the user has resumed in order to finish this
             self._shrink(self.budget.take(shares.BACKLOG))
+            self._trace(self.budget.take(shares.BACKLOG))
         while True:
             before = len(self.log.records)
-            turn = self.budget.plan_turn(shrinks=self.plan.shrinks, traces=self.plan.traces)
+            turn = self.budget.plan_turn(shrinks=self.plan.shrinks, trace_seconds=self._trace_seconds)
             self._search(turn)
-            if self._list_backlog():
-                self._shrink(self.budget.take(turn.shrink_share))
-            if self._list_untraced():
-                self._trace(self.budget.end)
+            self._try_base(self.budget.end)
+            self._shrink(self.budget.take(turn.shrink_share))
+            self._trace(
+                self.budget.end if self._may_trace_on() else self.budget.take_seconds(self._trace_seconds)
+            )
+            self._recheck(self.budget.take(shares.RECHECK))
             is_refuted = self.plan.base and self.summary.verdict is Valid.INVALID
             if self.budget.end.has_passed() or is_refuted or len(self.log.records) == before:
                 return
@@ -121,20 +153,20 @@ class Campaign:
     # The phases
 
     def _recheck(self, end: Deadline) -> None:
-        """Repeats the small runs of earlier campaigns. Those that have not passed since their last failure come first."""
-        done = {each.run for each in self.log.select(Recheck) if each.passes is not None}
-        entries = [e for e in self.summary.entries if e.example.small and not (e.is_seen or e.is_accepted)]
-        for entry in sorted(entries, key=lambda each: not each.awaits_recheck):
+        """Repeats the open failures that this build has not shown. Those that have not passed since then come first."""
+        self._rechecked |= {each.run for each in self.log.select(Recheck) if each.passes is not None}
+        for entry in sorted(self.summary.unproved, key=lambda each: not each.awaits_recheck):
             then = entry.example.job.settings
             alike = [s for s in self.plan.configurations if s.system == then.system]
-            if entry.example.folder in done or not (alike and self._has_folder(entry)):
+            if entry.example.folder in self._rechecked or not (alike and self._has_folder(entry.example)):
                 continue
             own = configuration.own_settings(min(alike, key=lambda s: s.world != then.world))
             others = {each.failure.symptom for each in self.summary.entries if each is not entry}
             others.update(*(note.symptoms for note in self.plan.notes.values() if note.is_decision))
-            repeater = self._make_repeater(entry, end)
+            repeater = self._make_repeater(entry, entry.example, end)
             key = self.summary.started.at, sorted(self.hashes.items())
             if found := small_runs.recheck(entry, repeater, self.build, own, key, others):
+                self._rechecked.add(found.run)
                 self.log.append(found)
                 self._refresh()
 
@@ -149,7 +181,7 @@ class Campaign:
             return job
 
         def is_late() -> bool:
-            return (turn.search if self.has_work else self.budget.end).has_passed()
+            return (self.has_work and turn.search.has_passed()) or self._search_end.has_passed()
 
         with closing(self.executor.run(choose, self.build, is_late)) as answers:
             for job, answer in answers:
@@ -162,14 +194,23 @@ class Campaign:
                     self._announce(job, outcome)
         self._refresh()
 
+    @property
+    def _search_end(self) -> Deadline:
+        return self.budget.leave_for_base(self.planner.longest_seconds) if self.plan.base else self.budget.end
+
     def _shrink(self, end: Deadline) -> None:
+        began, jobs = _now(), dict[str, Outcome]()
+
         def choose(full: Collection[str]) -> small_runs.Shrink | None:
             busy = [each.failure for each in self.executor.running if isinstance(each, small_runs.Shrink)]
             backlog = [(e, run) for e, run in self._list_backlog() if not e.failure.is_among(busy)]
             others = sum(entry.needs is None for entry, _ in backlog[1:]) // (1 + len(busy))
             for entry, run in backlog:
                 if run.job.settings.world not in full and run.job.seconds < end.seconds_left:
-                    return small_runs.plan_turn(self.plan, entry, run, end.seconds_left, others)
+                    jobs[run.job.run] = run.job
+                    return small_runs.plan_turn(
+                        self.plan, entry, run, end.seconds_left, others, self._list_known()
+                    )
             return None
 
         with closing(self.executor.run(choose, self.build, end.has_passed)) as answers:
@@ -179,18 +220,50 @@ class Campaign:
                 elif answer.cause != "stopped":
                     screen.note(f"the failure in {task.folder} could not be shrunk: {answer.message}")
                     self.log.append(SmallRun(job=name_run(task.folder), failure=task.failure))
+                for attempt in list_attempts(Path(task.folder), began):
+                    self._notice(jobs[name_run(task.folder)], attempt, "")
                 self._refresh()
 
+    def _try_base(self, end: Deadline) -> None:
+        """Lets the base of a pull request repeat the failed runs, before any time is spent on them."""
+
+        def step(checkout: Checkout) -> bool:
+            entry, run = self._list_untried()[0]
+            tracer = self._make_tracer(entry, run._replace(small=None), checkout, end)
+            if trace := tracer.try_base(run.job.run, has_symptom=entry.is_inherited):
+                self.log.append(trace)
+            return trace is not None
+
+        self._test_commits(self._list_untried, step, end)
+
     def _trace(self, end: Deadline) -> None:
+        def step(checkout: Checkout) -> bool:
+            self._trace_first(self._list_untraced(), checkout, end)
+            return not (
+                self.plan.base and any(each.trace and each.trace.commit for each in self._refresh().red)
+            )
+
+        began = time.monotonic()
+        self._test_commits(self._list_untraced, step, end)
+        self._trace_seconds -= 0 if self.plan.base else time.monotonic() - began
+        self._refresh()
+
+    def _may_trace_on(self) -> bool:
+        """Whether other commits get all the time that is left. The verdict on a pull request depends on them."""
+        return bool(self.plan.base) or not self.planner.has_jobs
+
+    def _test_commits(
+        self, list_work: Callable[[], Sequence[object]], step: Callable[[Checkout], bool], end: Deadline
+    ) -> None:
+        """Makes steps in a copy of the repository while there is work and time, and until one returns False."""
+        if end.has_passed() or not list_work():
+            return
         assert self.plan.repository is not None
         self._doubt_new_build()
         try:
             with copy_repository(self.plan.repository) as checkout:
-                while not end.has_passed() and (entries := self._list_untraced()):
-                    self._trace_first(entries, checkout, end)
-                    red = self._refresh().red
-                    if self.plan.base and any(each.trace and each.trace.commit for each in red):
-                        break
+                while not end.has_passed() and list_work() and step(checkout):
+                    self._refresh()
             if checkout.is_restored:  # the same code may give other bytes
                 self.hashes |= self._hash_users_build()
         except subprocess.CalledProcessError as problem:
@@ -205,39 +278,79 @@ class Campaign:
             for trace in commits.look_for_reasons(reasons, self.executor, checkout, base, end.has_passed):
                 self.log.append(trace)
             return
-        job, latest = entry.example.job, environment.commit_of(self.summary.started.revision or "HEAD")
-        own, latest = configuration.own_settings(job.settings), checkout.git("rev-parse", f"{latest}^0")
-        tracer = commits.Tracer(self._make_repeater(entry, end), own, checkout, latest, base)
         suspects = {each.trace.commit for each in self.summary.entries if each.trace and each.trace.commit}
-        self.log.append(tracer.trace(job.run, suspects))
+        tracer = self._make_tracer(entry, entry.example, checkout, end)
+        self.log.append(tracer.trace(entry.example.job.run, suspects))
 
-    def _make_repeater(self, entry: Entry, end: Deadline) -> Repeater:
+    def _make_tracer(self, entry: Entry, run: Run, checkout: Checkout, end: Deadline) -> commits.Tracer:
+        latest = environment.commit_of(self.summary.started.revision or "HEAD")
+        own, latest = configuration.own_settings(run.job.settings), checkout.git("rev-parse", f"{latest}^0")
+        return commits.Tracer(self._make_repeater(entry, run, end), own, checkout, latest, self.plan.base)
+
+    def _make_repeater(self, entry: Entry, run: Run, end: Deadline) -> Repeater:
         self.budget.tell(f"repeating {entry.id}")
-        run = self.plan.folder / entry.example.folder
-        return Repeater(self.executor, run, entry.failure, end.has_passed, self.budget.tell)
+        folder, notice = self.plan.folder / run.folder, partial(self._notice, run.job)
+        known = self._list_known()
+        return Repeater(self.executor, folder, entry.failure, end.has_passed, self.budget.tell, known, notice)
 
-    def _has_folder(self, entry: Entry) -> bool:
-        return (self.plan.folder / entry.example.folder / run_files.SETTINGS).is_file()
+    def _has_folder(self, run: Run) -> bool:
+        return (self.plan.folder / run.folder / run_files.SETTINGS).is_file()
 
     def _list_backlog(self) -> list[tuple[Entry, small_runs.Run]]:
         if not self.plan.shrinks:
             return []
         backlog = small_runs.list_backlog(self.summary.entries, self.log.select(SmallRun))
-        # A pull request gets one small run of each entry, and needs its time for the comparison.
-        return [each for each in backlog if not (self.plan.base and each[0].example.small)]
+        return [(entry, run) for entry, run in backlog if self._has_folder(run)]
+
+    def _list_untried(self) -> list[tuple[Entry, Run]]:
+        """Returns the runs that the base should repeat, the most urgent first."""
+        entries = self._list_traceable(Valid.INVALID) if self.plan.base else ()
+        return [(each, run) for each in entries if (run := commits.choose_run_for_base(each))]
 
     def _list_untraced(self) -> list[Entry]:
         """Returns the entries that other commits can say more about. Failures come before reasons for being unknown."""
+        reasons = self._list_traceable(Valid.UNKNOWN) if self.plan.base else []
+        entries = [*self._list_traceable(Valid.INVALID), *reasons]
+        return [each for each in entries if not (each.trace and each.trace.is_complete)]
+
+    def _list_traceable(self, verdict: Valid) -> list[Entry]:
         if not (self.plan.traces and (repository := self.plan.repository)):
             return []
-        kinds = (Valid.INVALID, Valid.UNKNOWN) if self.plan.base else (Valid.INVALID,)
-        entries = (e for e in self.summary.entries if e.runs and e.verdict in kinds and not e.is_excused)
-        untraced = (each for each in entries if not (each.trace and each.trace.is_complete))
-        return [
-            each for each in untraced if repository.covers(each.failure.system) and self._has_folder(each)
-        ]
+        entries = (each for each in self.summary.entries if each.is_present and not each.is_excused)
+        own = (e for e in entries if e.example.job.verdict is verdict and repository.covers(e.failure.system))
+        return [each for each in own if self._has_folder(each.example)]
+
+    @property
+    def is_untraced(self) -> bool:
+        return bool(self._list_untraced())
 
     # Outcomes
+
+    def _list_known(self) -> frozenset[str]:
+        """Returns the symptoms that this build is known to have."""
+        present = (each for each in self.summary.entries if each.is_present and each.is_failure)
+        return frozenset(failure.symptom for each in present for failure in (each.failure, *each.also))
+
+    def _notice(self, job: Outcome, attempt: Path, build: str) -> None:
+        """Appends a saved attempt that shows a new failure. On another `build`, it is new only if no run has shown it."""
+        known = self._list_known()
+        if build:
+            runs = (each for each in self.log.records if isinstance(each, Outcome))
+            runs = (each for each in runs if each.campaign == self.log.campaign or not self.plan.base)
+            known |= {failure.symptom for each in runs for failure, _ in each.failures}
+        try:
+            sighting = copy_sighting(attempt, job, known, self.plan.folder)
+        except OSError as problem:
+            raise NotWritten(f"cannot copy {attempt} ({problem}): free some disk space") from None
+        if sighting:
+            self.log.append(replace(sighting, build=build))
+            screen.note(f"invalid: an attempt on {build or 'this build'}: {sighting.message}")
+            self._refresh()
+
+    def _hash_inputs(self, names: Iterable[str]) -> None:
+        if new := hashes.hash_inputs(each for each in names if each not in self.hashes):
+            self.hashes |= new
+            self.log.append(Hashes(hashes=new))
 
     def _judge_begun_jobs(self) -> None:
         """Judges the jobs that were running when a command was stopped or killed."""
@@ -256,9 +369,7 @@ class Campaign:
             if min(self._folders[each] for each in kinds) > FOLDERS_MAX:
                 outcome = replace(outcome, run="")
         self.log.append(outcome, job=job)
-        if new := hashes.hash_inputs(each for each in outcome.inputs if each not in self.hashes):
-            self.hashes |= new
-            self.log.append(Hashes(hashes=new))
+        self._hash_inputs(outcome.inputs)
         with suppress(OSError):
             if not outcome.run:
                 discard_folder(folder)
@@ -291,8 +402,9 @@ class Campaign:
 
     def _refresh(self) -> Summary:
         began = time.monotonic()
-        self.summary = triage(self.plan.folder, self.log.records, self.plan.notes)
-        self.has_work = bool(self._list_backlog() or self._list_untraced())
+        self.summary = triage(self.plan.folder, self.log.records, self.plan.notes, _now())
+        traces = self._list_untried() or (self._trace_seconds > 0 and self._list_untraced())
+        self.has_work = bool(self._list_backlog() or traces)
         render.write_progress(self.plan, self.summary, self.budget.describe())
         ended = time.monotonic()
         self._refresh_at = ended + max(REFRESH_SECONDS, (ended - began) / REFRESH_SHARE)
@@ -300,29 +412,37 @@ class Campaign:
 
     # The end
 
-    def conclude(self, ended_early: str = "") -> Summary:
+    def conclude(self, state: State = "ended", why: str = "") -> Summary:
         """Judges the jobs that were stopped. Then writes, posts and returns the summary, also if the disk is full."""
         self.budget.tell("writing the results")
         self.executor.close()
         with suppress(NotWritten):
             self._judge_begun_jobs()
         with suppress(NotWritten):
-            if ended_early:
-                self.log.append(replace(self.summary.started, doubt=f"it has ended early: {ended_early}"))
-            else:
+            if not why:
                 self._doubt_new_build()
-        summary = self.summary = triage(self.plan.folder, self.log.records, self.plan.notes)
         with suppress(NotWritten):
-            self.log.append(render.make_report(summary, _now()))
-        render.write_results(self.plan, summary, self.log.records)
-        return summary
+            last = self.log.select(Started)[-1]
+            self.log.append(
+                replace(last, state=state, doubt=f"it has ended early: {why}" if why else last.doubt)
+            )
+        return self._report()
+
+    def _report(self) -> Summary:
+        before = self.log.records[:]
+        with without_gc():
+            self.summary = triage(self.plan.folder, before, self.plan.notes, _now())
+            with suppress(NotWritten):
+                self.log.append(self.summary.report)
+            render.write_results(self.plan, self.summary, before)
+        return self.summary
 
     def _doubt_new_build(self) -> None:
         """Notes what has changed while the jobs ran. Such a campaign cannot be resumed."""
         now = self._hash_users_build()
         if changed := [name for name, digest in now.items() if self.hashes.get(name, digest) != digest]:
             doubt = f"{join_items(changed, 3)} changed while it ran, so start a new one"
-            self.log.append(Hashes(hashes=dict.fromkeys(changed, "several")))
+            self.log.append(Hashes(hashes=dict.fromkeys(changed, hashes.SEVERAL)))
             self.log.append(replace(self.summary.started, doubt=doubt))
 
     def _hash_users_build(self) -> dict[str, str]:

@@ -15,13 +15,14 @@ from itertools import count, islice
 
 from msgspec.structs import replace
 
-from sunder.harness.campaign.entries import Entry
+from sunder.harness.campaign.entries import Entry, Run
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.records import Commit, OnBase, Trace
 from sunder.harness.campaign.repository import UNUSABLE, Checkout, explain
 from sunder.harness.common import scratch, screen
 from sunder.harness.common.building import BuildFailed
 from sunder.harness.config.plugins import hash_plugins
+from sunder.harness.config.registry import find_world
 from sunder.harness.reproduce.attempts import ORIGINAL, RED, Attempt, Repeater
 from sunder.harness.reproduce.confidence import CHECKPOINTS, attempts_needed
 from sunder.harness.reproduce.executor import Executor
@@ -34,6 +35,22 @@ PASSES_MIN = 2
 BASE_JOBS_MAX = 100
 """The base of a pull request gets at most this many jobs to show why one of the branch was unknown."""
 
+BASE_RUNS_MAX = 5
+"""The base repeats at most this many runs of an entry. A new bug may have the symptom of an old one."""
+
+
+def choose_run_for_base(entry: Entry) -> Run | None:
+    """Returns the next run of a pull request that the base should repeat with its own seed.
+
+    That settles most old bugs in one attempt. If the base passes, the change has a new bug or another timing, and only
+    the rates can tell.
+    """
+    traces = [run.trace for run in entry.runs if run.trace]
+    if len(traces) >= BASE_RUNS_MAX or not all(each.is_one_run and each.is_complete for each in traces):
+        return None
+    exact = (run for run in entry.runs if run.job.run and find_world(run.job.settings.world).deterministic)
+    return min((run for run in exact if not run.trace), key=lambda run: run.job.seconds, default=None)
+
 
 def on_commit(
     repeater: Repeater, own: Mapping[str, str], checkout: Checkout, commit: str, without: Sequence[str] = ()
@@ -44,6 +61,7 @@ def on_commit(
     """
     name = " without ".join((f"commit {commit[:8]}", *(each[:8] for each in without)))
     there = {key: checkout.locate(text) for key, text in own.items()}
+    is_current = not without and commit.startswith(checkout.repository.revision() or name)
 
     def make(numbers: Sequence[int]) -> Generator[Attempt]:
         if repeater.is_late():
@@ -52,7 +70,7 @@ def on_commit(
         try:
             with checkout.at(commit, without, repeater.is_late) as build:
                 repeater.tell(f"repeating the failure on {name}")
-                yield from repeater.repeat(build, there, numbers)
+                yield from repeater.repeat(build, there, numbers, "" if is_current else name)
         except UNUSABLE as problem:
             if not repeater.is_late():
                 if isinstance(problem, BuildFailed):
@@ -78,8 +96,29 @@ class Tracer:
     _uses_new_runs: bool = False
     _has_pins: bool = False
 
+    def try_base(self, job: str, *, has_symptom: bool) -> Trace | None:
+        """Repeats a run with its own seed on the base, where it is exact. Returns None if the time was too short.
+
+        `has_symptom` says that the base has repeated another run of the same entry.
+        """
+        (before := self._open(self.base)).extend([ORIGINAL])
+        if (attempt := before.attempts.get(ORIGINAL)) is None:
+            return None
+        has_it = attempt.outcome == "failed"
+        return Trace(
+            job=job,
+            failure=self.repeater.failure,
+            on_base="has it" if has_it else "may have it" if has_symptom else None,
+            base_symptoms=tuple(sorted({each.symptom for each in attempt.failures})),
+            builds=(f"{before.name}, {attempt}",),
+            is_complete=has_it,
+            is_one_run=True,
+        )
+
     def trace(self, job: str, suspects: Iterable[Commit]) -> Trace:
         """`job` names the run for the log. `suspects` have caused other failures, and one bug often causes several."""
+        if self.base:  # however short the time is, the base is tried
+            self._open(self.base).measure_at(CHECKPOINTS[0])
         (latest := self._open(self.latest)).measure_at(CHECKPOINTS[0])
         self._has_pins = latest.pinned_ns > 0
         self._uses_new_runs = self._on(self.latest).prefers_new_runs()

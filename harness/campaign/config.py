@@ -39,7 +39,7 @@ JOBS_MAX = 1_000_000
 CONFIGURATIONS_MAX = 20_000
 
 NOTIFY = ("always", "change", "failure")
-"""When to post the summary: after every campaign, only if its entries have changed, or only if it does not pass."""
+"""When to post the summary: after every campaign, only if its results have changed, or only if it does not pass."""
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True):
@@ -90,7 +90,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         for part in self.parts:
             with_bug = tuple(replace(each, planted_bug=bug) for each in part.configurations)
             parts.append(replace(part, configurations=with_bug))
-        name = f"{self.name}-with-{bug}"
+        name = name_planted(self.name, bug)
         planted = replace(self, name=name, parts=tuple(parts), planted=bug, repository=None)
         for each in planted.configurations:
             configuration.validate(each)
@@ -159,14 +159,23 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             at=at,
             first_seed=first_seed,
             revision=self.repository.revision() if self.repository else environment.revision(),
+            builds_commits=self.repository is not None,
             configurations=self.labelled,
             untested=self.missing(optional=False),
+            skipped=self.missing(optional=True),
+            planned=0 if self.shares else len(self.list_jobs(first_seed)),
             omitted=self.omitted,
             waived=tuple(dict.fromkeys(waived)),
             base=self.base,
             fails_on_unknown=self.fails_on_unknown,
+            state="running",
             notes_file=os.path.relpath(self.notes_file, self.folder) if self.notes_file else "",
         )
+
+
+def name_planted(name: str, bug: str | None) -> str:
+    """Returns the name of a campaign with this planted bug, if any."""
+    return f"{name}-with-{bug}" if bug else name
 
 
 @lru_cache(maxsize=CONFIGURATIONS_MAX)

@@ -4,13 +4,14 @@ So a change of the docs is no new build, and a binary that git does not know is 
 """
 
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from tempfile import gettempdir
 
 from xxhash import xxh3_64, xxh3_64_hexdigest
 
+from sunder.harness.campaign.records import Hashes
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_test
@@ -24,6 +25,9 @@ from sunder.harness.worlds.nodes.world import RealWorld
 from sunder.history.op import OWN_SYSTEMS
 
 CHUNK_BYTES = 1 << 20
+
+SEVERAL = "several"
+"""Stands for the hash of a part that has changed while a campaign ran."""
 
 
 def hash_build(configurations: Iterable[Settings]) -> dict[str, str]:
@@ -51,6 +55,17 @@ def list_changes(then: Mapping[str, str], now: Mapping[str, str]) -> list[str]:
     """Returns the names of the parts that have changed. `now` comes from `hash_build`, and other files are read again."""
     now = {**hash_inputs(then.keys() - now.keys()), **now}
     return [name for name, digest in then.items() if now.get(name, digest) != digest]
+
+
+def is_same_build(then: Sequence[Hashes], now: Sequence[Hashes]) -> bool:
+    """Whether two campaigns have tested one build. Each begins with the result of `hash_build`, and then adds its inputs."""
+    if not (then and now and then[0].hashes and then[0].hashes == now[0].hashes):
+        return False
+    return SEVERAL not in merge(then).values() and merge(then).items() <= merge(now).items()
+
+
+def merge(records: Iterable[Hashes]) -> dict[str, str]:
+    return {name: digest for each in records for name, digest in each.hashes.items()}
 
 
 def _hash_nodes(settings: Settings) -> Iterator[tuple[str, str]]:

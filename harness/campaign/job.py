@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import shutil
 import time
 import traceback
+from collections.abc import Collection
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache
@@ -13,10 +15,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from sunder.checkers.health import errors
+from sunder.checkers.health.steps import family_of
 from sunder.checkers.obligations import HARNESS, Status, sort_open
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage
-from sunder.harness.campaign.records import Outcome
+from sunder.harness.campaign.records import Outcome, Sighting
 from sunder.harness.common.errors import UsageError, identify_error
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import find_world
@@ -25,11 +28,12 @@ from sunder.harness.core.execution import LateMistake
 from sunder.harness.judging import run_files
 from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.judging.result import Recorded, Result
+from sunder.harness.reproduce import inputs
 from sunder.harness.reproduce.conditions import Conditions, find_conditions
 from sunder.harness.reproduce.determinism import SAME, SecondProcess
 from sunder.harness.reproduce.executor import NoAnswer, Task
 from sunder.harness.results import run_folder, unusual
-from sunder.harness.results.recording import Recording, create_folder, discard_folder
+from sunder.harness.results.recording import Recording, correct_reports, create_folder, discard_folder
 from sunder.harness.results.report import costs
 from sunder.harness.results.running import save_interrupted
 from sunder.harness.results.tally import make_tally, read_measured_agreement
@@ -40,6 +44,9 @@ from sunder.nemeses.schedule import Schedule
 
 UNKNOWN = "unknown"
 """Takes the place of the checker in the reason why a job is unknown."""
+
+HANG = "hang"
+"""The reason of a job that has reached its time limit."""
 
 ErrorName = tuple[str, str]
 """The kind and the origin of an error, such as the class of an exception and the function that has raised it."""
@@ -114,7 +121,7 @@ class Job(Task, frozen=True, kw_only=True):
             case "stopped":
                 return self._make_outcome(None, answer.message)
             case "hung":
-                hang = Failure(self.settings.system, UNKNOWN, "hang")
+                hang = Failure(self.settings.system, UNKNOWN, HANG)
                 return self._make_outcome(Valid.UNKNOWN, answer.message, failures=((hang, answer.message),))
             case "crashed" | "lost":
                 return self._make_error(name, answer.message, answer.error, is_lost=answer.cause == "lost")
@@ -123,7 +130,7 @@ class Job(Task, frozen=True, kw_only=True):
         s, asked, gaps = self.settings, self.asked or self.settings, coverage.list_gaps(result)
         result = coverage.excuse_idle_families(asked, result)
         verdict, lines = result.verdict, unusual.list_templates(result.recorded.logs)
-        failures = sorted(list_failures(s.system, result.checks).items(), key=lambda each: each[0].severity)
+        failures = _sort_failures(s.system, result)
         proved = [each.name for each in result.obligations if each.status is Status.MET]
         match verdict:
             case Valid.HARNESS_ERROR:  # its measurements may not be the database's fault
@@ -143,6 +150,7 @@ class Job(Task, frozen=True, kw_only=True):
             failures=tuple(failures),
             again=result.again,
             conditions=_find_conditions(s, result) if verdict is Valid.INVALID else Conditions(),
+            blamed=_list_blamed(s.system, result),
             coverage=coverage.measure(asked, s, result) | {coverage.AVOIDED: dict.fromkeys(self.avoided, 1)},
             proved=tuple(proved),
             gaps=gaps,
@@ -151,6 +159,7 @@ class Job(Task, frozen=True, kw_only=True):
             inputs=tuple(result.recorded.environment.get("inputs", ())),
             outages=cost.down_seconds if cost else {},
             convergence=agreed and (agreed.seconds is not None, seconds),
+            rounds=tuple(each.upper for each in agreed.rounds) if agreed else (),
             tally=make_tally(result.checks),
         )
 
@@ -165,6 +174,49 @@ class Job(Task, frozen=True, kw_only=True):
         run = name_run(self.folder) if Path(self.folder, run_files.SETTINGS).is_file() else ""
         fields |= {"configuration": self.configuration, "settings": self.settings, "traits": self.traits}
         return Outcome(verdict=verdict, message=message, run=run, **fields)
+
+
+def copy_sighting(attempt: Path, job: Outcome, known: Collection[str], runs: Path) -> Sighting | None:
+    """Describes a saved attempt to shrink or to repeat a job, unless all its symptoms are `known`, or it is incomplete.
+
+    Copies it to the jobs in `runs`, where it outlasts the original. Raises OSError or UsageError if the disk is full.
+    """
+    try:
+        source = inputs.read(attempt)
+    except (UsageError, Malformed):
+        return None
+    saved, result = source.settings, source.result
+    if result is None or all(each.symptom in known for each in source.list_failures()):
+        return None
+    folder = create_folder(runs, saved.title, saved.seed or 0, datetime.now(UTC), latest=False)
+    shutil.copytree(attempt, folder, dirs_exist_ok=True)
+    correct_reports(folder, str(attempt.absolute()))
+    return Sighting(
+        configuration=job.configuration,
+        settings=replace(job.settings, seed=saved.seed, world=saved.world),  # the job knows the user's paths
+        verdict=Valid.INVALID,
+        message=result.message.removeprefix(f"{result.verdict}: "),
+        failures=tuple(_sort_failures(saved.system, result)),
+        run=name_run(str(folder)),
+        seconds=source.environment.get("duration_seconds", 0.0),
+        conditions=find_conditions(saved, source.schedule),
+        lines=unusual.list_templates(run_folder.read_logs(folder)),
+    )
+
+
+def _sort_failures(system: str, result: Result) -> list[tuple[Failure, str]]:
+    return sorted(list_failures(system, result.checks).items(), key=lambda each: each[0].severity)
+
+
+def _list_blamed(system: str, result: Result) -> dict[str, tuple[str, ...]]:
+    """Returns the families of the faults in the first witness of each symptom that has any."""
+    found: dict[str, tuple[str, ...]] = {}
+    for verdict in (each for each in result.checks if each.fails):
+        for anomaly in verdict.anomalies:
+            named = {family_of(op) for op in result.history.nemesis if op.index in anomaly.proof}
+            if families := tuple(sorted(named.intersection(result.history.header.families))):
+                found.setdefault(Failure.of(system, verdict.checker, anomaly).symptom, families)
+    return found
 
 
 def name_run(folder: str) -> str:

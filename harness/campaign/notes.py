@@ -13,6 +13,7 @@ import msgspec
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.reproduce.conditions import Conditions
+from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.results import run_folder
 
 SUFFIX = ".bugs.json"
@@ -36,6 +37,10 @@ class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
     """The options of the database in its runs. None means any."""
     conditions: Conditions = Conditions()
     """What all its runs had."""
+    rate: Rate = Rate()
+    """How many jobs showed it. The decision does not cover a failure that is clearly more frequent."""
+    seen_until: datetime | None = None
+    """The start of the last campaign that the author saw."""
 
     @property
     def is_decision(self) -> bool:

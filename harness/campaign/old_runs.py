@@ -2,7 +2,7 @@
 
 import os
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -21,17 +21,22 @@ BLOCK_BYTES = 512
 """The size of the blocks that `st_blocks` counts. It is the same on every file system."""
 
 
-def close_entry(run: Path, failure: Failure) -> str | None:
-    """Closes the entry that has this failure of a job or of a small run. Returns its id, or None if no campaign has it."""
+def close_entry(run: Path, failure: Failure, gone: Iterable[Failure]) -> tuple[str, list[str]] | None:
+    """Closes the entry that has this failure of a job or of a small run. Returns None if no campaign has it.
+
+    `gone` are all failures of the run that are proved fixed. Returns the id, and those of the new entries for the others.
+    """
     run = run.resolve()
     for folder in (each for each in run.parents[1:3] if (each / log.FILE).is_file()):
         job = "/".join(run.relative_to(folder).parts[:2])
         with log.open_log(folder) as opened:
-            for entry in _list_entries(opened):
+            for entry in (entries := _list_entries(opened)):
                 has_job = any(each.job.run == job for each in entry.all_runs)
                 if has_job and entry.failure.symptom == failure.symptom:
-                    opened.append(Closed(entry=entry.id, at=datetime.now(UTC)))
-                    return entry.id
+                    symptoms = tuple(sorted({each.symptom for each in gone}))
+                    opened.append(Closed(entry=entry.id, at=datetime.now(UTC), symptoms=symptoms))
+                    before = {each.id for each in entries}
+                    return entry.id, [each.id for each in _list_entries(opened) if each.id not in before]
     return None
 
 

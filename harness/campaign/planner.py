@@ -68,6 +68,8 @@ class Planner:
         self._begun, self._ended = Counter[str](), Counter[str]()
         self._errors = defaultdict[object, deque[tuple[object, str]]](lambda: deque(maxlen=ERRORS_MAX))
         self._seconds = defaultdict[str, float](float)
+        self.longest_seconds = 0.0
+        """The duration of the longest job so far."""
         self._attempts = Counter[object]()
         self._again = deque[Job]()
         done = set[tuple[str, int | None]]()
@@ -93,6 +95,10 @@ class Planner:
     def left(self) -> int:
         """The number of waiting jobs, apart from those that only the budget limits."""
         return len(self._again) + sum(map(len, self._listed.values()))
+
+    @property
+    def has_jobs(self) -> bool:
+        return bool(self.left or self._seeds)
 
     def choose(self, full: Collection[str]) -> Job | None:
         """Takes the next job whose world is not `full`."""
@@ -122,6 +128,7 @@ class Planner:
         label, s = outcome.configuration, outcome.settings
         self._ended[label] += 1
         self._seconds[label] += outcome.seconds
+        self.longest_seconds = max(self.longest_seconds, outcome.seconds)
         self._recent[s.system].append(outcome)
         self._tries.update(s.nemesis)
         for kind, hits in self._hits.items():

@@ -24,25 +24,36 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     """The number of its campaign, from 1. The log sets it."""
 
 
+State = Literal["running", "killed", "interrupted", "failed", "ended"]
+"""A command that is killed stays `running` until the next one finds it so. It has `failed` if the machine has."""
+
+
 class Started(Record, frozen=True, kw_only=True):
-    """Says what a campaign must test. Each `--resume` appends it again, with the same time and seed."""
+    """Says what a campaign must test. Each command appends it at its beginning and its end, with the same time and seed."""
 
     name: str
     at: datetime
     first_seed: int
     revision: str | None = None
+    builds_commits: bool = False
+    """Whether the revision is that of the database, so that sunder can build it again."""
     configurations: dict[str, Settings] = {}
     """By their labels."""
     untested: dict[str, str] = {}
     """The systems that cannot run here, each with the reason."""
+    skipped: dict[str, str] = {}
+    """The systems and worlds of optional parts that cannot run here, each with the reason."""
+    planned: int = 0
+    """The number of jobs that the user has listed. It is 0 if only the budget ends them."""
     omitted: tuple[str, ...] = ()
     """The workloads that it leaves out on purpose."""
     waived: tuple[str, ...] = ()
     base: str = ""
     """The commit with which a pull request is compared."""
     fails_on_unknown: bool = False
+    state: State = "ended"
     doubt: str = ""
-    """Why the campaign cannot be green, whatever its jobs show. The command then appends this record once more at its end."""
+    """Why the campaign cannot be green, whatever its jobs show."""
     notes_file: str = ""
     """Relative to the campaign's folder."""
 
@@ -74,6 +85,8 @@ class Outcome(Record, frozen=True, kw_only=True):
     """The faults and settings that an invalid job had."""
     traits: tuple[str, ...] = ()
     """What a later job could do without (remedies.py)."""
+    blamed: dict[str, tuple[str, ...]] = {}
+    """The families of the faults that a witness names, by the symptom that it proves."""
     coverage: Coverage = {}
     proved: tuple[str, ...] = ()
     """The obligations that it has met."""
@@ -88,7 +101,11 @@ class Outcome(Record, frozen=True, kw_only=True):
     outages: dict[str, float] = {}
     """The longest time without service in seconds, for each type of fault."""
     convergence: tuple[bool, float] | None = None
-    """Whether the replicas agreed after the last heal, and after how many seconds, or for how long they were watched."""
+    """Whether the replicas agreed after its slowest heal, and after how many seconds, or for how long they were watched."""
+    rounds: tuple[float | None, ...] = ()
+    """The convergence time after each heal in seconds. None if the replicas never agreed."""
+    came_last: str = ""
+    """Which node and key came last after its slowest heal, in words."""
     tally: dict[str, int] = {}
     """Acknowledged and lost writes, siblings, and convergence times (harness/results/tally.py)."""
 
@@ -99,6 +116,17 @@ class Outcome(Record, frozen=True, kw_only=True):
     def key(self) -> tuple[int, str, int | None]:
         """A later outcome with the same key replaces this one."""
         return self.campaign, self.configuration, self.settings.seed
+
+
+class Sighting(Outcome, frozen=True, kw_only=True):
+    """A failed run that is no job: it was made to shrink or to repeat another failure, and has shown a new one."""
+
+    build: str = ""
+    """Names its build, such as `commit 1a2b3c4d`, unless that is the one that the campaign tests."""
+
+    @property
+    def key(self) -> tuple[int, str, int | None]:
+        return self.campaign, self.run, None
 
 
 class SmallRun(Record, frozen=True, kw_only=True):
@@ -150,11 +178,13 @@ class Trace(Record, frozen=True, kw_only=True):
     builds: tuple[str, ...] = ()
     """A line for each build that was tried, with its rate."""
     is_complete: bool = True
-    """False if the time ran out."""
+    """False if the time ran out, or if the question is still open."""
+    is_one_run: bool = False
+    """Whether the base has only repeated this run with its own seed."""
 
 
 class Recheck(Record, frozen=True, kw_only=True):
-    """How a later campaign has repeated a small run."""
+    """How a campaign has repeated the run of an open failure that its own jobs had not shown."""
 
     run: str
     passes: bool | None
@@ -167,6 +197,51 @@ class Closed(Record, frozen=True, kw_only=True):
 
     entry: str
     at: datetime
+    symptoms: tuple[str, ...] | None = None
+    """Those of the compared run. The entry's runs stay open for their other failures. None stands for all."""
+
+
+class Spread(msgspec.Struct, frozen=True, array_like=True):
+    """How a time is distributed over the jobs of one configuration (figures.py)."""
+
+    jobs: int
+    seconds: float
+    """The mean."""
+    log_mean: float
+    log_squares: float
+    """The sum of the squared distances from `log_mean`."""
+
+
+class Convergence(msgspec.Struct, frozen=True):
+    """The convergence times of all rounds. A round without agreement counts as the slowest."""
+
+    rounds: int
+    median_seconds: float
+    longest_seconds: float
+    never: int = 0
+    """The number of rounds without agreement."""
+
+
+class Figures(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What the jobs of one system have measured in one campaign."""
+
+    passed: int = 0
+    """The number of valid jobs."""
+    tally: dict[str, int] = {}
+    """The sum of their tallies."""
+    convergence: Convergence | None = None
+    outage_seconds: float | None = None
+    """The longest time without service."""
+    spreads: dict[str, dict[str, Spread]] = {}
+    """By the measure, and then by the label of the configuration."""
+
+
+class Worse(msgspec.Struct, frozen=True):
+    """Something that is clearly worse than in earlier campaigns."""
+
+    name: str
+    """The same in every campaign, such as `dynamo: convergence`."""
+    words: str
 
 
 class Reported(Record, frozen=True, kw_only=True):
@@ -178,8 +253,9 @@ class Reported(Record, frozen=True, kw_only=True):
     """The ids of those that it has shown."""
     jobs: dict[Valid, int] = {}
     failpoints: dict[str, int] = {}
-    outage_seconds: float = 0.0
-    convergence_seconds: dict[str, float] = {}
+    figures: dict[str, Figures] = {}
+    """By the system."""
+    worse: tuple[Worse, ...] = ()
 
 
-AnyRecord = Started | Hashes | Outcome | SmallRun | Trace | Recheck | Closed | Reported
+AnyRecord = Started | Hashes | Outcome | Sighting | SmallRun | Trace | Recheck | Closed | Reported

@@ -126,23 +126,29 @@ def _choose_remedy(
     if mild := next((each for each in possible if all(each in job.traits for job in failed)), None):
         yield mild
     if not mild or share > KNOWN_SHARE_HIGH:
-        yield from islice(_explain({*map(id, failed)}, jobs), SUSPECTS_MAX)
+        yield from islice(_explain(failure.symptom, {*map(id, failed)}, jobs), SUSPECTS_MAX)
 
 
-def _explain(failed: set[int], jobs: Sequence[Outcome]) -> Iterator[str]:
+def _explain(symptom: str, failed: set[int], jobs: Sequence[Outcome]) -> Iterator[str]:
     """Yields the trait that best explains a failure, and then those for the jobs that did without it."""
     own = [each for each in jobs if id(each) in failed]
     had = Counter(trait for each in jobs for trait in each.traits)
     together = Counter(trait for each in own for trait in each.traits if trait not in MILD)
     families = {SEPARATION, *(name for each in own for name in each.settings.nemesis)}
+    blamed = Counter(name for each in own for name in each.blamed.get(symptom, ()))
 
-    def weigh(trait: str) -> tuple[bool, float]:
-        """Most failures need a fault. So a family that all had comes before a setting that a few share by chance."""
+    def weigh(trait: str) -> tuple[bool, bool, float]:
+        """The fault that most witnesses name comes first. Most failures need a fault, so a family that all had comes
+        before a setting that a few share by chance."""
         without = Rate(len(own) - together[trait], len(jobs) - had[trait])
         is_needed = trait in families and not without.matched
-        return is_needed, Rate(together[trait], had[trait]).likely - without.likely
+        return (
+            2 * blamed[trait] > len(own),
+            is_needed,
+            Rate(together[trait], had[trait]).likely - without.likely,
+        )
 
     suspect = max((each for each in together if together[each] > 1), key=weigh, default=None)
-    if suspect is not None and weigh(suspect) > (False, 0):
+    if suspect is not None and weigh(suspect) > (False, False, 0):
         yield suspect
-        yield from _explain(failed, [each for each in jobs if suspect not in each.traits])
+        yield from _explain(symptom, failed, [each for each in jobs if suspect not in each.traits])

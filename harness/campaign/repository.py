@@ -78,6 +78,10 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
                 )
         return replace(self, checks=tuple(texts))
 
+    def has_older_test(self) -> bool:
+        """Whether the commit before the current one has any file of the test."""
+        return not self.checks or bool(git(self.root, "ls-tree", "HEAD~1", "--", *self.checks, check=False))
+
     def revision(self) -> str:
         return find_revision(self.root) or ""
 

@@ -1,4 +1,4 @@
-"""Shrinks the failures of jobs to small runs, and repeats those of earlier campaigns.
+"""Shrinks the failures of jobs to small runs, and repeats the open failures of earlier campaigns.
 
 A small run has only the faults, settings and operations that the failure needs. Its folder is inside that of its job.
 """
@@ -29,6 +29,7 @@ from sunder.harness.reproduce.changes import check_scheduling
 from sunder.harness.reproduce.conditions import find_conditions
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.executor import Build, Task
+from sunder.harness.reproduce.other_failures import OtherFailures
 from sunder.harness.reproduce.series import Series, make_key
 from sunder.harness.results.run_folder import read_run
 from sunder.harness.results.wording import count
@@ -49,6 +50,9 @@ SAVING_SHARE, OPERATIONS_SHARE = 0.1, 1 / 3
 VARIATIONS = 6
 """How many variations of a small run must pass. `sunder fixed` runs more."""
 
+WHOLE_ATTEMPTS = 3
+"""How often a run that was not shrunk is repeated. The first attempt has its own seed."""
+
 
 class Shrink(Task, frozen=True, kw_only=True):
     """Shrinks one failure of the job in `folder`. Goes on with its small run, if an earlier turn has left one."""
@@ -58,6 +62,8 @@ class Shrink(Task, frozen=True, kw_only=True):
     failure: Failure
     seconds: float
     operations_seconds: float
+    known: frozenset[str]
+    """The symptoms that the campaign lists. The first attempt with another one is saved."""
 
     @property
     def seconds_max(self) -> float:
@@ -75,7 +81,10 @@ class Shrink(Task, frozen=True, kw_only=True):
         if not source.list_anomalies(self.failure):
             return nothing
         own, wanted, began = configuration.own_settings(self.settings), [self.failure], time.monotonic()
-        settings, shrunk = shrinking.shrink(source, own, wanted, self.seconds, None, self.operations_seconds)
+        others = OtherFailures(folder.parent, {*self.known})
+        settings, shrunk = shrinking.shrink(
+            source, own, wanted, self.seconds, None, self.operations_seconds, others
+        )
         if shrunk.result is None or shrunk.wanted is None:
             return replace(nothing, is_cut=time.monotonic() - began > self.seconds / 2)
         shutil.rmtree(folder, ignore_errors=True)
@@ -109,7 +118,7 @@ def list_backlog(entries: Sequence[Entry], tried: Sequence[SmallRun]) -> list[tu
     for entry in (
         e for e in entries if e.is_failure and not e.is_inherited and (e.needs or not e.is_excused)
     ):
-        runs = [run for run in entry.runs if run.job.run]
+        runs = [run for run in _list_candidates(entry) if run.job.run]
         examples = sum(run.key in turns for run in runs)
         is_explained = entry.needs is not None or any(run.small and run.small.needs for run in runs)
         begun = [
@@ -121,12 +130,21 @@ def list_backlog(entries: Sequence[Entry], tried: Sequence[SmallRun]) -> list[tu
     return [(entry, run) for _, entry, run in sorted(backlog, key=lambda each: each[0])]
 
 
+def _list_candidates(entry: Entry) -> Sequence[Run]:
+    """A pull request shrinks only the run that it compares. A failure of an earlier campaign may still need shrinking."""
+    if entry.last_seen.base or not entry.runs:
+        return [entry.example] if entry.is_present and not entry.example.small else []
+    return entry.runs
+
+
 def _estimate_cost(run: Run) -> tuple[bool, float, int]:
     """Each fault and option of a run costs attempts."""
     return not run.small, find_world(run.job.settings.world).attempt_seconds, len(run.job.conditions.words)
 
 
-def plan_turn(plan: Plan, entry: Entry, run: Run, seconds_left: float, others: int) -> Shrink:
+def plan_turn(
+    plan: Plan, entry: Entry, run: Run, seconds_left: float, others: int, known: frozenset[str]
+) -> Shrink:
     """Returns the task that shrinks a run. It spares some time for the `others` that wait for the same worker."""
     left = (1 - SAVING_SHARE) * seconds_left
     usual = min(ATTEMPTS_MAX * find_world(run.job.settings.world).attempt_seconds, SECONDS_MAX)
@@ -137,6 +155,7 @@ def plan_turn(plan: Plan, entry: Entry, run: Run, seconds_left: float, others: i
         failure=replace(run.failure, marks=entry.failure.marks),
         seconds=seconds,
         operations_seconds=OPERATIONS_SHARE * min(seconds, left / (1 + others)),
+        known=known,
     )
 
 
@@ -148,13 +167,23 @@ def recheck(
     key: object,
     others: Collection[str],
 ) -> Recheck | None:
-    """Repeats the small run of an entry, with new seeds and variations. Returns None if the time was too short.
+    """Repeats the example of an entry with new seeds, and a small run also with variations. Returns None if the time was too short.
 
     `own` has the paths and hosts of this campaign, and `key` identifies it. `others` are the symptoms of other entries.
     """
     make, saved_as = partial(repeater.repeat, build, own), make_key(key, entry.failure)
     series = Series("this campaign", make, repeater.run, saved_as, entry.failure, ignored=others)
-    passes = series.passes(Rate()) and series.survives(VARIATIONS)
+    if entry.example.small:
+        passes = series.passes(Rate()) and series.survives(VARIATIONS)
+    else:  # it proves no fix, so an attempt need not test all that the job did
+        series.extend(range(WHOLE_ATTEMPTS), "failed")
+        has_ended = len(series.attempts) == WHOLE_ATTEMPTS and series.find(*RED, "passed", "unknown")
+        passes = True if has_ended else None
+    ours = [entry.failure, *(each for each in entry.also if each.symptom not in others)]
+    for attempt in series.attempts.values():
+        if any(each.is_among(attempt.failures) for each in ours):
+            return Recheck(run=entry.example.folder, passes=False, message=str(attempt))
+    passes = passes or None  # another failure has an entry of its own
     if passes is None and repeater.is_late():
         return None
     if passes and (warning := check_scheduling(read_run(repeater.run))):

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
-from contextlib import closing, suppress
-from datetime import UTC, datetime
+from contextlib import closing
 from functools import lru_cache
 from pathlib import Path
 from typing import Literal
@@ -17,7 +15,6 @@ from sunder.checkers.health import errors, maintenance
 from sunder.checkers.health.steps import describe_failpoint, seen_after
 from sunder.checkers.obligations import PROGRESS, Status
 from sunder.checkers.verdict import Valid
-from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
@@ -29,8 +26,8 @@ from sunder.harness.reproduce import inputs, refusals, replaying, variations
 from sunder.harness.reproduce.changes import find_common_ns
 from sunder.harness.reproduce.executor import Build, Executor, NoAnswer, Task
 from sunder.harness.reproduce.ineffective import find_ineffective_faults, had_nothing_to_lose
+from sunder.harness.reproduce.other_failures import OtherFailures, save_attempt
 from sunder.harness.results import run_folder
-from sunder.harness.results.recording import Recording, create_folder
 from sunder.history.generator import MS
 from sunder.history.limits import short
 from sunder.nemeses.failpoint import SEND_UNSYNCED
@@ -67,7 +64,7 @@ class Attempt(msgspec.Struct, frozen=True):
     tested: tuple[str, ...] = ()
     """What it has tested of the things that another build may lack: failpoints, maintenance operations and guarantees."""
     folder: str = ""
-    """Where a variation that has failed is saved, within the folder of the original run."""
+    """Where it is saved within the folder of the original run: if it is a failed variation, or the first with another failure."""
     pinned_ns: int = 0
     """Until when it has had pinned choices."""
     common_ns: int = 0
@@ -129,7 +126,7 @@ class Original(msgspec.Struct, frozen=True):
             bar = self if schedule else replace(self, unproved=unproved, ineffective=None)
             attempt = bar.judge(number, result)
             if attempt.outcome in RED and source.folder:
-                attempt = replace(attempt, folder=_save(result, varied, source.folder))
+                attempt = replace(attempt, folder=save_attempt(result, varied, source.folder))
             return attempt, result
 
         def make(number: int) -> tuple[Attempt, Result]:
@@ -192,17 +189,6 @@ class Original(msgspec.Struct, frozen=True):
         yield from (f"{name} was not judged" for name in self.broken if name not in judged)
 
 
-def _save(result: Result, settings: Settings, run: Path) -> str:
-    """Saves a variation within the folder of a run, so that `runs/latest` stays. Returns where, or "" if it cannot."""
-    with suppress(UsageError):
-        folder = create_folder(run, settings.title, result.seed, datetime.now(UTC), latest=False)
-        repeats = "replay" if result.repeated else ""
-        recording = Recording.begin(replace(settings, seed=result.seed), repeats=repeats, folder=folder)
-        recording.save_all(result)
-        return os.path.relpath(recording.folder, run)
-    return ""
-
-
 def _list_targets(result: Result) -> Iterator[str]:
     """Yields the failpoints that faults have hit, and the maintenance operations that have worked."""
     for fault in filter(describe_failpoint, result.history.nemesis):
@@ -222,6 +208,8 @@ class Repeat(Task, frozen=True, kw_only=True):
     number: int
     own: dict[str, str]
     """The settings that only the user may choose, such as hosts, as text."""
+    known: frozenset[str] = frozenset()
+    """The symptoms for which it need not be saved, apart from those of the original run."""
 
     @property
     def seconds_max(self) -> float:
@@ -230,11 +218,16 @@ class Repeat(Task, frozen=True, kw_only=True):
         return with_control + START_ATTEMPTS * find_world(s.world).attempt_seconds
 
     def run(self) -> Attempt:
-        return _prepare(self.folder, self.failure, tuple(self.own.items()))(self.number)[0]
+        make, settings, failures = _prepare(self.folder, self.failure, tuple(self.own.items()))
+        attempt, result = make(self.number)
+        others = OtherFailures(Path(self.folder), {*self.known, *(each.symptom for each in failures)})
+        return replace(attempt, folder=attempt.folder or others.keep(result, settings))
 
 
 @lru_cache(maxsize=1)
-def _prepare(run: str, failure: Failure, chosen: tuple[tuple[str, str], ...]) -> Maker:
+def _prepare(
+    run: str, failure: Failure, chosen: tuple[tuple[str, str], ...]
+) -> tuple[Maker, Settings, list[Failure]]:
     source, own, planted = inputs.read(Path(run)), dict(chosen), apply.current()
     settings = inputs.settings_in(source, own.get("world", source.settings.world), own)
     settings = replace(settings, planted_bug=planted and planted.planted_bug)
@@ -243,7 +236,7 @@ def _prepare(run: str, failure: Failure, chosen: tuple[tuple[str, str], ...]) ->
     failures = [failure, *(each for each in source.list_failures() if each.symptom != failure.symptom)]
     result = replace(source.result, history=history, repeated=source.schedule)
     original = Original.of(result, failures, is_shrunk="shrunk_from" in source.environment)
-    return original.prepare(inputs.retune(source, own), settings, resource_limits.SECONDS)
+    return original.prepare(inputs.retune(source, own), settings, resource_limits.SECONDS), settings, failures
 
 
 class Repeater(msgspec.Struct, frozen=True):
@@ -255,20 +248,36 @@ class Repeater(msgspec.Struct, frozen=True):
     is_late: Callable[[], bool]
     tell: Callable[[str], None]
     """Receives the progress."""
+    known: frozenset[str] = frozenset()
+    """As in `Repeat`."""
+    notice: Callable[[Path, str], None] = lambda folder, build: None
+    """Receives the folder of each attempt that was saved, and the `name` of its build."""
 
-    def repeat(self, build: Build, own: Mapping[str, str], numbers: Sequence[int]) -> Generator[Attempt]:
+    def repeat(
+        self, build: Build, own: Mapping[str, str], numbers: Sequence[int], name: str = ""
+    ) -> Generator[Attempt]:
         """Yields each attempt when it ends. If a process dies or hangs, its attempt is an error."""
         saved = run_folder.read_run(self.run).settings
         containers = tuple(filter(None, own.get("containers", "").split(",")))
         settings = replace(saved, world=own.get("world", saved.world), containers=containers)
-        folder = str(self.run.absolute())
+        folder, known = str(self.run.absolute()), {*self.known}
         tasks = (
-            Repeat(settings=settings, folder=folder, failure=self.failure, number=each, own=dict(own))
+            Repeat(
+                settings=settings,
+                folder=folder,
+                failure=self.failure,
+                number=each,
+                own=dict(own),
+                known=frozenset(known),
+            )
             for each in numbers
         )
         with closing(self.executor.run_all(tasks, build, self.is_late)) as answers:
             for task, answer in answers:
                 if not isinstance(answer, NoAnswer):
+                    if answer.folder:
+                        known.update(each.symptom for each in answer.failures)
+                        self.notice(self.run / answer.folder, name)
                     yield answer
                 elif answer.cause != "stopped":
                     yield Attempt(task.number, "error", answer.message)

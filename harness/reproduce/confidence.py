@@ -12,6 +12,8 @@ the risk equally (Bonferroni's correction). A comparison may then stop at any of
 
 CERTAINTY_MIN = 0.95
 
+FACTOR_MIN = 1.5
+
 OVERLOOKED = 0.05
 ATTEMPTS_NEEDED_MAX = 10
 
@@ -61,6 +63,14 @@ class Rate(msgspec.Struct, frozen=True):
         (True, False)
         """
         return self.certainty_below(other) >= CERTAINTY_MIN
+
+    def exceeds(self, other: Rate) -> bool:
+        """Whether this rate is at least FACTOR_MIN times the other one, and their confidence intervals do not overlap.
+
+        >>> Rate(19, 20).exceeds(Rate(3, 20)), Rate(8, 20).exceeds(Rate(3, 20)), Rate(20, 20).exceeds(Rate())
+        (True, False, False)
+        """
+        return self.interval[0] > other.interval[1] and self.likely >= FACTOR_MIN * other.likely
 
     def accounts_for(self, other: Rate) -> bool:
         """Whether this rate is above zero, and at least half of the other one.

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Collection, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 from msgspec import json, to_builtins
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import coverage
 from sunder.harness.campaign.config import Plan
-from sunder.harness.campaign.entries import Entry, Green, find_green, list_jobs
+from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Green, find_green, list_reports
 from sunder.harness.campaign.records import AnyRecord, Reported
 from sunder.harness.campaign.render import exports, junit, page, text, webhook
-from sunder.harness.campaign.triage import Summary, list_reports
+from sunder.harness.campaign.triage import Summary
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
@@ -34,55 +34,67 @@ SUMMARY = "summary.md"
 _note_once = cache(screen.note)
 
 
-def make_report(s: Summary, at: datetime) -> Reported:
-    """Returns what later campaigns must know about this one."""
-    return Reported(
-        at=at,
-        verdict=s.verdict,
-        entries=tuple(each.id for each in s.entries if each.is_seen and each.is_failure),
-        jobs=s.counts,
-        failpoints=dict(s.coverage[coverage.FAILPOINT]),
-        outage_seconds=max((each.seconds for each in s.outages), default=0),
-        convergence_seconds={each.system: each.seconds for each in s.convergence if each.kind},
-    )
-
-
-def delete_summaries(folder: Path) -> None:
-    """Deletes the summaries of the last campaign, so that they cannot be mistaken for those of a new one."""
-    for name in (SUMMARY, junit.FILE, exports.JSON, INDEX):
+def withdraw_results(folder: Path) -> None:
+    """Removes the results of the last campaign, so that they cannot be mistaken for those of the next. Its own page stays."""
+    for name in (SUMMARY, junit.FILE, exports.JSON, exports.METRICS):
         (folder / name).unlink(missing_ok=True)
+    _replace(folder, {INDEX: page.render_preparing(folder, datetime.now(UTC))})
 
 
 def write_progress(plan: Plan, s: Summary, progress: str) -> None:
-    """Writes the page of a running campaign. Once it is red, also writes the summaries for CI, in case it is killed."""
-    files = dict.fromkeys((page.file_of(s.started.campaign), INDEX), page.render(s, s.reports, progress))
-    if s.verdict is Valid.INVALID:
-        markdown = text.markdown(s) + "\nThe campaign has not ended.\n"
-        files |= {SUMMARY: markdown, junit.FILE: junit.xml(s)}
-    with _tolerating(plan.folder):
-        run_folder.write_files(plan.folder, files)
+    """Writes the page and all summaries of a running campaign. They stay true if it is killed."""
+    _replace(s.folder, _render_summaries(s, _describe(plan, s)) | _render_pages(s, progress))
 
 
 def write_results(plan: Plan, s: Summary, records: Sequence[AnyRecord]) -> None:
-    """Writes the page and all summaries, and calls the webhook. The `records` end with the report of this command."""
-    before, name = s.reports[-1] if s.reports else None, page.file_of(s.started.campaign)
-    now = (reports := list_reports(records))[-1]
+    """Writes the page and all summaries, and calls the webhook. The `records` lack only the report of this command."""
+    now, before = s.report, next(reversed(list_reports(records)), None)
     earlier = before if before and before.campaign == now.campaign else None  # of the same campaign
-    address = f"{plan.file.pages.rstrip('/')}/{name}" if plan.file.pages else ""
-    body = exports.body(s, address, earlier.entries if earlier else ())
+    body = _describe(plan, s, earlier.entries if earlier else ())
+    _replace(s.folder, _render_summaries(s, body))
     with _tolerating(s.folder):
-        summaries = {SUMMARY: text.markdown(s), junit.FILE: junit.xml(s), exports.JSON: json.encode(body)}
-        run_folder.write_files(s.folder, summaries | {exports.METRICS: exports.metrics(s, now)})
-        green = find_green(list_jobs(records))
-        for entry in reversed([each for each in s.entries if each.is_failure and each.runs]):
+        green = find_green(records)
+        for entry in reversed([each for each in s.entries if each.is_failure and each.is_present]):
             _annotate(entry, s, green[entry.failure.system])
-    with _tolerating(s.folder):
-        run_folder.write_files(s.folder, dict.fromkeys((name, INDEX), page.render(s, reports)))
-    has_changed = before is None or (before.verdict, {*before.entries}) != (now.verdict, {*now.entries})
+    _replace(s.folder, _render_pages(s))
+    has_changed = before is None or _list_news(before) != _list_news(now)
     wishes = {"always": True, "change": has_changed, "failure": now.verdict is not Valid.VALID}
     is_wanted = wishes[plan.file.notify] and not (earlier and replace(earlier, at=now.at) == now)
     if plan.webhook and is_wanted and (problem := webhook.post(plan.webhook, body)):
         screen.note(f"the webhook at {webhook.host(plan.webhook)} did not accept the summary: {problem}")
+
+
+def _list_news(report: Reported) -> set[str]:
+    return {report.verdict, *report.entries, *(each.name for each in report.worse)}
+
+
+def _describe(plan: Plan, s: Summary, reported: Collection[str] = ()) -> dict[str, Any]:
+    address = f"{plan.file.pages.rstrip('/')}/{page.file_of(s.started.campaign)}" if plan.file.pages else ""
+    return exports.body(s, address, reported)
+
+
+def _render_summaries(s: Summary, body: dict[str, Any]) -> dict[str, bytes | str]:
+    return {
+        exports.METRICS: exports.metrics(s),
+        exports.JSON: json.encode(body),
+        junit.FILE: junit.xml(s),
+        SUMMARY: text.markdown(s),
+    }
+
+
+def _render_pages(s: Summary, progress: str = "") -> dict[str, bytes | str]:
+    return dict.fromkeys((page.file_of(s.started.campaign), INDEX), page.render(s, progress))
+
+
+def _replace(folder: Path, files: Mapping[str, bytes | str]) -> None:
+    """Writes files. If the disk is full, the old version goes first: a missing file is better than a stale one."""
+    for name, content in files.items():
+        with _tolerating(folder):
+            try:
+                run_folder.write_file(folder / name, content)
+            except OSError:
+                (folder / name).unlink(missing_ok=True)
+                run_folder.write_file(folder / name, content)
 
 
 def _annotate(entry: Entry, s: Summary, green: Green) -> None:
@@ -93,7 +105,12 @@ def _annotate(entry: Entry, s: Summary, green: Green) -> None:
         if not entry.example.small:
             saved.environment[run_folder.FAILURE] = to_builtins(entry.failure)
             run_folder.write_file(folder / run_files.ENVIRONMENT, run_folder.as_json(saved.environment))
-        if green.jobs and saved.result and file.is_file() and not find_windowed_header(file):
+        if (
+            green.jobs >= GREEN_JOBS_MIN
+            and saved.result
+            and file.is_file()
+            and not find_windowed_header(file)
+        ):
             history, logs = read_journal(file), run_folder.list_logs(folder)
             calls = [each for clue, each in entry.example.clues.items() if clue.endswith("()")]
             found = unusual.compare_with_green(history, logs, green.seen, green.jobs, calls)

@@ -7,12 +7,10 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.verdict import PRECEDENCE
+from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign.entries import Entry
-from sunder.harness.campaign.records import Reported
 from sunder.harness.campaign.render import text
 from sunder.harness.campaign.triage import Longest, Summary
-from sunder.harness.common import exits
 from sunder.harness.judging import run_files
 from sunder.harness.results.wording import cut
 
@@ -41,15 +39,19 @@ def body(s: Summary, page: str, reported: Collection[str]) -> dict[str, Any]:
         "started": s.started.at,
         "revision": s.started.revision,
         "verdict": s.verdict,
-        "exit_code": exits.OF[s.verdict],
+        "exit_code": s.exit_code,
+        "state": s.started.state,
         "page": page,
         "jobs": s.counts,
+        "not_run": s.not_run,
+        "skipped": s.started.skipped | s.started.untested,
+        "worse": [each.words for each in s.worse],
         "bugs": [_describe_entry(each, s, page.rpartition("/")[0], reported) for each in s.entries],
         "gaps": s.gaps,
         "unfinished": [{"job": each.configuration, "seed": each.settings.seed} for each in s.unfinished],
         "outages": [describe(each, "fault") for each in s.outages],
         "convergence": [describe(each, "agreed") for each in s.convergence],
-        "tallies": {system: dict(each) for system, each in s.tallies.items()},
+        "tallies": {system: each.tally for system, each in s.figures.items() if each.tally},
         "never": text.list_never(s),
         "counts": text.flatten_goals(s),
     }
@@ -68,6 +70,7 @@ def _describe_entry(entry: Entry, s: Summary, address: str, reported: Collection
         "verdict": entry.verdict,
         "new": entry.is_new and entry.id not in reported,
         "seen": entry.is_seen,
+        "status": entry.status,
         "accepted": entry.is_accepted,
         "owner": entry.note.owner or None,
         "since": entry.since.at,
@@ -86,8 +89,11 @@ def _describe_entry(entry: Entry, s: Summary, address: str, reported: Collection
     }
 
 
-def metrics(s: Summary, now: Reported) -> str:
-    """Returns the results of a campaign for the textfile collector of Prometheus' node exporter."""
+def metrics(s: Summary) -> str:
+    """Returns the results of a campaign for the textfile collector of Prometheus' node exporter.
+
+    A running campaign has no end, and no exit code unless it is red already.
+    """
     lines: list[str] = []
 
     def gauge(name: str, about: str, values: Mapping[str, float]) -> None:
@@ -98,19 +104,36 @@ def metrics(s: Summary, now: Reported) -> str:
     def label(**values: object) -> str:
         return "".join(f",{name}={msgspec.json.encode(str(each)).decode()}" for name, each in values.items())
 
-    seen = [each for each in s.entries if each.is_seen and each.is_failure]
+    seen = [each for each in s.entries if each.is_present and each.is_failure]
     accepted = sum(each.is_accepted for each in seen)
     bugs = {label(accepted="false"): len(seen) - accepted, label(accepted="true"): accepted}
     runs = {label(bug=each.id, title=text.title(each)): len(each.runs) for each in seen}
     jobs = {label(verdict=each): s.counts.get(each, 0) for each in PRECEDENCE}
     outages = {label(system=each.system, fault=each.kind): each.seconds for each in s.outages}
-    times = {label(system=system): seconds for system, seconds in now.convergence_seconds.items()}
-    gauge("exit_code", "Exit code of the latest campaign; 0 is good.", {"": exits.OF[s.verdict]})
+    times = {label(system=system): f.convergence for system, f in s.figures.items() if f.convergence}
+    has_ended = s.started.state != "running"
+    if has_ended or s.verdict is Valid.INVALID:
+        gauge("exit_code", "Exit code of the latest campaign; 0 is good.", {"": s.exit_code})
     gauge("jobs", "Jobs of the latest campaign, by verdict.", jobs)
     gauge("bugs", "Bugs and symptoms. Accepted ones are known or muted.", bugs)
     gauge("bug_jobs", "Jobs that show each bug or symptom.", runs)
     gauge("outage_seconds", "Longest time without service after a fault.", outages)
-    gauge("convergence_seconds", "Longest time from the last heal until all replicas agreed.", times)
+    longest = {own: each.longest_seconds for own, each in times.items()}
+    medians = {own: each.median_seconds for own, each in times.items()}
+    gauge("convergence_seconds", "Longest time from a heal until all replicas agreed.", longest)
+    gauge("convergence_median_seconds", "Median time from a heal until all replicas agreed.", medians)
+    gauge(
+        "unproved_bugs", "Open failures that were not seen, and are not proved fixed.", {"": len(s.unproved)}
+    )
+    gauge("worse", "Figures that are clearly worse than in earlier campaigns.", {"": len(s.worse)})
+    gauge("jobs_not_run", "Listed jobs without a verdict.", {"": s.not_run})
+    gauge(
+        "skipped",
+        "Systems and worlds that could not run.",
+        {label(name=name): 1 for name in s.started.skipped | s.started.untested},
+    )
+    gauge("running", "1 while the latest campaign runs, and after it was killed.", {"": int(not has_ended)})
     gauge("started_seconds", "Start of the latest campaign, as Unix time.", {"": s.started.at.timestamp()})
-    gauge("finished_seconds", "End of the latest campaign, as Unix time.", {"": now.at.timestamp()})
+    if has_ended:
+        gauge("finished_seconds", "End of the latest campaign, as Unix time.", {"": s.at.timestamp()})
     return "\n".join(lines) + "\n"

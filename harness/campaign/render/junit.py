@@ -48,14 +48,21 @@ def xml(s: Summary) -> str:
     cases += map(_configuration, jobs, jobs.values())
     for system, reason in s.started.untested.items():
         cases.append(Case("systems", f"{system} is tested", Valid.HARNESS_ERROR, reason, reason))
-    if s.verdict is Valid.UNKNOWN:  # a file with only skipped cases would look green
+    for name, reason in s.started.skipped.items():
+        cases.append(Case("systems", f"{name} is tested", Valid.UNKNOWN, reason, reason))
+    if s.not_run:
+        cases.append(Case("campaign", "all jobs have run", Valid.UNKNOWN, text.count_jobs(s)))
+    if s.worse:
+        cases.append(Case("campaign", "nothing is worse than before", Valid.UNKNOWN, text.state(s)))
+    if s.verdict is not Valid.VALID and (s.verdict is not Valid.INVALID or s.started.state != "ended"):
+        # A file with only skipped cases would look green.
         cases.append(Case("campaign", "the campaign is conclusive", Valid.HARNESS_ERROR, text.text(s)))
     return render(s.started.name, sorted(cases, key=lambda c: (c.verdict is Valid.VALID, c.group)))
 
 
 def _entry(entry: Entry, s: Summary, *, is_red: bool) -> Case:
     name, verdict = f"{text.title(entry)} ({entry.id})", entry.verdict if is_red else Valid.UNKNOWN
-    details = f"{text.describe(entry, s)}\n{text.make_command(entry, s)}"
+    details = "\n".join((text.describe(entry, s), *text.list_also(entry), text.make_command(entry, s)))
     return Case(f"{text.noun(entry)}s", name, verdict, text.message(entry), details)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from datetime import datetime
 from functools import cache, lru_cache
 from itertools import groupby, product
 from pathlib import Path
@@ -66,11 +67,11 @@ def file_of(campaign: int) -> str:
     return f"campaign-{campaign}.html"
 
 
-def render(s: Summary, reports: Sequence[Reported], progress: str = "") -> str:
+def render(s: Summary, progress: str = "") -> str:
     """Returns the page. With the `progress` of a campaign that is still running, browsers reload it."""
-    headline = f"{s.started.name} has found no bug so far." if progress and not s.red else text.state(s)
+    headline, reports = text.state(s), [each.report for each in s.nights]
     findings = [*_render_entries(s)]
-    findings.insert(0 if BUILT_IN in s.tallies else len(findings), _render_data(s))
+    findings.insert(0 if BUILT_IN in s.figures else len(findings), _render_data(s))
     return lists.page(
         f"{s.started.name}, campaign {s.started.campaign}",
         el("h1", format_message(headline)),
@@ -85,6 +86,14 @@ def render(s: Summary, reports: Sequence[Reported], progress: str = "") -> str:
         lists={"jobs": _list_jobs(s), "campaigns": _list_campaigns(reports[-CAMPAIGNS_MAX:])},
         verdict=s.verdict,
         reload_seconds=RELOAD_SECONDS if progress else None,
+    )
+
+
+def render_preparing(folder: Path, at: datetime) -> str:
+    """Returns the page of a campaign that has not reached its first job."""
+    said = f"A campaign began at {at:%Y-%m-%d %H:%M} UTC. It is still preparing, or has stopped before its first job."
+    return lists.page(
+        folder.name, el("h1", f"{folder.name} has no verdict."), el("p", said), lists={}, verdict="unknown"
     )
 
 
@@ -137,7 +146,7 @@ def _render_entry(entry: Entry, s: Summary, *, is_prominent: bool) -> Iterator[M
     if trace and trace.commit and trace.commit.url:
         yield el("p", "Introduced by ", el("a", str(trace.commit), href=trace.commit.url))
     if rare := [el("li", el("code", line), _link_runs(runs)) for line, runs in text.list_rare_lines(entry)]:
-        yield from (el("p", "No green run has:", class_="soft"), el("ul", *rare[:LINES_SHOWN]))
+        yield from (el("p", text.introduce_lines(entry), class_="soft"), el("ul", *rare[:LINES_SHOWN]))
         yield more(len(rare[LINES_SHOWN:]), el("ul", *rare[LINES_SHOWN:]))
     files = {title: f"{run.folder}/{name}" for title, name in FILES.items() if run.folder}
     links = [el("a", title, href=quote(path)) for title, path in files.items() if (s.folder / path).is_file()]
@@ -203,8 +212,8 @@ def _describe_outage(outage: Longest) -> dict[str, str]:
 def _render_data(s: Summary) -> Markup:
     """Returns a table of what the campaign did to the data of each system."""
     rows: list[dict[str, str]] = []
-    for system in sorted({*s.tallies, *(each.system for each in s.convergence)}):
-        own = s.tallies.get(system, Counter[str]())
+    for system in sorted({*s.figures, *(each.system for each in s.convergence)}):
+        own = s.figures[system].tally
         times = sorted((each for each in s.convergence if each.system == system), key=lambda each: each.kind)
         links = (_link_longest(each, "within " if each.kind else "not within ") for each in times)
         row = {
@@ -230,8 +239,10 @@ def _draw_times(s: Summary) -> Iterator[Markup]:
     """Yields histograms of the times of all rounds and members."""
     *usual, last = tally.BOUNDS_SECONDS
     buckets = {**{f"{seconds:g} s": seconds for seconds in usual}, "later": last, "never": None}
-    for (system, own), (kind, lead) in product(s.tallies.items(), HISTOGRAMS.items()):
-        counts = {name: own[tally.name_bucket(kind, seconds)] for name, seconds in buckets.items()}
+    for (system, own), (kind, lead) in product(s.figures.items(), HISTOGRAMS.items()):
+        counts = {
+            name: own.tally.get(tally.name_bucket(kind, seconds), 0) for name, seconds in buckets.items()
+        }
         columns = [
             Column(name, {"unknown" if name == "never" else "outage": n}) for name, n in counts.items()
         ]
@@ -242,11 +253,7 @@ def _draw_trend(reports: Sequence[Reported]) -> Iterator[Markup]:
     """Yields charts with a column for each campaign. A slow system would hide that a fast one has become slower."""
     charts: dict[str, Sequence[Mapping[str, float]]] = {
         "Jobs that did not pass": [{v: each.jobs.get(v, 0) for v in PRECEDENCE[:-1]} for each in reports],
-        "The longest outage in seconds": [{"outage": each.outage_seconds} for each in reports],
     }
-    for system in sorted({name for each in reports for name in each.convergence_seconds}):
-        times = [{"outage": each.convergence_seconds.get(system, 0)} for each in reports]
-        charts[f"The longest convergence time of {system} in seconds"] = times
     numbers = [each.campaign for each in reports]
     for lead, heights in charts.items():
         columns = [Column(str(n), parts, file_of(n)) for n, parts in zip(numbers, heights, strict=True)]

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import html
 import re
+import shlex
 from collections.abc import Iterator, Sequence
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage, remedies
-from sunder.harness.campaign.entries import Entry, Run
-from sunder.harness.campaign.triage import NAMED_MAX, Summary
+from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Run
+from sunder.harness.campaign.records import Sighting
+from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Summary
 from sunder.harness.core.logs.log_lines import flatten
 from sunder.harness.judging.file_system import HARSH
 from sunder.harness.reproduce.conditions import KNOBS
 from sunder.harness.results import run_folder
+from sunder.harness.results.environment import commit_of
 from sunder.harness.results.next_steps import next_commands
 from sunder.harness.results.wording import count, cut, join_items
 from sunder.history.limits import printable
@@ -30,19 +33,39 @@ def text(s: Summary) -> str:
 
 
 def state(s: Summary) -> str:
+    """Returns the headline: the verdict in one sentence, and then what is still open or has become worse."""
+    return " ".join((conclude(s), *list_warnings(s)))
+
+
+def conclude(s: Summary) -> str:
     """Says how many bugs and other failed runs there are, or why the campaign proves too little."""
     name = s.started.name
     if s.red:
-        doubt = " that may come from the base" if s.verdict is Valid.UNKNOWN else ""
+        doubt = " that may come from the base" if s.red[0].is_failure and s.verdict is Valid.UNKNOWN else ""
         why = "" if s.red[0].is_failure else f": {shorten(message(s.red[0]))}"
-        return f"{name} shows {' and '.join(_count_red(s.red)) or 'other failures'}{doubt}{why}."
+        verb = "shows" if any(each.is_seen for each in s.red) else "still has"
+        return f"{name} {verb} {' and '.join(_count_red(s.red)) or 'other failures'}{doubt}{why}."
+    if s.started.state in NOT_ENDED:
+        return f"{name} has no verdict: {NOT_ENDED[s.started.state]}."
     if not s.jobs:
         return f"{name} tested nothing: no job ran to its end."
     if s.gaps:
         return f"{name} proves too little: {shorten(s.gaps[0])}."
+    if s.started.untested:
+        return f"{name} could not test {join_items([*s.started.untested], NAMED_MAX)}."
     accepted = sum(each.is_failure and each.is_seen for each in s.entries)
     why = "known, muted or in the base" if s.started.base else "known or muted"
     return f"{name} found no bug{f', except {accepted} {why}' if accepted else ''}."
+
+
+def list_warnings(s: Summary) -> Iterator[str]:
+    """Yields a sentence for each thing that a reader must know, although it does not decide the verdict."""
+    for each in s.worse[:NAMED_MAX]:
+        yield f"{each.words[:1].upper()}{shorten(each.words)[1:]}."
+    if more := len(s.worse[NAMED_MAX:]):
+        yield f"{count(more, 'other figure is', 'other figures are')} worse too."
+    if s.unproved:
+        yield f"{count(len(s.unproved), 'failure is', 'failures are')} open and not proved fixed."
 
 
 def _count_red(entries: Sequence[Entry]) -> Iterator[str]:
@@ -59,19 +82,29 @@ def _count_red(entries: Sequence[Entry]) -> Iterator[str]:
             yield count(len(runs - counted), words)
 
 
+def count_jobs(s: Summary) -> str:
+    """Says how many jobs have passed, and how many of the listed ones have not run."""
+    passed = f"{s.counts.get(Valid.VALID, 0):,} of {count(len(s.jobs) + s.not_run, 'job')} passed"
+    others = {"stayed unknown": s.counts.get(Valid.UNKNOWN), "did not run": s.not_run}
+    return ", and ".join((passed, *(f"{jobs:,} {words}" for words, jobs in others.items() if jobs)))
+
+
 def rest(s: Summary) -> str:
     """Says what was tested."""
-    passed = f"{s.counts.get(Valid.VALID, 0):,} of {count(len(s.jobs), 'job')} passed"
-    if unknown := s.counts.get(Valid.UNKNOWN):
-        passed += f", and {unknown:,} stayed unknown"
+    parts, avoided = (
+        [count_jobs(s)] if s.jobs or s.not_run else [],
+        s.coverage[coverage.AVOIDED].most_common(),
+    )
     if not s.gaps and (reason := next((each for each in s.entries if each.is_reason), None)):
-        passed += f" ({shorten(message(reason))})"
-    parts, avoided = [passed] if s.jobs else [], s.coverage[coverage.AVOIDED].most_common()
+        parts.append(f"a reason for unknown jobs: {shorten(message(reason))}")
+    if s.red and s.started.state != "ended":
+        parts.append("the campaign has not ended" if s.started.state == "running" else s.gaps[0])
     if hidden := sum(len(each.runs) for each in s.entries if each.is_failure and each.is_excused):
         parts.append(f"a new bug may hide in {count(hidden, 'failed run')} with a known or muted symptom")
     lists = {
         "not seen in this campaign": [*{title(each): None for each in s.entries if not each.is_seen}],
         "not tested": [f"{system} ({why.rstrip('.')})" for system, why in s.started.untested.items()],
+        "skipped": [f"{name} ({shorten(why)})" for name, why in s.started.skipped.items()],
         "workloads left out": s.started.omitted,
         "avoided to get past a failure": [f"{name} ({count(jobs, 'job')})" for name, jobs in avoided],
         "waived": s.started.waived,
@@ -122,10 +155,27 @@ def origin(entry: Entry) -> str:
         since = f'since commit {commit.id} by {commit.author}, "{cut(printable(commit.subject), TITLE_MAX)}"'
     elif trace and trace.on_base:
         since = f"the base {trace.on_base}" + (f", {since}" if trace.between else "")
-    if not entry.is_seen:
+    elif entry.last_seen.base and entry.is_failure and not entry.is_excused:
+        since = "the base gave no verdict" if trace else "the base was not tried"
+    if entry.is_present and not entry.is_seen:
+        since = f"campaign {entry.last_seen.campaign} saw it on the same build, {since}"
+    elif not entry.is_seen:
         since = f"not seen since campaign {entry.last_seen.campaign}"
-    limit = "but only with other options or faults" if entry.note.muted and not entry.is_excused else ""
-    return ", ".join(filter(None, (since, str(entry.note), limit)))
+        since = f"seen only on {build}" if (build := _name_other_build(entry)) else since
+    return ", ".join(filter(None, (since, str(entry.note), _explain_limit(entry))))
+
+
+def _name_other_build(entry: Entry) -> str:
+    has_failed_here = any(not run.other_build for run in entry.all_runs) or entry.since != entry.last_seen
+    return "" if has_failed_here else entry.example.other_build
+
+
+def _explain_limit(entry: Entry) -> str:
+    """Says why a decision does not cover an entry."""
+    if entry.has_outgrown_note:
+        then, now = entry.note.rate, entry.rate
+        return f"but for {then.matched:,} of {count(then.times, 'job')}, and now it is in {now.matched:,} of {now.times:,}"
+    return "but only with other options or faults" if entry.note.muted and not entry.is_excused else ""
 
 
 def explain(entry: Entry, s: Summary) -> Iterator[str]:
@@ -141,9 +191,16 @@ def explain(entry: Entry, s: Summary) -> Iterator[str]:
         yield f"Only jobs with {join_items(sorted(causes), 2 * NAMED_MAX)} have this error."
     if entry.recheck and not entry.runs:
         said = {True: "passes", False: "still fails", None: "gave no verdict"}[entry.recheck.passes]
-        yield f"Its small run {': '.join(filter(None, (said, shorten(entry.recheck.message))))}."
-    if entry.is_failure and entry.also:
-        yield f"Its runs also show {join_items([each.fingerprint for each in entry.also], 2 * NAMED_MAX)}."
+        run = "small run" if entry.example.small else "run"
+        yield f"Its {run} {': '.join(filter(None, (said, shorten(entry.recheck.message))))}."
+    if entry.runs and all(isinstance(run.job, Sighting) for run in entry.runs):
+        yield "It appeared while another failure was shrunk or repeated."
+
+
+def list_also(entry: Entry) -> list[str]:
+    """Returns a sentence for each other failure of an entry's runs."""
+    others = entry.also.items() if entry.is_failure else ()
+    return [f"Its runs also show {each.fingerprint}: {shorten(said)}." for each, said in others]
 
 
 def describe(entry: Entry, s: Summary) -> str:
@@ -153,13 +210,35 @@ def describe(entry: Entry, s: Summary) -> str:
 
 
 def list_rare_lines(entry: Entry) -> list[tuple[str, list[Run]]]:
-    """Returns the warnings that no green run has, each with the runs that have it. The clue of a variant comes first."""
+    """Returns the warnings that green runs lack, each with the runs that have it. The clue of a variant comes first."""
     found: dict[str, list[Run]] = {entry.clue: []} if entry.clue else {}
     for run in entry.runs or [entry.example]:
         for clue in run.clues:
-            if clue == entry.clue or run.job.has_warning(clue):
+            if clue == entry.clue or (entry.green_jobs >= GREEN_JOBS_MIN and run.job.has_warning(clue)):
                 found.setdefault(clue, []).append(run)
     return [(cut(printable(flatten(runs[0].clues[clue])), LINE_MAX), runs) for clue, runs in found.items()]
+
+
+def introduce_lines(entry: Entry) -> str:
+    """Says with what the rare lines were compared. Without enough green runs, only a decision can have made a variant."""
+    return (
+        "No green run has:" if entry.green_jobs >= GREEN_JOBS_MIN else "The muted or known runs did not have:"
+    )
+
+
+def make_next_command(entry: Entry, s: Summary) -> tuple[str, str]:
+    """Returns the command that a reader of an entry needs next, and what it does."""
+    bugs = f"sunder bugs {shlex.join([str(s.folder), entry.id])}"
+    replay = make_command(entry, s)
+    if entry.is_accepted and entry.note.is_decision:
+        return f"{bugs} --clear", "let it fail campaigns again"
+    if not entry.needs_recheck:
+        return replay, "repeat the run"
+    if not entry.example.folder or _name_other_build(entry):
+        return f"{bugs} --close", "close it"
+    revision = entry.last_seen.revision if s.started.builds_commits else None
+    before = f" --before {revision}" if revision and revision == commit_of(revision) else ""
+    return replay.replace("sunder replay", "sunder fixed", 1) + before, "confirm the fix, and close it"
 
 
 def make_command(entry: Entry, s: Summary) -> str:
@@ -175,7 +254,11 @@ def markdown(s: Summary) -> str:
     lines = [f"# {literal(state(s))}", "", literal(rest(s)), ""]
     for entry in s.entries:
         lines += [f"* **{noun(entry).title()}** {code(entry.id)}: {literal(message(entry).rstrip('.'))}."]
-        lines += [f"  {literal(describe(entry, s))}", f"  {code(make_command(entry, s))}"]
+        lines += [
+            f"  {literal(describe(entry, s))}",
+            f"  {code(make_next_command(entry, s)[0])}",
+        ]
+        lines += [f"  * {literal(each)}" for each in list_also(entry)]
         lines += [f"  * {code(line)}" for line, _ in list_rare_lines(entry)[:NAMED_MAX]]
         lines += [f"  * {literal(each)}" for each in (entry.trace.builds if entry.trace else ())]
     if not s.red and (never := list_never(s)):

@@ -66,8 +66,8 @@ def bugs(
             records, notes_file = opened.records, notes_file or opened.find_notes()
     if notes_file is None:
         raise UsageError(f"{folder} has no campaign: name its file")
-    decided = notes.read(notes_file)
-    summary = triage(folder, records, decided) if records else None
+    decided, now = notes.read(notes_file), datetime.now(UTC)
+    summary = triage(folder, records, decided, now) if records else None
     entries = {each.id: each for each in summary.entries} if summary else {}
     if not names:
         flags = {
@@ -86,7 +86,7 @@ def bugs(
         "owner": owner,
         "known_until": until,
         "muted": mutes or None,
-        "closed": datetime.now(UTC) if closes else None,
+        "closed": now if closes else None,
     }
     for name in names:
         if entries and name not in entries and name not in decided:
@@ -94,8 +94,8 @@ def bugs(
         if clears and (until or mutes):
             raise UsageError("--clear forgets what a mute covers: clear first, and then decide again")
         note = (
-            entries[name].make_note()
-            if name in entries and (until or mutes)
+            entries[name].make_note(summary.started)
+            if summary and name in entries and (until or mutes)
             else decided.get(name, notes.Note())
         )
         decided[name] = replace(
@@ -103,7 +103,7 @@ def bugs(
         )
         screen.out(f"{name}: {str(decided[name]) or 'nothing recorded'}")
     notes.write(notes_file, decided)
-    if records and (until or mutes) and (red := triage(folder, records, decided).red):
+    if records and (until or mutes) and (red := triage(folder, records, decided, now).red):
         screen.note(f"still failing the campaign: {', '.join(each.id for each in red)}")
     return exits.VALID
 
@@ -115,11 +115,12 @@ def list_entries(folder: Path, summary: Summary | None) -> int:
         return exits.VALID
     for entry in (each for each in summary.entries if not each.is_closed):
         screen.out(f"{entry.id}  ({text.noun(entry)})")
-        rare = (f"No green run has: {line}" for line, _ in text.list_rare_lines(entry))
-        command = text.make_command(entry, summary)
+        rare = (f"{text.introduce_lines(entry)} {line}" for line, _ in text.list_rare_lines(entry))
+        flags = ""
         with suppress(UsageError):  # the run was deleted
-            command += loading(read_run(folder / entry.example.folder).plugins)
-        for line in (text.message(entry), text.describe(entry, summary), *rare, command):
+            flags = loading(read_run(folder / entry.example.folder).plugins)
+        said = text.message(entry), text.describe(entry, summary), *text.list_also(entry), *rare
+        for line in (*said, text.make_command(entry, summary) + flags):
             screen.out(f"  {line}")
     return exits.VALID
 

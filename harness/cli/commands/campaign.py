@@ -20,6 +20,7 @@ from sunder.harness.campaign import cluster as clusters
 from sunder.harness.campaign import config, log, notes, projects, render, unaimed
 from sunder.harness.campaign.budget import PREPARE, Budget
 from sunder.harness.campaign.campaign import Campaign
+from sunder.harness.campaign.records import State
 from sunder.harness.campaign.render import page, text, webhook
 from sunder.harness.campaign.repository import (
     UNUSABLE,
@@ -133,7 +134,9 @@ def campaign(
             f"{project or file} has a build command, so it tests the commits of this checkout on this machine: leave out --cluster"
         )
     runs = Path(own.get("runs") or Settings().runs)
-    with preparing(runs / str(header.name)) if header and not dry_run else nullcontext():
+    name = header.name if header else system
+    folder = runs / config.name_planted(name, plant) if name and not dry_run else None
+    with preparing(folder, resume=resume) if folder else nullcontext():
         if repository and not dry_run:
             build(repository, budget, tries_clone=not (since or resume or no_shrink))
         # Load plugins only now, because a client may be a program that the build makes.
@@ -208,13 +211,21 @@ class Subject(NamedTuple):
 
 
 @contextmanager
-def preparing(folder: Path) -> Generator[None]:
-    """Keeps a build from replacing the programs of a running campaign. After an error, no old verdict stays in `folder`."""
-    with log.lock(folder) if folder.is_dir() else nullcontext():
+def preparing(folder: Path, *, resume: bool) -> Generator[None]:
+    """Keeps a build from replacing the programs of a running campaign.
+
+    No verdict of an earlier campaign stays in `folder`, even if this command fails or is killed before its first job.
+    """
+    if not (folder / log.FILE).is_file():
+        yield
+        return
+    with log.lock(folder):
+        if not resume:
+            render.withdraw_results(folder)
         try:
             yield
         except Exception:
-            render.delete_summaries(folder)
+            render.withdraw_results(folder)
             raise
 
 
@@ -310,20 +321,21 @@ def run_campaign(plan: config.Plan, budget: Budget, address: str | None, *, resu
             else f"{count(running.planner.left, 'job')} to run"
         )
         screen.note(f"{plan.name}, campaign {running.log.campaign}: {amount}; results go to {plan.folder}")
-        code, why = None, ""
+        state: State = "ended"
+        why = ""
         try:
             running.run()
         except KeyboardInterrupt:
-            code, why = exits.INTERRUPTED, "interrupted"
+            state, why = "interrupted", "interrupted"
         except (MachineProblem, UsageError) as problem:
-            code, why = exits.HARNESS_ERROR, str(problem)
-        summary = running.conclude(why)
+            state, why = "failed", str(problem)
+        summary = running.conclude(state, why)
     budget.tell("")
     print_summary(summary)
     if why := why or explain_rest(running):
         words = ["sunder", *(each for each in arguments() if each != "--resume"), "--resume"]
         screen.note(f"{why}: continue with `{shlex.join(words)}`")
-    return exits.OF[summary.verdict] if code is None or summary.verdict is Valid.INVALID else code
+    return summary.exit_code
 
 
 def explain_rest(running: Campaign) -> str:
@@ -335,7 +347,7 @@ def explain_rest(running: Campaign) -> str:
         return "the budget was too short for one job, so raise --budget"
     if left and not running.plan.shares:  # otherwise, the budget is meant to end the jobs
         return f"the budget is spent, and {count(left, 'job')} did not run"
-    if running.has_work:
+    if running.has_work or running.is_untraced:
         return "the budget is spent before all failures were shrunk and traced"
     return "something is still open" if summary.verdict is Valid.UNKNOWN else ""
 
@@ -349,10 +361,14 @@ def print_summary(s: Summary) -> None:
         screen.prose(f"{text.noun(entry):7}  {text.message(entry)}")
         for line in page.read_witness(entry, s) if entry is entries[0] else ():
             screen.out(f"{'':7}  {line}")
-        clue = [f"No green run has: {line}" for line, _ in text.list_rare_lines(entry)[: bool(entry.clue)]]
+        clue = [
+            f"{text.introduce_lines(entry)} {line}"
+            for line, _ in text.list_rare_lines(entry)[: bool(entry.clue)]
+        ]
         for line in (
             *clue,
             text.describe(entry, s),
+            *text.list_also(entry),
             *(entry.trace.builds if entry.trace and s.started.base else ()),
         ):
             screen.prose(f"{'':7}  {line}")

@@ -128,8 +128,12 @@ def fixed(
         comparison = Comparison(old, new, count)
         answer = comparison.decide(times, lambda: not end.has_passed())
     _report(answer, comparison, as_json=as_json)
-    if answer.word == "fixed" and (entry := old_runs.close_entry(source.folder, failures[0])):
-        screen.note(f"{entry} is closed, so campaigns no longer list it")
+    if answer.word == "fixed" and (closed := old_runs.close_entry(source.folder, failures[0], failures)):
+        screen.note(f"{closed[0]} is closed, so campaigns no longer list it")
+        for other in closed[1]:
+            screen.note(
+                f"its runs also showed {other}, which stays open: close it with `sunder bugs` if it had the same cause"
+            )
     return ANSWERS[answer.word][1]
 
 

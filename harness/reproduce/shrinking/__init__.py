@@ -22,6 +22,7 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import AnomalyKey, Result
 from sunder.harness.reproduce import inputs
+from sunder.harness.reproduce.other_failures import OtherFailures
 from sunder.harness.reproduce.shrinking import passes
 from sunder.harness.reproduce.shrinking.oracle import ATTEMPTS_MIN, Failing, Oracle
 from sunder.harness.reproduce.shrinking.pinning import Pinner
@@ -78,6 +79,7 @@ def shrink(
     budget_seconds: float,
     world: str | None = None,
     operations_seconds: float | None = None,
+    others: OtherFailures | None = None,
 ) -> tuple[Settings, Shrunk]:
     """Shrinks a run in `world`. By default, that is the simulator or, if the run does not fail there, its own world.
 
@@ -87,6 +89,7 @@ def shrink(
     `budget_seconds`, the search ends. After an interrupt, returns the smallest schedule so far.
 
     A campaign must above all know what a failure needs. It gives `operations_seconds`, the time for all that follows.
+    It also gives `others`, which keeps the runs that fail in another way.
     """
     end = time.monotonic() + budget_seconds
     can_simulate = not needs_real_nodes(DATABASES[source.settings.system])
@@ -99,12 +102,12 @@ def shrink(
                 f"the simulator shows {'/'.join(moved.failure[:2])} too, so sunder shrinks the run there"
             )
             there = moved.as_input()
-            return _search(there, settings, there.identify(moved.failure), end, operations_seconds)
+            return _search(there, settings, there.identify(moved.failure), end, operations_seconds, others)
         if world:
             return settings, Shrunk(schedule=source.schedule, attempts=SIMULATOR_SEEDS, why=moved)
         screen.note(f"the simulator does not show the failure: {moved}")
     settings = inputs.settings_in(source, world or source.settings.world, own)
-    return _search(inputs.retune(source, own), settings, wanted[0], end, operations_seconds)
+    return _search(inputs.retune(source, own), settings, wanted[0], end, operations_seconds, others)
 
 
 def _move_to_simulator(
@@ -126,7 +129,12 @@ def _move_to_simulator(
 
 
 def _search(
-    source: inputs.Input, settings: Settings, wanted: Failure, end: float, operations_seconds: float | None
+    source: inputs.Input,
+    settings: Settings,
+    wanted: Failure,
+    end: float,
+    operations_seconds: float | None,
+    others: OtherFailures | None,
 ) -> tuple[Settings, Shrunk]:
     """Shrinks a run in the world of these settings, until the time `end` on the monotonic clock."""
     began, world = time.monotonic(), find_world(settings.world)
@@ -134,7 +142,9 @@ def _search(
     with screen.line() as show:
         anomalies = source.list_anomalies(wanted)
         key = min(anomalies, key=lambda each: source.identify(each).fingerprint != wanted.fingerprint)
-        oracle = Oracle(world, key[0], replace(source.identify(key), marks=wanted.marks), show, end, end)
+        oracle = Oracle(
+            world, key[0], replace(source.identify(key), marks=wanted.marks), show, end, end, others
+        )
         reserve_seconds = FREQUENCY_SHARE * (end - began) if world.pins_choices else 0
         oracle.until = end - reserve_seconds
         whole = source.pace(settings.world)

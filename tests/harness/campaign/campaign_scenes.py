@@ -63,4 +63,4 @@ def summarize(
         for seed, each in enumerate((Started(name="a", at=day(number), first_seed=1, **started), *records)):
             own = {"settings": replace(each.settings, seed=seed)} if isinstance(each, Outcome) else {}
             log.append(replace(each, campaign=number, **own))
-    return triage(Path("runs"), log, notes or {})
+    return triage(Path("runs"), log, notes or {}, day(len(campaigns)))

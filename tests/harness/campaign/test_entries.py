@@ -42,7 +42,9 @@ def sort(*campaigns: list[AnyRecord], **more: Any) -> dict[str, str]:
 
 
 def mute_all(records: list[AnyRecord]) -> dict[str, Note]:
-    return {each.id: replace(each.make_note(), muted=True) for each in summarize(records).entries}
+    return {
+        each.id: replace(each.make_note(each.last_seen), muted=True) for each in summarize(records).entries
+    }
 
 
 def recheck(passes: bool | None) -> Recheck:

@@ -32,7 +32,7 @@ def add_campaign(folder: Path, *jobs: Job, day: int = 1, notes: dict[str, Note] 
         )
         for seed, job in enumerate(jobs):
             log.append(Outcome(**{"configuration": "a", "settings": Settings(seed=seed), **job}))
-        return triage(folder, log.records, notes or {})
+        return triage(folder, log.records, notes or {}, at)
 
 
 @pytest.mark.parametrize(
