@@ -54,13 +54,18 @@ def trace(run: str, **more: Any) -> Trace:
 
 
 def summarize(
-    *campaigns: Sequence[AnyRecord], notes: dict[str, Note] | None = None, **started: Any
+    *campaigns: Sequence[AnyRecord],
+    notes: dict[str, Note] | None = None,
+    reports: bool = False,
+    **started: Any,
 ) -> Summary:
-    """Campaign N starts on day N. Each job gets a seed of its own."""
+    """Campaign N starts on day N. Each job gets a seed of its own. With `reports`, each campaign ends with its report."""
     started.setdefault("configurations", {"a": Settings()})
     log: list[AnyRecord] = []
     for number, records in enumerate(campaigns, 1):
         for seed, each in enumerate((Started(name="a", at=day(number), first_seed=1, **started), *records)):
             own = {"settings": replace(each.settings, seed=seed)} if isinstance(each, Outcome) else {}
             log.append(replace(each, campaign=number, **own))
+        if reports and number < len(campaigns):
+            log.append(triage(Path("runs"), log, notes or {}, day(number)).report)
     return triage(Path("runs"), log, notes or {}, day(len(campaigns)))

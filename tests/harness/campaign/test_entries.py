@@ -25,9 +25,11 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.entries import list_jobs
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.records import AnyRecord, Closed, Commit, Recheck
+from sunder.harness.campaign.render import text
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.conditions import Conditions
+from sunder.harness.reproduce.confidence import Rate
 
 KILL, CLOCK, WIPE = having("kill"), having("clock"), having("wipe")
 CALM = [green()] * 5
@@ -78,7 +80,7 @@ def test_a_job_is_listed_under_each_alarm_and_its_worst_failure_that_nobody_know
 def test_a_pull_request_answers_for_what_its_base_does_not_show() -> None:
     log = [red("a", LOST, STALE, DIVERGED), trace("a", on_base="has it", base_symptoms=(STALE.symptom,))]
     assert [*sort([red("z", PANIC)], log, base="main")] == [DIVERGED.symptom, "lost"]
-    assert [*sort([red("z", PANIC)], log)] == ["lost", PANIC.symptom]
+    assert [*sort([red("z", PANIC)], log)] == [PANIC.symptom, "lost"]
     assert [*sort([*log, trace("a", on_base="lacks it")], base="main")] == ["lost"]
     assert summarize(log, log[:1], base="main").entries[0].trace is None
 
@@ -110,17 +112,29 @@ def test_a_pull_request_answers_for_what_its_base_does_not_show() -> None:
             [red("b", log=["WARN x", "WARN y"]), red("c", log=["z", "WARN x"]), red("d"), *CALM],
             {"lost": "ad", "WARN y": "b", "WARN x": "c"},
         ),
+        ([red("b", log=["WARN x"]), red("c", log=["WARN y"])], {"lost": "abc"}),
+        (
+            [red("b", log=["WARN x"]), red("c", log=["WARN x"]), red("d", log=["WARN y"])],
+            {"lost": "ad", "WARN x": "bc"},
+        ),
     ],
 )
 def test_a_variant_has_a_clue_that_green_jobs_and_half_of_its_kind_lack(
     log: list[AnyRecord], entries: dict[str, str]
 ) -> None:
-    assert sort([red("a"), *log]) == entries
+    assert sort([*CALM[1:], green(log=["start"]), red("a"), *log]) == entries
+
+
+def test_a_rare_line_is_no_evidence_without_five_green_jobs() -> None:
+    for greens in range(7):
+        log = [*[green()] * greens, red("a"), red("b", log=["WARN x"])]
+        lines = [line for each in summarize(log).entries for line, _ in text.list_rare_lines(each)]
+        assert (len(sort(log)), lines) == ((2, ["WARN x"]) if greens >= 5 else (1, []))
 
 
 def test_only_a_log_line_marks_the_failure_of_a_variant() -> None:
-    entries = summarize([*CALM, red("a", log=["x"]), red("b", functions={"f": True})]).entries
-    assert [each.failure.marks for each in entries] == [("x",), ()]
+    log = [*CALM, red("a", log=["x"]), red("b", functions={"f": True}), red("c"), red("d")]
+    assert [each.failure.marks for each in summarize(log).entries] == [(), ("x",), ()]
 
 
 def test_a_mute_covers_the_same_jobs_again_but_nothing_new() -> None:
@@ -157,14 +171,16 @@ def test_a_note_keeps_all_that_the_runs_showed_and_the_faults_that_they_share() 
         red("b", LOST, DIVERGED, conditions=KILL),
     )
     [entry] = summarize([old], [new], notes={"lost": Note(owner="Ann", clues=("y",))}).entries
-    assert entry.make_note() == Note(
+    assert entry.make_note(entry.last_seen) == Note(
         owner="Ann",
         symptoms=(DIVERGED.symptom, STALE.symptom, "lost"),
         clues=("x", "y"),
         options=({},),
         conditions=KILL,
+        rate=Rate(1, 1),
+        seen_until=day(2),
     )
-    assert entry.also == [DIVERGED]
+    assert [*entry.also] == [STALE, DIVERGED]
     assert mute_all([old, small("a", CLOCK)])["lost+clock"].conditions == CLOCK
     assert mute_all([job(Valid.UNKNOWN, "a", LOST)])["lost"].options is None
 
@@ -337,7 +353,7 @@ def test_a_commit_stays_guilty_unless_the_bug_went_away_and_came_back() -> None:
     assert find(again, [red("d"), trace("d", between="3..4", is_complete=False)]) == (False, "3..4")
 
 
-def test_an_entry_without_a_job_is_listed_if_it_is_a_failure_and_no_red_entry_has_its_symptom() -> None:
+def test_an_entry_without_a_job_is_listed_if_it_is_a_failure() -> None:
     first = [
         red("a"),
         small("a", KILL),
@@ -345,17 +361,17 @@ def test_an_entry_without_a_job_is_listed_if_it_is_a_failure_and_no_red_entry_ha
         job(Valid.HARNESS_ERROR, "c", DIVERGED),
     ]
     assert sort(first, []) == {"lost+kill": ""}
-    assert sort(first, [red("d")]) == {"lost": "d"}
+    assert sort(first, [red("d")]) == {"lost": "d", "lost+kill": ""}
     assert sort(first, [red("d")], notes={"lost": MUTED}) == {"lost": "d", "lost+kill": ""}
 
 
 def test_the_most_urgent_entry_comes_first() -> None:
     gone, muted, error, old, bug = (Failure("dynamo", "cart", each) for each in "abcde")
     log = [red("a", muted), job(Valid.HARNESS_ERROR, "b", error), red("c", old), red("d", STALE)]
-    log += [red("e", log=["WARN x"]), *[red("f", log=["WARN y"])] * 2, red("g")]
+    log += [red("e", log=["WARN x"]), *[red("f", log=["WARN y"])] * 2, *[red("g")] * 3, *CALM]
     found = sort(
         [red("x", gone), red("y", old), red("z", bug)],
         [*log, red("h", bug), small("h", having(), bug)],
         notes={muted.symptom: MUTED},
     )
-    assert [*found.values()] == ["h", "g", "ff", "e", "d", "c", "b", "a", ""]
+    assert [*found.values()] == ["h", "ggg", "ff", "e", "d", "c", "b", "", "a"]

@@ -7,7 +7,6 @@ from campaign_scenes import (
     DIVERGED,
     LOST,
     MUTED,
-    PANIC,
     STALE,
     day,
     green,
@@ -28,7 +27,7 @@ TXDB = Settings(system="txdb")
 
 
 def test_a_fifth_of_the_jobs_may_be_unknown_and_half_may_test_too_little() -> None:
-    two_reasons = job(Valid.UNKNOWN, "a", LOST, PANIC)
+    two_reasons = job(Valid.UNKNOWN, "a", LOST, STALE)
     for valid, unknown, untested, is_strict in product(range(9), range(3), range(5), (False, True)):
         total = valid + unknown + untested
         is_enough = valid == total if is_strict else 5 * unknown <= total and 2 * untested <= total
@@ -61,7 +60,7 @@ def test_the_worst_finding_that_is_not_muted_decides() -> None:
 @pytest.mark.parametrize(
     ("on_base", "of_failure", "of_reason"),
     [
-        (None, "invalid", "unknown"),
+        (None, "unknown", "unknown"),
         ("lacks it", "invalid", "unknown"),
         ("may have it", "unknown", "unknown"),
         ("has it", "valid", "valid"),
@@ -112,14 +111,14 @@ def test_each_gap_says_what_is_missing(jobs: list[Outcome], gaps: list[str]) -> 
     assert summarize([green(), *jobs]).gaps == gaps
 
 
-def test_a_campaign_owes_a_recheck_only_for_the_small_runs_of_its_own_open_bugs() -> None:
+def test_a_campaign_owes_a_recheck_only_for_its_own_open_failures() -> None:
     bug = [red("a"), small("a", None)]
     assert "lost was not repeated" in summarize(bug, [green()]).gaps[0]
     assert (
         "gives no verdict, so end it with `sunder bugs runs lost --close`"
         in summarize(bug, [green(), Recheck(run="small-a", passes=None)]).gaps[0]
     )
-    assert not summarize(bug[:1], [green()]).gaps
+    assert "the run of lost was not repeated" in summarize(bug[:1], [green()]).gaps[0]
     assert not summarize(bug, [green()], notes={"lost": MUTED}).gaps
     assert not summarize(bug, [green(settings=TXDB)], configurations={"a": TXDB}).gaps
 
@@ -139,10 +138,10 @@ def test_the_figures_are_the_longest_times_and_the_sums_of_each_system() -> None
             ("txdb", "kill", 2),
         ]
         assert [each[1:3] for each in summary.convergence] == [(False, 9), (True, 2)]
-        assert summary.tallies == {"dynamo": {"writes": 3}}
+        assert summary.figures["dynamo"].tally == {"writes": 3}
         assert [*summary.counts.items()] == [("invalid", 1), ("valid", 3)]
 
 
 def test_each_campaign_keeps_its_last_report() -> None:
     reports = [Reported(at=day(number), verdict=Valid.VALID) for number in (1, 2, 3)]
-    assert [each.at.day for each in summarize(reports[:2], reports[2:]).reports] == [2, 3]
+    assert [each.report.at.day for each in summarize(reports[:2], reports[2:], []).earlier] == [2, 3]

@@ -6,6 +6,8 @@ import json
 import shutil
 import subprocess
 import sys
+from collections.abc import Generator
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -99,6 +101,14 @@ class Project:
         return self.sunder(
             "campaign", *(() if "--cluster" in words else ("--workers", "1")), *words, code=code
         )
+
+    @contextmanager
+    def killing(self, command: subprocess.Popen[str], run: int | None) -> Generator[None]:
+        """Lets `tiny` kill a command that has just started, when the run with this number begins."""
+        file = Path(self.variables["TINY_SEEDS"]).with_name(f"kill-at-{run and len(self.list_seeds()) + run}")
+        file.write_text(str(command.pid))
+        yield
+        file.unlink()
 
     def list_seeds(self, threads: int | None = None) -> list[int]:
         """Returns the seed of each run of `tiny` so far, or of each with this option."""

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import signal
 from pathlib import Path
 
 from built import DEFECTS
@@ -107,6 +108,9 @@ class Tiny(sunder.Database, sunder.Simulated):
         if not runtime.disk.names():  # the first start of a run
             with open(os.environ["TINY_SEEDS"], "a") as file:
                 file.write(f"{self.test.seed} {self.threads}\n")
+            runs = len((seeds := Path(os.environ["TINY_SEEDS"])).read_text().splitlines())
+            if (victim := seeds.with_name(f"kill-at-{runs}")).exists():
+                os.kill(int(victim.read_text()), signal.SIGKILL)
         is_first = (
             "first-job-spins" in DEFECTS and len(Path(os.environ["TINY_SEEDS"]).read_text().splitlines()) == 1
         )

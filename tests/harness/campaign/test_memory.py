@@ -1,0 +1,263 @@
+"""A campaign forgets no failure, and says what is worse than in earlier ones."""
+
+import random
+from typing import Any
+
+import pytest
+from campaign_scenes import (
+    DIVERGED,
+    LOST,
+    MUTED,
+    STALE,
+    day,
+    green,
+    having,
+    job,
+    red,
+    small,
+    summarize,
+    trace,
+)
+from msgspec.structs import replace
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign import remedies
+from sunder.harness.campaign.notes import Note
+from sunder.harness.campaign.records import AnyRecord, Closed, Convergence, Hashes, Outcome, Recheck, Sighting
+from sunder.harness.campaign.render import exports, junit, text
+from sunder.harness.config.settings import Settings
+from sunder.harness.judging.failure import Failure
+
+
+def build(server: str, **more: str) -> Hashes:
+    return Hashes(hashes={"server": server, **more})
+
+
+def sighting(run: str, failure: Failure, **more: Any) -> Sighting:
+    failures = ((failure, failure.kind),)
+    return Sighting(
+        configuration="a", settings=Settings(), verdict=Valid.INVALID, run=run, failures=failures, **more
+    )
+
+
+def mute(*campaigns: list[AnyRecord]) -> dict[str, Note]:
+    summary = summarize(*campaigns)
+    return {each.id: replace(each.make_note(summary.started), muted=True) for each in summary.entries}
+
+
+def unknown(error_class: str, kind: str = "errors") -> Outcome:
+    return job(Valid.UNKNOWN, "u", Failure("dynamo", "unknown", kind, error_class))
+
+
+# Open failures
+
+
+@pytest.mark.parametrize(
+    ("later", "verdict", "headline"),
+    [
+        ([build("1")], "invalid", "a still has 1 failed run."),
+        ([build("2"), Recheck(run="a", passes=False)], "invalid", "a shows 1 failed run."),
+        (
+            [build("2"), Recheck(run="a", passes=True)],
+            "valid",
+            "a found no bug. 1 failure is open and not proved fixed.",
+        ),
+        (
+            [build("1", plugin="1"), Recheck(run="a", passes=True)],
+            "valid",
+            "a found no bug. 1 failure is open",
+        ),
+        ([build("2")], "unknown", "a proves too little: the run of lost was not repeated"),
+    ],
+)
+def test_a_failure_that_was_not_shrunk_stays_open(
+    later: list[AnyRecord], verdict: str, headline: str
+) -> None:
+    summary = summarize([build("1"), red("a")], [*later, green()])
+    assert summary.verdict == verdict
+    assert text.state(summary).startswith(headline)
+
+
+def test_the_files_that_runs_have_read_belong_to_the_build() -> None:
+    def judge(then: str, now: str) -> Valid:
+        read = [Hashes(hashes={"library": each}) for each in (then, now)]
+        return summarize([build("1"), read[0], red("a")], [build("1"), read[1], green()]).verdict
+
+    assert (judge("1", "1"), judge("1", "2"), judge("several", "several")) == (
+        "invalid",
+        "unknown",
+        "unknown",
+    )
+
+
+def test_only_a_decision_ends_a_failure_of_the_same_build() -> None:
+    nights: list[list[AnyRecord]] = [[build("1"), red("a")], [build("1"), green()], [build("1"), green()]]
+    for note, verdict in ((Note(owner="Ann"), "invalid"), (MUTED, "valid"), (Note(closed=day(2)), "valid")):
+        assert summarize(*nights, notes={"lost": note}).verdict == verdict
+
+
+def test_a_run_that_a_mute_does_not_cover_is_not_forgotten() -> None:
+    first, worse = [red("a", conditions=having("kill"))], [build("1"), red("b", conditions=having())]
+    assert summarize(first, worse, [build("1"), green()], notes=mute(first)).verdict == "invalid"
+
+
+def test_a_fix_closes_only_the_failures_of_the_compared_run() -> None:
+    def list_open(*symptoms: str) -> list[str]:
+        fix = Closed(entry="lost", at=day(1), symptoms=symptoms)
+        return [each.id for each in summarize([red("a", LOST, STALE), fix], [green()]).entries]
+
+    assert (list_open("lost"), list_open("lost", STALE.symptom)) == ([STALE.symptom], [])
+
+
+def test_a_failure_that_only_an_attempt_has_shown_is_an_entry_but_no_job() -> None:
+    summary = summarize([red("a"), sighting("b", STALE), sighting("c", DIVERGED, build="commit 1a2b")])
+    assert [(each.id, each.status) for each in summary.entries] == [
+        ("lost", "new"),
+        (STALE.symptom, "new"),
+        (DIVERGED.symptom, "not seen"),
+    ]
+    assert summary.counts == {"invalid": 1}
+    assert "Seen only on commit 1a2b" in text.markdown(summary)
+
+
+# Mutes and unknown jobs
+
+
+@pytest.mark.parametrize(("failed", "verdict"), [(0, "valid"), (3, "valid"), (8, "valid"), (13, "invalid")])
+def test_a_mute_covers_its_rate(failed: int, verdict: str) -> None:
+    first: list[AnyRecord] = [*[red("a")] * 3, *[green()] * 17]
+    summary = summarize(first, [*[red("b")] * failed, *[green()] * (20 - failed)], notes=mute(first))
+    assert summary.verdict == verdict
+    assert ("muted, but for 3 of 20 jobs, and now it is in 13 of 20" in text.text(summary)) is (failed == 13)
+
+
+def test_jobs_that_avoid_a_failure_do_not_lower_its_rate() -> None:
+    plain: list[AnyRecord] = [*[red("a")] * 10, green()]
+    first = [*plain, *[green(coverage={"avoided": {"kill": 1}})] * 100]
+    assert summarize(first, plain, notes=mute(first)).verdict == "valid"
+
+
+@pytest.mark.parametrize(
+    ("reason", "verdict"),
+    [
+        (unknown("timeout"), "valid"),
+        (unknown("", "heal"), "valid"),
+        (unknown("damage"), "unknown"),
+        (unknown("bug"), "unknown"),
+        (unknown("", "hang"), "unknown"),
+    ],
+)
+def test_only_chance_may_leave_a_job_unknown(reason: Outcome, verdict: str) -> None:
+    log: list[AnyRecord] = [*[green()] * 19, reason]
+    assert summarize(log).verdict == verdict
+    assert summarize(log, notes=mute(log)).verdict == "valid"
+
+
+# Comparisons
+
+
+def measure(seed: int, factor: float = 1, jobs: int = 20, label: str = "a") -> list[AnyRecord]:
+    """Returns jobs whose seeds make them up to four times as slow as others."""
+    draw = random.Random(seed)
+    levels = (factor * 2 ** draw.uniform(-1, 1) for _ in range(jobs))
+    return [
+        green(configuration=label, rounds=tuple(each * draw.expovariate(1) for _ in range(5)))
+        for each in levels
+    ]
+
+
+def test_slower_convergence_is_in_the_headline_but_not_red() -> None:
+    summary = summarize([green(rounds=(0.5, 0.9))] * 4, [green(rounds=(2, 6.2))] * 4, reports=True)
+    assert text.state(summary) == "a found no bug. Convergence takes 4.1 s on average, up from 700 ms."
+    assert summary.verdict == "valid"
+    assert 'sunder_campaign_worse{campaign="a"} 1' in exports.metrics(summary)
+
+
+def test_chance_seldom_looks_slower_and_three_times_as_slow_nearly_always() -> None:
+    def count_alarms(factor: float) -> int:
+        return sum(bool(summarize(measure(n), measure(-n, factor), reports=True).worse) for n in range(1, 41))
+
+    assert (count_alarms(1), count_alarms(0.3), count_alarms(3)) == (0, 0, 40)
+
+
+def test_only_like_jobs_are_compared() -> None:
+    before = [*measure(1), *measure(2, 10, jobs=3, label="b")]
+    after = [*measure(3, jobs=3), *measure(4, 10, label="b"), *measure(5, 50, label="c")]
+    assert not summarize(before, after, reports=True).worse
+
+
+def test_a_round_without_agreement_counts_as_the_slowest() -> None:
+    usual, never = (
+        green(rounds=(1, 1), convergence=(True, 1)),
+        green(rounds=(1, None), convergence=(False, 30)),
+    )
+    summary = summarize([usual] * 4, [never] * 4, reports=True)
+    assert summary.figures["dynamo"].convergence == Convergence(8, 15.5, 30, never=4)
+    assert [each.name for each in summary.worse] == ["dynamo: convergence"]
+
+
+def test_a_slow_build_is_reported_for_a_week_and_is_then_usual() -> None:
+    nights = [measure(0), *(measure(each, 4) for each in range(1, 10))]
+    said = [bool(summarize(*nights[:n], reports=True).worse) for n in range(1, 11)]
+    assert said == [False, *[True] * 7, False, False]
+
+
+def test_a_longer_outage_and_a_new_reason_are_worse() -> None:
+    before = [*[green(outages={"kill": 0.5, "pause": 1})] * 9, unknown("timeout")]
+    after = [*[green(outages={"kill": 3, "pause": 1})] * 9, unknown("timeout"), unknown("", "heal")]
+    assert [each.words for each in summarize(before, after, reports=True).worse] == [
+        "the outage after kill takes 3 s on average, up from 500 ms",
+        "a job stayed unknown for a new reason: heal",
+    ]
+    assert not summarize(after).worse
+    assert not summarize(before, after, reports=True, base="main").worse
+
+
+# What did not run
+
+
+def test_all_outputs_say_what_did_not_run() -> None:
+    summary = summarize([green()] * 4, planned=300, skipped={"containers": "no Docker engine answers"})
+    for output in (text.markdown(summary), junit.xml(summary)):
+        assert "4 of 300 jobs passed, and 296 did not run" in output
+        assert "no Docker engine answers" in output
+    assert 'sunder_campaign_jobs_not_run{campaign="a"} 296' in exports.metrics(summary)
+
+
+@pytest.mark.parametrize(("state", "code"), [("killed", 2), ("interrupted", 130), ("failed", 255)])
+def test_a_campaign_that_did_not_end_is_never_green(state: str, code: int) -> None:
+    early = {"state": state, "doubt": "" if state == "killed" else "it has ended early"}
+    for jobs, expected in (([green()], code), ([green(), red("a")], 1)):
+        summary = summarize(jobs, reports=False, **early)
+        assert exports.body(summary, "", ())["exit_code"] == expected
+        assert f'sunder_campaign_exit_code{{campaign="a"}} {expected}' in exports.metrics(summary)
+        assert "<error" in junit.xml(summary)
+
+
+# Pull requests and remedies
+
+
+def test_a_pull_request_says_that_its_base_was_not_tried() -> None:
+    summary = summarize([green(), red("a")], base="main")
+    assert (summary.verdict, "(the base was not tried)" in text.text(summary)) == ("unknown", True)
+
+
+def test_one_run_that_the_base_does_not_repeat_puts_an_old_bug_in_doubt() -> None:
+    log = [green(), red("a"), red("b"), red("c"), trace("a", on_base="has it", is_one_run=True)]
+    assert summarize(log, base="main").verdict == "valid"
+    log.append(trace("b", on_base="may have it", is_one_run=True, is_complete=False))
+    [entry] = summarize(log, base="main").entries
+    assert (entry.verdict, entry.example.job.run) == ("unknown", "b")
+    log += [small("b", having()), trace("b", on_base="lacks it")]
+    assert summarize(log, base="main").verdict == "invalid"
+
+
+def test_a_remedy_first_removes_the_fault_that_the_witness_names() -> None:
+    outage = Failure("dynamo", "outages", "outage")
+
+    def had(*families: str) -> dict[str, Any]:
+        return {"traits": families, "settings": Settings(nemesis=families), "seconds": 1}
+
+    failed = red("a", outage, blamed={outage.symptom: ("slow-disk",)}, **had("partition", "slow-disk"))
+    jobs = [failed, failed, green(**had("kill", "slow-disk"))]
+    assert remedies.find_suspects(jobs) == ["slow-disk"]

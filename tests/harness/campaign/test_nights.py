@@ -1,0 +1,144 @@
+"""Laws for any series of nights, commits, decisions, kills and resumes. Every command and every run is real."""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+from itertools import count
+from pathlib import Path
+from typing import Any
+from xml.etree import ElementTree
+
+import msgspec
+import pytest
+from hypothesis import Phase, settings
+from hypothesis import strategies as st
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    initialize,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
+from tiny_projects import POWER_LOSSES, Project, finish
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.judging.failure import Failure, list_failures
+from sunder.harness.results.run_folder import read_run
+
+DEFECTS = st.sets(st.sampled_from(["stale-cache", "no-sync", "garbles-after-restart"]), max_size=2)
+KILLS = st.none() | st.integers(1, 8)
+"""The run of a command at which it is killed. That may be a job, or an attempt to shrink or repeat one."""
+
+CAMPAIGN = POWER_LOSSES | {"shrink": "1s", "again": 0}
+
+
+def name_symptom(name: str) -> str:
+    """Returns the symptom for the id of an entry, or for a fingerprint."""
+    *parts, system = re.split("[+@]", name)[0].split("/")
+    return Failure(system, *parts).symptom if len(parts) == 2 else f"{'/'.join(parts)}/{system}"
+
+
+def list_symptoms(entry: dict[str, Any]) -> set[str]:
+    return set(map(name_symptom, (entry["id"], *entry["also"])))
+
+
+class Nights(RuleBasedStateMachine):
+    def __init__(self, folder: Path) -> None:
+        super().__init__()
+        self.project = Project(folder, "tiny", "", CAMPAIGN)
+        self.numbers, self.can_resume = count(1), False
+        self.shown = dict[Path, set[str]]()
+        """The symptoms of each saved run, without those that the user has closed since."""
+        self.red_build: set[str] | None = None
+        """The defects with which the last campaign was red, until the user decides something."""
+        self.defects = set[str]()
+
+    @initialize(defects=DEFECTS.filter(bool), shrinks=st.booleans())
+    def begin(self, defects: set[str], *, shrinks: bool) -> None:
+        self.commit(defects)
+        self.night(shrinks=shrinks, kill=None)
+
+    @rule(defects=DEFECTS)
+    def commit(self, defects: set[str]) -> None:
+        self.project.commit(f"Change {next(self.numbers)}", " ".join(sorted(defects)))
+        self.defects, self.can_resume = defects, self.can_resume and defects == self.defects
+
+    @rule(shrinks=st.booleans(), kill=KILLS)
+    def night(self, *, shrinks: bool, kill: int | None) -> None:
+        first = 10 * next(self.numbers)
+        (self.project.folder / "night.yaml").write_text(
+            json.dumps(CAMPAIGN | {"name": "tiny", "systems": "tiny", "seeds": f"{first}..{first + 1}"})
+        )
+        self.run_campaign(*(() if shrinks else ("--no-shrink",)), kill=kill)
+
+    @precondition(lambda self: self.can_resume)
+    @rule(kill=KILLS)
+    def resume(self, kill: int | None) -> None:
+        self.run_campaign("--resume", kill=kill)
+
+    @precondition(lambda self: self.project.entries)
+    @rule(place=st.integers(0, 2), decision=st.sampled_from(["--mute", "--close", "--clear"]))
+    def decide(self, place: int, decision: str) -> None:
+        entry = (entries := self.project.entries)[place % len(entries)]
+        if entry["id"] not in self.project.sunder("bugs", "runs/tiny", code=0).said.split():
+            return  # it is closed already
+        self.project.sunder("bugs", "runs/tiny", entry["id"], decision, code=0)
+        self.red_build = None
+        if decision == "--close":
+            self.shown = {run: symptoms - list_symptoms(entry) for run, symptoms in self.shown.items()}
+
+    def run_campaign(self, *words: str, kill: int | None) -> None:
+        project = self.project
+        running = project.start("campaign", "night.yaml", "--workers", "1", *words)
+        with project.killing(running, kill):
+            code = finish(running).code
+        self.can_resume = True
+        if is_killed := code == -signal.SIGKILL:
+            code = project.summary["exit_code"]
+            assert (project.summary["state"], code != 0) == ("running", True)
+        else:  # after a kill, the next command finds the last runs
+            self.shown = self.read_runs() | self.shown
+        self.check_outputs(code, is_killed=is_killed)
+        listed = set[str]().union(*map(list_symptoms, project.entries))
+        assert {run: missing for run, each in self.shown.items() if (missing := each - listed)} == {}
+        assert code == 1 or self.red_build != self.defects, "the same build was red before"
+        self.red_build = self.defects if code == 1 else None
+
+    def read_runs(self) -> dict[Path, set[str]]:
+        """Returns the symptoms of all saved runs, and of all attempts."""
+        found = dict[Path, set[str]]()
+        for file in self.project.results.rglob("results.json"):
+            if (result := read_run(file).result) and result.verdict is Valid.INVALID:
+                found[file] = {each.symptom for each in list_failures("tiny", result.checks)}
+        for file in self.project.results.rglob("attempts.jsonl"):
+            for number, line in enumerate(map(json.loads, file.read_text().splitlines())):
+                failures = msgspec.convert(line["attempt"]["failures"], list[Failure])
+                found[file / str(number)] = {each.symptom for each in failures}
+        return found
+
+    def check_outputs(self, code: int, *, is_killed: bool) -> None:
+        results, summary = self.project.results, self.project.summary
+        assert (summary["exit_code"], summary["verdict"]) == (code, ["valid", "invalid", "unknown"][code])
+        assert (results / "index.html").read_text().count(f"tone-{summary['verdict']}")
+        suite = ElementTree.parse(results / "junit.xml").getroot()[0].attrib
+        assert (suite["failures"] != "0", suite["failures"] == suite["errors"] == "0") == (
+            code == 1,
+            code == 0,
+        )
+        assert ("found no bug" in (results / "summary.md").read_text().splitlines()[0]) is (code == 0)
+        in_metrics = re.findall(
+            r"(?m)^sunder_campaign_exit_code\S* (\d+)", (results / "metrics.prom").read_text()
+        )
+        assert in_metrics == ([] if is_killed and code != 1 else [str(code)])
+
+
+@pytest.mark.parametrize(
+    ("series", "steps"),
+    [pytest.param(2, 4, marks=pytest.mark.slow), pytest.param(25, 12, marks=pytest.mark.nightly)],
+)
+def test_no_failure_disappears_and_all_outputs_agree(tmp_path: Path, series: int, steps: int) -> None:
+    folders = (tmp_path / str(each) for each in count())
+    few = settings(max_examples=series, stateful_step_count=steps, deadline=None, phases=[Phase.generate])
+    run_state_machine_as_test(lambda: Nights(next(folders)), settings=few)
