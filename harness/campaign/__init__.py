@@ -1,9 +1,10 @@
 """Campaigns: many runs, their failures sorted into entries, and one verdict. This page is the whole policy.
 
 The loop (campaign.py)
-    First, repeat the small runs of open bugs. Then search, shrink the new failures, and trace them to their commits. If
-    time is left, search again. The search keeps a reserve for the other two phases only while they have work (budget.py).
-    A resumed campaign first goes on with its shrinking.
+    First, repeat the open failures of other builds. Then search, shrink the new failures, and trace them to their commits.
+    If time is left, search again. The search keeps a reserve for the other two phases only while they have work, and a
+    first campaign spends little on other commits (budget.py). A resumed campaign first goes on with both.
+    A pull request lets its base repeat each failed run before it shrinks one, and searches on if the base fails too.
 
 Jobs (planner.py, job.py)
     A job's settings are final before it leaves. It runs once: an error is tried again only if chance may have caused it.
@@ -11,28 +12,38 @@ Jobs (planner.py, job.py)
 
 Known failures (remedies.py)
     A failure is known from its second run. While known failures take more than a tenth of the time, further jobs get the
-    mildest remedy that no failed job has had: a synced start, a kinder file system, a replaced node, and only then other
-    settings or fewer faults. If they take far more, jobs get all remedies at once, and end at a known failure.
-    Jobs that the user has listed get none.
+    mildest remedy that no failed job has had: a synced start, a kinder file system, a replaced node. Only then do they lose
+    the fault that the witness names, or else other settings and faults. If known failures take far more, jobs get all
+    remedies at once, and end at a known failure. Jobs that the user has listed get none.
 
 The log (records.py, log.py)
     All that happens is appended to one log. Resuming reads it again, and is refused if a file that runs has changed
-    (hashes.py).
+    (hashes.py). A campaign that was killed is concluded by the next one.
 
 Entries (entries.py, notes.py)
-    A failed job is listed under its worst failure, and under each alarm. Lost data is never listed under anything else.
+    A failed run is listed under its worst failure and under each alarm, and the entry names its other failures. Lost data
+    is never listed under anything else. An attempt to shrink or to repeat a run is listed too, if it shows a new failure.
     A *symptom* becomes a *bug* when shrinking has found what it needs (small_runs.py), or a commit has caused it
-    (commits.py). A job joins a bug if it has its symptom and all that it needs. A job with a log line that green jobs and
-    most of its kind lack is a *variant*, with an entry of its own. A mute covers only what its author saw.
-    An entry that no job shows fails nothing once its small run passes. `sunder fixed` or the user closes it.
+    (commits.py). A run joins a bug if it has its symptom and all that it needs. A run with a log line that five or more
+    green jobs and most of its kind lack is a *variant*, with an entry of its own.
+    A mute covers only what its author saw: the symptoms, the log lines, the faults, the options and the rate.
+
+Open failures
+    A failure is open until `sunder fixed` or the user closes it. The build that has shown it stays red. On another build,
+    its run is repeated. If that passes, it fails nothing, but the headline counts it.
 
 The verdict (triage.py), a pure function of the log and the notes
-    invalid         An entry is neither muted, nor known, nor in the base of the pull request.
-    harness-error   A job has ended in an error that is not muted, or a database could not run.
-    unknown         A workload has no valid job, or a family of faults has had no effect. More than a fifth of the jobs
-                    are unknown, or one is for a reason that the base lacks. More than half have tested too little by
-                    chance. An open bug was not repeated. The command has ended early, or the build has changed.
+    invalid         The build has an entry that is neither muted nor known. For a pull request, the base must lack it.
+    harness-error   A job has ended in an error that is not muted, a database could not run, or the machine has failed.
+    unknown         A workload has no valid job, or a family of faults has had no effect. A job is unknown, and not by
+                    chance. More than a fifth are by chance, or one is for a reason that the base lacks. More than half have
+                    tested too little. An open failure was not repeated, or the base may have a failure too. The command has
+                    not ended, or the build has changed.
     valid           None of these.
 
-render/ turns the result into the page, Markdown, JUnit and JSON.
+What is worse (figures.py)
+    Convergence times and outages are compared with those of like jobs in the last campaigns. A clear rise is in the
+    headline, and so is a new reason for unknown jobs. Neither changes the verdict: only a declared limit does.
+
+render/ turns the result into the page, Markdown, JUnit, JSON and metrics. All are written from the first moment on.
 """
