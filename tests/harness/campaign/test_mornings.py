@@ -133,7 +133,7 @@ def test_a_search_resumed_with_another_budget_repeats_no_seed(tmp_path: Path) ->
 
 def test_a_resumed_search_shrinks_before_it_searches_on(tmp_path: Path) -> None:
     project = Project(tmp_path, "tiny", "no-sync", {"defaults": {"nemesis": ["power"], "time": "2s"}})
-    search(project, (project.results / "junit.xml").exists, "--world", "sim")
+    search(project, project.has_failure, "--world", "sim")
     jobs = {*project.results.glob("*/*Z-*")}
     search(
         project,

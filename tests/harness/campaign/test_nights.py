@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import signal
-from itertools import count
+from itertools import combinations, count
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
@@ -27,7 +27,8 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.results.run_folder import read_run
 
-DEFECTS = st.sets(st.sampled_from(["stale-cache", "no-sync", "garbles-after-restart"]), max_size=2)
+NAMES = "stale-cache", "no-sync", "garbles-after-restart"
+DEFECTS = st.sampled_from([{*each} for size in (1, 0, 2) for each in combinations(NAMES, size)])
 KILLS = st.none() | st.integers(1, 8)
 """The run of a command at which it is killed. That may be a job, or an attempt to shrink or repeat one."""
 

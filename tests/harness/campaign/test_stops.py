@@ -68,8 +68,7 @@ def test_an_interrupted_campaign_is_not_green_and_resumes_only_with_its_options(
 def test_a_resumed_campaign_runs_each_job_once(tmp_path: Path) -> None:
     project = Project(tmp_path, "tiny", "stale-cache", CALM | {"seeds": "15 new", "shrink": False})
     running = project.start("campaign", "--workers", "1")
-    # junit.xml is written at the first failure.
-    wait_for(lambda: (project.results / "junit.xml").is_file() or running.poll() is not None)
+    wait_for(lambda: project.has_failure() or running.poll() is not None)
     os.killpg(running.pid, signal.SIGKILL)
     finish(running)
     assert project.junit_failures == 1

@@ -127,6 +127,10 @@ class Project:
     def entries(self) -> list[dict[str, Any]]:
         return self.summary["bugs"]
 
+    def has_failure(self) -> bool:
+        """Whether a running campaign has reported one."""
+        return (self.results / "junit.xml").exists() and self.junit_failures > 0
+
     @property
     def junit_failures(self) -> int:
         return int(ElementTree.parse(self.results / "junit.xml").getroot()[0].attrib["failures"])
