@@ -1,4 +1,4 @@
-"""Finds the runs whose bugs are closed, closes the bug of a run, and finds the old runs that `sunder prune` deletes."""
+"""Looks up and closes the bugs in the campaign of a run, and finds the old runs that `sunder prune` deletes."""
 
 import os
 from collections import Counter
@@ -26,18 +26,44 @@ def close_entry(run: Path, failure: Failure, gone: Iterable[Failure]) -> tuple[s
 
     `gone` are all failures of the run that are proved fixed. Returns the id, and those of the new entries for the others.
     """
-    run = run.resolve()
-    for folder in (each for each in run.parents[1:3] if (each / log.FILE).is_file()):
-        job = "/".join(run.relative_to(folder).parts[:2])
+    for folder, job in _find_campaigns(run):
         with log.open_log(folder) as opened:
             for entry in (entries := _list_entries(opened)):
-                has_job = any(each.job.run == job for each in entry.all_runs)
-                if has_job and entry.failure.symptom == failure.symptom:
+                if _has_run(entry, job, failure):
                     symptoms = tuple(sorted({each.symptom for each in gone}))
                     opened.append(Closed(entry=entry.id, at=datetime.now(UTC), symptoms=symptoms))
                     before = {each.id for each in entries}
                     return entry.id, [each.id for each in _list_entries(opened) if each.id not in before]
     return None
+
+
+def list_other_entries(run: Path, failure: Failure) -> dict[str, str]:
+    """Maps the symptoms of the other open failures in the campaign of a run to the ids of their entries.
+
+    Leaves out a symptom that has only appeared beside this failure, unless shrinking has made it a bug of its own.
+    """
+    found: dict[str, str] = {}
+    for folder, job in _find_campaigns(run):
+        with suppress(UsageError, log.NotWritten), log.open_log(folder) as opened:
+            for entry in _list_entries(opened):
+                is_alone = any(
+                    all(f.symptom != failure.symptom for f, _ in r.job.failures) for r in entry.all_runs
+                )
+                is_other = not _has_run(entry, job, failure) and (is_alone or entry.needs is not None)
+                if is_other and entry.is_failure and not entry.is_closed:
+                    found.setdefault(entry.failure.symptom, entry.id)
+    return found
+
+
+def _find_campaigns(run: Path) -> Iterator[tuple[Path, str]]:
+    """Yields the folder of the campaign that has a job or a small run, and the name of the job there."""
+    run = run.resolve()
+    for folder in (each for each in run.parents[1:3] if (each / log.FILE).is_file()):
+        yield folder, "/".join(run.relative_to(folder).parts[:2])
+
+
+def _has_run(entry: Entry, job: str, failure: Failure) -> bool:
+    return entry.failure.symptom == failure.symptom and any(each.job.run == job for each in entry.all_runs)
 
 
 def _list_entries(opened: log.Log) -> list[Entry]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 
 import msgspec
 
@@ -75,6 +75,10 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
     def is_among(self, shown: Iterable[Failure]) -> bool:
         """Whether the failures of a run include this one: one has its symptom, and all its marks."""
         return any(each.symptom == self.symptom and {*self.marks} <= {*each.marks} for each in shown)
+
+    def is_named(self, names: Container[str]) -> bool:
+        """Whether one of these names is its fingerprint or its symptom."""
+        return self.fingerprint in names or self.symptom in names
 
     def __str__(self) -> str:
         return " with the log line ".join((self.fingerprint, *(f"`{each}`" for each in self.marks)))

@@ -71,6 +71,18 @@ class Attempt(msgspec.Struct, frozen=True):
     """For the original seed in a world with pins: how long it has followed the course of the failure."""
     messages: tuple[str, ...] = ()
     """The message of each of its failures. Attempts that an earlier release has saved have none."""
+    operations: int = 0
+    """If it has failures: how many operations of its clients have succeeded. Another bug may have cut it short."""
+
+    def quote(self, failure: Failure) -> str:
+        """Returns the message of one of its failures."""
+        pairs = zip(self.failures, self.messages, strict=False)
+        alike = [
+            (each.fingerprint != failure.fingerprint, said)
+            for each, said in pairs
+            if failure.is_among([each])
+        ]
+        return min(alike, key=lambda each: each[0])[1] if alike else self.message
 
     @property
     def name(self) -> str:
@@ -149,7 +161,8 @@ class Original(msgspec.Struct, frozen=True):
             control = play(reconnect_events(replace(whole, faults=(), pins=None), whole), number)
             if control.verdict in (Valid.INVALID, Valid.HARNESS_ERROR):
                 attempt = self.judge(number, control)
-                return replace(attempt, message=f"without the faults: {attempt.message}"), control
+                said = [f"without the faults: {each}" for each in (attempt.message, *attempt.messages)]
+                return replace(attempt, message=said[0], messages=tuple(said[1:])), control
             if problem := refusals.explain_failed_control(result, control):
                 return replace(attempt, message=problem), result
             return self.judge(number, refusals.borrow_proofs(result, control)), result
@@ -167,8 +180,9 @@ class Original(msgspec.Struct, frozen=True):
             shown = replaying.list_shown(result, result.history.header.system, self.failures)
             is_same = not self.failures or any(each.is_among(shown) for each in self.failures)
             messages = tuple(list_failures(result.history.header.system, result.checks).values())
+            operations = sum(each.type == "ok" for each in result.history.client)
             outcome = "failed" if is_same else "failed differently"
-            return Attempt(number, outcome, message, shown, tested, messages=messages)
+            return Attempt(number, outcome, message, shown, tested, messages=messages, operations=operations)
         gap = next(self._list_gaps(result, judged), "" if judged else message)
         return Attempt(number, "unknown" if gap else "passed", gap, tested=tested)
 

@@ -76,6 +76,8 @@ class Series:
     """What the failure may need. An attempt without the failure has no verdict unless it has tested all of this."""
     ignored: Collection[str] = ()
     """The fingerprints or symptoms of other bugs. An attempt that shows only these has no verdict."""
+    passes_despite: Callable[[Attempt], bool] = lambda attempt: False
+    """Whether such an attempt has passed after all, because the other bugs cannot have hidden the failure."""
 
     def find(self, *outcomes: Outcome) -> Attempt | None:
         """Returns the first attempt with one of these outcomes."""
@@ -222,12 +224,19 @@ class Series:
 
     def _add(self, attempt: Attempt) -> Attempt:
         shown = attempt.failures
-        if self.failure and shown:
-            is_same = self.failure.is_among(shown)
-            attempt = replace(attempt, outcome="failed" if is_same else "failed differently")
+        undeclared = [each for each in shown if not each.is_named(self.ignored)]
+        if self.failure and self.failure.is_among(shown):
+            attempt = replace(attempt, outcome="failed", message=attempt.quote(self.failure))
+        elif self.failure and shown:
+            attempt = replace(
+                attempt, outcome="failed differently", message=attempt.quote([*undeclared, *shown][0])
+            )
         is_other = attempt.outcome == "failed differently" or (attempt.number < ORIGINAL and not self.failure)
-        if is_other and shown and all({each.fingerprint, each.symptom} & {*self.ignored} for each in shown):
-            attempt = replace(attempt, outcome="unknown")
+        if is_other and shown and not undeclared:
+            message = f"it shows only other failures: {', '.join(each.fingerprint for each in shown)}"
+            attempt = replace(
+                attempt, outcome="passed" if self.passes_despite(attempt) else "unknown", message=message
+            )
         self.attempts[attempt.number] = attempt
         return attempt
 

@@ -4,17 +4,18 @@ import re
 import time
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 import click
+from msgspec import structs
 
 from sunder.harness.campaign import old_runs, projects
 from sunder.harness.campaign.budget import Deadline
 from sunder.harness.campaign.commits import on_commit
 from sunder.harness.campaign.config import budget_of
-from sunder.harness.campaign.repository import Repository, copy_repository, find_own_repository, git
+from sunder.harness.campaign.repository import Checkout, Repository, copy_repository, find_own_repository, git
 from sunder.harness.cli.options import FILE, count_option, option, plugin_option, with_json, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
@@ -22,12 +23,14 @@ from sunder.harness.common.building import BuildFailed, run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import loading, plugins
 from sunder.harness.judging import sources
+from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce import inputs, series, variations
-from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Repeater
+from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original, Repeater
 from sunder.harness.reproduce.changes import check_scheduling
 from sunder.harness.reproduce.comparison import Answer, Comparison
 from sunder.harness.reproduce.confidence import CHECKPOINTS
 from sunder.harness.reproduce.executor import Build, Executor
+from sunder.harness.reproduce.others import Other, Others
 from sunder.harness.reproduce.series import Series
 from sunder.harness.results import run_folder
 from sunder.history.limits import printable
@@ -38,6 +41,11 @@ ANSWERS = {
     "fails differently": ("red", exits.INVALID),
     "undecided": ("yellow", exits.UNKNOWN),
 }
+
+REMAINING = (
+    "The new build still fails in other ways. These failures were there before the fix, so they do not count against it. "
+    "But one bug can have several symptoms: read them before you rely on the fix."
+)
 
 
 @click.command(cls=WithSettings, takes=is_users_choice, brief="before after budget resume")
@@ -61,7 +69,9 @@ ANSWERS = {
 @count_option(
     "--variations count", "number of runs that search around the failure", default=variations.COUNT, least=0
 )
-@option("--ignore", "another bug that variations may show; may be repeated", "FINGERPRINT", multiple=True)
+@option(
+    "--ignore", "a failure that has nothing to do with the fix; may be repeated", "FINGERPRINT", multiple=True
+)
 @option("--budget", "time limit, with building", "DURATION", default="30m")
 @option("--resume", "continue the attempts of the last command; the builds must be unchanged")
 @with_workers
@@ -86,6 +96,7 @@ def fixed(
     Repeats the schedule of RUN with new seeds on two builds, and compares how often they fail. Also searches around the
     failure on the second build. A BUILD is a commit, an option of the database (name=VALUE), or an environment variable
     (NAME=VALUE). The answer is FIXED (exit code 0), NOT FIXED or FAILS DIFFERENTLY (1), or UNDECIDED (2).
+    It is for the worst failure of RUN that is not ignored. All other failures are listed apart.
 
     \b
         sunder fixed runs/latest --before HEAD
@@ -113,28 +124,56 @@ def fixed(
         raise UsageError(
             f"{source.name} is no saved failure: give the folder or the capsule of an invalid run"
         )
+    asked = next((each for each in failures if not each.is_named(ignore)), failures[0])
     with ExitStack() as stack:
         executor = stack.enter_context(closing(Executor(workers)))
-        repeater = Repeater(executor, source.folder, failures[0], end.has_passed, lambda _: None)
+        repeater = Repeater(executor, source.folder, asked, end.has_passed, lambda _: None)
         builds = Builds(source, repeater, own, repository, stack, resume)
         new = builds.open(after)
         old = builds.open(before) if before else builds.find_original(is_replaced=after is None)
-        # A milder failure may have another cause.
-        old.count_only(failures[0])
         new.world = old.world = own.get("world", "")
         new.tell = old.tell = lambda each, attempt: screen.note(f"{each.name}, {attempt}")
-        new.ignored = ignore
+
+        def open_old(run: Path, failure: Failure) -> Series:
+            there = replace(builds, repeater=structs.replace(repeater, run=run, failure=failure))
+            series = there.open(before) if before else there.find_original(is_replaced=after is None)
+            series.world, series.tell = old.world, old.tell
+            return series
+
+        others = Others(
+            asked,
+            old,
+            new,
+            original=_read_original(source),
+            is_shrunk="shrunk_from" in source.environment,
+            ignored=ignore,
+            entries=old_runs.list_other_entries(source.folder, asked),
+            open_old=open_old if old.make else None,
+        )
+        if len(failures) > 1:
+            screen.note(
+                f"the run has several failures. The answer is for {asked}; --ignore it to ask about the next"
+            )
         screen.note(f"comparing the builds for at most {screen.duration(max(0, end.seconds_left))}")
-        comparison = Comparison(old, new, count)
+        comparison = Comparison(others, count)
         answer = comparison.decide(times, lambda: not end.has_passed())
     _report(answer, comparison, as_json=as_json)
-    if answer.word == "fixed" and (closed := old_runs.close_entry(source.folder, failures[0], failures)):
+    shown = [each for attempt in new.attempts.values() for each in attempt.failures]
+    gone = [asked, *(each for each in failures if not (each.is_among(shown) or each.is_named(ignore)))]
+    if answer.word == "fixed" and (closed := old_runs.close_entry(source.folder, asked, gone)):
         screen.note(f"{closed[0]} is closed, so campaigns no longer list it")
         for other in closed[1]:
             screen.note(
                 f"its runs also showed {other}, which stays open: close it with `sunder bugs` if it had the same cause"
             )
     return ANSWERS[answer.word][1]
+
+
+def _read_original(source: inputs.Input) -> Attempt:
+    assert source.result is not None, source.name
+    result = structs.replace(source.result, history=source.read_history() or source.result.history)
+    attempt = Original((), (), ()).judge(ORIGINAL, result)
+    return structs.replace(attempt, folder=".")
 
 
 def _report(answer: Answer, comparison: Comparison, *, as_json: bool) -> None:
@@ -145,11 +184,14 @@ def _report(answer: Answer, comparison: Comparison, *, as_json: bool) -> None:
         default=0,
     )
     certainty = new.rate(checkpoint).certainty_below(old.rate(checkpoint))
+    asked, others = comparison.others.asked, comparison.others.list_all()
     if as_json:
         said = {"answer": answer.word, "message": answer.reason, "next": answer.step, "certainty": certainty}
-        screen.json(said | {"before": _describe(old), "after": _describe(new), "variations": varied})
+        runs = {"before": _describe(old), "after": _describe(new), "variations": varied}
+        screen.json(said | {"failure": asked.fingerprint, "others": others} | runs)
         return
     screen.prose(f"{screen.paint(answer.word.upper(), ANSWERS[answer.word][0])}  {printable(answer.reason)}")
+    screen.prose(f"asked    {asked}")
     if red := comparison.find_failure():
         screen.prose(f"seen     on {comparison.new.name}, in {red.name}")
     else:
@@ -159,8 +201,24 @@ def _report(answer: Answer, comparison: Comparison, *, as_json: bool) -> None:
         screen.prose(
             f"around   failed in 0 of {len(varied)} variations{f', {void} without a verdict' if void else ''}"
         )
+    for other in others:
+        _print_other(other)
+    if answer.word == "fixed" and any(each.after and not each.is_ignored for each in others):
+        screen.prose(f"note     {REMAINING}")
     if answer.step:
         screen.out(f"next     {printable(answer.step)}")
+
+
+def _print_other(other: Other) -> None:
+    builds = "both builds" if other.before else "the new build"
+    facts = [f"seen on {builds if other.after else 'the old build'}"]
+    if other.entry:
+        facts.append(f"the campaign has it as {other.entry}")
+    if other.is_ignored:
+        facts.append("ignored")
+    screen.prose(f"other    {other.fingerprint}: {other.message}")
+    screen.prose(f"         {'; '.join(facts)}; this message is from {other.seen_in}")
+    screen.out(f"         {other.path}")
 
 
 def _describe(each: Series) -> dict[str, Any]:
@@ -188,6 +246,8 @@ class Builds:
     repository: Repository | None
     stack: ExitStack
     resumes: bool
+    clones: dict[str, Checkout] = field(default_factory=dict[str, Checkout])
+    """One for each commit, so that neither is built anew at each turn."""
 
     def open(self, name: str | None) -> Series:
         """Returns the series of a BUILD, or of the files as they are now. Raises UsageError if there is no such build."""
@@ -210,9 +270,9 @@ class Builds:
             raise UsageError(
                 f"{repository.root} has no commit {name}: fetch it, or name a build as NAME=VALUE"
             )
-        return on_commit(
-            self.repeater, self.own, self.stack.enter_context(copy_repository(repository)), commit
-        )
+        if commit not in self.clones:
+            self.clones[commit] = self.stack.enter_context(copy_repository(repository))
+        return on_commit(self.repeater, self.own, self.clones[commit], commit)
 
     def find_original(self, *, is_replaced: bool) -> Series:
         """Returns the series of the build that had the failure. `is_replaced` says that the current files have the fix."""

@@ -18,7 +18,7 @@ import sunder
 from sunder.checkers.obligations import Status
 from sunder.harness.common import exits
 from sunder.harness.config.configuration import resolve, screen_settings
-from sunder.harness.judging.failure import Failure
+from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.reproduce import inputs, series, variations
 from sunder.harness.reproduce.attempts import BRANCHES, Attempt, Original, Outcome, Repeater
 from sunder.harness.reproduce.confidence import CERTAINTY_MIN, CHECKPOINTS, Rate
@@ -99,7 +99,7 @@ def test_a_planted_bug_is_fixed_in_the_real_store(run: str) -> None:
         ("FF", "..D", "fails differently", 1, 2),
         ("F.", "..", "undecided", 2, 20),
         ("FM", "..", "undecided", 2, 20),
-        ("FF", "..M", "not fixed", 1, 2),
+        ("FF", "..M", "fails differently", 1, 2),
         ("FF", "?? ?", "undecided", 2, 5),
         ("FF", "EE E", "undecided", 2, 0),
         ("FF.", ".?.", "undecided", 2, 160),
@@ -143,11 +143,35 @@ def test_variations_of_a_pinned_failure_have_seeds_of_their_own(failure: Path) -
     assert len({source.schedule.seed, *(settings.seed for settings, _ in varied)}) == 3
 
 
-def test_only_the_user_can_say_that_an_old_failure_is_unrelated(run: str, script: Script) -> None:
+def test_a_failure_of_both_builds_is_listed_apart(run: str, script: Script) -> None:
     script(old="FF .......D", new=".. .D....")
-    found = ask(run, 2, *BUILDS)
-    assert found["message"].startswith("both builds show another failure")
-    assert ask(run, 0, *BUILDS, *found["next"].split()[-2:])["answer"] == "fixed"
+    found = ask(run, 0, *BUILDS)
+    other = found["others"][0]
+    assert (other["fingerprint"], other["before"], other["after"]) == ("convergence/diverged", True, True)
+    said = printed(["fixed", run, *BUILDS]).out
+    assert "other    convergence/diverged: " in said and "seen on both builds" in said
+    assert "one bug can have several symptoms" in said and "also invalid" not in said
+
+
+def test_only_the_user_can_say_that_a_new_failure_is_unrelated(run: str, script: Script) -> None:
+    script(old="FF", new=".. .D....")
+    assert ask(run, 0, *BUILDS, *ask(run, 1, *BUILDS)["next"].split()[-2:])["others"][0]["is_ignored"]
+
+
+def test_the_answer_quotes_the_worst_failure_that_is_not_ignored(
+    run: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = inputs.read(Path(run))
+    result = sunder.check(run)
+    attempt = Original((), (), ()).judge(0, result)
+    monkeypatch.setattr(Repeater, "repeat", lambda *words: (replace(attempt, number=n) for n in words[-1]))
+    worst, *rest = source.list_failures()
+    other = next(each for each in rest if each.symptom != worst.symptom)
+    for words, asked in (((), worst), (("--ignore", worst.symptom), other)):
+        found = ask(run, 1, *BUILDS, *words)
+        assert found["failure"] == asked.fingerprint
+        assert found["message"] == list_failures("dynamo", result.checks)[asked]
+        assert found["others"]
 
 
 def test_the_builds_take_turns(run: str, script: Script) -> None:

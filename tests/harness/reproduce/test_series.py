@@ -11,6 +11,7 @@ from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.attempts import Attempt, Outcome
 from sunder.harness.reproduce.comparison import Comparison
 from sunder.harness.reproduce.confidence import Rate, attempts_needed
+from sunder.harness.reproduce.others import Others
 from sunder.harness.reproduce.series import Series, align, count_test_attempts, find_baseline, is_rarer
 
 MS = 10**6
@@ -22,7 +23,10 @@ LETTERS: dict[str, tuple[Outcome, tuple[Failure, ...]]] = {
     "F": ("failed", (LOST,)),
     "D": ("failed differently", (STALE,)),
     "2": ("failed differently", (STALE, SLOW)),
+    "B": ("failed", (STALE, LOST)),
+    "d": ("failed differently", (STALE,)),  # and it has ended early
 }
+SAVED = Attempt(0, "failed", failures=(LOST,), operations=100)
 
 
 def build(seeds: str, varied: str = ".", original: str = ".", **fields: Any) -> Series:
@@ -33,10 +37,15 @@ def build(seeds: str, varied: str = ".", original: str = ".", **fields: Any) -> 
             letters = varied if number < 0 else seeds if number else original
             if "|" in letters[: abs(number) or 1]:
                 return
-            outcome, failures = LETTERS[letters[(abs(number) - 1) % len(letters)]]
-            yield Attempt(number, outcome, failures=failures, **fields)
+            outcome, failures = LETTERS[letter := letters[(abs(number) - 1) % len(letters)]]
+            messages, operations = tuple(each.kind for each in failures), 10 if letter == "d" else 100
+            yield Attempt(number, outcome, "", failures, messages=messages, operations=operations, **fields)
 
     return Series("build", make)
+
+
+def compare(old: Series, new: Series, variations: int, **known: Any) -> Comparison:
+    return Comparison(Others(LOST, old, new, SAVED, **known), variations)
 
 
 def test_the_certainty_counts_all_ways_to_spread_the_failures_over_two_builds() -> None:
@@ -229,42 +238,80 @@ def test_a_series_continues_its_own_attempts_and_the_oldest_failing_one_is_the_b
 @pytest.mark.parametrize(
     ("old", "new", "said"),
     [
-        (["F"], ["."], "fixed: no attempt fails"),
-        (["F"], [".", ".?"], "fixed: no attempt fails"),
+        (["F"], ["."], "fixed: no attempt shows"),
+        (["F"], [".", ".?"], "fixed: no attempt shows"),
         (["F"], [".", ".??"], "undecided: too many runs gave no verdict, such as variation 2"),
         (["F"], ["?"], "undecided: too many runs gave no verdict, such as attempt 1"),
         (["."], [".?"], "undecided: the failure is too rare"),
         (["."], [".E"], "undecided: too many runs gave no verdict, such as attempt 2"),
         (["..E"], ["."], "undecided: too many runs gave no verdict, such as attempt 3"),
         ([".", "F"], ["?", ".??"], "undecided: too many runs gave no verdict"),
-        ([".", "F"], ["."], "fixed: no attempt fails"),
-        (["F", "D.."], [".", "D"], "undecided: both builds show another failure"),
-        (["F", "." * 14 + "D"], [".", "D"], "undecided: both builds show another failure"),
-        (["F", "." * 16 + "D"], [".", "D"], "fails differently"),
-        (["F", "D"], [".", "2"], "fails differently"),
-        (["F", "D"], ["D"], "fails differently"),
-        (["F", "D"], [".", ".", "D"], "fails differently"),
+        ([".", "F"], ["."], "fixed: no attempt shows"),
+        (["F", "D.."], [".", "D.."], "fixed"),
+        (["F", "." * 13 + "D"], [".", ".D...."], "fixed"),
+        (["F", "." * 16 + "D"], [".", ".D...."], "fails differently: stale"),
+        (["F", "D"], [".", "2"], "fails differently: slow"),
+        (["F", "D"], [".", "D"], "undecided: too many runs gave no verdict, such as variation 2"),
+        (["F", "D"], ["D"], "fails differently: another failure has become more frequent"),
+        (["F", "D"], ["D....."], "fails differently: another failure has become more frequent"),
+        (["F", "D"], ["D" + 19 * "."], "fixed"),
+        (["FFFFD"], ["..D.."], "fixed"),
+        (["B"], ["D"], "fixed"),
+        (["B"], ["d"], "undecided: too many runs gave no verdict, such as attempt 1: unknown: it shows only"),
+        (["F", "D"], [".", "D.F"], "not fixed: lost"),
+        (["B"], ["B"], "not fixed: lost"),
     ],
 )
 def test_the_answer_names_its_reason(old: list[str], new: list[str], said: str) -> None:
-    word, reason, step = Comparison(build(*old), build(*new), 6).decide(5, lambda: True)
+    word, reason, step = compare(build(*old), build(*new), 6).decide(5, lambda: True)
     assert f"{word}: {reason}".startswith(said)
-    assert ("--ignore=cart/stale" in step) is ("both builds" in said)
+    assert ("--ignore=cart/" in step) is (word == "fails differently")
 
 
-def test_only_a_variation_may_show_another_bug_of_a_build_that_is_gone() -> None:
-    answers = (
-        Comparison(Series("gone"), build(*each), 1).decide(5, lambda: True) for each in ("D..", ".D.", "..D")
+def test_an_old_failure_that_replaces_the_asked_one_in_the_variations_is_no_fix() -> None:
+    answer = compare(build("F", ".D" + 28 * "F"), build(".", "D."), 30).decide(5, lambda: True)
+    assert answer.reason.startswith("another failure has become more frequent")
+
+
+def test_a_small_run_that_still_fails_is_fixed_only_if_that_is_known_as_another_bug() -> None:
+    known: list[dict[str, Any]] = [{}, {"entries": {"cart/stale": "id"}}, {"ignored": ["cart/stale"]}]
+    answers = [
+        compare(build("B"), build("D"), 0, is_shrunk=True, **each).decide(5, lambda: True) for each in known
+    ]
+    assert [each.word for each in answers] == ["undecided", "fixed", "fixed"]
+
+
+def test_a_failure_of_the_campaign_need_not_show_on_the_old_build() -> None:
+    comparison = compare(build("F"), build(".", ".D...."), 6, entries={"cart/stale": "id"})
+    assert comparison.decide(5, lambda: True).word == "fixed"
+    assert [(each.entry, each.before, each.after) for each in comparison.others.list_all()] == [
+        ("id", False, True)
+    ]
+
+
+def test_a_rare_other_failure_is_looked_for_with_its_own_schedule(tmp_path: Path) -> None:
+    (new := build(".", ".D....", folder="varied")).run = tmp_path
+    comparison = compare(
+        build("F"), new, 6, open_old=lambda run, _: build("..D" if run.name == "varied" else ".")
     )
-    assert ["--ignore" in each.step for each in answers] == [False, True, False]
+    assert comparison.decide(5, lambda: True).word == "fixed"
+    assert [(each.before, each.path) for each in comparison.others.list_all()] == [
+        (True, f"{tmp_path}/varied/report.html")
+    ]
+
+
+def test_a_failure_that_has_only_lost_its_log_line_is_no_other_bug() -> None:
+    old = Series("old", lambda numbers: (Attempt(n, "failed", failures=(marked,)) for n in numbers))
+    others = Others(
+        marked := Failure("dynamo", "cart", "lost", marks=("line",)), old, build(".", "F....."), SAVED
+    )
+    assert Comparison(others, 6).decide(5, lambda: True).word == "fails differently"
 
 
 def test_a_comparison_keeps_to_its_budget_and_to_its_number_of_variations() -> None:
-    assert (
-        Comparison(build("F"), build(".", "..|"), 3).decide(5, lambda: False).reason == "the budget is spent"
-    )
-    assert Comparison(build("F"), build(".", "..F"), 2).decide(5, lambda: False).word == "fixed"
-    assert Comparison(build(".", "F"), build("."), 0).decide(5, lambda: True).word == "undecided"
+    assert compare(build("F"), build(".", "..|"), 3).decide(5, lambda: False).reason == "the budget is spent"
+    assert compare(build("F"), build(".", "..F"), 2).decide(5, lambda: False).word == "fixed"
+    assert compare(build(".", "F"), build("."), 0).decide(5, lambda: True).word == "undecided"
 
 
 def test_a_failed_variation_points_to_its_report_and_measures_the_build_for_the_next_command(
@@ -272,8 +319,7 @@ def test_a_failed_variation_points_to_its_report_and_measures_the_build_for_the_
 ) -> None:
     (new := build(".", "F", folder="varied")).run = tmp_path
     assert (
-        Comparison(Series("gone"), new, 1).decide(5, lambda: True).step
-        == f"read {tmp_path}/varied/report.html"
+        compare(Series("gone"), new, 1).decide(5, lambda: True).step == f"read {tmp_path}/varied/report.html"
     )
     assert new.rate() == Rate(0, 5)
 

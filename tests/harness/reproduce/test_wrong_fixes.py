@@ -7,8 +7,10 @@ from pathlib import Path
 import pytest
 from commands import ROOT, python
 
+from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.attempts import Attempt
 from sunder.harness.reproduce.comparison import Comparison
+from sunder.harness.reproduce.others import Others
 from sunder.harness.reproduce.series import Series
 
 TIMER = "\tgo func() {\n\t\tfor range time.Tick(time.Second) {\n\t\t\tmust(disk.file.Sync())\n\t\t}\n\t}()\n"
@@ -51,4 +53,5 @@ def test_a_sync_once_a_second_is_no_fix(tmp_path: Path) -> None:
 def test_a_build_that_hangs_in_one_variation_is_not_fixed() -> None:
     old = Series("old", lambda numbers: (Attempt(n, "failed") for n in numbers))
     new = Series("new", lambda numbers: (Attempt(n, "error" if n == -28 else "passed") for n in numbers))
-    assert Comparison(old, new, 30).decide(5, lambda: True).word == "undecided"
+    others = Others(Failure("kv", "lost_writes", "lost"), old, new, Attempt(0, "failed"))
+    assert Comparison(others, 30).decide(5, lambda: True).word == "undecided"
