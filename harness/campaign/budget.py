@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import inf
 
 from sunder.harness.common import screen
+from sunder.harness.common.progress import Board, Row
 
 PREPARE, RECHECK = 0.15, 0.5
 """The largest shares for a smoke test or the build of a clean clone, and for repeating the runs of open failures."""
@@ -61,6 +63,12 @@ class Budget:
     seconds: float = inf
     doing: str = "preparing"
     """Empty when the campaign has ended."""
+    counts: str = ""
+    """How the jobs have ended so far."""
+    done_share: float = 0.0
+    """The part of the listed jobs that have ended."""
+    list_rows: Callable[[], Sequence[Row]] = tuple
+    """Says what the workers are doing."""
 
     @property
     def end(self) -> Deadline:
@@ -95,7 +103,15 @@ class Budget:
     def tell(self, doing: str) -> None:
         self.doing = doing
 
+    def make_board(self) -> Board | None:
+        """Returns the progress, or None after the end. The bar follows the time or the jobs, whichever is further."""
+        spent = time.monotonic() - self.began
+        clock = screen.duration(spent) + (
+            f" of {screen.duration(self.seconds)}" if self.seconds < inf else ""
+        )
+        share, texts = max(spent / self.seconds, self.done_share), [*filter(None, (self.doing, self.counts))]
+        return Board(clock, share, texts, self.list_rows()) if self.doing else None
+
     def describe(self) -> str:
-        """Returns the progress line."""
-        total = f" of {screen.duration(self.seconds)}" if self.seconds < inf else ""
-        return self.doing and f"[{screen.duration(time.monotonic() - self.began)}{total}] {self.doing}"
+        """Returns the progress in one line."""
+        return str(self.make_board() or "")

@@ -389,10 +389,13 @@ class Campaign:
 
     def _watch(self) -> None:
         running = self.executor.running
-        if named := [str(each) for each in running if isinstance(each, Job | small_runs.Shrink)]:
-            counts = ", ".join(f"{jobs:,} {verdict}" for verdict, jobs in self._counts.items())
-            left = f"{self.planner.left:,} to run" if self.planner.left else ""
-            self.budget.tell("; ".join(filter(None, (counts, left, join_items(named, 1)))))
+        jobs, ended = sum(isinstance(each, Job) for each in running), self._counts.total()
+        counts = [*self._counts.items(), ("to run", self.planner.left)]
+        self.budget.counts = ", ".join(f"{number:,} {word}" for word, number in counts if number)
+        self.budget.done_share = 0 if self.plan.shares else ended / max(1, ended + jobs + self.planner.left)
+        self.budget.list_rows = self.executor.list_rows
+        if jobs or any(isinstance(each, small_runs.Shrink) for each in running):
+            self.budget.tell("searching" if jobs else "shrinking")
         if time.monotonic() >= self._refresh_at:
             self._refresh()
             self._cpu.measure(sum(find_world(each.settings.world).deterministic for each in running))

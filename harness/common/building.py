@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile
 
+from sunder.harness.common import progress
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import child_environment
 
@@ -27,20 +28,15 @@ class BuildFailed(UsageError):
     """The build command has failed, or was stopped. The lines after the first are the end of its output."""
 
 
-def run_build(
-    command: str,
-    folder: Path,
-    go_on: Callable[[], bool] = lambda: True,
-    show: Callable[[Callable[[], str]], None] = lambda _: None,
-) -> None:
+def run_build(command: str, folder: Path, go_on: Callable[[], bool] = lambda: True) -> None:
     """Runs a shell command in a folder. Raises BuildFailed if it fails, or if `go_on` returns False before its end.
 
-    `show` is a progress line. It gets the latest line of the output.
+    The progress line shows the latest line of its output.
     """
     if not folder.is_dir():
         raise BuildFailed(f"there is no folder {folder} for the build command")
     began = time.monotonic()
-    with TemporaryFile() as output:
+    with TemporaryFile() as output, progress.line() as show:
         build = subprocess.Popen(
             command,
             shell=True,

@@ -12,9 +12,11 @@ from typing import IO, Any, TypeVar
 
 import msgspec
 
-from sunder.harness.common import processes
+from sunder.harness.common import processes, progress
 
 _Request = TypeVar("_Request")
+
+STEP_CHARACTERS, PROGRESS_BYTES = 200, 1_024
 
 
 class Child:
@@ -22,8 +24,10 @@ class Child:
 
     def __init__(self, module: str, environment: Mapping[str, str], folder: str = ".") -> None:
         self._errors: IO[bytes] = tempfile.TemporaryFile()  # noqa: SIM115  closed in `close`
+        self._progress: IO[bytes] = tempfile.TemporaryFile()  # noqa: SIM115  closed in `close`
         self.process = subprocess.Popen(
-            [sys.executable, "-P", "-m", module],
+            [sys.executable, "-P", "-m", module, str(self._progress.fileno())],
+            pass_fds=[self._progress.fileno()],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self._errors,
@@ -35,6 +39,7 @@ class Child:
 
     def send(self, request: object) -> None:
         assert self.process.stdin is not None
+        self._progress.truncate(0)
         with contextlib.suppress(BrokenPipeError):
             self.process.stdin.write(msgspec.json.encode(request) + b"\n")
             self.process.stdin.flush()
@@ -49,6 +54,13 @@ class Child:
         """Returns the answer as a line of JSON. If the process exits before it has answered, the line is incomplete."""
         assert self.process.stdout is not None
         return self.process.stdout.readline()
+
+    def read_progress(self) -> progress.Row:
+        """Returns the progress line of the present request, which may be empty. Any thread may call this."""
+        with contextlib.suppress(OSError, ValueError):  # another thread has closed the file
+            text = os.pread(self._progress.fileno(), PROGRESS_BYTES, 0).decode(errors="ignore")
+            return progress.Row(*text.split("\0")[:2])
+        return progress.Row()
 
     def wait(self, seconds_max: float) -> int:
         """Returns the exit code. Kills the process if it has not exited after this time."""
@@ -72,18 +84,26 @@ class Child:
                 with contextlib.suppress(BrokenPipeError):
                     pipe.close()
         self._errors.close()
+        self._progress.close()
 
 
 def serve_parent(kind: type[_Request], prepare: Callable[[], Callable[[_Request], Any]]) -> None:
     """Answers the parent's requests until the parent closes the connection or exits. Call this in the child process.
 
     `prepare` is called once. It returns the function that answers each request. Anything that the child prints goes to
-    standard error.
+    standard error. Its progress line overwrites a file of the parent, so the child never waits for a reader.
     """
+    os.set_inheritable(file := int(sys.argv[1]), False)
+
+    def write_progress(row: progress.Row) -> None:
+        with contextlib.suppress(OSError):  # the disk is full
+            os.pwrite(file, f"{row.step[:STEP_CHARACTERS]}\0{row.detail}\0".encode(errors="replace"), 0)
+
     answers = os.fdopen(os.dup(sys.stdout.fileno()), "wb")
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
     answer = prepare()
     for line in sys.stdin.buffer:
-        answers.write(msgspec.json.encode(answer(msgspec.json.decode(line, type=kind))) + b"\n")
+        with progress.redirect(write_progress):
+            answers.write(msgspec.json.encode(answer(msgspec.json.decode(line, type=kind))) + b"\n")
         answers.flush()
         gc.collect()

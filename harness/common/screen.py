@@ -7,27 +7,11 @@ import re
 import shutil
 import sys
 import textwrap
-import threading
-import time
-from collections.abc import Callable, Generator
-from contextlib import contextmanager
 from typing import Any, TextIO
 
 import msgspec
 
 from sunder.history.limits import printable
-
-PLAIN_SECONDS = 5.0
-"""Seconds between the first progress lines when standard error is not a terminal. This time grows, so that long campaigns
-do not fill the log."""
-
-PLAIN_SECONDS_MAX = 20.0
-PLAIN_GROWTH = 1.2
-
-LIVE_SECONDS = 0.1
-"""Seconds between updates of the progress line on a terminal."""
-
-BEAT_SECONDS = 0.5
 
 COLUMNS_MIN = 40
 """The minimum width of a terminal at which text is wrapped, in columns."""
@@ -144,65 +128,3 @@ def duration(seconds: float) -> str:
     if whole < 3_600:
         return f"{whole // 60}m {whole % 60}s"
     return f"{whole // 3_600}h {whole % 3_600 // 60}m"
-
-
-@contextmanager
-def line(live_seconds: float = LIVE_SECONDS) -> Generator[Callable[[Callable[[], str]], None]]:
-    """Yields a function that shows progress on one line.
-
-    Pass it a function that returns the progress text. Your function is called only when an update is due. If standard
-    error is not a terminal, a new line is printed every few seconds, and later three times a minute.
-    """
-    if not sys.stderr.isatty() or os.environ.get("TERM") == "dumb":
-        yield _every(PLAIN_SECONDS, time.monotonic(), note, PLAIN_GROWTH)
-        return
-    from rich.console import Console
-    from rich.live import Live
-    from rich.text import Text
-
-    # `Live` moves other output above the progress line. Standard output needs this only if it goes to a terminal.
-    with Live(
-        console=Console(stderr=True, soft_wrap=True),
-        auto_refresh=False,
-        transient=True,
-        redirect_stdout=sys.stdout.isatty(),
-    ) as live:
-        yield _every(
-            live_seconds,
-            time.monotonic() - live_seconds,
-            lambda text: live.update(Text(printable(text), overflow="ellipsis", no_wrap=True), refresh=True),
-        )
-
-
-@contextmanager
-def heartbeat(describe: Callable[[], str]) -> Generator[None]:
-    """Shows a progress line from another thread, so that no step of the `with` block can silence it.
-
-    The thread ends when `describe` returns no text.
-    """
-    has_ended = threading.Event()
-
-    def beat() -> None:
-        while not has_ended.wait(BEAT_SECONDS) and describe():
-            show(describe)
-
-    with line() as show:
-        (thread := threading.Thread(target=beat, name="progress", daemon=True)).start()
-        try:
-            yield
-        finally:
-            has_ended.set()
-            thread.join()
-
-
-def _every(
-    seconds: float, last: float, show: Callable[[str], None], growth: float = 1.0
-) -> Callable[[Callable[[], str]], None]:
-    def update(make: Callable[[], str]) -> None:
-        nonlocal last, seconds
-        now = time.monotonic()
-        if now - last >= seconds:
-            last, seconds = now, min(seconds * growth, PLAIN_SECONDS_MAX)
-            show(make())
-
-    return update

@@ -77,9 +77,9 @@ def load(name: str, *, builds: bool = True, is_default: bool = True) -> None:
 def _build_once(project: ProjectFile) -> None:
     if command := project.content.build.strip():
         screen.note(f"building: {command}")
-        with project.path.open("rb") as file, screen.line() as show:
+        with project.path.open("rb") as file:
             fcntl.flock(file, fcntl.LOCK_EX)  # each worker of pytest builds
-            run_build(command, project.folder, show=show)
+            run_build(command, project.folder)
 
 
 def _check(project: ProjectFile) -> None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from msgspec import structs
 
 from sunder.checkers.verdict import Valid
+from sunder.harness.common import progress as display
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import UsageError, describe_error, identify_error
 from sunder.harness.core.cluster.cluster import RunningCluster
@@ -58,13 +59,17 @@ def run(
 
     If an error ends the run, the history so far is judged. A UsageError is raised only if that is not invalid.
     The capture, and the world's large files in the folder, stay only if the run is invalid, or if it `keeps_evidence`.
+    Without a `progress` function, the run adds its round to the progress line of the process, if there is one.
     """
     began = perf_counter()
+    if progress is None and display.is_shown():
+        progress = _show_round
     with ExitStack() as stack:
         if folder is None and has_judge(test):  # the judge reads the history from a file
             folder = stack.enter_context(scratch.folder("run"))
         live = stack.enter_context(start_judge(test, folder))
         recorded = _record_in_world(test, folder, progress, live)
+        display.detail(lambda: "judging")
         decision, history = _judge(test, recorded, live)
         if folder is not None and decision.verdict is not Valid.INVALID and not keeps_evidence:
             test.world.discard_evidence(folder)
@@ -77,6 +82,10 @@ def run(
         mistake.result = result
         raise mistake
     return result
+
+
+def _show_round(progress: Progress) -> None:
+    display.detail(progress.__str__)
 
 
 @contextmanager

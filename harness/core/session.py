@@ -148,6 +148,7 @@ class Session:
                 phase=self.recorder.phase,
                 seconds=self.nemesis.plan.now_ns / 1e9,
                 total_seconds=self.test.time_seconds,
+                round=self.nemesis.plan.settled_rounds + 1,
                 faults=tuple(self.nemesis.effects.standing),
                 anomaly=self.judge.poll() if self.judge else "",
                 alarm=self.alarms.first,

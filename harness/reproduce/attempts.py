@@ -231,6 +231,9 @@ class Repeat(Task, frozen=True, kw_only=True):
         with_control = 2 * (s.time_seconds + s.recovery_time_seconds)
         return with_control + START_ATTEMPTS * find_world(s.world).attempt_seconds
 
+    def __str__(self) -> str:
+        return Attempt(self.number, "unknown").name
+
     def run(self) -> Attempt:
         make, settings, failures = _prepare(self.folder, self.failure, tuple(self.own.items()))
         attempt, result = make(self.number)

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from sunder.checkers.obligations import HARNESS, decide
 from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.common import screen
+from sunder.harness.common import progress
 from sunder.harness.config.objects import make_settings
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.test import Test
@@ -60,7 +60,7 @@ def confirm_failure(test: Test, result: Result) -> Result:
     is_long = result.history.is_excerpt
     if is_long or not result.recorded.trace or result.verdict not in (Valid.INVALID, Valid.HARNESS_ERROR):
         return result
-    with closing(SecondProcess()) as second, screen.line() as show:
+    with closing(SecondProcess()) as second, progress.line() as show:
         show(lambda: "running the same seed again, to check that it gives the same history")
         result = second.confirm(result, make_settings(test))
     if result.folder is not None and result.again == SAME:

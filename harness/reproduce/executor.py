@@ -25,6 +25,7 @@ from sunder.harness.common import processes
 from sunder.harness.common.child import Child, serve_parent
 from sunder.harness.common.cpu_clock import CpuClock
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.progress import Row
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import WORLDS, find_world
 from sunder.harness.config.settings import Settings
@@ -81,6 +82,10 @@ class Task(msgspec.Struct, frozen=True, kw_only=True):
         run_seconds = SLOWDOWN_MAX * s.time_seconds + s.recovery_time_seconds
         return run_seconds + rounds * ROUND_SECONDS + GRACE_SECONDS
 
+    def __str__(self) -> str:
+        """Names it in the progress."""
+        return self.settings.title
+
     def run(self) -> Any:
         raise NotImplementedError
 
@@ -133,6 +138,10 @@ class Worker:
             problem = problem or _explain_exit(child)
             self.close()
         return msgspec.json.decode(line, type=task.answer) if line.endswith(b"\n") else problem
+
+    def read_progress(self) -> Row:
+        """Returns the progress line of its task."""
+        return child.read_progress() if (child := self._child) else Row()
 
     def _start(self, build: Build) -> Child:
         self.close()
@@ -200,6 +209,16 @@ class Executor:
     def running(self) -> list[Task]:
         """The tasks that have not ended, the oldest first."""
         return [task for _, task in [*self._running.values()]]
+
+    def list_rows(self) -> list[Row]:
+        """Says what each running task is doing, the oldest first. Any thread may call this."""
+        rows: list[Row] = []
+        for worker, task in [*self._running.values()]:
+            step, detail = (
+                worker.read_progress() if isinstance(worker, Worker) else ("", f"on {worker.machine}")
+            )
+            rows.append(Row(f"{task}, {step}", detail) if step else Row(str(task), detail or "starting"))
+        return rows
 
     def run(
         self, choose: Callable[[Collection[str]], T | None], build: Build, is_late: Callable[[], bool]

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from sunder.harness.common import screen
+from sunder.harness.common import progress
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.file_system import list_harsh_losses
@@ -51,7 +51,7 @@ def find_needs(
     """Returns what is known when the time is over, or after Ctrl-C. Returns None if the anomaly never showed again."""
     world, end = find_world(settings.world), time.monotonic() + budget_seconds
     whole = source.pace(settings.world)
-    with screen.line() as show:
+    with progress.line() as show:
         oracle = Oracle(world, key[0], source.identify(key), show, end, end, only=key)
         s = Shrinker(oracle, source, key, settings, whole, whole.length_ns)
         for each, share in REDUCING.items():

@@ -34,7 +34,7 @@ from sunder.harness.campaign.triage import Summary
 from sunder.harness.cli.commands.run import arguments
 from sunder.harness.cli.options import FILE, option, plugin_option, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
-from sunder.harness.common import exits, screen
+from sunder.harness.common import exits, progress, screen
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import loading, plugins
 from sunder.harness.config.configuration import own_settings
@@ -127,7 +127,7 @@ def campaign(
     header = subject.read_header()
     seconds = limit if limit is not None else header.budget if header else unaimed.BUDGET
     budget = Budget(context.meta["began"], inf if seconds is None else config.budget_of(seconds))
-    context.with_resource(screen.heartbeat(budget.describe))
+    context.with_resource(progress.heartbeat(budget.make_board))
     repository = subject.find_repository(plugin_names)
     if repository and cluster and not dry_run:
         raise UsageError(

@@ -21,7 +21,7 @@ from sunder.harness.cli.options import (
     with_verbose,
     with_waivers,
 )
-from sunder.harness.common import exits, screen
+from sunder.harness.common import exits, progress, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging.histories import GUESS, SUNDER, FormatOptions, check_file
 from sunder.harness.judging.resource_limits import ResourceLimits
@@ -157,7 +157,7 @@ def progress_on(file: Path) -> Generator[Callable[[str], None]]:
     if file.stat().st_size < PROGRESS_BYTES:
         yield lambda _text: None
         return
-    with screen.line(live_seconds=0) as show:
+    with progress.line(live_seconds=0) as show:
         yield lambda text: show(lambda: text)
 
 

@@ -17,7 +17,7 @@ import click
 from msgspec.structs import replace
 
 from sunder.harness.cli.options import count_option, option, with_debugger, with_workers, writing
-from sunder.harness.common import exits, processes, scratch, screen
+from sunder.harness.common import exits, processes, progress, scratch, screen
 from sunder.harness.common.dates import choose_date, read_date
 from sunder.harness.common.errors import UsageError, positive_seconds
 from sunder.harness.reproduce import debuggers
@@ -83,7 +83,7 @@ def exec_(
     request = _plan_stop(attempts, session, process, is_live=is_live, stacks=stacks)
     limit = "" if timeout == TIMEOUT else f" --timeout {shlex.quote(timeout)}"
     report = Report(attempts, f"--date {date}{limit} -- {shlex.join(words)}", out)
-    with session.running(), screen.line() as show:
+    with session.running(), progress.line() as show:
         running = attempts.run(lambda seeds: show(lambda: report.describe_progress(seeds)))
         with closing(running):
             for attempt in running:

@@ -12,13 +12,13 @@ import click
 from msgspec import structs
 
 from sunder.harness.campaign import old_runs, projects
-from sunder.harness.campaign.budget import Deadline
+from sunder.harness.campaign.budget import Budget, Deadline
 from sunder.harness.campaign.commits import on_commit
 from sunder.harness.campaign.config import budget_of
 from sunder.harness.campaign.repository import Checkout, Repository, copy_repository, find_own_repository, git
 from sunder.harness.cli.options import FILE, count_option, option, plugin_option, with_json, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
-from sunder.harness.common import exits, screen
+from sunder.harness.common import exits, progress, screen
 from sunder.harness.common.building import BuildFailed, run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import loading, plugins
@@ -105,7 +105,9 @@ def fixed(
     """
     if before and before == after:
         raise UsageError(f"--before and --after are both {before}: name two different builds")
-    end = Deadline(time.monotonic() + budget_of(budget))
+    clock = Budget(time.monotonic(), budget_of(budget))
+    end = Deadline(clock.began + clock.seconds)
+    click.get_current_context().with_resource(progress.heartbeat(clock.make_board))
     own = {key: value for key, value in own.items() if value is not None}
     system = run_folder.read_run(path := sources.open_source(path)).settings.system
     project = loading.find_project(system, has_input=True, named=plugin_names)
@@ -127,7 +129,8 @@ def fixed(
     asked = next((each for each in failures if not each.is_named(ignore)), failures[0])
     with ExitStack() as stack:
         executor = stack.enter_context(closing(Executor(workers)))
-        repeater = Repeater(executor, source.folder, asked, end.has_passed, lambda _: None)
+        repeater = Repeater(executor, source.folder, asked, end.has_passed, clock.tell)
+        clock.list_rows = executor.list_rows
         builds = Builds(source, repeater, own, repository, stack, resume)
         new = builds.open(after)
         old = builds.open(before) if before else builds.find_original(is_replaced=after is None)
@@ -157,6 +160,7 @@ def fixed(
         screen.note(f"comparing the builds for at most {screen.duration(max(0, end.seconds_left))}")
         comparison = Comparison(others, count)
         answer = comparison.decide(times, lambda: not end.has_passed())
+    clock.tell("")
     _report(answer, comparison, as_json=as_json)
     shown = [each for attempt in new.attempts.values() for each in attempt.failures]
     gone = [asked, *(each for each in failures if not (each.is_among(shown) or each.is_named(ignore)))]
@@ -290,10 +294,12 @@ class Builds:
         def make(numbers: Sequence[int]) -> Generator[Attempt]:
             try:
                 if self.repository is not None:  # a commit may have replaced an image of the same name
+                    repeater.tell(f"building {name}")
                     self.repository.run_build(is_late=repeater.is_late)
             except BuildFailed:
                 if not repeater.is_late():
                     raise
+            repeater.tell(f"repeating the failure on {name}")
             yield from repeater.repeat(build, own, numbers)
 
         if not build.variables:  # a compose file may need them

@@ -19,7 +19,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.cli import console
 from sunder.harness.cli.options import option, with_json, with_plugins, with_verbose
 from sunder.harness.cli.settings_options import WithSettings
-from sunder.harness.common import exits, processes, screen
+from sunder.harness.common import exits, processes, progress, screen
 from sunder.harness.common.cpu_clock import CpuShare
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
@@ -240,30 +240,30 @@ def watch_run() -> Generator[Callable[[Progress], None]]:
     began: tuple[float, float] | None = None
     anomaly, alarm, is_slow = "", "", False
     share, furthest_seconds = CpuShare(), 0.0
-    with processes.interruptible(), screen.line() as show:
+    with processes.interruptible(), progress.line() as show:
 
-        def report(progress: Progress) -> None:
+        def report(state: Progress) -> None:
             nonlocal began, anomaly, alarm, is_slow, furthest_seconds
             # The plan's clock is set back after each wait.
-            furthest_seconds = max(furthest_seconds, progress.seconds)
-            progress = msgspec.structs.replace(progress, seconds=furthest_seconds)
-            if not alarm and (alarm := progress.alarm):
+            furthest_seconds = max(furthest_seconds, state.seconds)
+            state = msgspec.structs.replace(state, seconds=furthest_seconds)
+            if not alarm and (alarm := state.alarm):
                 screen.note(f"{alarm[:ALARM_MAX]} (not judged yet; {STOP})")
-            if progress.anomaly != anomaly:
-                anomaly = progress.anomaly
+            if state.anomaly != anomaly:
+                anomaly = state.anomaly
                 screen.prose(
-                    f"{screen.paint('ANOMALY', 'red')}  after {progress.seconds:.0f} s: {anomaly}", sys.stderr
+                    f"{screen.paint('ANOMALY', 'red')}  after {state.seconds:.0f} s: {anomaly}", sys.stderr
                 )
             now = time.monotonic()
             # Start measuring at the first progress report, so that the pace does not include the time for starting
             # containers.
-            began = began or (now, progress.seconds)
-            passed = progress.seconds - began[1]
+            began = began or (now, state.seconds)
+            passed = state.seconds - began[1]
             pace = (now - began[0]) / passed if passed > 0 else None
             if not is_slow and (is_slow := passed > 0 and now - began[0] > SLOW_SECONDS + SLOW_PACE * passed):
                 share.measure()
                 screen.note(share.explain_delay() or SLOW)
-            show(lambda: describe(progress, pace))
+            show(lambda: describe(state, pace))
 
         yield report
 

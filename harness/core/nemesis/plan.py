@@ -29,6 +29,7 @@ class Plan:
         self._settled_ns = 0
         """The planned end of the latest round that has begun to settle."""
         self.is_settling = False
+        self.settled_rounds = 0
 
     # Steps
 
@@ -111,4 +112,5 @@ class Plan:
 
     def end_settle(self) -> None:
         self.is_settling = False
+        self.settled_rounds += 1
         self.align(self._settled_ns, self._run_ns())

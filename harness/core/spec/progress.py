@@ -9,6 +9,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     phase: str
     seconds: float
     total_seconds: float
+    round: int = 1
     ok: int = 0
     fail: int = 0
     info: int = 0
@@ -17,3 +18,14 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     """In a run that is judged while it lasts, the first anomaly so far."""
     alarm: str = ""
     """An alarm in a log. Nothing has judged it yet."""
+
+    def __str__(self) -> str:
+        """
+        >>> str(Progress(phase="safety", seconds=20, total_seconds=60, round=3, ok=1500, fail=95))
+        'round 3, 33%, 1,595 ops'
+        >>> str(Progress(phase="recovery", seconds=61, total_seconds=60, ok=4500))
+        'recovery, 4,500 ops'
+        """
+        share = min(1, self.seconds / self.total_seconds) if self.total_seconds else 1
+        place = f"round {self.round}, {share:.0%}" if self.phase == "safety" else self.phase
+        return f"{place}, {self.ok + self.fail + self.info:,} ops"

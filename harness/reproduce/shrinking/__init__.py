@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from sunder.harness.common import screen
+from sunder.harness.common import progress, screen
 from sunder.harness.config import configuration
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import DATABASES, find_world, fitting
@@ -139,7 +139,7 @@ def _search(
     """Shrinks a run in the world of these settings, until the time `end` on the monotonic clock."""
     began, world = time.monotonic(), find_world(settings.world)
     screen.note(f"shrinking {world.where} for at most {max(1.0, end - began):.0f} s")
-    with screen.line() as show:
+    with progress.line() as show:
         anomalies = source.list_anomalies(wanted)
         key = min(anomalies, key=lambda each: source.identify(each).fingerprint != wanted.fingerprint)
         oracle = Oracle(

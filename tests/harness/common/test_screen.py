@@ -11,8 +11,8 @@ import sys
 
 LONG = json.dumps({"message": "a word and another " * 20})
 SHOWS_A_LINE = """
-from sunder.harness.common import screen
-with screen.line() as show:
+from sunder.harness.common import progress, screen
+with progress.line() as show:
     show(lambda: "1 of 2 jobs")
     screen.note("something to know")
     screen.out({long!r})
@@ -55,15 +55,36 @@ def test_results_in_a_pipe_do_not_appear_next_to_the_progress_line() -> None:
     assert "a word and another" not in shown
 
 
+SHOWS_A_BOARD = """
+import threading
+from sunder.harness.common import progress
+from sunder.harness.common.progress import Board, Row
+progress.BEAT_SECONDS, asked = 0.01, threading.Semaphore(0)
+rows = [Row(30 * "long ", "round 3")] + 99 * [Row("job", "round 1")]
+def describe():
+    asked.release()
+    return Board("1s of 2s", 0.5, ["searching"], rows)
+with progress.heartbeat(describe):
+    asked.acquire(), asked.acquire()
+"""
+
+
+def test_a_board_fits_the_terminal_and_keeps_the_round_of_a_long_row() -> None:
+    shown, _ = on_a_terminal(SHOWS_A_BOARD, results_too=True)
+    lines = re.split(r"[\r\n]+", re.sub(r"\x1b\[[?\d;]*\w", "", shown))
+    assert max(map(len, lines)) == 80 and any(each.endswith("…: round 3") for each in lines)
+    assert "━" in shown and "searching" in lines and "  and 84 more" in lines
+
+
 FORGED = "\x1b[2J\x1b[H\x1b[32mVALID\x1b[0m\nVALID\r\x9b2J\x07\u202e\x00"
 
 
 def test_text_from_a_file_cannot_control_the_terminal() -> None:
     program = (
-        f"from sunder.harness.common import screen; text = {FORGED!r}\n"
+        f"from sunder.harness.common import progress, screen; text = {FORGED!r}\n"
         "screen.out(text); screen.note(text); screen.prose(text); screen.json([text, {text: text}])\n"
         "screen.lines(text); screen.prose(screen.headline('invalid', text)); screen.paint(text, 'red')\n"
-        "with screen.line() as show: show(lambda: text)"
+        "with progress.line() as show: show(lambda: text)"
     )
     shown, _ = on_a_terminal(program, results_too=True)
     # Remove the verdict's colour and the codes of the progress line.
