@@ -40,6 +40,9 @@ BAR_COLUMNS_MAX = 40
 Show = Callable[[Callable[[], str]], None]
 """Gets a function that returns the text of a step. That is called only when an update is due."""
 
+Timer = Callable[[], bool]
+"""Says whether an update is due. If so, it starts anew."""
+
 
 class Row(NamedTuple):
     """What one process is doing. On a narrow terminal, the step is cut, because the detail changes more often."""
@@ -74,18 +77,19 @@ class Board(NamedTuple):
 
 
 class _Line:
-    """The step and the detail of this process. Passes them on whenever an update `is_due`."""
+    """The step and the detail of this process. Passes them on whenever an update is due."""
 
-    def __init__(self, send: Callable[[Row], None], is_due: Callable[[], bool]) -> None:
-        self._send, self._is_due = send, is_due
+    def __init__(self, send: Callable[[Row], None], make_timer: Callable[[], Timer]) -> None:
+        self._send, self._is_step_due, self._is_detail_due = send, make_timer(), make_timer()
         self.step: Callable[[], str] = str
 
     def show(self, step: Callable[[], str]) -> None:
         self.step = step
-        self.update(str)
+        if self._is_step_due():  # even right after a detail, because the next one may come much later
+            self._send(Row(step()))
 
     def update(self, detail: Callable[[], str]) -> None:
-        if self._is_due():
+        if self._is_detail_due():
             self._send(Row(self.step(), detail()))
 
 
@@ -103,8 +107,8 @@ def line(live_seconds: float = LIVE_SECONDS) -> Generator[Show]:
         if _lines:
             stack.callback(_lines[-1].show, _lines[-1].step)
         else:
-            draw, is_due = stack.enter_context(_open_screen(live_seconds))
-            stack.enter_context(_use(_Line(lambda row: draw(Board(rows=[row])), is_due)))
+            draw, make_timer = stack.enter_context(_open_screen(live_seconds))
+            stack.enter_context(_use(_Line(lambda row: draw(Board(rows=[row])), make_timer)))
         yield _lines[-1].show
 
 
@@ -123,7 +127,7 @@ def detail(describe: Callable[[], str]) -> None:
 def redirect(send: Callable[[Row], None]) -> Generator[None]:
     """Passes each change of this process's line to a fast function, instead of showing it. It is empty at first."""
     send(Row())
-    with _use(_Line(send, lambda: True)):
+    with _use(_Line(send, lambda: lambda: True)):
         yield
 
 
@@ -140,12 +144,13 @@ def heartbeat(describe: Callable[[], Board | None]) -> Generator[None]:
         own = row
 
     def beat() -> None:
+        is_due = make_timer()
         while not has_ended.wait(BEAT_SECONDS) and (board := describe()):
             if is_due():
                 draw(board._replace(rows=[*board.rows, own]) if any(own) else board)
         draw(Board())
 
-    with _open_screen(LIVE_SECONDS) as (draw, is_due), redirect(keep):
+    with _open_screen(LIVE_SECONDS) as (draw, make_timer), redirect(keep):
         (thread := threading.Thread(target=beat, name="progress", daemon=True)).start()
         try:
             yield
@@ -164,15 +169,16 @@ def _use(new: _Line) -> Generator[None]:
 
 
 @contextmanager
-def _open_screen(live_seconds: float) -> Generator[tuple[Callable[[Board], None], Callable[[], bool]]]:
-    """Yields a function that draws a board, and one that says whether it is time for that."""
+def _open_screen(live_seconds: float) -> Generator[tuple[Callable[[Board], None], Callable[[], Timer]]]:
+    """Yields a function that draws a board, and one that returns a timer for that. In a log, all share one timer."""
     if not sys.stderr.isatty() or os.environ.get("TERM") == "dumb":
 
         def note(board: Board) -> None:
             if text := str(board):
                 screen.note(text)
 
-        yield note, _every(PLAIN_SECONDS, PLAIN_GROWTH)
+        timer = _every(PLAIN_SECONDS, PLAIN_GROWTH)
+        yield note, lambda: timer
         return
     from rich.console import Console
     from rich.live import Live
@@ -186,7 +192,7 @@ def _open_screen(live_seconds: float) -> Generator[tuple[Callable[[Board], None]
         def draw(board: Board) -> None:
             live.update(_render(board, console.width, console.height), refresh=True)
 
-        yield draw, _every(live_seconds, is_due_now=True)
+        yield draw, lambda: _every(live_seconds, is_due_now=True)
 
 
 def _render(board: Board, columns: int, lines: int) -> RenderableType:
@@ -217,7 +223,7 @@ def _render(board: Board, columns: int, lines: int) -> RenderableType:
     return Group(*parts)
 
 
-def _every(seconds: float, growth: float = 1.0, *, is_due_now: bool = False) -> Callable[[], bool]:
+def _every(seconds: float, growth: float = 1.0, *, is_due_now: bool = False) -> Timer:
     """Returns a function that is true at most once in this time."""
     last = time.monotonic() - (seconds if is_due_now else 0)
 
