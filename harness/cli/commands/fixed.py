@@ -30,7 +30,7 @@ from sunder.harness.reproduce.changes import check_scheduling
 from sunder.harness.reproduce.comparison import Answer, Comparison
 from sunder.harness.reproduce.confidence import CHECKPOINTS
 from sunder.harness.reproduce.executor import Build, Executor
-from sunder.harness.reproduce.others import Other, Others
+from sunder.harness.reproduce.old_failures import Other, Others
 from sunder.harness.reproduce.series import Series
 from sunder.harness.results import run_folder
 from sunder.history.limits import printable

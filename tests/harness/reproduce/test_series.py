@@ -11,7 +11,7 @@ from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.attempts import Attempt, Outcome
 from sunder.harness.reproduce.comparison import Comparison
 from sunder.harness.reproduce.confidence import Rate, attempts_needed
-from sunder.harness.reproduce.others import Others
+from sunder.harness.reproduce.old_failures import Others
 from sunder.harness.reproduce.series import Series, align, count_test_attempts, find_baseline, is_rarer
 
 MS = 10**6

@@ -10,7 +10,7 @@ from commands import ROOT, python
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.attempts import Attempt
 from sunder.harness.reproduce.comparison import Comparison
-from sunder.harness.reproduce.others import Others
+from sunder.harness.reproduce.old_failures import Others
 from sunder.harness.reproduce.series import Series
 
 TIMER = "\tgo func() {\n\t\tfor range time.Tick(time.Second) {\n\t\t\tmust(disk.file.Sync())\n\t\t}\n\t}()\n"
