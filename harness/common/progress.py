@@ -135,7 +135,7 @@ def redirect(send: Callable[[Row], None]) -> Generator[None]:
 def heartbeat(describe: Callable[[], Board | None]) -> Generator[None]:
     """Shows a board from another thread, so that no step of the `with` block can silence it.
 
-    The line of this process is its last row. The board disappears when `describe` returns None.
+    While this process has a step, that is the last row. The board disappears when `describe` returns None.
     """
     has_ended, own = threading.Event(), Row()
 
@@ -147,7 +147,7 @@ def heartbeat(describe: Callable[[], Board | None]) -> Generator[None]:
         is_due = make_timer()
         while not has_ended.wait(BEAT_SECONDS) and (board := describe()):
             if is_due():
-                draw(board._replace(rows=[*board.rows, own]) if any(own) else board)
+                draw(board._replace(rows=[*board.rows, own]) if own.step else board)
         draw(Board())
 
     with _open_screen(LIVE_SECONDS) as (draw, make_timer), redirect(keep):

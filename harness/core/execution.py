@@ -63,7 +63,7 @@ def run(
     """
     began = perf_counter()
     if progress is None and display.is_shown():
-        progress = _show_round
+        progress = _watch_rounds()
     with ExitStack() as stack:
         if folder is None and has_judge(test):  # the judge reads the history from a file
             folder = stack.enter_context(scratch.folder("run"))
@@ -84,8 +84,15 @@ def run(
     return result
 
 
-def _show_round(progress: Progress) -> None:
-    display.detail(progress.__str__)
+def _watch_rounds() -> Callable[[Progress], None]:
+    furthest_seconds = 0.0  # the plan's clock is set back after each wait
+
+    def show(progress: Progress) -> None:
+        nonlocal furthest_seconds
+        furthest_seconds = max(furthest_seconds, progress.seconds)
+        display.detail(lambda: str(structs.replace(progress, seconds=furthest_seconds)))
+
+    return show
 
 
 @contextmanager
