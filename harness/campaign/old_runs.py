@@ -55,6 +55,18 @@ def list_other_entries(run: Path, failure: Failure) -> dict[str, str]:
     return found
 
 
+def list_companions(run: Path, failure: Failure) -> list[tuple[Path, Failure]]:
+    """Returns the other failures that the runs of an entry have shown, each with the folder of one such run."""
+    found: dict[str, tuple[Path, Failure]] = {}
+    for folder, job in _find_campaigns(run):
+        with suppress(UsageError, log.NotWritten), log.open_log(folder) as opened:
+            entries = (each for each in _list_entries(opened) if _has_run(each, job, failure))
+            for own in (each.job for entry in entries for each in entry.all_runs):
+                if (folder / own.run / run_files.SETTINGS).is_file():
+                    found |= {each.symptom: (folder / own.run, each) for each, _ in own.failures}
+    return [each for symptom, each in found.items() if symptom != failure.symptom]
+
+
 def _find_campaigns(run: Path) -> Iterator[tuple[Path, str]]:
     """Yields the folder of the campaign that has a job or a small run, and the name of the job there."""
     run = run.resolve()

@@ -175,10 +175,8 @@ def recheck(
     series = Series("this campaign", make, repeater.run, saved_as, entry.failure, ignored=others)
     if entry.example.small:
         passes = series.passes(Rate()) and series.survives(VARIATIONS)
-    else:  # it proves no fix, so an attempt need not test all that the job did
-        series.extend(range(WHOLE_ATTEMPTS), "failed")
-        has_ended = len(series.attempts) == WHOLE_ATTEMPTS and series.find(*RED, "passed", "unknown")
-        passes = True if has_ended else None
+    else:
+        passes = repeat_whole_run(series)
     ours = [entry.failure, *(each for each in entry.also if each.symptom not in others)]
     for attempt in series.attempts.values():
         if any(each.is_among(attempt.failures) for each in ours):
@@ -190,3 +188,13 @@ def recheck(
         return Recheck(run=entry.example.folder, passes=None, message=warning)
     problem = None if passes else series.find(*RED) or series.find_void()
     return Recheck(run=entry.example.folder, passes=passes, message=str(problem or ""))
+
+
+def repeat_whole_run(series: Series) -> bool:
+    """Repeats a run that was not shrunk. Returns whether all attempts have ended without its failure.
+
+    That proves no fix, so an attempt need not test all that the job did.
+    """
+    series.extend(range(WHOLE_ATTEMPTS), "failed")
+    outcomes = [each.outcome for each in series.attempts.values()]
+    return len(outcomes) >= WHOLE_ATTEMPTS and "failed" not in outcomes and {*outcomes} != {"error"}

@@ -6,6 +6,7 @@ import html
 import re
 import shlex
 from collections.abc import Iterator, Sequence
+from itertools import takewhile
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage, remedies
@@ -238,7 +239,13 @@ def make_next_command(entry: Entry, s: Summary) -> tuple[str, str]:
         return f"{bugs} --close", "close it"
     revision = entry.last_seen.revision if s.started.builds_commits else None
     before = f" --before {revision}" if revision and revision == commit_of(revision) else ""
-    return replay.replace("sunder replay", "sunder fixed", 1) + before, "confirm the fix, and close it"
+    # It answers for the worst failure that is not ignored.
+    symptoms = [] if entry.example.small else [each.symptom for each, _ in entry.example.job.failures]
+    worse = dict.fromkeys(takewhile(entry.failure.symptom.__ne__, symptoms))
+    ignore = "".join(f" {shlex.quote(f'--ignore={each}')}" for each in worse)
+    return replay.replace(
+        "sunder replay", "sunder fixed", 1
+    ) + before + ignore, "confirm the fix, and close it"
 
 
 def make_command(entry: Entry, s: Summary) -> str:

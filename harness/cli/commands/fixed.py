@@ -1,5 +1,7 @@
 """`sunder fixed`: compares how often two builds show a saved failure."""
 
+from __future__ import annotations
+
 import re
 import time
 from collections.abc import Generator, Sequence
@@ -16,6 +18,7 @@ from sunder.harness.campaign.budget import Budget, Deadline
 from sunder.harness.campaign.commits import on_commit
 from sunder.harness.campaign.config import budget_of
 from sunder.harness.campaign.repository import Checkout, Repository, copy_repository, find_own_repository, git
+from sunder.harness.campaign.small_runs import repeat_whole_run
 from sunder.harness.cli.options import FILE, count_option, option, plugin_option, with_json, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, progress, screen
@@ -160,17 +163,36 @@ def fixed(
         screen.note(f"comparing the builds for at most {screen.duration(max(0, end.seconds_left))}")
         comparison = Comparison(others, count)
         answer = comparison.decide(times, lambda: not end.has_passed())
+        gone = _list_gone(builds, after, new, failures, ignore) if answer.word == "fixed" else []
     clock.tell("")
     _report(answer, comparison, as_json=as_json)
-    shown = [each for attempt in new.attempts.values() for each in attempt.failures]
-    gone = [asked, *(each for each in failures if not (each.is_among(shown) or each.is_named(ignore)))]
-    if answer.word == "fixed" and (closed := old_runs.close_entry(source.folder, asked, gone)):
+    if gone and (closed := old_runs.close_entry(source.folder, asked, gone)):
         screen.note(f"{closed[0]} is closed, so campaigns no longer list it")
         for other in closed[1]:
             screen.note(
                 f"its runs also showed {other}, which stays open: close it with `sunder bugs` if it had the same cause"
             )
     return ANSWERS[answer.word][1]
+
+
+def _list_gone(
+    builds: Builds, after: str | None, new: Series, failures: Sequence[Failure], ignore: Sequence[str]
+) -> list[Failure]:
+    """Returns the fixed failure, and those that have gone with it. `failures` are those of the compared run.
+
+    A small run lacks most other failures of its campaign's jobs. So one such job is repeated for each of them.
+    """
+    repeater, shown = (
+        builds.repeater,
+        [each for attempt in new.attempts.values() for each in attempt.failures],
+    )
+    gone = [repeater.failure, *(f for f in failures if not (f.is_among(shown) or f.is_named(ignore)))]
+    for job, other in old_runs.list_companions(repeater.run, repeater.failure):
+        if not (other.is_among([*failures, *shown]) or other.is_named(ignore)):
+            again = replace(builds, repeater=structs.replace(repeater, run=job, failure=other)).open(after)
+            again.count_only(other)
+            gone += [other] if repeat_whole_run(again) else []
+    return gone
 
 
 def _read_original(source: inputs.Input) -> Attempt:

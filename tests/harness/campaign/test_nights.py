@@ -92,7 +92,7 @@ class Nights(RuleBasedStateMachine):
 
     def run_campaign(self, *words: str, kill: int | None) -> None:
         project = self.project
-        running = project.start("campaign", "night.yaml", "--workers", "1", *words)
+        running = project.start("campaign", "night.yaml", "--plugin", "sunder.yaml", "--workers", "1", *words)
         with project.killing(running, kill):
             code = finish(running).code
         self.can_resume = True
