@@ -80,7 +80,8 @@ _PATTERNS: dict[ErrorClass, str] = {
     "bug": r"null ?pointer|nil pointer|index out of bounds|runtime error: index out of range|class cast"
     r"|concurrent modification (exception|error)|function clause|assertion failed",
     "damage": r"no space left|enospc|space exceeded|disk (is )?full|disk quota|input/output error|\beio\b|corrupt"
-    r"|(bad|wrong|invalid) (checksum|crc)|(checksum|crc)\w{0,9}( \w{1,9})? (mismatch|error|fail)"
+    r"|(bad|wrong|invalid|incorrect|mismatch(ed|ing)) (\w{1,9} )?(checksum|crc|magic)|\bdamaged\b|\btorn (page|write|record)"
+    r"|(checksum|crc|magic)\w{0,9}( \w{1,12})? (mismatch|error|fail|(does|did|do) ?n.t match|(is )?(invalid|wrong))"
     r"|(invalid|malformed) payload|read.only file ?system|\berofs\b|disk i/o error|disk image is malformed"
     rf"|\bdata (is|was|has been) (gone|lost)|{_GRPC}data loss",
     # Only at the start, because a node may also pass on that another one refuses.

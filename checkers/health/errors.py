@@ -102,12 +102,19 @@ class Ledger:
         return dict(sums.most_common())
 
     def list_frequent(self) -> list[dict[str, object]]:
-        """Returns the most frequent errors for the evidence, the open ones first."""
-        entries = sorted(self.counts, key=lambda each: (each.account != OPEN, -self.counts[each]))
+        """Returns the most frequent errors for the evidence, the open ones first. Each open class is among them."""
+        entries = sorted(self.counts, key=self._rank)
+        classes = {each.error_class: each for each in reversed(entries) if each.account == OPEN}
         return [
             {**each._asdict(), "error": self.first[each].error, "count": self.counts[each]}
-            for each in entries[:SHOWN_MAX]
+            for place, each in enumerate(entries)
+            if place < SHOWN_MAX or each in classes.values()
         ]
+
+    def _rank(self, entry: Entry) -> tuple[bool, bool, int]:
+        """An open defect comes first, however rare it is. Other errors may be a matter of chance."""
+        is_open = entry.account == OPEN
+        return not is_open, not (is_open and entry.error_class in DEFECTS), -self.counts[entry]
 
     def prove(self, succeeded: Scope) -> Proof:
         """`succeeded` covers the other operations of the clients."""
@@ -124,7 +131,7 @@ class Ledger:
                 text + (causes and f" ({causes})") if self.counts else "no operation failed",
                 scope,
             )
-        entry = max((each for each in self.counts if each.account == OPEN), key=self.counts.__getitem__)
+        entry = min(self.counts, key=self._rank)
         op, count = self.first[entry], self.counts[entry]
         naming = (
             "give its whole text to --known-error"
@@ -307,10 +314,10 @@ class _Bookkeeper:
             )
         if error_class in OF_CLIENT:
             return OPEN
-        if not isinstance(client, int):  # sunder repeats its own reads, and judges the outcome
-            return OPEN if (op.node, op.key) in self._unread else JUDGED
         if error_class in DEFECTS:
             return self._excuse(op, describe_error(history, op, error_class, since_ns))
+        if not isinstance(client, int):  # sunder repeats its own reads, and judges the outcome
+            return OPEN if (op.node, op.key) in self._unread else JUDGED
         if _is_judged(op, kind) and self._may_be_refused(op, asker, since_ns):
             return JUDGED
         if op.index in self._losers or (is_conflict(op) and history.header.config.get("concurrency") != 1):

@@ -92,6 +92,7 @@ SCENES = {
     "a later stream ends": ("open", [opened(0), KILL, SETTLE, opened(4), ask(5, "closed", "watch")]),
     "a write is refused": ("judged", [ask(1, "read only", "put")]),
     "a final reader tries again": ("judged", [pair(1, "reader", "get", "fail", error="timeout")]),
+    "a final reader meets damage": ("open", [pair(1, "reader", "get", "fail", error="bad checksum")]),
     "a standby refuses": ("not yet served", [ask(1, "standby", client=1)]),
     "clients contend": ("conflict", [ask(1, "contention", "cas", outcome="info")]),
     "an aborted connection is no conflict": ("open", [ask(1, "Connection aborted", "cas", outcome="info")]),
@@ -191,6 +192,17 @@ def test_a_failure_is_booked_in_one_account(name: str) -> None:
     ledger = Ledger(tell(*steps))
     assert ledger.sum_accounts() == {account: 1}
     assert ledger.prove(Scope(3, "operations")).is_met is (account != "open")
+
+
+def test_frequent_timeouts_hide_no_rare_error_of_another_class() -> None:
+    timeouts = [ask(1, f"timeout in {word}") for word in "abcdefghijkl" * 2]
+    ledger = Ledger(tell(*timeouts, ask(2, "the index is odd"), ask(3, "checksum mismatch")))
+    assert "checksum mismatch" in ledger.prove(Scope(3, "operations")).text
+    assert [*dict.fromkeys(each["error_class"] for each in ledger.list_frequent())] == [
+        "damage",
+        "timeout",
+        "other",
+    ]
 
 
 @pytest.mark.parametrize(
