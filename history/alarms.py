@@ -30,6 +30,9 @@ VANISHED = "its server was gone, and only shells and idle programs were left"
 MANAGED = "its server was gone, and another program went on"
 """How a server exited that a manager may have stopped on purpose, if no other process has taken over its port."""
 
+ENDLESS_LOOP = "it looped forever"
+"""How a process exited that a world with simulated time has killed, because it would never have gone on."""
+
 SHELL_NOTICE = (
     r"(?:^|: line \d+: +\d+ )(?:Aborted|Bus error|Illegal instruction|Floating point exception)"
     r"(?: \(core dumped\)|$|  )|\(terminated by SIG(?:ABRT|BUS|ILL|FPE|SEGV)\b"
@@ -79,6 +82,17 @@ class Gap(msgspec.Struct, frozen=True):
         return self.symptom.lower() in line.lower()
 
 
+class Frame(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A function in a stack that a world has read."""
+
+    function: str
+    place: str = ""
+    """The file and the line, if they are known."""
+
+    def __str__(self) -> str:
+        return f"{self.place} in {self.function}" if self.place else self.function
+
+
 class Exit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The end of a process. It happened after `running_ns`, and no later than `at_ns`."""
 
@@ -97,6 +111,8 @@ class Exit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Set if this is no program of the node, but one of their descendants. Only those that fail are recorded."""
     gap: Gap | None = None
     """The gap that the process had just met, and that no process of its program had survived before."""
+    stack: tuple[Frame, ...] = ()
+    """The program's own functions at a fatal signal or in an endless loop, the innermost first. Only some worlds see them."""
 
 
 DEPARTURE = "departure"

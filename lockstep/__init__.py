@@ -39,6 +39,8 @@ Weak spots
 * Timeouts end up to a millisecond late, as in a kernel without high-resolution timers.
 * A thread that waits in a loop without system calls costs real time. If it counts its turns, the count differs between
   runs. A loop that computes for seconds in little memory looks the same.
+* An endless loop is recognized only if it makes no system call that concerns others (supervisor/deaths.py). In Go, the
+  runtime makes such calls.
 * A race between two plain instructions is found only within some thousand instructions after a system call.
 * A seed belongs to one version of all files that the run reads. The run folder has their hashes.
 * Python still reads existing `.pyc` files in an image, and if it ignores its environment, as with `-I`.
@@ -91,7 +93,7 @@ from sunder.lockstep.protocol import (
     Stop,
     Watchlist,
 )
-from sunder.lockstep.requests import Pieces, Supervisor
+from sunder.lockstep.requests import Death, Pieces, Supervisor
 from sunder.lockstep.wire import connect
 
 __all__ = [
@@ -104,6 +106,7 @@ __all__ = [
     "SCHEDULING",
     "TRACE",
     "Command",
+    "Death",
     "Debugger",
     "End",
     "Gap",

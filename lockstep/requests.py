@@ -155,6 +155,10 @@ class Supervisor(Protocol):
         """Returns the processes of the program that have ended since the last call, except the first ones of jobs."""
         ...
 
+    def list_deaths(self, node: str) -> list[Death]:
+        """Returns the processes of the program that have died of a fatal signal, or were killed in an endless loop."""
+        ...
+
     def list_gaps(self, node: str) -> list[Gap]:
         """Returns each gap that the node has met once, and once more for each failure that it can explain."""
         ...
@@ -286,6 +290,14 @@ class ChildExit(NamedTuple):
     is_fork: bool
     """Whether it has run no program of its own."""
     parent: int
+
+
+class Death(NamedTuple):
+    name: str
+    at_ns: int
+    functions: tuple[str, ...]
+    """The stack, with the innermost first. It lacks the functions of the system, and those without a symbol."""
+    is_loop: bool
 
 
 class ProcessInfo(NamedTuple):

@@ -30,6 +30,7 @@ from sunder.checkers.verdict import (
 )
 from sunder.history.alarms import (
     EARLY,
+    ENDLESS_LOOP,
     LOOPED,
     MANAGED,
     PEERS_READY,
@@ -175,6 +176,11 @@ class _Node:
         self.unjudged: list[str] = []
 
     def add_all(self, exits: list[Seen], *, stays_dead: bool) -> None:
+        for seen in exits:  # no fault and no rule of the user excuses a loop
+            if seen.exit.how == ENDLESS_LOOP:
+                loop = _describe_loop(self._history, seen)
+                self.crashes.setdefault((loop.origin, False), loop)
+        exits = [each for each in exits if each.exit.how != ENDLESS_LOOP]
         own = [each for each in exits if not each.exit.child]
         for seen in own:
             self._add(seen, is_final=stays_dead and seen is own[-1])
@@ -411,8 +417,15 @@ def _crash(history: History, seen: Seen, alarm: Match | None) -> Anomaly:
     who = f"{ended.program} on {ended.node}" if ended.program else ended.node
     how = ", ".join(filter(None, (ended.how, FATAL_SIGNALS.get(ended.how))))
     what = f"{who} exited{logs.when(ended.at_ns)}{f' ({how})' if how else ''}"
+    is_silent = alarm is None or (alarm.kind == "last" and not alarm.where)
+    if ended.stack and is_silent:
+        alarm = logs.with_stack(Match(0, "crash", "its log names no cause"), ended)
+    elif alarm:
+        alarm = logs.name_notice(history, ended.node, alarm)
     if alarm is None:
         message = f"Crash: {what}, although sunder did not stop it"
+    elif not alarm.line:
+        message = f"Crash: {what} in {alarm.where}, although sunder did not stop it"
     elif alarm.kind == "last" and not alarm.where:
         message = f"Crash: {what}, although sunder did not stop it; its log says: {alarm.text}"
     else:
@@ -422,6 +435,24 @@ def _crash(history: History, seen: Seen, alarm: Match | None) -> Anomaly:
         "crash", None, message, [(seen.probe, what)], context=context, obligation=f"node:{ended.node}"
     )
     return logs.with_trace(found, alarm) if alarm else found
+
+
+def _describe_loop(history: History, seen: Seen) -> Anomaly:
+    ended = seen.exit
+    who = f"{ended.program} on {ended.node}" if ended.program else ended.node
+    where = f" in {ended.stack[0].function}" if ended.stack else ""
+    what = f"{who} looped forever{where}, so sunder killed it{logs.when(ended.at_ns)}"
+    context, kind = logs.last_fault(history, ended.at_ns), "endless-loop"
+    found = anomaly(
+        kind,
+        None,
+        f"Endless loop: {what}",
+        [(seen.probe, what)],
+        context=context,
+        obligation=f"node:{ended.node}",
+    )
+    named = logs.with_stack(Match(0, "crash", what), ended)
+    return msgspec.structs.replace(found, trace=named.trace, origin=f"{kind}/{named.origin}")
 
 
 def _read_exits(history: History) -> tuple[list[Seen], Processes]:

@@ -28,7 +28,7 @@ from sunder.checkers.verdict import (
     mark_unmet,
     mark_untested,
 )
-from sunder.history.alarms import EARLY, FILE_ERROR_TEXT, SHELL_NOTICE, STARTING_CLUSTER, Alarm, Match
+from sunder.history.alarms import EARLY, FILE_ERROR_TEXT, SHELL_NOTICE, STARTING_CLUSTER, Alarm, Exit, Match
 from sunder.history.generator import SECOND
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
@@ -50,6 +50,10 @@ _OF_BUG = re.compile(
     re.IGNORECASE,
 )
 _OF_SHUTDOWN = re.compile(r"(?i:exception in thread).*\b(?:Interrupted|RejectedExecution)Exception")
+
+_SIGNAL_NOTICE = re.compile(rf"{SHELL_NOTICE}|\bSegmentation fault\b")
+NOTICE_NS = SECOND // 10
+"""The maximum time between a crash and the line of its shell."""
 
 LABELS = {
     "assertion": "Failed assertion",
@@ -192,7 +196,7 @@ def _sorted_out(
         elif _gave_up_early(history, node, alarm):
             excepted.append(f"{node} exited before the cluster had formed: {alarm.text}")
         else:
-            alike.setdefault(_origin(alarm), []).append(alarm)
+            alike.setdefault(_origin(name_notice(history, node, alarm)), []).append(alarm)
     return [*alike.values()], [*dict.fromkeys(excepted)]
 
 
@@ -315,7 +319,7 @@ def _describe_stacks(scan: Scan) -> list[str]:
 
 
 def _anomaly(history: History, probe: Operation, node: str, alike: list[Match]) -> Anomaly:
-    first = alike[0]
+    first = name_notice(history, node, alike[0])
     log = f"{first.file} on {node}" if first.file else f"the log of {node}"
     place = f"line {first.line} of {log}" if first.line else f"the Antithesis SDK on {node}"
     more = f" ({len(alike)} times)" if len(alike) > 1 else ""
@@ -342,6 +346,24 @@ def last_fault(history: History, at_ns: int) -> list[Step]:
     """Returns the last fault before a time, as the context of an anomaly."""
     earlier = [op for op in timeline_of(history).faults if op.invoke.time <= at_ns]
     return [(op, "the last fault before it") for op in earlier[-1:]]
+
+
+def with_stack(alarm: Match, ended: Exit) -> Match:
+    """Names an alarm by the innermost function that the world has seen at an exit."""
+    if not ended.stack:
+        return alarm
+    top, trace = ended.stack[0], tuple(f"at {each}" for each in ended.stack)
+    return msgspec.structs.replace(alarm, where=str(top), origin=top.function, trace=trace)
+
+
+def name_notice(history: History, node: str, alarm: Match) -> Match:
+    """Adds the function of a crash to the line in which a shell reports it. That line is the same for all crashes."""
+    if alarm.origin or not (alarm.between_ns and _SIGNAL_NOTICE.search(alarm.text)):
+        return alarm
+    near = Span(alarm.between_ns[0] - NOTICE_NS, alarm.between_ns[1] + NOTICE_NS)
+    exits = (each for each in list_exits(history) if each.node == node and each.stack)
+    ended = next((each for each in exits if near.overlaps(Span(each.running_ns, each.at_ns))), None)
+    return with_stack(alarm, ended) if ended else alarm
 
 
 def with_trace(found: Anomaly, alarm: Match) -> Anomaly:

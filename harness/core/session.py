@@ -34,7 +34,7 @@ from sunder.harness.judging import run_files
 from sunder.harness.judging.live import Findings, LiveJudge, Question
 from sunder.harness.judging.result import Recorded
 from sunder.harness.judging.verdicts import with_checkers, with_obligations, with_waivers
-from sunder.history.alarms import Processes
+from sunder.history.alarms import ENDLESS_LOOP, Processes
 from sunder.history.journal import Journal, MemoryJournal
 from sunder.history.op import FAILURE, NEMESIS, Header, Op, Process
 from sunder.history.recorder import Recorder
@@ -271,7 +271,7 @@ class Session:
     def _record_alarms(self) -> None:
         if self.processes:
             self.alarms.finish(self.processes[-1])
-        elif self.alarms.has_begun:
+        elif self.alarms.has_begun or any(each.how == ENDLESS_LOOP for each in self.world.list_exits()):
             with suppress(OSError):  # the error that has ended the run matters more
                 self.alarms.finish(None)
 

@@ -56,7 +56,7 @@ def find_tool(name: str) -> str:
 
 def check_symbols(program: Program, tool: str) -> None:
     """dlv needs debug information, and raises UsageError here. gdb can do a little without it."""
-    if list_sections(program.file) & {".debug_info", ".zdebug_info"}:
+    if list_sections(program.file).keys() & {".debug_info", ".zdebug_info"}:
         return
     if tool == "dlv":
         raise UsageError(

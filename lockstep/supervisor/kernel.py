@@ -3,6 +3,7 @@
 from sunder.lockstep.supervisor.aio import AsyncIo
 from sunder.lockstep.supervisor.commands import Commands
 from sunder.lockstep.supervisor.contents import RegularFiles
+from sunder.lockstep.supervisor.deaths import Deaths
 from sunder.lockstep.supervisor.descriptors import Descriptors
 from sunder.lockstep.supervisor.failpoints import Failpoints
 from sunder.lockstep.supervisor.fifos import Fifos
@@ -43,6 +44,7 @@ class Kernel:
         self.proc = ProcFiles(scheduler, self.sockets.ports, self.metadata)
         self.files = Files(self.descriptors, regular, self.metadata, self.proc, Fifos(scheduler))
         self.processes = Processes(scheduler, self.futexes, self.files, self.descriptors, self.tracer)
+        self.deaths = Deaths(scheduler, self.processes, self.sockets.links)
         self.polling = Polling(scheduler, self.descriptors)
         self.signals = Signals(scheduler, self.processes, self.descriptors)
         self.timers = Timers(scheduler, self.time, self.signals, self.descriptors)

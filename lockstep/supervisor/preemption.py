@@ -76,11 +76,11 @@ def _examine_cycle(thread: Thread) -> int:
             return UNDECIDED
         if (status := _step(thread)) != STEPPED:
             return status
-        seen.append(_read_state(thread))
+        seen.append(read_state(thread))
     memory = _hash_pages(thread)  # registers alone repeat in many ordinary loops
     if (status := walk(thread, len(seen) - 1)) != PREEMPTED:
         return status
-    if _hash_pages(thread) != memory or _read_state(thread) != seen[0]:
+    if _hash_pages(thread) != memory or read_state(thread) != seen[0]:
         return UNDECIDED
     cycle, least = seen[:-1], min(seen)
     starts = [at for at, each in enumerate(cycle) if each == least]  # their memory may differ
@@ -146,7 +146,7 @@ def _step(thread: Thread) -> int:
     return status
 
 
-def _read_state(thread: Thread) -> tuple[int, ...]:
+def read_state(thread: Thread) -> tuple[int, ...]:
     registers = thread.registers[:]
     registers[NUMBER], registers[FLAGS] = 0, registers[FLAGS] & ARITHMETIC_FLAGS
     return tuple(registers)

@@ -84,6 +84,8 @@ class Node:
     instant_ns: int = 0
     turns: int = 0
     """When its threads last ran, and how many turns they had then."""
+    worked_ns: int = 0
+    """When one of its threads last made a step that was no turn of a waiting loop."""
 
 
 @dataclass(eq=False)

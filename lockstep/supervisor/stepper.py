@@ -90,6 +90,11 @@ POLLING = {
     SPIN,
 }
 """The calls that may be part of a loop that polls."""
+SPINS, READS_CLOCK = "spins", OWN_CALLS[SPIN]
+LOOPING = {SPINS, READS_CLOCK, Call.sched_yield.name}
+"""The steps of a thread that only waits in a loop."""
+ENDLESS = -5
+"""Like the results of a walk (preemption.py): the thread has computed for too long."""
 JOB_CONTROL = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 OF_SUPERVISOR = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 """If a model gets one of these errors, the supervisor is at its limit, and not the program."""
@@ -193,16 +198,27 @@ class Stepper:
                 thread.steps, thread.quiet_calls = thread.steps + 1, 0
                 if not thread.node.is_controller:  # only what it sends counts
                     scheduler.trace.add(scheduler.now_ns, thread.label, what)
+                    (self._notice_spin if what in LOOPING else self._kernel.deaths.notice_work)(thread)
                 return not thread.is_dead
             thread.quiet_calls += 1
             if not thread.quiet_calls % QUIET_CALLS_MAX:  # it may be waiting for a file
                 scheduler.trace.add(scheduler.now_ns, thread.label, "makes quiet calls in a loop")
-                self._rest(thread, QUIET_CALLS_MAX * STEP_NS)
+                self._notice_spin(thread)
+                if not thread.is_dead:
+                    self._rest(thread, QUIET_CALLS_MAX * STEP_NS)
                 return False
             if not self._finish_call(thread):
                 return False
         scheduler.add(thread)
         return False
+
+    def _notice_spin(self, thread: Thread) -> None:
+        if self._kernel.deaths.notice_spin(thread):
+            self._kernel.deaths.end_loop(thread, self._make_quiet_call)
+
+    def _make_quiet_call(self, thread: Thread) -> bool:
+        """Returns False if the call at which a thread has stopped is not quiet, or must wait."""
+        return not self._notice_call(thread) and self._finish_call(thread)
 
     def _notice_call(self, thread: Thread) -> str:
         """Returns the name of the system call at which a thread has stopped, or "" if it is quiet."""
@@ -305,14 +321,14 @@ class Stepper:
                     status = thread.resume(CONT, 0, pid)
                 if status >> 16 != SECCOMP:
                     break
-            elif (
-                tracer.suspect == thread.tid
-                and (status := preemption.examine(thread)) != preemption.UNDECIDED
-            ):
+            elif tracer.suspect == thread.tid and (status := self._examine(thread)) != preemption.UNDECIDED:
                 break
         if tracer.suspect:
             tracer.forget_suspect()
         return status
+
+    def _examine(self, thread: Thread) -> int:
+        return ENDLESS if self._kernel.deaths.has_computed_too_long(thread) else preemption.examine(thread)
 
     def _walk(self, thread: Thread) -> int:
         if thread.is_before_call:
@@ -327,11 +343,15 @@ class Stepper:
                 spread(self._scheduler.get_stream("walks", thread.node.name), 50 * US, 6)
             )
             return "is preempted"
+        if status == ENDLESS:
+            kernel.deaths.end_loop(thread, self._make_quiet_call)
+            return "loops forever"
         if status in (preemption.SPINNING, preemption.CYCLING):
             thread.polls = max(thread.polls, 10)
             is_stuck = status == preemption.CYCLING and not thread.is_signalled and self._scheduler.is_idle
-            thread.call = self._scheduler.stall(NEVER) if is_stuck else self._scheduler.give_way(thread)
-            return "spins"
+            give_way = kernel.deaths.doze if status == preemption.CYCLING else self._scheduler.give_way
+            thread.call = self._scheduler.stall(NEVER) if is_stuck else give_way(thread)
+            return SPINS
         if not os.WIFSTOPPED(status):
             kernel.processes.notice_end(thread, status, is_alone=number == Call.exit)
             return "ends"
@@ -352,10 +372,11 @@ class Stepper:
             if self._emulated < READINGS_MAX:
                 return ""
             thread.call = self._scheduler.give_way(thread)
-            return "reads the clock in a loop"
+            return READS_CLOCK
         if number == signal.SIGTRAP and failpoints and failpoints.notice_trap(thread):
             return "reaches a failpoint" if thread.call else ""
         if number in JOB_CONTROL:
             self._kernel.gaps.add(thread.process, Missing("a stop by job control", errno.EINVAL, "SIGTSTP"))
+        self._kernel.deaths.notice_signal(thread, number)
         thread.signal = number
         return f"gets signal {number}"

@@ -26,7 +26,8 @@ AT_RETURN = (signal.SIGTRAP | 0x80) << 8 | 0x7F
 AT_INVALID = signal.SIGILL << 8 | 0x7F
 ALL_THREADS = 0x40000000
 
-RBX, R10, R9, R8, RAX, RCX, RDX, RSI, RDI, NUMBER, RIP, FLAGS, RSP = (
+RBP, RBX, R10, R9, R8, RAX, RCX, RDX, RSI, RDI, NUMBER, RIP, FLAGS, RSP = (
+    4,
     5,
     7,
     8,
@@ -53,7 +54,8 @@ TICK_S = 0.02
 ASLEEP_TICKS_MAX = 500
 SUSPECT_NS = 10_000_000
 """A thread that has computed for this long may be waiting in a loop."""
-COMPUTE_NS_MAX = 30_000_000_000
+COMPUTE_NS_MAX, GRACE_NS = 30_000_000_000, 1_000_000_000
+"""A node's process is killed after the first time without a stop (deaths.py). Any other ends the run a little later."""
 
 Address = Long = int
 """Arguments of system calls that have 64 bits. An argument that is declared as `int` has 32."""
@@ -101,7 +103,7 @@ class Tracer:
             self._early[found] = status
 
     def forget_suspect(self) -> None:
-        self.suspect = self._watched = 0
+        self.suspect = self._watched = self.computed_ns = 0
         self.pages = set[int]()
 
     @contextmanager
@@ -138,12 +140,13 @@ class Tracer:
             number = linux.read_proc(tid, "syscall").split()[0]
             name = next((each.name for each in Call if str(each.value) == number), number)
             raise Unmodelled(f"waits inside system call {name}")
-        if used_ns > COMPUTE_NS_MAX:
+        if used_ns > COMPUTE_NS_MAX + GRACE_NS:
             raise Unmodelled(
                 f"computes for {COMPUTE_NS_MAX / 1e9:g} s without a system call, perhaps to wait for another thread"
             )
         if state == "R" and used_ns > self._next_poll_ns:
-            self.suspect, self.computed_ns, self._next_poll_ns = tid, used_ns, 4 * used_ns
+            self.suspect, self.computed_ns = tid, used_ns
+            self._next_poll_ns = 4 * used_ns if used_ns > COMPUTE_NS_MAX else min(4 * used_ns, COMPUTE_NS_MAX)
             ptrace(INTERRUPT, tid, 0, 0)
 
 

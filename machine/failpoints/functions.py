@@ -55,13 +55,13 @@ def read_functions(path: str, name_go: NameGo | None = None) -> dict[int, Functi
             return {}
 
 
-def list_sections(path: str) -> set[str]:
-    """Returns the names of a program's sections, such as `.debug_info`."""
+def list_sections(path: str) -> dict[str, range]:
+    """Returns the names of a program's sections, such as `.debug_info`, with the addresses that the linker gave them."""
     with open(path, "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as image:
         try:
-            return {name for name, _ in _read_sections(image)}
+            return {name: range(each[3], each[3] + each[5]) for name, each in _read_sections(image)}
         except (struct.error, IndexError):
-            return set()
+            return {}
 
 
 def _read_sections(image: mmap.mmap) -> list[tuple[str, tuple[int, ...]]]:
@@ -227,10 +227,11 @@ class Process:
     def __init__(self, pid: int) -> None:
         """Raises OSError if the process has exited."""
         self.has_failpoints = not _WRAPPER.fullmatch(os.path.basename(os.readlink(f"/proc/{pid}/exe")))
-        self.code = Code(pid, _read_program(pid))
+        self.code = Code(pid, read_program(pid))
 
 
-def _read_program(pid: int) -> dict[int, Function]:
+def read_program(pid: int) -> dict[int, Function]:
+    """Like `read_functions`, for the program of a process. A shell or an interpreter has none."""
     path = f"/proc/{pid}/exe"
     name, file = os.path.basename(os.readlink(path)), os.stat(path)
     key = file.st_ino, file.st_size, file.st_mtime_ns  # in lockstep, each node sees it on another device
@@ -250,6 +251,6 @@ def read_own_functions(pid: int) -> dict[int, Function]:
     is_unknown = main in ("", "command-line-arguments")
     return {
         at: each
-        for at, each in _read_program(pid).items()
+        for at, each in read_program(pid).items()
         if (is_unknown or each.publisher in own) and not _GENERATED.search(each.name)
     }

@@ -117,17 +117,22 @@ STORMS = {
         self.rt.net.on_message(lambda source, frame: (self.receive if frame else echo)(source, frame))
         storm = lambda: self.leads or echo("n1", b"")""",
     "timers": """
-        storm = lambda: self.rt.call_later(0, storm)""",
+        storm = lambda: self.leads and self.rt.call_later(0, storm)""",
     "callbacks": """
         (done := self.rt.future()).set_result()
-        storm = lambda *_: done.add_done_callback(storm)""",
+        storm = lambda *_: self.leads and done.add_done_callback(storm)""",
 }
 
 
-@pytest.mark.parametrize(
-    "kind",
-    [pytest.param(k, marks=pytest.mark.slow if k == "callbacks" else pytest.mark.nightly) for k in STORMS],
-)
+STORM_VERDICTS = {
+    "messages": "unknown: progress: the run made no progress",
+    "timers": "invalid: crashes: Endless loop: n1 looped forever in Server.start.<locals>.<lambda>",
+    "callbacks": "invalid: crashes: Endless loop: n1 looped forever in Server.start.<locals>.<lambda>",
+}
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("kind", STORMS)
 def test_a_storm_ends_with_a_verdict_and_always_at_the_same_event(case: Case, kind: str) -> None:
     listens = "self.rt.net.on_message(self.receive)"
     change(
@@ -135,10 +140,17 @@ def test_a_storm_ends_with_a_verdict_and_always_at_the_same_event(case: Case, ki
         listens,
         f"{listens}{STORMS[kind]}\n        self.rt.call_later(2 * S, storm)",
     )
-    assert case.judge(SIMULATED)["message"].startswith("unknown: progress: the run made no progress")
+    assert case.judge(SIMULATED)["message"].startswith(STORM_VERDICTS[kind])
     first = (case.folder / "runs/latest/history.jsonl.gz").read_bytes()
-    assert case.sunder(SIMULATED).returncode == 2
+    assert case.sunder(SIMULATED).returncode == (2 if kind == "messages" else 1)
     assert (case.folder / "runs/latest/history.jsonl.gz").read_bytes() == first
+
+
+@pytest.mark.nightly
+def test_a_node_that_loops_at_its_first_start_is_a_failure(case: Case) -> None:
+    listens = "self.rt.net.on_message(self.receive)"
+    change(case.folder / "simdb.py", listens, f"{listens}\n        while self.leads: pass")
+    assert "Endless loop: n1 looped forever in Server.start" in case.judge(SIMULATED)["message"]
 
 
 @pytest.mark.parametrize(

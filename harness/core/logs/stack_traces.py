@@ -147,6 +147,15 @@ def own_frames(report: Sequence[str], *, is_race: bool = False) -> list[Frame]:
     return stacks[0][:FRAMES_NAMED] if stacks else []
 
 
+def select_own(functions: Sequence[str]) -> list[str]:
+    """Leaves out the functions of libraries, and those that only raise an alarm.
+
+    >>> select_own(["abort", "must", "load", "main"])
+    ['load', 'main']
+    """
+    return [each for each in functions if _is_own(Frame(each, "", ""))]
+
+
 def _is_own(frame: Frame) -> bool:
     is_library = _LIBRARY.match(frame.function) and not frame.file.endswith(
         ".py"

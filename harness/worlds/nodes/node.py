@@ -25,7 +25,7 @@ from sunder.harness.worlds.nodes.program import ASSERTIONS, BEGUN, FOLDER, LOG, 
 from sunder.harness.worlds.nodes.remote import Remote
 from sunder.harness.worlds.nodes.start_order import StartOrder
 from sunder.harness.worlds.processes import Signal, describe_signal
-from sunder.history.alarms import CONTROL, LEFT_CLUSTER, Exit, Gap
+from sunder.history.alarms import CONTROL, LEFT_CLUSTER, Exit, Frame, Gap
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 
@@ -288,6 +288,10 @@ class RunningNode(ABC):
     def list_gaps(self) -> list[Gap]:
         """Returns the features of Linux that programs have asked for, and that this world lacks."""
         return []
+
+    def find_stack(self, ended: Exit) -> tuple[Frame, ...]:
+        """Returns `Exit.stack`."""
+        return ()
 
     def find_gap(self, ended: Exit) -> Gap | None:
         """Returns the gap that can explain an exit."""

@@ -115,6 +115,7 @@ class ProcessWatch:
             gap = None  # the node has become ready in spite of it
         return msgspec.structs.replace(
             ended,
+            stack=node.find_stack(ended),
             gap=gap and _convert_gap_time(gap, zero_ns),
             running_ns=ended.running_ns - zero_ns,
             at_ns=ended.at_ns - zero_ns,

@@ -9,7 +9,7 @@ times are equal, the older timer fires first. The queue is emptied before the ne
 import asyncio
 import itertools
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Generator
 from contextvars import Context
 from heapq import heappop, heappush
 from typing import Any, Final, Never
@@ -80,6 +80,10 @@ Handle.
 """
 
 
+Blame = Generator[None, tuple[Any, Any, Gate | None], bool]
+"""Gets the next events of a storm as (callback, arguments, gate). Returns whether the run may go on."""
+
+
 class SimLoop(asyncio.BaseEventLoop):
     """An event loop with simulated time. For speed, other modules use `heap`, `ready` and `sequence` directly."""
 
@@ -95,6 +99,10 @@ class SimLoop(asyncio.BaseEventLoop):
         self.requests = 0
         """The number of clients' requests since `_counted_ns`."""
         self._events = self._counted_ns = 0
+        self.blame_storm: Callable[[], Blame] | None = None
+        self._blame: Blame | None = None
+        self.storm = ""
+        """Describes the last storm of events."""
 
     # For the simulator
 
@@ -183,20 +191,36 @@ class SimLoop(asyncio.BaseEventLoop):
 
     def _require_progress(self) -> int:
         """Returns the number of events until the next call. It reads no real clock, so a seed always stops at the same event."""
+        if self._blame:
+            return self._show_next_event(self._blame)
         self._events += POLL_EVENTS
-        storm = ""
         if len(self.heap) + len(self.ready) > WAITING_MAX:
-            storm = f"more than {WAITING_MAX:,} events were waiting"
-        elif self._events >= STORM_EVENTS:
-            if (passed_ns := self.now_ns - self._counted_ns) < STORM_NS and self.requests < STORM_REQUESTS:
-                storm = f"{STORM_EVENTS:,} events took only {passed_ns / 1e9:.3f} simulated seconds"
+            self.storm = f"more than {WAITING_MAX:,} events were waiting"
+            self.give_up()
+        if self._events >= STORM_EVENTS:
+            passed_ns, requests = self.now_ns - self._counted_ns, self.requests
             self._events, self._counted_ns, self.requests = 0, self.now_ns, 0
-        if storm:
-            raise NoProgress(
-                f"the run made no progress, and was stopped: {storm}. "
-                "Look for a storm of messages between the nodes, or for a loop that waits for no time"
-            )
+            if passed_ns < STORM_NS and requests < STORM_REQUESTS:
+                self.storm = f"{STORM_EVENTS:,} events took only {passed_ns / 1e9:.3f} simulated seconds"
+                self._blame = self.blame_storm() if self.blame_storm else self.give_up()
+                next(self._blame)
+                return 1
         return POLL_EVENTS
+
+    def _show_next_event(self, blame: Blame) -> int:
+        try:
+            blame.send((*self.ready[0], None) if self.ready else self.heap[0][2:])
+        except StopIteration as end:
+            self._blame = None
+            return POLL_EVENTS if end.value else self.give_up()
+        return 1
+
+    def give_up(self) -> Never:
+        """Ends the run because of the last storm."""
+        raise NoProgress(
+            f"the run made no progress, and was stopped: {self.storm}. "
+            "Look for a storm of messages between the nodes, or for a loop that waits for no time"
+        )
 
     # For asyncio
 

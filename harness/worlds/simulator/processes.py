@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar
@@ -12,6 +13,7 @@ from sunder.harness.worlds.processes import Signal, describe_signal
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.runtime import Build, Machine, SimRuntime
+from sunder.history.alarms import Frame
 from sunder.machine.draws import Draws, moment
 
 START_NS_MIN, START_NS_MAX = 20_000_000, 80_000_000
@@ -25,6 +27,8 @@ CLOSE_NS_MAX = 10_000_000_000
 """The time limits for a process that has received SIGTERM. It has DRAIN_NS_MAX to answer its open requests, and then
 CLOSE_NS_MAX to close its files.
 """
+
+LOOP_LINES_MAX = 100
 
 PING_POLL_NS = 20_000_000
 DRAIN_POLL_NS = 10_000_000
@@ -61,6 +65,8 @@ class SimProcess:
         self.name = self.machine.name
         self.exits: list[tuple[int, str]] = []
         """The time of each exit, and what sunder did to cause it."""
+        self.loops: list[tuple[int, tuple[Frame, ...]]] = []
+        """The time and the stack of each endless loop."""
 
     async def state(self) -> State:
         return self.machine.state
@@ -146,6 +152,13 @@ class SimProcess:
         for call in machine.calls:
             call.connection_lost()
         machine.calls.clear()
+
+    def end_loop(self, stack: tuple[Frame, ...]) -> None:
+        """Kills a process that loops forever. Keeps only the first lines that the loop has logged."""
+        now_ns, lines = self.loop.now_ns, self.machine.log_lines
+        del lines[bisect_left(lines, (now_ns, "")) + LOOP_LINES_MAX :]
+        self.loops.append((now_ns, stack))
+        self.kill()
 
     def close(self) -> None:
         """Kills the process. No other process can start on this machine."""

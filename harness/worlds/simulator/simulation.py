@@ -31,6 +31,7 @@ from sunder.harness.core.spec.running_world import (
 from sunder.harness.core.spec.transport import Transport
 from sunder.harness.worlds.link_quality import link_states
 from sunder.harness.worlds.simulator.client_faults import ClientFaults
+from sunder.harness.worlds.simulator.endless_loops import LoopWatch
 from sunder.harness.worlds.simulator.injector import MECHANISMS, NO_FAILPOINTS, FaultInjector
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
@@ -195,6 +196,7 @@ class SimWorld:
             )
             for name, machine in self.machines.items()
         }
+        self._loops = LoopWatch(self.loop, [*self._processes.values()], SimWorld._check_invariant.__code__)
         self._faults = FaultInjector(
             self.machines, self._processes, self.loop, network, draws, self.trace, self.now_ns
         )
@@ -244,6 +246,8 @@ class SimWorld:
 
     async def stop(self) -> None:
         await self.sleep(0)
+        if self._loops.has_open_storm:
+            self.loop.give_up()
         self.watcher.finish()
         self._stop_nodes()
 
@@ -315,7 +319,7 @@ class SimWorld:
 
     def summary(self) -> Summary:
         return Summary(
-            trace=self.trace.hash,
+            trace="" if self._loops.has_interrupted else self.trace.hash,
             coverage=self.watcher.get_coverage(),
             errors=self.errors,
             capture=self._captured,
@@ -345,13 +349,19 @@ class SimWorld:
         return Output("".join(f"{text}\n" for _, text in new))
 
     def list_exits(self) -> tuple[alarms.Exit, ...]:
-        return tuple(
+        exits = (
             alarms.Exit(
                 node=node, how="" if cause else "it ended itself", running_ns=at_ns, at_ns=at_ns, cause=cause
             )
             for node, process in self._processes.items()
             for at_ns, cause in ((at_ns - self.started_ns, cause) for at_ns, cause in process.exits)
         )
+        loops = (
+            alarms.Exit(node=node, how=alarms.ENDLESS_LOOP, running_ns=at_ns, at_ns=at_ns, stack=stack)
+            for node, process in self._processes.items()
+            for at_ns, stack in ((at_ns - self.started_ns, stack) for at_ns, stack in process.loops)
+        )
+        return (*exits, *loops)
 
     async def processes(self, *, recovered: bool) -> alarms.Processes:
         down = {
@@ -370,7 +380,7 @@ class SimWorld:
         with self._around(), interruptible(), _no_garbage_collection():
             try:
                 task = self.spawn(main, name="main")
-                with _signals_between_events(self.loop, task):
+                with _signals_between_events(self.loop, task), self._loops.watching():
                     result = self.loop.run_until_complete(task)
             except BaseException:
                 # Do not continue, because the loop may be in an inconsistent state.

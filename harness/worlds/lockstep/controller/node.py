@@ -16,7 +16,9 @@ from typing import IO
 from msgspec.structs import replace
 
 from sunder import lockstep
+from sunder.checkers.health.crashes import FATAL_SIGNALS
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core.logs.stack_traces import select_own
 from sunder.harness.core.spec.running_world import Reply, State
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
 from sunder.harness.worlds.lockstep.controller import commands, engine, sensors, supervisor
@@ -27,7 +29,7 @@ from sunder.harness.worlds.nodes.node import ENDED, HEALTH_S, HiddenExits, Runni
 from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, VERSION, Program
 from sunder.harness.worlds.nodes.remote import RemoteBroken
 from sunder.harness.worlds.processes import Signal
-from sunder.history.alarms import Exit, Gap
+from sunder.history.alarms import ENDLESS_LOOP, RESTARTED, VANISHED, Exit, Frame, Gap
 from sunder.lockstep import Command
 
 RECENT_NS = 1_000_000_000
@@ -52,6 +54,7 @@ class SimulatedNode(RunningNode):
         self._version = ""
         self._ended_bytes = 0
         """How much of the file ENDED was read."""
+        self._deaths: list[lockstep.Death] = []
         self._asserted: dict[str, bytearray] = {}
         """All that was ever written to each file with assertions."""
 
@@ -102,7 +105,9 @@ class SimulatedNode(RunningNode):
             lines = new[: new.rfind(b"\n") + 1]
         self._ended_bytes += len(lines)
         exits = parse_ended(lines.decode(errors="replace").splitlines())
-        return HiddenExits(exits, first_status=supervisor.read_status(self.job) or 0)
+        known, self._deaths = len(self._deaths), supervisor.list_deaths(self.name)
+        loops = [(each.name, ENDLESS_LOOP) for each in self._deaths[known:] if each.is_loop]
+        return HiddenExits([*loops, *exits], first_status=supervisor.read_status(self.job) or 0)
 
     async def kill_children(self) -> None:
         if self.job >= 0 and await self.exit() and await self.state() != "dead":
@@ -141,6 +146,17 @@ class SimulatedNode(RunningNode):
 
     def list_gaps(self) -> list[Gap]:
         return [_convert_gap(each) for each in supervisor.list_gaps(self.name) if each.failed_ns is None]
+
+    def find_stack(self, ended: Exit) -> tuple[Frame, ...]:
+        if ended.how not in (ENDLESS_LOOP, RESTARTED, VANISHED, *FATAL_SIGNALS):
+            return ()
+        for each in reversed(supervisor.list_deaths(self.name)):
+            is_alike = each.is_loop == (ended.how == ENDLESS_LOOP) and not (
+                ended.child and ended.program != each.name
+            )
+            if is_alike and ended.running_ns - WRAPPER_NS <= each.at_ns <= ended.at_ns:
+                return tuple(map(Frame, select_own(each.functions)))
+        return ()
 
     def find_gap(self, ended: Exit) -> Gap | None:
         for each in () if ended.cause else reversed(supervisor.list_gaps(self.name)):
