@@ -21,8 +21,9 @@ The log (records.py, log.py)
     (hashes.py). A campaign that was killed is concluded by the next one.
 
 Entries (entries.py, notes.py)
-    A failed run is listed under its worst failure and under each alarm, and the entry names its other failures. Lost data
-    is never listed under anything else. An attempt to shrink or to repeat a run is listed too, if it shows a new failure.
+    A failed run is listed under each alarm, its crash, its outage, and the worst of its other failures. The entry names
+    the rest. Lost data is never listed under anything else. An attempt to shrink or to repeat a run is listed too, if it
+    shows a new failure.
     A *symptom* becomes a *bug* when shrinking has found what it needs (small_runs.py), or a commit has caused it
     (commits.py). A run joins a bug if it has its symptom and all that it needs. A run with a log line that five or more
     green jobs and most of its kind lack is a *variant*, with an entry of its own.

@@ -112,10 +112,14 @@ class Campaign:
         """If the test is as new as the campaign, the failures are probably older than both."""
         if not (self.plan.traces and self.plan.repository):
             return 0
-        is_first = self.summary.previous is None and not (self._is_resumed or self.plan.base)
-        if is_first and not self.plan.repository.has_older_test():
+        if self._is_first and not self.plan.repository.has_older_test():
             return 0
-        return self.budget.allow_tracing(is_first=is_first)
+        return self.budget.allow_tracing(is_first=self._is_first)
+
+    @property
+    def _is_first(self) -> bool:
+        """Whether the failures may all be old. It is then more useful to shrink them than to trace them."""
+        return self.summary.previous is None and not (self._is_resumed or self.plan.base)
 
     def _check_build(self, last: Started) -> None:
         then = hashes.merge(self.log.select(Hashes))
@@ -141,7 +145,7 @@ class Campaign:
             turn = self.budget.plan_turn(shrinks=self.plan.shrinks, trace_seconds=self._trace_seconds)
             self._search(turn)
             self._try_base(self.budget.end)
-            self._shrink(self.budget.take(turn.shrink_share))
+            self._shrink(self.budget.take(1 if self._is_first else turn.shrink_share))
             self._trace(
                 self.budget.end if self._may_trace_on() else self.budget.take_seconds(self._trace_seconds)
             )

@@ -30,7 +30,7 @@ class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
     closed: datetime | None = None
     """Its runs from before this time are no longer listed."""
     symptoms: tuple[str, ...] = ()
-    """All that its runs showed."""
+    """All that its runs showed, apart from failures with entries of their own."""
     clues: tuple[str, ...] = ()
     """The log lines and functions of its runs that no green run had."""
     options: tuple[dict[str, str], ...] | None = None

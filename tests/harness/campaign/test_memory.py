@@ -109,6 +109,13 @@ def test_a_fix_closes_only_the_failures_of_the_compared_run() -> None:
     assert (list_open("lost"), list_open("lost", STALE.symptom)) == ([STALE.symptom], [])
 
 
+def test_a_crash_or_an_outage_has_an_entry_and_a_mute_of_its_own() -> None:
+    for other in (Failure("dynamo", "crashes", "crash"), Failure("dynamo", "outages", "outage")):
+        log: list[AnyRecord] = [green(), red("a", LOST, other, STALE)]
+        assert [each.id for each in summarize(log).entries] == ["lost", other.symptom]
+        assert [each.id for each in summarize(log, notes={"lost": mute(log)["lost"]}).red] == [other.symptom]
+
+
 def test_a_failure_that_only_an_attempt_has_shown_is_an_entry_but_no_job() -> None:
     summary = summarize([red("a"), sighting("b", STALE), sighting("c", DIVERGED, build="commit 1a2b")])
     assert [(each.id, each.status) for each in summary.entries] == [
