@@ -38,8 +38,8 @@ The verdict (triage.py), a pure function of the log and the notes
     harness-error   A job has ended in an error that is not muted, a database could not run, or the machine has failed.
     unknown         A workload has no valid job, or a family of faults has had no effect. A job is unknown, and not by
                     chance. More than a fifth are by chance, or one is for a reason that the base lacks. More than half have
-                    tested too little. An open failure was not repeated, or the base may have a failure too. The command has
-                    not ended, or the build has changed.
+                    tested too little. An open failure has not passed since it was seen, or the base may have a failure too.
+                    The command has not ended, or the build has changed.
     valid           None of these.
 
 What is worse (figures.py)

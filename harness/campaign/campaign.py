@@ -128,6 +128,7 @@ class Campaign:
         if any((each.system, each.options) not in options for each in last.configurations.values()):
             changed.append("the database or its options")
         if changed:
+            render.withdraw_results(self.plan.folder)  # they are not about this build
             raise UsageError(
                 f"{join_items(changed, 3)} changed after campaign {last.campaign} began: "
                 "leave out --resume to test the new build, or go back to the old one"
@@ -165,11 +166,15 @@ class Campaign:
             if entry.example.folder in self._rechecked or not (alike and self._has_folder(entry.example)):
                 continue
             own = configuration.own_settings(min(alike, key=lambda s: s.world != then.world))
-            others = {each.failure.symptom for each in self.summary.entries if each is not entry}
+            others = {each.failure.symptom for each in self.summary.entries if each.id != entry.id}
             others.update(*(note.symptoms for note in self.plan.notes.values() if note.is_decision))
             repeater = self._make_repeater(entry, entry.example, end)
             key = self.summary.started.at, sorted(self.hashes.items())
-            if found := small_runs.recheck(entry, repeater, self.build, own, key, others):
+            try:
+                found = small_runs.recheck(entry, repeater, self.build, own, key, others)
+            except UsageError as problem:  # its folder is damaged, or from another release
+                found = Recheck(run=entry.example.folder, passes=None, message=str(problem))
+            if found:
                 self._rechecked.add(found.run)
                 self.log.append(found)
                 self._refresh()

@@ -11,7 +11,7 @@ from sunder.checkers.health.maintenance import group_attempts
 from sunder.checkers.health.steps import CANDIDATES, description, family_of, seen_after
 from sunder.checkers.obligations import Status, decide
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.records import Coverage
+from sunder.harness.campaign.records import AVOIDED, Coverage
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import options_of_system
 from sunder.harness.config.settings import ALL, SIZES, Settings
@@ -21,7 +21,7 @@ from sunder.harness.judging.result import Result
 from sunder.history.op import BACKUP, MAINTENANCE
 from sunder.nemeses.target import LEADER
 
-FAULT, FAILPOINT, SETTING, AVOIDED, GOAL = "fault", "failpoint", "setting", "avoided", "goal"
+FAULT, FAILPOINT, SETTING, GOAL = "fault", "failpoint", "setting", "goal"
 
 KINDS = {
     FAULT: "Faults",

@@ -55,6 +55,7 @@ def _sum_up_system(jobs: Sequence[Outcome]) -> Figures:
     never = sum(job.rounds.count(None) for job in jobs)
     return Figures(
         passed=sum(job.verdict is Valid.VALID for job in jobs),
+        plain=sum(job.is_plain for job in jobs),
         tally=dict(tally),
         convergence=Convergence(len(rounds), median(rounds), max(rounds), never) if rounds else None,
         outage_seconds=max((each for job in jobs for each in job.outages.values()), default=None),

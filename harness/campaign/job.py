@@ -19,7 +19,7 @@ from sunder.checkers.health.steps import family_of
 from sunder.checkers.obligations import HARNESS, Status, sort_open
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage
-from sunder.harness.campaign.records import Outcome, Sighting
+from sunder.harness.campaign.records import AVOIDED, Outcome, Sighting
 from sunder.harness.common.errors import UsageError, identify_error
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import find_world
@@ -151,7 +151,7 @@ class Job(Task, frozen=True, kw_only=True):
             again=result.again,
             conditions=_find_conditions(s, result) if verdict is Valid.INVALID else Conditions(),
             blamed=_list_blamed(s.system, result),
-            coverage=coverage.measure(asked, s, result) | {coverage.AVOIDED: dict.fromkeys(self.avoided, 1)},
+            coverage=coverage.measure(asked, s, result) | {AVOIDED: dict.fromkeys(self.avoided, 1)},
             proved=tuple(proved),
             gaps=gaps,
             lines=lines,

@@ -16,6 +16,9 @@ from sunder.harness.results.unusual import is_warning
 Coverage = dict[str, dict[str, int]]
 """How often each goal was reached, by its kind and its name (coverage.py)."""
 
+AVOIDED = "avoided"
+"""The kind under which a job counts the traits that it lacks on purpose."""
+
 
 class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=True):
     """A line of the log. A `run` names a run folder, relative to the folder of the campaign."""
@@ -111,6 +114,11 @@ class Outcome(Record, frozen=True, kw_only=True):
 
     def has_warning(self, template: str) -> bool:
         return is_warning(self.lines.get(template, ""))
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether it counts for the rate of a failure: it is a job with a verdict, and has avoided no known failure."""
+        return type(self) is Outcome and self.verdict is not None and not self.coverage.get(AVOIDED)
 
     @property
     def key(self) -> tuple[int, str, int | None]:
@@ -227,6 +235,8 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     passed: int = 0
     """The number of valid jobs."""
+    plain: int = 0
+    """The number of jobs that count for the rate of a failure."""
     tally: dict[str, int] = {}
     """The sum of their tallies."""
     convergence: Convergence | None = None

@@ -193,8 +193,8 @@ def recheck(
 def repeat_whole_run(series: Series) -> bool:
     """Repeats a run that was not shrunk. Returns whether all attempts have ended without its failure.
 
-    That proves no fix, so an attempt need not test all that the job did.
+    One of them must have a verdict, and none an error. That is much less than the proof of a fix.
     """
     series.extend(range(WHOLE_ATTEMPTS), "failed")
-    outcomes = [each.outcome for each in series.attempts.values()]
-    return len(outcomes) >= WHOLE_ATTEMPTS and "failed" not in outcomes and {*outcomes} != {"error"}
+    has_verdict = any(each.outcome == "passed" or each.failures for each in series.attempts.values())
+    return len(series.attempts) >= WHOLE_ATTEMPTS and has_verdict and not series.find("failed", "error")

@@ -11,7 +11,7 @@ from itertools import takewhile
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage, remedies
 from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Run
-from sunder.harness.campaign.records import Sighting
+from sunder.harness.campaign.records import AVOIDED, Sighting
 from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Summary
 from sunder.harness.core.logs.log_lines import flatten
 from sunder.harness.judging.file_system import HARSH
@@ -94,7 +94,7 @@ def rest(s: Summary) -> str:
     """Says what was tested."""
     parts, avoided = (
         [count_jobs(s)] if s.jobs or s.not_run else [],
-        s.coverage[coverage.AVOIDED].most_common(),
+        s.coverage[AVOIDED].most_common(),
     )
     if not s.gaps and (reason := next((each for each in s.entries if each.is_reason), None)):
         parts.append(f"a reason for unknown jobs: {shorten(message(reason))}")
@@ -103,7 +103,7 @@ def rest(s: Summary) -> str:
     if hidden := sum(len(each.runs) for each in s.entries if each.is_failure and each.is_excused):
         parts.append(f"a new bug may hide in {count(hidden, 'failed run')} with a known or muted symptom")
     lists = {
-        "not seen in this campaign": [*{title(each): None for each in s.entries if not each.is_seen}],
+        "not seen in this campaign": [*{title(each): None for each in s.entries if not each.is_present}],
         "not tested": [f"{system} ({why.rstrip('.')})" for system, why in s.started.untested.items()],
         "skipped": [f"{name} ({shorten(why)})" for name, why in s.started.skipped.items()],
         "workloads left out": s.started.omitted,
@@ -193,7 +193,10 @@ def explain(entry: Entry, s: Summary) -> Iterator[str]:
     if entry.recheck and not entry.runs:
         said = {True: "passes", False: "still fails", None: "gave no verdict"}[entry.recheck.passes]
         run = "small run" if entry.example.small else "run"
-        yield f"Its {run} {': '.join(filter(None, (said, shorten(entry.recheck.message))))}."
+        when = (
+            "" if entry.recheck.campaign == s.started.campaign else f" (in campaign {entry.recheck.campaign})"
+        )
+        yield f"Its {run} {': '.join(filter(None, (said + when, shorten(entry.recheck.message))))}."
     if entry.runs and all(isinstance(run.job, Sighting) for run in entry.runs):
         yield "It appeared while another failure was shrunk or repeated."
 

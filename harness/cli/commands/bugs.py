@@ -102,6 +102,11 @@ def bugs(
             notes.Note() if clears else note, **{k: v for k, v in updates.items() if v is not None}
         )
         screen.out(f"{name}: {str(decided[name]) or 'nothing recorded'}")
+        others = [each.fingerprint for each in entries[name].also] if closes and name in entries else []
+        if others := [
+            each for each in others if not any(e.failure.fingerprint == each for e in entries.values())
+        ]:
+            screen.note(f"this also closes what its runs showed beside it: {', '.join(others)}")
     notes.write(notes_file, decided)
     if records and (until or mutes) and (red := triage(folder, records, decided, now).red):
         screen.note(f"still failing the campaign: {', '.join(each.id for each in red)}")

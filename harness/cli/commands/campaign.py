@@ -7,7 +7,7 @@ import re
 import shlex
 from collections import Counter
 from collections.abc import Generator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager, nullcontext
+from contextlib import ExitStack, closing, contextmanager
 from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -134,14 +134,21 @@ def campaign(
             f"{project or file} has a build command, so it tests the commits of this checkout on this machine: leave out --cluster"
         )
     runs = Path(own.get("runs") or Settings().runs)
-    name = header.name if header else system
-    folder = runs / config.name_planted(name, plant) if name and not dry_run else None
-    with preparing(folder, resume=resume) if folder else nullcontext():
+    with ExitStack() as stack:
+
+        def prepare(name: str) -> None:
+            if not dry_run:
+                stack.enter_context(preparing(runs / config.name_planted(name, plant), resume=resume))
+
+        if known := header.name if header else system:
+            prepare(known)
         if repository and not dry_run:
             build(repository, budget, tries_clone=not (since or resume or no_shrink))
         # Load plugins only now, because a client may be a program that the build makes.
         for name in (*plugin_names, *([str(project.path)] if project else [])):
             load(name, budget, builds=dry_run or not (project and repository))
+        if client:  # only its code has the name
+            prepare(plugins.system_in(str(client)))
         budget.tell("preparing: a smoke test, and the list of jobs")
         plan = subject.make_plan(limit, 0 if dry_run else budget.take(PREPARE).seconds_left)
         plan = replace(

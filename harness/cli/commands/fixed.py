@@ -168,6 +168,8 @@ def fixed(
     _report(answer, comparison, as_json=as_json)
     if gone and (closed := old_runs.close_entry(source.folder, asked, gone)):
         screen.note(f"{closed[0]} is closed, so campaigns no longer list it")
+        if others_gone := [each.fingerprint for each in gone if each.symptom != asked.symptom]:
+            screen.note(f"its runs no longer show their other failures either: {', '.join(others_gone)}")
         for other in closed[1]:
             screen.note(
                 f"its runs also showed {other}, which stays open: close it with `sunder bugs` if it had the same cause"

@@ -23,10 +23,20 @@ from msgspec.structs import replace
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import remedies
 from sunder.harness.campaign.notes import Note
-from sunder.harness.campaign.records import AnyRecord, Closed, Convergence, Hashes, Outcome, Recheck, Sighting
+from sunder.harness.campaign.records import (
+    AnyRecord,
+    Closed,
+    Convergence,
+    Hashes,
+    Outcome,
+    Recheck,
+    Sighting,
+    Started,
+)
 from sunder.harness.campaign.render import exports, junit, text
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.failure import Failure
+from sunder.harness.reproduce.confidence import Rate
 
 
 def build(server: str, **more: str) -> Hashes:
@@ -41,7 +51,7 @@ def sighting(run: str, failure: Failure, **more: Any) -> Sighting:
 
 
 def mute(*campaigns: list[AnyRecord]) -> dict[str, Note]:
-    summary = summarize(*campaigns)
+    summary = summarize(*campaigns, reports=True)
     return {each.id: replace(each.make_note(summary.started), muted=True) for each in summary.entries}
 
 
@@ -96,6 +106,14 @@ def test_only_a_decision_ends_a_failure_of_the_same_build() -> None:
         assert summarize(*nights, notes={"lost": note}).verdict == verdict
 
 
+def test_a_build_stays_red_after_another_build_or_a_pull_request() -> None:
+    log = [build("1"), red("a")], [build("2"), red("b")], [build("1"), green(), Recheck(run="b", passes=True)]
+    assert summarize(*log).verdict == "invalid"
+    pull_request = Started(name="a", at=day(2), first_seed=1, base="main")
+    summary = summarize(log[0], [pull_request, *log[1]], [build("3"), green()])
+    assert ([each.example.job.run for each in summary.unproved], summary.previous) == (["a"], None)
+
+
 def test_a_run_that_a_mute_does_not_cover_is_not_forgotten() -> None:
     first, worse = [red("a", conditions=having("kill"))], [build("1"), red("b", conditions=having())]
     assert summarize(first, worse, [build("1"), green()], notes=mute(first)).verdict == "invalid"
@@ -136,6 +154,17 @@ def test_a_mute_covers_its_rate(failed: int, verdict: str) -> None:
     summary = summarize(first, [*[red("b")] * failed, *[green()] * (20 - failed)], notes=mute(first))
     assert summary.verdict == verdict
     assert ("muted, but for 3 of 20 jobs, and now it is in 13 of 20" in text.text(summary)) is (failed == 13)
+
+
+def test_a_rate_belongs_to_a_build_and_not_to_one_campaign() -> None:
+    def night(server: str, failed: int, jobs: int) -> list[AnyRecord]:
+        return [build(server), *[red("a")] * failed, *[green()] * (jobs - failed)]
+
+    for meanwhile in (night("2", 0, 0), night("2", 0, 30)):
+        notes = mute(*(before := (night("1", 10, 100), meanwhile)))
+        assert notes["lost"].rate == Rate(10, 100)
+        later = night("3", 50, 100), night("3", 1, 3)
+        assert summarize(*before, *later, notes=notes, reports=True).verdict == "invalid"
 
 
 def test_jobs_that_avoid_a_failure_do_not_lower_its_rate() -> None:
