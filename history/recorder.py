@@ -119,6 +119,11 @@ class Recorder:
         finally:
             self._catch_up = None
 
+    def catch_up(self) -> None:
+        """Records the events that clients in other processes have sent so far."""
+        if self._catch_up is not None:
+            self._catch_up()
+
     def merge(self, events: Sequence[Op]) -> int:
         """Records events of clients in other processes, and sets their indexes. Returns how many operations have begun.
 

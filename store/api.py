@@ -18,6 +18,7 @@ import httptools
 import msgspec
 
 from sunder.store import expiry, versions
+from sunder.store.changes import Query
 from sunder.store.coordinator import Quorum, QuorumFailed
 from sunder.store.invariants import Acknowledged, Answered, Failed
 from sunder.store.membership import NotNow
@@ -246,6 +247,9 @@ class Api:
             case "POST", ["admin", "join" | "leave" | "replace" as kind]:
                 self._authorize(request, "admin_token")
                 return await self._change(kind, request)
+            case "POST", ["admin", "changes"]:
+                self._authorize(request, "admin_token")
+                return encode_json(200, self._node.replica.changes.report(_read_query(request.body)))
             case "GET", _:
                 raise Problem(404, "no such page; try /status, /metrics, /admin/ring or /kv/{bucket}/{key}")
             case _:
@@ -459,6 +463,13 @@ class Api:
                 return {**msgspec.structs.asdict(node.exchange.counters), "lag_seconds": lags}
             case _:
                 raise Problem(404, f"GET /admin/{'/'.join(page)} is not supported")
+
+
+def _read_query(body: bytes) -> Query:
+    try:
+        return msgspec.json.decode(body, type=Query)
+    except (msgspec.DecodeError, UnicodeDecodeError) as problem:
+        raise Problem(400, f'{problem}; send {{"age_ns": 1000000000, "keys": ["bucket/key"]}}') from None
 
 
 def _key(parts: list[str]) -> bytes:

@@ -227,8 +227,9 @@ class Exchange:
         if refused:
             return refused
         durable: dict[Future, None] = {}
+        cause = "anti-entropy" if self._node.ring.state.phase == "settled" else "transfer"
         for key, record in items:
-            future = self.replica.join(key, record)
+            future = self.replica.join(key, record, cause)
             if future is not None:
                 durable[future] = None
         for future in durable:

@@ -403,7 +403,7 @@ class Membership:
         waiting: list[Future] = []
         for primary in self._ring.holders(self._ring.range_of(key), self._config.n):
             if primary == self._config.node:
-                durable = self._node.replica.join(key, record)
+                durable = self._node.replica.join(key, record, "hint")
                 waiting += [durable] if durable is not None else []
             elif not self.has_departed(primary):
                 waiting.append(self._hints.store(primary, key, record, since_ns))

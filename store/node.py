@@ -25,7 +25,7 @@ from sunder.store.membership import Membership, first_members
 from sunder.store.messages import Pong, Read, ReadDone, Write, WriteDone
 from sunder.store.metrics import Gauges, Metrics, expose, labels
 from sunder.store.notices import Notices
-from sunder.store.quorum import Calls
+from sunder.store.quorum import Calls, read_purpose
 from sunder.store.reaper import Reaper
 from sunder.store.replica import Replica
 from sunder.store.ring import Ring
@@ -170,7 +170,7 @@ class Node:
             durable = self.membership.keep_for_primaries(message.key, message.record)
         else:
             self.metrics.replica_writes += 1
-            durable = self.replica.join(message.key, message.record)
+            durable = self.replica.join(message.key, message.record, read_purpose(message.id))
         full = not message.hint_for and versions.full(self.replica.load(message.key), self.config)
         self._answer(durable, src, WriteDone(message.id, full))
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Container
 from typing import TYPE_CHECKING, Any
 
 from sunder.store import messages
+from sunder.store.changes import Cause
 from sunder.store.messages import Ping, Pong
 
 if TYPE_CHECKING:
@@ -13,6 +14,16 @@ if TYPE_CHECKING:
 
 Listener = Callable[[str, Any], None]
 """A function that is called with (responder, answer) for each answer to an open request."""
+
+
+PURPOSES: tuple[Cause, ...] = ("write", "hint", "read")
+PURPOSE_SHIFT = 62
+"""The two highest bits of a request's id say why it was sent. So the receiver of a `Write` can tell what has repaired
+it, while the message keeps its size, and older nodes still understand it."""
+
+
+def read_purpose(id: int) -> Cause:
+    return PURPOSES[(id >> PURPOSE_SHIFT) % len(PURPOSES)]
 
 
 class Calls:
@@ -34,12 +45,13 @@ class Calls:
     def __contains__(self, id: int) -> bool:
         return id in self._open
 
-    def open(self, listener: Listener, expects: type, asked: Container[str]) -> int:
+    def open(self, listener: Listener, expects: type, asked: Container[str], purpose: Cause = "write") -> int:
         """Opens a request and returns its id. `expects` is the type of the answers. The caller may add nodes to
         `asked` later."""
         self._next += 1
-        self._open[self._next] = (listener, expects, asked)
-        return self._next
+        id = self._next | PURPOSES.index(purpose) << PURPOSE_SHIFT
+        self._open[id] = (listener, expects, asked)
+        return id
 
     def close(self, id: int) -> None:
         self._open.pop(id, None)
@@ -57,12 +69,20 @@ class Gather:
 
     __slots__ = ("_calls", "_timer", "answers", "future", "id", "need")
 
-    def __init__(self, node: Node, need: int, timeout_ns: int, expects: type, asked: Container[str]) -> None:
+    def __init__(
+        self,
+        node: Node,
+        need: int,
+        timeout_ns: int,
+        expects: type,
+        asked: Container[str],
+        purpose: Cause = "write",
+    ) -> None:
         self.answers: dict[str, Any] = {}
         self.need = need
         self.future = node.runtime.future()
         self._calls = node.calls
-        self.id = node.calls.open(self._on_answer, expects, asked)
+        self.id = node.calls.open(self._on_answer, expects, asked, purpose)
         self._timer = node.runtime.call_later(timeout_ns, self._finish)
         if need == 0:
             self._finish()

@@ -141,11 +141,15 @@ class Read:
             self._hinted[target] = node
         c.metrics.read_repairs += 1
         if node != c.config.node:
-            self._repair_id = self._repair_id or c.calls.open(self._on_repaired, WriteDone, self._answers)
+            self._repair_id = self._repair_id or c.calls.open(
+                self._on_repaired, WriteDone, self._answers, "read"
+            )
             self._repairs += 1
             c.runtime.net.send(node, c.eras.write(self._repair_id, self._key, record, target, self._ring))
             return
-        durable = c.hints.store(target, self._key, record) if target else c.replica.join(self._key, record)
+        durable = (
+            c.hints.store(target, self._key, record) if target else c.replica.join(self._key, record, "read")
+        )
         when(durable, self._add_holder, node)
 
     def _primary_for_hint(self) -> str:

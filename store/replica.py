@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from sunder.store import versions
+from sunder.store.changes import Cause, Changes
 from sunder.store.log import DROP, PUT
 from sunder.store.merkle import TokenRange
 from sunder.store.ring import token
@@ -39,6 +40,7 @@ class Replica:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._log = node.log
+        self.changes = Changes(node)
         self._token_ranges = token_ranges = node.config.token_ranges
         self.ranges: dict[int, TokenRange] = {
             r: TokenRange(token_ranges, node.config.hash_version) for r in range(token_ranges)
@@ -75,7 +77,7 @@ class Replica:
         held = self.load(key)
         return versions.decode(held) if held else EMPTY
 
-    def join(self, key: bytes, incoming: bytes) -> Future | None:
+    def join(self, key: bytes, incoming: bytes, cause: Cause = "write") -> Future | None:
         """Merges a record into the stored one. Returns a future that is set once the result is durable, or None if
         it already is."""
         held = self.load(key)
@@ -85,19 +87,22 @@ class Replica:
             incoming = versions.merge_encoded(held, incoming, lww=self._node.coordinator.place(key).lww)
             if incoming == held:
                 return self._log.get_pending_sync(key)
-        return self.store(key, incoming)
+        return self.store(key, incoming, cause)
 
-    def store(self, key: bytes, record: bytes) -> Future:
+    def store(self, key: bytes, record: bytes, cause: Cause = "write") -> Future:
         """Replaces the current record. The new one must include everything that the current one contains. Returns a
         future that is set once the new record is durable."""
         future = self._log.append(pack_payload(PUT, key, record), key)
         key_token = token(key)
-        self.ranges[key_token * self._token_ranges >> 64].put(key, key_token, record)
+        token_range = self.ranges[key_token * self._token_ranges >> 64]
+        self.changes.note(key, token_range.records.get(key, b""), cause)
+        token_range.put(key, key_token, record)
         return future
 
     def drop(self, key: bytes) -> Future:
         """Removes a key. Returns a future that is set once the removal is durable."""
         future = self._log.append(pack_payload(DROP, key), key)
+        self.changes.note(key, self.load(key), "removal")
         key_token = token(key)
         self.ranges[key_token * self._token_ranges >> 64].drop(key, key_token)
         return future

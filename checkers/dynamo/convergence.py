@@ -12,7 +12,7 @@ The guarantee has these options:
 - `comes_to_rest` requires that anti-entropy stops sending keys after the last write.
 - `digests_seconds` requires that the digests of all nodes agree at least once during a recovery that lasts at least
   this many seconds.
-- `seconds_max` limits the time from the last heal of each round until all replicas agree (checkers/health/agreement.py).
+- `seconds_max` limits the time from each heal until all replicas agree (checkers/health/agreement.py).
 """
 
 from collections.abc import Iterable, Sequence
@@ -22,7 +22,7 @@ from typing import Any, cast
 import msgspec
 
 from sunder.checkers.guarantees import ConvergenceGuarantee, guarantee_of
-from sunder.checkers.health.agreement import Measured, measure, measure_rounds, rounds, summarize
+from sunder.checkers.health.agreement import Agreement, Measured, measure, measure_rounds, rounds, summarize
 from sunder.checkers.health.steps import evidence, seen_after
 from sunder.checkers.observations import Stage, find_primaries, stage
 from sunder.checkers.registers.version_graph import Expiry, Graph, version_graphs
@@ -74,7 +74,11 @@ class Convergence(Checker):
         after = guarantee.after
         counts = ConvergenceCounts()
         measured = measure(history, guarantee.seconds_max) if guarantee.same_hashes else None
-        times = measure_rounds(history, guarantee.seconds_max) if guarantee.same_hashes else []
+        times = [
+            each
+            for each in measure_rounds(history, guarantee.seconds_max)
+            if guarantee.same_hashes or not each.agreement.is_quiet
+        ]
         if (
             after == "replication"
             or history.select_observations("answer")
@@ -95,15 +99,9 @@ class Convergence(Checker):
             undecided.append("no node was observed after the heal")
         if guarantee.one_ring:
             found += _unsettled_ring(history)
-        waits = [
-            seconds for seconds in (guarantee.digests_seconds, guarantee.seconds_max) if seconds is not None
-        ]
-        if waits and measured is not None and measured.agreement.seconds is None:
-            found += _different_digests(
-                measured, min(waits), undecided, keys_differ=bool(counts.keys_diverged or doubts)
-            )
-        elif guarantee.seconds_max is not None:
-            found += _too_slow(times or [*filter(None, [measured])], undecided)
+        found += _judge_times(
+            guarantee, measured, times, undecided, keys_differ=bool(counts.keys_diverged or doubts)
+        )
         if guarantee.comes_to_rest:
             found += _endless_anti_entropy(history)
         scope = Scope.of(history.select_observations("replica"), "states of replicas")
@@ -112,19 +110,41 @@ class Convergence(Checker):
         )
 
 
+def _judge_times(
+    guarantee: ConvergenceGuarantee,
+    measured: Measured | None,
+    times: Sequence[Measured],
+    undecided: list[str],
+    *,
+    keys_differ: bool,
+) -> list[Anomaly]:
+    """Judges the digests at the end, and the convergence times."""
+    # Digests also cover writes that were never acknowledged. So the limit applies to them only if there is no better time.
+    is_quiet = all(each.agreement.is_quiet for each in times if each.agreement.rounds)
+    waits = [*filter(None, (guarantee.digests_seconds, guarantee.seconds_max if is_quiet else None))]
+    found: list[Anomaly] = []
+    if waits and measured is not None and measured.agreement.seconds is None:
+        found = _different_digests(measured, min(waits), undecided, keys_differ=keys_differ)
+        if is_quiet:
+            return found
+    if guarantee.seconds_max is not None:
+        found += _too_slow(times or [*filter(None, [measured])], undecided)
+    return found
+
+
 def _evidence(measured: Measured | None, times: Sequence[Measured]) -> dict[str, Any]:
-    """Shows the times of the rounds, unless the replicas still differed at the end of the run."""
-    shown = summarize(times) if times else None
+    """Shows the times of the rounds, unless quiet replicas still differed at the end of the run."""
+    shown = summarize(times)
     if measured is not None and (
-        shown is None or (measured.agreement.seconds is None and shown.seconds is not None)
+        shown is None or (measured.agreement.seconds is None and shown.seconds is not None and shown.is_quiet)
     ):
         shown = msgspec.structs.replace(measured.agreement, rounds=shown.rounds if shown else ())
     return {} if shown is None else {"agreement": msgspec.json.decode(msgspec.json.encode(shown))}
 
 
 def _too_slow(times: Sequence[Measured], undecided: list[str], *, needs_times: bool = True) -> list[Anomaly]:
-    """Returns an anomaly for each round after which replicas still differed at the time limit."""
-    if needs_times and not times:
+    """Returns an anomaly for each heal or round after which replicas still differed at the time limit."""
+    if needs_times and all(each.agreement.cut_short for each in times):
         undecided.append(
             "the replicas were not compared after the heal, so their convergence time is unknown"
         )
@@ -134,22 +154,39 @@ def _too_slow(times: Sequence[Measured], undecided: list[str], *, needs_times: b
         limit = time.limit_seconds
         if limit is None or (time.seconds is not None and time.seconds <= limit):
             continue
-        agreed = (
-            "were never seen to agree" if time.seconds is None else f"agreed only after {time.seconds:.1f} s"
-        )
-        agreed += "".join(f" in round {own.round}" for own in time.rounds if own.round > 1 or len(times) > 1)
+        agreed = _describe_agreement(time, names_round=len(times) > 1)
         if snapshot is None or time.differed_seconds <= limit:
-            undecided.append(
-                f"the replicas {agreed}, but no difference was seen after the limit of {limit:g} s, because "
-                "they answered too slowly or too late; raise the limit, or use fewer keys"
-            )
+            if not time.cut_short:
+                undecided.append(
+                    f"the replicas {agreed}, but no difference was seen after the limit of {limit:g} s, because "
+                    "they answered too slowly or too late; raise the limit, or use fewer keys"
+                )
             continue
-        message = (
-            f"Slow convergence: the replicas must agree within {limit:g} s of the last {time.after}, but {agreed}; "
-            f"after {time.differed_seconds:.1f} s, {snapshot.what}"
-        )
+        last = f"after {time.differed_seconds:.1f} s, {snapshot.what}"
+        if not time.is_quiet and time.seconds is not None:
+            last = time.came_last or last
+        since = f"last {time.after}" if time.is_quiet else "heal"
+        message = f"Slow convergence: the replicas must agree within {limit:g} s of the {since}, but {agreed}; {last}"
         found.append(anomaly("slow", None, message, [(op, "the last difference") for op in snapshot.proof]))
     return found
+
+
+def _describe_agreement(time: Agreement, *, names_round: bool) -> str:
+    """Says when the replicas agreed after one heal or round, and which one it was."""
+    if time.cut_short:
+        said = "had not agreed when the next fault began"
+    elif time.seconds is None:
+        said = "were never seen to agree"
+    else:
+        said = f"agreed only after {time.seconds:.1f} s"
+    for own in (*time.rounds, *time.cut_short):
+        if not time.is_quiet:
+            said += (
+                f" (the heal at {own.at_seconds:.1f} s{f', in round {own.round}' if own.round > 1 else ''})"
+            )
+        elif own.round > 1 or names_round:
+            said += f" in round {own.round}"
+    return said
 
 
 def _cover_comparisons(history: History, keys: int) -> Scope:

@@ -1,8 +1,13 @@
-"""Reads the convergence times: how long the replicas needed after each round until all of them agreed.
+"""Reads the convergence times: how long the replicas needed after each heal until all of them agreed.
 
-The time begins when the last fault has really ended. If clients went on writing after that, it begins with their last
-write. The harness sees the replicas only now and then, so each time has two bounds: they still differed at the lower one,
-and agreed at the upper one. It records them as an observation `convergence` (harness/core/rounds/stopwatch.py).
+A time begins when the last fault has really ended. It ends when every replica has each write that was acknowledged before,
+or a successor (harness/core/rounds/heal_timer.py). If the next fault comes first, the time is "cut short".
+
+Most databases do not show which writes a replica has. The harness can then only compare "quiet" replicas, after each round.
+If clients went on writing after the heal, that time begins with their last write (harness/core/rounds/stopwatch.py).
+
+Each time has two bounds: replicas still differed at the lower one, and agreed at the upper one. The harness records them
+as an observation `convergence`.
 
 `measure` reads the comparison at the end of the run, which begins with the phase `recovery`. Older histories have no other
 time. The built-in store shows a digest of each token range there. For any other database, the harness reads every key
@@ -33,6 +38,15 @@ Unit = Literal["keys", "token ranges"]
 After = Literal["heal", "write"]
 
 
+class Last(msgspec.Struct, frozen=True):
+    """The replica that came last, or that was still behind."""
+
+    node: str
+    key: str
+    cause: str = ""
+    """What repaired it, such as "a hint". Empty if that is unknown."""
+
+
 class RoundTime(msgspec.Struct, frozen=True, kw_only=True):
     """The value of an observation `convergence`. All times but `began_ns` are nanoseconds since that time."""
 
@@ -40,6 +54,10 @@ class RoundTime(msgspec.Struct, frozen=True, kw_only=True):
     began_ns: int
     after: After
     """What the time counts from."""
+    is_quiet: bool = True
+    """Whether only quiet replicas were compared."""
+    is_cut_short: bool = False
+    """Whether the next fault began before the replicas agreed, and before the run had waited for them."""
     lower_ns: int
     upper_ns: int | None
     """None if the replicas were never seen to agree."""
@@ -48,12 +66,13 @@ class RoundTime(msgspec.Struct, frozen=True, kw_only=True):
     """The nodes that were compared."""
     what: str = ""
     """The last difference in words."""
+    last: Last | None = None
     curve: Annotated[tuple[tuple[int, int], ...], msgspec.Meta(min_length=1)]
     """The number of keys or token ranges that differed at each time."""
 
 
 class Bounds(msgspec.Struct, frozen=True, kw_only=True):
-    """The convergence time of one round in seconds, as a verdict shows it."""
+    """The convergence time of one heal or round in seconds, as a verdict shows it."""
 
     round: int
     at_seconds: float
@@ -62,6 +81,8 @@ class Bounds(msgspec.Struct, frozen=True, kw_only=True):
     upper: float | None
     siblings: int | None = None
     """The number of keys that had several values after the round. None if no key was read."""
+    came_last: str = ""
+    """Names the node and the key that came last, and what repaired it. Empty as far as that is unknown."""
 
 
 class Round(msgspec.Struct, frozen=True, kw_only=True):
@@ -97,7 +118,26 @@ class Agreement(msgspec.Struct, frozen=True, kw_only=True):
     curve: tuple[tuple[float, int], ...]
     """The number of keys or token ranges that differed at each time."""
     after: After = "heal"
+    is_quiet: bool = True
+    """Whether the times only compare quiet replicas. A replica may then have lagged for longer while clients wrote."""
     rounds: tuple[Bounds, ...] = ()
+    """One for each heal that was not cut short. For quiet replicas, one for each round."""
+    cut_short: tuple[Bounds, ...] = ()
+    """The heals after which the next fault came first. They have only a lower bound."""
+
+    @property
+    def came_last(self) -> str:
+        """Says what came last in the slowest round, such as "n3 got k17 last, by a hint". Empty if that is unknown."""
+        slowest = max(
+            self.rounds, key=lambda each: (each.upper is None, each.upper or each.lower), default=None
+        )
+        return slowest.came_last if slowest else ""
+
+    @property
+    def slower_cut_short(self) -> Bounds | None:
+        """The slowest heal that was cut short, if it has already taken longer than all others."""
+        slowest = max(self.cut_short, key=lambda each: each.lower, default=None)
+        return slowest if slowest and self.seconds is not None and slowest.lower > self.seconds else None
 
 
 class Snapshot(msgspec.Struct, frozen=True):
@@ -122,21 +162,25 @@ def rounds(history: History) -> list[tuple[Operation, Round]]:
 
 
 def measure_rounds(history: History, limit_seconds: float | None) -> list[Measured]:
-    """Returns the convergence time of each round. Raises Undecidable if one of them is damaged.
+    """Returns the convergence time of each heal, or else of each round. Raises Undecidable if one of them is damaged.
 
     The last round has a second time if the comparison of all keys at the end has found a difference. That time counts.
     """
-    found: dict[int, Measured] = {}
+    heals: list[Measured] = []
+    quiet: dict[int, Measured] = {}
     settles = [op for op in history.nemesis if op.f == SETTLE]
     for snapshot, time in read_observations(history, OBSERVATION, RoundTime):
         at = bisect_left(settles, snapshot.index, key=lambda op: op.index) - 1
         seen = seen_after(settles[at]) if at >= 0 and snapshot.index < settles[at].end else {}
+        if not time.is_quiet:  # it may be recorded at any time
+            seen = seen_after(settles[time.round - 1]) if 0 < time.round <= len(settles) else {}
         bounds = Bounds(
             round=time.round,
             at_seconds=_seconds(time.began_ns),
             lower=_seconds(time.lower_ns),
             upper=None if time.upper_ns is None else _seconds(time.upper_ns),
             siblings=count if seen.get("keys") and isinstance(count := seen.get("siblings"), int) else None,
+            came_last=_describe_last(time),
         )
         agreement = Agreement(
             seconds=bounds.upper,
@@ -146,20 +190,39 @@ def measure_rounds(history: History, limit_seconds: float | None) -> list[Measur
             unit=time.unit,
             curve=tuple((_seconds(at_ns), count) for at_ns, count in time.curve),
             after=time.after,
-            rounds=(bounds,),
+            is_quiet=time.is_quiet,
+            rounds=() if time.is_cut_short else (bounds,),
+            cut_short=(bounds,) if time.is_cut_short else (),
         )
         difference = Snapshot(time.began_ns + time.lower_ns, 1, time.what, (snapshot,)) if time.what else None
-        found[time.round] = Measured(agreement, difference)
-    return [*found.values()]
+        if time.is_quiet:
+            quiet[time.round] = Measured(agreement, difference)
+        else:
+            heals.append(Measured(agreement, difference))
+    return heals if any(each.agreement.rounds for each in heals) else [*heals, *quiet.values()]
 
 
-def summarize(times: Sequence[Measured]) -> Agreement:
-    """Returns the time of the slowest round, with the bounds of all."""
+def _describe_last(time: RoundTime) -> str:
+    last = time.last
+    if last is None:
+        return ""
+    if time.upper_ns is None:
+        return f"{last.node} was still behind on {last.key}"
+    return f"{last.node} got {last.key} last" + (f", by {last.cause}" if last.cause else "")
+
+
+def summarize(times: Sequence[Measured]) -> Agreement | None:
+    """Returns the time of the slowest round, with the bounds of all. None if all were cut short."""
     slowest = max(
-        (each.agreement for each in times),
+        (each.agreement for each in times if each.agreement.rounds),
         key=lambda each: (each.seconds is None, each.seconds or each.watched_seconds),
+        default=None,
     )
-    return msgspec.structs.replace(slowest, rounds=tuple(b for each in times for b in each.agreement.rounds))
+    return slowest and msgspec.structs.replace(
+        slowest,
+        rounds=tuple(bounds for each in times for bounds in each.agreement.rounds),
+        cut_short=tuple(bounds for each in times for bounds in each.agreement.cut_short),
+    )
 
 
 def _seconds(ns: int) -> float:

@@ -126,6 +126,8 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:  # noqa
             return f"{answer}"
         case "agreement":
             return f"{answer['differing']} of {answer['keys']} keys differ"
+        case "convergence" if answer.get("is_quiet") is False:
+            return f"{answer['lower_ns'] / 1e9:.1f} s after the heal, {answer['what']}"
         case "convergence":
             return f"the replicas differed for {answer['lower_ns'] / 1e9:.1f} s after round {answer['round']}"
         case "member-digest" | "repeated-work":

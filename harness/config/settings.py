@@ -117,9 +117,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ] = None
     convergence_max_seconds: Annotated[
         float | None,
-        Help(
-            "fail if the replicas need longer than this to agree after the last heal", low=0.001, high=86_400
-        ),
+        Help("fail if the replicas need longer than this to agree after a heal", low=0.001, high=86_400),
     ] = None
     memory_max_mb: Annotated[int | None, Help("fail if a node uses more memory, such as 500MB", low=1)] = None
     disk_max_mb: Annotated[

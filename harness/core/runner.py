@@ -10,6 +10,7 @@ from contextlib import aclosing
 from sunder.harness.core.participant import Participants
 from sunder.harness.core.participants import list_participants
 from sunder.harness.core.rounds.final_reads import read_final_state
+from sunder.harness.core.rounds.heal_timer import HealTimer
 from sunder.harness.core.rounds.late_operations import perform_every_kind
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.observation import Observation
@@ -21,9 +22,10 @@ from sunder.harness.core.session import Session
 async def run_rounds(session: Session) -> None:
     """Runs all rounds of a test, and reads what is left. An error ends the run, but the history is kept."""
     load = Load(session)
-    examiner = Examiner(session, load)
+    timer = HealTimer(session, lambda: load.round.number)  # times the convergence from each heal
+    examiner = Examiner(session, load, timer)
     observation = Observation(session, load)  # records the state of the nodes in the background
-    async with aclosing(load), session.running_nodes():
+    async with aclosing(load), session.running_nodes(), aclosing(timer):
         participants = Participants(session, list_participants(session.workload))
         await participants.set_up()
 
@@ -56,6 +58,7 @@ async def run_rounds(session: Session) -> None:
         session.recorder.begin("recovery")
         await participants.wind_down()
         late_keys = await recover(session, examiner.start_stopwatch())
+        await timer.finish()
         await observation.stop()
 
         # Clients read every key.

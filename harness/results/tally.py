@@ -66,7 +66,11 @@ def _read_time(verdicts: Iterable[Verdict]) -> Agreement | None:
         found.limit_seconds or 0,
         found.differed_seconds,
         *(x for point in found.curve for x in point),
-        *(x or 0 for each in found.rounds for x in (each.round, each.lower, each.upper, each.siblings)),
+        *(
+            x or 0
+            for each in (*found.rounds, *found.cut_short)
+            for x in (each.round, each.lower, each.upper, each.siblings)
+        ),
     )
     return found if found.curve and all(0 <= number < 1e15 for number in numbers) else None
 

@@ -37,7 +37,7 @@ def check(*parts: Events, after: str = "handoff", **options: Any) -> Verdict:
     return judge("convergence", *parts, guarantee={"after": after, **options}, nodes=NODES)
 
 
-def timed(lower: int, upper: int | None, *, round: int = 1, what: str = "x differed") -> Events:
+def timed(lower: int, upper: int | None, *, round: int = 1, what: str = "x differed", **more: Any) -> Events:
     """The replicas still differed `lower` seconds after a round, and agreed after `upper`."""
     bounds = {
         "began_ns": 0,
@@ -47,7 +47,7 @@ def timed(lower: int, upper: int | None, *, round: int = 1, what: str = "x diffe
     }
     return probe(
         "convergence",
-        bounds | {"round": round, "after": "heal", "unit": "keys", "nodes": NODES, "what": what},
+        bounds | {"round": round, "after": "heal", "unit": "keys", "nodes": NODES, "what": what} | more,
     )
 
 
@@ -203,6 +203,33 @@ def test_convergence_is_slow_only_if_a_difference_was_seen_after_the_limit(
 )
 def test_slow_convergence_names_its_round_and_its_times(times: list[Events], said: str) -> None:
     assert said in check(AGREED, *times, seconds_max=5).reason
+
+
+@pytest.mark.parametrize(("lower", "expected"), [(0, "valid"), (5, "valid"), (6, "slow")])
+def test_a_heal_that_was_cut_short_is_never_fast_and_is_slow_only_beyond_the_limit(
+    lower: int, expected: str
+) -> None:
+    cut = timed(lower, None, is_quiet=False, is_cut_short=True)
+    verdict = check(AGREED, cut, timed(0, 1, is_quiet=False), seconds_max=5)
+    time = verdict.evidence["agreement"]
+    assert sum_up(verdict) == expected
+    assert ([each["upper"] for each in time["rounds"]], [each["lower"] for each in time["cut_short"]]) == (
+        [1],
+        [lower],
+    )
+    assert sum_up(check(AGREED, cut, seconds_max=5)) == ("slow" if lower > 5 else "unknown")
+
+
+def test_the_time_from_the_heal_replaces_that_of_quiet_replicas() -> None:
+    late = timed(6, 7, is_quiet=False, last={"node": "n3", "key": "k17", "cause": "a hint"})
+    assert check(AGREED, late, timed(0, 1), seconds_max=5).reason.endswith(
+        "within 5 s of the heal, but agreed only after 7.0 s (the heal at 0.0 s); n3 got k17 last, by a hint"
+    )
+    in_time = timed(0, 1, is_quiet=False)
+    assert (
+        sum_up(check(RECOVERY, digests("a", "b") * 2, AGREED, in_time, timed(6, None), seconds_max=5))
+        == "valid"
+    )
 
 
 def test_the_time_of_the_rounds_is_shown_unless_only_the_end_never_agreed() -> None:

@@ -46,6 +46,11 @@ class Effects:
         self._is_failing_over = False
         """Whether the latest step was a fault, and not a heal."""
 
+    @property
+    def is_whole(self) -> bool:
+        """Whether no fault needs a heal."""
+        return not self._broken
+
     def list_active_families(self) -> set[str]:
         """Returns the families of the faults that have not been healed."""
         return {faults.FAMILY_OF.get(name, name) for name in self.standing}

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.agreement import Round, describe_keys
+from sunder.checkers.health.agreement import Last, Round, describe_keys
 from sunder.checkers.registers.overwrites import UNORDERED
 from sunder.harness.core.interpreter import OwnClient, perform_all
 from sunder.harness.core.rounds.reads import ask_for, count_readers
@@ -130,6 +130,14 @@ class _Key:
     """Whether the nodes agree, but an acknowledged write is missing. It may still arrive."""
     answers: dict[str, Any] = field(default_factory=dict[str, Any])
 
+    def list_behind(self) -> list[str]:
+        """Returns the nodes whose answers differ from that of most others."""
+        if not self.differs:
+            return []
+        texts = {node: repr(answer) for node, answer in self.answers.items()}
+        (usual, _), *_ = Counter(texts.values()).most_common(1)
+        return [node for node, text in texts.items() if text != usual]
+
 
 class KeyComparison(Comparison):
     """Compares the nodes' answers for some keys. Each key comes with the session of its workload.
@@ -190,7 +198,7 @@ class KeyComparison(Comparison):
                 settled = self._has_agreed and not any(key.lacks_write for key in self._keys)
                 self.difference = describe_keys(self._summarize()) if self.differing_keys else ""
                 if watch:
-                    watch.note_pass(len(self.differing_keys), self.difference)
+                    watch.note_pass(len(self.differing_keys), self.difference, self._find_last())
                 if complete and (settled or not self._serving):
                     break
                 if self._is_late(is_judged=self._is_judged or bool(self.silent)):
@@ -271,13 +279,13 @@ class KeyComparison(Comparison):
             self._errors.pop(node, None)
         return found
 
+    def _find_last(self) -> Last | None:
+        """Returns a key that still differs, with a node that differs from most others."""
+        return next((Last(node, str(key.name)) for key in self._keys for node in key.list_behind()), None)
+
     def _summarize(self) -> Round:
         differing = [key for key in self._keys if key.differs]
-        behind = set[str]()
-        for key in differing:
-            texts = {node: repr(answer) for node, answer in key.answers.items()}
-            (usual, _), *_ = Counter(texts.values()).most_common(1)
-            behind |= {node for node, text in texts.items() if text != usual}
+        behind = {node for key in differing for node in key.list_behind()}
         return Round(
             keys=len(self._keys),
             nodes=tuple(self._serving),

@@ -7,12 +7,13 @@ it waits for service, and compares all members. Then it reads the keys of this r
 from sunder.harness.core.keys import can_retire
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.rounds.comparison import PATIENCE_NS, Comparison, InspectedComparison, KeyComparison
+from sunder.harness.core.rounds.heal_timer import HealTimer
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.reads import audit
 from sunder.harness.core.rounds.stopwatch import Stopwatch
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.guarantees import compares_replicas
-from sunder.harness.core.spec.parts import Tolerance
+from sunder.harness.core.spec.parts import Replication, Tolerance
 from sunder.history.cluster_state import EXITED
 from sunder.history.generator import SECOND
 from sunder.nemeses.fault import Evidence
@@ -35,8 +36,8 @@ SHORT_PATIENCE_NS = SECOND
 class Examiner:
     """Examines the cluster after each round."""
 
-    def __init__(self, session: Session, load: Load) -> None:
-        self._session, self._load = session, load
+    def __init__(self, session: Session, load: Load, timer: HealTimer) -> None:
+        self._session, self._load, self._timer = session, load, timer
         self._patience_ns = PATIENCE_NS
         self._stopwatch: Stopwatch | None = None
 
@@ -84,7 +85,7 @@ class Examiner:
         finally:
             for task in tasks:
                 task.cancel()
-        problem = problem or self._judge(comparison)
+        problem = problem or await self._judge(comparison)
         read = 0
         for part, own in () if problem else keys:
             read += len(own) - len(await audit(part, own))
@@ -124,6 +125,8 @@ class Examiner:
         elif session.inspector.sees_differences:
             is_loaded = self._session.is_soak
             comparison = InspectedComparison(session, stopwatch, is_loaded=is_loaded, is_last=False)
+            if self._timer.is_in_use:  # it waits for the limit, which concerns only acknowledged writes
+                comparison.must_agree = Replication.of(session.database).converges
         comparison.patience_ns = self._patience_ns
         return comparison
 
@@ -146,18 +149,17 @@ class Examiner:
             return f"{', '.join(late)} did not serve clients for {limit_ns / SECOND:g} s ({next(iter(late.values()))})"
         return f"the cluster did not form for {limit_ns / SECOND:g} s{session.cluster.formation.problem}"
 
-    def _judge(self, comparison: Comparison) -> str:
+    async def _judge(self, comparison: Comparison) -> str:
         """Returns why the run cannot go on after this comparison, or ""."""
         if isinstance(comparison, KeyComparison):
             self._session.keys.wanted += comparison.differing_keys if comparison.must_agree else []
             for node, error in comparison.silent.items():
                 return f"{node} did not answer reads for {self._session.test.recovery_time_seconds:g} s ({error})"
-        if (
-            comparison.difference
-            and comparison.must_agree
-            and "convergence" not in self._session.header.waived
-        ):
-            return f"{comparison.difference} when the time for the recovery was over"
+        has_waited = comparison.must_agree or not self._session.is_soak
+        difference = await self._timer.end_round(gave_up=has_waited and bool(comparison.difference))
+        difference = difference or (comparison.difference if comparison.must_agree else "")
+        if difference and "convergence" not in self._session.header.waived:
+            return f"{difference} when the time for the recovery was over"
         if comparison.difference:
             self._patience_ns = SHORT_PATIENCE_NS
         return ""

@@ -1,10 +1,10 @@
-"""Times the convergence after a round. checkers/health/agreement.py says what the times mean."""
+"""Times how long quiet replicas need to agree after a round. checkers/health/agreement.py says what the times mean."""
 
 from typing import Self
 
 import msgspec
 
-from sunder.checkers.health.agreement import CURVE_MAX, OBSERVATION, RoundTime, Unit
+from sunder.checkers.health.agreement import CURVE_MAX, OBSERVATION, Last, RoundTime, Unit
 from sunder.harness.core.session import Session
 from sunder.history.generator import MS
 
@@ -26,6 +26,7 @@ class Stopwatch:
         self.began_ns = max(nemesis.effects.ended_ns, stopped_ns * self._has_tail)
         self._lower_ns = 0
         self._what = ""
+        self._last: Last | None = None
         self._curve: list[tuple[int, int]] = []
         self._is_resumed = False
 
@@ -39,10 +40,11 @@ class Stopwatch:
         """The time until the next pass."""
         return max(PAUSE_NS_MIN, int((self._session.world.now_ns() - self.began_ns) * PAUSE_SHARE))
 
-    def note_pass(self, differing: int, what: str) -> None:
-        """Notes how many parts of the data differ now. `what` describes them."""
+    def note_pass(self, differing: int, what: str, last: Last | None = None) -> None:
+        """Notes how many parts of the data differ now. `what` describes them, and `last` names one."""
         self._curve.append((self._session.world.now_ns() - self.began_ns, differing))
-        self._what = what if differing else self._what
+        if differing:
+            self._what, self._last = what, last
 
     def note_difference(self, seen_ns: int, written_ns: int = 0) -> None:
         """Notes that replicas differed at this time or later. `written_ns` is when the last write of this data ended."""
@@ -66,6 +68,7 @@ class Stopwatch:
             unit=unit,
             nodes=nodes,
             what=self._what,
+            last=self._last,
             curve=(*self._curve[: -1 : len(self._curve) // CURVE_MAX + 1], self._curve[-1]),
         )
         self._session.recorder.observe(OBSERVATION, msgspec.to_builtins(time))

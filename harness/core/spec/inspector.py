@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
 
 from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.running_world import Unsupported
@@ -12,6 +13,50 @@ OBSERVE_EVERY_NS = 499_999_999
 """The time between two observations. It is not a round number, because scheduled faults often start at round times. If an
 observation and a fault had the same time, a replay could change their order.
 """
+
+
+@dataclass(frozen=True)
+class Acknowledged:
+    """The writes that were acknowledged before a heal."""
+
+    keys: Sequence[str] | None
+    """The keys of which a replica may lack such a write. None if that may be any key."""
+    excepted: Collection[tuple[str, object]]
+    """The key and the id of each put that is not among these writes, but may have taken effect."""
+    deleted: Collection[str]
+    """The keys with deletes that are all among these writes."""
+
+
+@dataclass
+class Lag:
+    """A replica of a key that lacked an acknowledged write after a heal. The times are those of the run."""
+
+    node: str
+    key: str
+    lacked_ns: int
+    """The latest time at which it certainly lacked one."""
+    arrived_ns: int | None = None
+    """The time by which it had all of them, or successors. None while it lacks one."""
+    cause: str = ""
+    """What brought the last of them, such as "a hint"."""
+
+
+class Backlog:
+    """The acknowledged writes that replicas lacked after one heal."""
+
+    def __init__(self) -> None:
+        self.lags: list[Lag] = []
+        self.nodes: tuple[str, ...] = ()
+        """The nodes that are followed."""
+        self.known_ns: int | None = None
+        """The time since which the lags are known: the heal, or later. None until all nodes have answered."""
+
+    @property
+    def is_empty(self) -> bool:
+        return self.known_ns is not None and all(lag.arrived_ns is not None for lag in self.lags)
+
+    async def update(self) -> None:
+        """Asks the nodes, and updates the fields. It must repair no replica, and record nothing."""
 
 
 class Inspector:
@@ -46,9 +91,20 @@ class Inspector:
     async def find_differences(self) -> Collection[str] | None:
         """Returns the parts of the data, such as token ranges, whose replicas differ now. None if that is unknown.
 
-        This measures the convergence time after each round. It is called often, so it should record nothing.
+        This measures how long quiet replicas need to agree after each round. It is called often, so it should record nothing.
         """
         return None
+
+    @property
+    def follows_writes(self) -> bool:
+        return type(self).follow_writes is not Inspector.follow_writes
+
+    def follow_writes(self, healed_ns: int, find_acknowledged: Callable[[], Acknowledged]) -> Backlog:
+        """Returns the backlog of a heal. This measures the convergence time while clients go on.
+
+        `find_acknowledged` knows only the writes that have begun so far. So call it after the nodes have answered, too.
+        """
+        raise Unsupported("this database cannot show which writes its replicas have")
 
     async def is_settled(self) -> bool:
         """Whether the nodes have finished their repairs. The recovery lasts until this is True twice in a row."""

@@ -7,10 +7,11 @@ from typing import Any
 
 from sunder.harness.common.options import struct_of
 from sunder.harness.core.spec.cluster import Cluster
-from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS, Inspector
+from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS, Acknowledged, Backlog, Inspector
 from sunder.harness.core.spec.parts import Choices, Replication
 from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.transport import Refused, Silence
+from sunder.harness.databases.dynamo.backlog import DynamoBacklog, Rings
 from sunder.harness.databases.dynamo.options import DynamoOptions
 from sunder.harness.databases.dynamo.probe import Probe
 from sunder.history.op import PROBE, Op
@@ -36,6 +37,7 @@ class DynamoInspector(Inspector):
         self._options = struct_of(DynamoOptions, Choices.of(cluster.database).chosen)
         self._probes = self._open_probes(PROBE)
         self._aiming, self._comparing = self._open_probes(AIM), self._open_probes(AIM)
+        self._following, self._rings = self._open_probes(AIM), Rings()
         self._ranges: dict[str, list[str]] = {}
         """The primary replicas of each token range, when the digests were last compared."""
 
@@ -92,6 +94,9 @@ class DynamoInspector(Inspector):
         except (Refused, Silence):
             return None
         return _select_differing(ranges, digests)
+
+    def follow_writes(self, healed_ns: int, find_acknowledged: Callable[[], Acknowledged]) -> Backlog:
+        return DynamoBacklog(self._following, self._rings, self._world.now_ns, healed_ns, find_acknowledged)
 
     async def is_settled(self) -> bool:
         """Whether no hints are left and, if the replicas must agree by now, all digests are equal."""

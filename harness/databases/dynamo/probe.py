@@ -10,10 +10,13 @@ from urllib.parse import quote
 import msgspec
 
 from sunder.harness.core.spec.transport import Silence, Transport, build_request, split_response
+from sunder.store.changes import Query, Report
 from sunder.workloads.body import id_of
 
 BUCKET = "b"
 PROBE_TIMEOUT_NS = 1_000_000_000
+
+_decode_report = msgspec.json.Decoder(Report).decode
 
 
 @dataclass(eq=False)
@@ -29,8 +32,9 @@ class Probe:
     async def _page(self, path: str) -> Any:
         return msgspec.json.decode(await self._bytes(path))
 
-    async def _bytes(self, path: str) -> bytes:
-        response = await self.transport.request(build_request("GET", path, self.node), PROBE_TIMEOUT_NS)
+    async def _bytes(self, path: str, query: bytes | None = None) -> bytes:
+        request = build_request("GET" if query is None else "POST", path, self.node, query)
+        response = await self.transport.request(request, PROBE_TIMEOUT_NS)
         status, _, body = split_response(response)
         if status != 200:
             raise Silence(f"{path}: status {status}")
@@ -50,6 +54,10 @@ class Probe:
     async def digest(self) -> dict[str, str]:
         """Returns a digest of the node's data for each token range."""
         return await self._page("/admin/digest")
+
+    async def changes(self, query: Query) -> Report:
+        """Returns the latest changes of the node's records."""
+        return _decode_report(await self._bytes("/admin/changes", msgspec.json.encode(query)))
 
     async def exchanged(self) -> int:
         """Returns the number of keys that the node has sent for anti-entropy since it started."""

@@ -7,11 +7,14 @@ from collections.abc import Sequence
 from sunder.checkers.health.agreement import Agreement, Bounds
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import heading, picture
-from sunder.harness.results.wording import duration
+from sunder.harness.results.wording import count, duration
 
 WIDTH, HEIGHT = 640, 150
 LEFT, RIGHT, TOP, BOTTOM = 48, 600, 24, 124
 """The edges of the area in which the curve is drawn."""
+
+EXACT_SECONDS = 0.01
+"""Bounds that are this close are shown as one time."""
 
 
 def in_words(time: Agreement) -> str:
@@ -20,27 +23,36 @@ def in_words(time: Agreement) -> str:
     >>> from msgspec.structs import replace
     >>> time = Agreement(seconds=2.5, differed_seconds=2, watched_seconds=3, unit="keys", curve=((2, 4), (3, 0)))
     >>> in_words(time)
-    'within 2.5 s of the last heal, but not before 2 s'
+    'within 2.5 s of the last heal, but not before 2 s; this compares only quiet replicas'
+    >>> time = replace(time, is_quiet=False)
     >>> in_words(replace(time, seconds=None, limit_seconds=1, curve=((3, 4),)))
-    'not within 3 s of the last heal: 4 of the keys still differed (limit: 1 s)'
+    'not within 3 s of the heal: 4 of the keys still differed (limit: 1 s)'
     >>> rounds = [Bounds(round=i, at_seconds=5 * i, lower=0, upper=upper) for i, upper in enumerate((0.2, 2.5, 0.3), 1)]
     >>> in_words(replace(time, rounds=tuple(rounds)))
-    'within 2.5 s of the last heal, but not before 2 s, in the slowest of 3 rounds (median: 300 ms)'
+    'within 2.5 s of the heal, but not before 2 s, in the slowest of 3 heals (median: 300 ms)'
     """
     notes = [] if time.limit_seconds is None else [f"limit: {_text(time.limit_seconds)}"]
     uppers = [each.upper for each in time.rounds if each.upper is not None]
-    left, watched, since = time.curve[-1][1], _text(time.watched_seconds), f"of the last {time.after}"
+    left, watched = time.curve[-1][1], _text(time.watched_seconds)
+    since, counted = (f"of the last {time.after}", "rounds") if time.is_quiet else ("of the heal", "heals")
     if time.seconds is not None:
         said = f"within {_text(time.seconds)} {since}"
-        said += f", but not before {_text(time.differed_seconds)}" if time.differed_seconds else ""
+        if 0 < time.differed_seconds < time.seconds - EXACT_SECONDS:
+            said += f", but not before {_text(time.differed_seconds)}"
         if len(uppers) > 1:
-            said += f", in the slowest of {len(time.rounds):,} rounds"
+            said += f", in the slowest of {len(time.rounds):,} {counted}"
             notes.insert(0, f"median: {_text(statistics.median(uppers))}")
     else:
         said = f"not within {watched} {since}: {left:,} of the {time.unit} still differed"
         said = said if left else f"not confirmed within {watched} {since}"
         if len(time.rounds) > 1:
-            notes.append(f"they agreed after {len(uppers):,} of {len(time.rounds):,} rounds")
+            notes.append(f"they agreed after {len(uppers):,} of {len(time.rounds):,} {counted}")
+    if time.cut_short:
+        notes.append(f"the next fault came too early after {count(len(time.cut_short), 'more heal')}")
+    if slower := time.slower_cut_short:
+        notes.append(f"one of these took at least {_text(slower.lower)}: {slower.came_last}")
+    said += f"; {time.came_last}" if time.came_last else ""
+    said += "; this compares only quiet replicas" if time.is_quiet else ""
     return f"{said} ({'; '.join(notes)})" if notes else said
 
 
@@ -67,6 +79,7 @@ def draw_rounds(rounds: Sequence[Bounds], limit_seconds: float | None) -> Markup
         said = f"not within {_text(each.lower)}"
         if each.upper is not None:
             said = f"between {_text(each.lower)} and {_text(each.upper)}"
+        said += f"; {each.came_last}" if each.came_last else ""
         said += "" if each.siblings is None else f"; keys with siblings: {each.siblings:,}"
         is_late = each.upper is None or each.lower > (limit_seconds or math.inf)
         return el(
@@ -114,19 +127,19 @@ def draw_rounds(rounds: Sequence[Bounds], limit_seconds: float | None) -> Markup
 def _draw_curve(time: Agreement) -> Markup:
     """Draws how many keys or token ranges differed at each time."""
     end = max(time.watched_seconds, time.limit_seconds or 0, 0.001)
-    most = max(1, *(count for _, count in time.curve))
+    most = max(1, *(differing for _, differing in time.curve))
 
     def x(seconds: float) -> float:
         return round(LEFT + (RIGHT - LEFT) * min(1, seconds / end), 1)
 
-    def y(count: int) -> int:
-        return math.floor(BOTTOM - (BOTTOM - TOP) * count / most)
+    def y(differing: int) -> int:
+        return math.floor(BOTTOM - (BOTTOM - TOP) * differing / most)
 
     def mark(seconds: float, label: str, height: int, kind: str) -> Markup:
         line = el("path", d=f"M{x(seconds)} {height}V{BOTTOM}", class_=kind)
         return join(line, el("text", label, x=x(seconds), y=height - 3, text_anchor="middle"))
 
-    steps = "".join(f"H{x(seconds)}V{y(count)}" for seconds, count in time.curve)
+    steps = "".join(f"H{x(seconds)}V{y(differing)}" for seconds, differing in time.curve)
     title = f"Replicas agreed {in_words(time)}"
     return picture(
         WIDTH,
@@ -136,7 +149,13 @@ def _draw_curve(time: Agreement) -> Markup:
         el("path", d=f"M{LEFT} {TOP}V{BOTTOM}H{RIGHT}", class_="axis"),
         el("text", f"{most:,}", x=LEFT - 6, y=TOP + 4, text_anchor="end"),
         el("text", "0", x=LEFT - 6, y=BOTTOM + 4, text_anchor="end"),
-        el("text", f"last {time.after}", x=LEFT, y=BOTTOM + 18, text_anchor="middle"),
+        el(
+            "text",
+            f"last {time.after}" if time.is_quiet else "heal",
+            x=LEFT,
+            y=BOTTOM + 18,
+            text_anchor="middle",
+        ),
         el(
             "text",
             f"{time.unit} that differ between replicas",

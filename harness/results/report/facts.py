@@ -30,7 +30,10 @@ ERROR_MAX, CLUES_MAX = 100, 2
 
 def list_main(result: Result) -> list[Fact]:
     """Returns the few facts that every reader needs, the most important first."""
-    data = "data", "; ".join(f"{name}: {value}" for name, value in measure_data(result).items())
+    measured, time = measure_data(result), tally.read_agreement(result.checks)
+    if "convergence" in measured and time and (last := (time.slower_cut_short or time).came_last):
+        measured["convergence"] += f" ({last})"
+    data = "data", "; ".join(f"{name}: {value}" for name, value in measured.items())
     if result.verdict is Valid.INVALID:
         return select_facts([data, *(("clue", text) for text in list_clues(result))])
     limits = list_limits(result, result.history)
@@ -89,6 +92,10 @@ def measure_data(result: Result) -> dict[str, str]:
     if time := tally.read_agreement(result.checks):
         never = f"not within {duration(time.watched_seconds * 1e9)}"
         found["convergence"] = never if time.seconds is None else f"within {duration(time.seconds * 1e9)}"
+        if slower := time.slower_cut_short:
+            found["convergence"] = f"at least {duration(slower.lower * 1e9)}"
+        elif time.is_quiet:
+            found["convergence"] += " (quiet replicas)"
     elif any(v.fails for v in result.checks if v.checker == "convergence"):
         found["convergence"] = "broken"
     return found

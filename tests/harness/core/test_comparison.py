@@ -103,7 +103,7 @@ def test_a_replica_that_catches_up_in_time_is_valid_and_the_time_is_measured() -
     time = read_agreement(found.values())
     assert time is not None
     assert time.differed_seconds < 4 <= (time.seconds or 0) < 4.3
-    assert agreement.in_words(time).endswith("(limit: 10 s)")
+    assert agreement.in_words(time).endswith("n2 got x last; this compares only quiet replicas (limit: 10 s)")
     assert 'class="limit"' in agreement.chart(time)
 
 

@@ -1,0 +1,208 @@
+"""Finds out when each primary replica of the built-in store got the writes that were acknowledged before a heal.
+
+Theory of operation. Each node remembers the latest changes of its records (store/changes.py). The first look asks every
+node for its records and hints since just before the heal. The versions among them whose writes were acknowledged by then
+are owed to all primary replicas of their keys. Further looks ask only about the keys that a replica still lacks. A node
+says how long ago each change came, so neither its wall clock nor the pauses between the looks affect the times.
+
+Weak spots: a write is not followed if no node has any trace of it; the checker `lost_writes` judges that. Tombstones have
+no ids, so they are followed only for keys whose deletes were all acknowledged. A truncated vector clock is assumed to
+cover the versions of all actors that it lacks.
+"""
+
+import asyncio
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from sunder.harness.core.spec.inspector import Acknowledged, Backlog, Lag
+from sunder.harness.core.spec.transport import Refused, Silence
+from sunder.harness.databases.dynamo.probe import BUCKET, PROBE_TIMEOUT_NS, Probe
+from sunder.store import versions
+from sunder.store.changes import Cause, Query, Report, State
+from sunder.store.ring import token
+from sunder.store.versions import EMPTY, Record, Version
+
+CAUSES: dict[Cause | None, str] = {
+    "write": "a client's write",
+    "hint": "a hint",
+    "read": "a read",
+    "anti-entropy": "anti-entropy",
+    "transfer": "a transfer",
+}
+
+PREFIX = f"{BUCKET}/"
+
+_ID = re.compile(rb'{"id":(\d+)[,}]')
+"""The beginning of each value that a workload writes (workloads/body.py)."""
+
+
+class _Look(NamedTuple):
+    """The answer of one node. The node made it at some time between `asked_ns` and `answered_ns`."""
+
+    asked_ns: int
+    answered_ns: int
+    report: Report
+
+
+class Rings:
+    """Remembers the primary replicas of the token ranges, for the latest version of the ring."""
+
+    def __init__(self) -> None:
+        self._version, self._primaries = -1, list[list[str]]()
+
+    async def list_primaries(self, probe: Probe, version: int) -> Sequence[Sequence[str]]:
+        """Returns the primary replicas of each token range, in order. The probe's node has this version of the ring."""
+        if version != self._version:
+            self._primaries, self._version = [*(await probe.ranges()).values()], version
+        return self._primaries
+
+
+class DynamoBacklog(Backlog):
+    def __init__(
+        self,
+        probes: Mapping[str, Probe],
+        rings: Rings,
+        now_ns: Callable[[], int],
+        healed_ns: int,
+        find_acknowledged: Callable[[], Acknowledged],
+    ) -> None:
+        super().__init__()
+        self._probes, self._rings, self._now_ns = probes, rings, now_ns
+        self._healed_ns, self._find_acknowledged = healed_ns, find_acknowledged
+        self._owed: dict[str, list[Version]] = {}
+        self._primaries: dict[str, Sequence[str]] = {}
+        self._open: dict[tuple[str, str], Lag] = {}
+        """The replicas that still lack a write, by node and key."""
+        self._seen_ns: dict[str, int] = {}
+        """For each node, the time until which its changes are known."""
+
+    async def update(self) -> None:
+        if self.known_ns is None:
+            await self._begin()
+            return
+        wanted: dict[str, dict[str, None]] = {}
+        for _, key in self._open:
+            for node in self._primaries[key]:
+                wanted.setdefault(node, {})[key] = None
+        self._follow(await self._look({node: [*keys] for node, keys in wanted.items()}, only_changes=True))
+
+    async def _begin(self) -> None:
+        """Finds the owed versions, and the replicas that lacked them. Does nothing unless all members answer."""
+        written = self._find_acknowledged().keys
+        keys = None if written is None else [PREFIX + key for key in written]
+        looks = await self._look(dict.fromkeys(self._probes, keys), only_changes=False)
+        if not looks:
+            return
+        newest = max(looks, key=lambda node: looks[node].report.ring)
+        try:
+            ranges = await self._rings.list_primaries(self._probes[newest], looks[newest].report.ring)
+        except (Refused, Silence):
+            return
+        members = set[str]().union(*ranges)
+        if not members <= looks.keys():
+            return
+        looks = {node: look for node, look in looks.items() if node in members}
+        self._owed = _find_owed([look.report for look in looks.values()], self._find_acknowledged())
+        for key in self._owed:
+            self._primaries[key] = ranges[token(key.encode()) * len(ranges) >> 64]
+            for node in self._primaries[key]:
+                self._open[node, key] = Lag(node, key.removeprefix(PREFIX), self._healed_ns)
+        self.nodes = tuple(looks)
+        self.known_ns = max(
+            self._healed_ns, *(each.answered_ns - each.report.age_ns for each in looks.values())
+        )
+        self._follow(looks)
+
+    async def _look(self, keys: Mapping[str, list[str] | None], *, only_changes: bool) -> dict[str, _Look]:
+        """Asks each node about its keys. Leaves out the nodes that do not answer."""
+
+        async def ask(node: str) -> _Look | None:
+            asked_ns = self._now_ns()
+            # The node counts back from the arrival of the request, which may take as long as its time limit.
+            age_ns = asked_ns - self._seen_ns.get(node, self._healed_ns) + PROBE_TIMEOUT_NS
+            try:
+                report = await self._probes[node].changes(Query(age_ns, keys[node], only_changes))
+            except (Refused, Silence):
+                return None
+            return _Look(asked_ns, self._now_ns(), report)
+
+        looks = await asyncio.gather(*map(ask, keys))
+        return {node: look for node, look in zip(keys, looks, strict=True) if look}
+
+    def _follow(self, looks: Mapping[str, _Look]) -> None:
+        """Ends the lags of the replicas that have got their writes, and extends the others."""
+        # Nodes remove a key only after all of them have agreed that they hold none of its values.
+        removed = {
+            key
+            for look in looks.values()
+            for key, states in look.report.states.items()
+            if states[-1].cause and any(state.cause == "removal" for state in states)
+        }
+        for (node, key), lag in [*self._open.items()]:
+            look = looks.get(node)
+            if look is not None:
+                self._extend(lag, look, self._owed[key], look.report.states.get(key))
+            if key in removed and lag.arrived_ns is None:
+                lag.arrived_ns = lag.lacked_ns
+            if lag.arrived_ns is not None:
+                del self._open[node, key]
+            was_behind = lag.arrived_ns is None or (lag.cause and lag.arrived_ns > self._healed_ns)
+            if was_behind and node not in self._seen_ns:
+                self.lags.append(lag)
+        self._seen_ns |= {node: look.asked_ns for node, look in looks.items()}
+
+    def _extend(self, lag: Lag, look: _Look, owed: Sequence[Version], states: Sequence[State] | None) -> None:
+        seen_ns = self._seen_ns.get(lag.node)
+        if states is None and seen_ns is None:
+            states = [State(look.report.age_ns, None, EMPTY)]
+        arrival = next((state for state in states or () if _has_all(state.record, owed)), None)
+        if arrival is None:
+            # A node that has restarted since the last look may have got the write, and lost it again.
+            if seen_ns is None or look.asked_ns - look.report.age_ns <= seen_ns:
+                lag.lacked_ns = look.asked_ns
+            return
+        if arrival.cause:
+            lag.lacked_ns = max(lag.lacked_ns, look.asked_ns - arrival.age_ns)
+        lag.arrived_ns, lag.cause = look.answered_ns - arrival.age_ns, CAUSES.get(arrival.cause, "")
+
+
+def _find_owed(reports: Iterable[Report], acknowledged: Acknowledged) -> dict[str, list[Version]]:
+    """Returns the latest acknowledged version of each key and actor. A record that covers it also covers the older ones."""
+    seen: dict[str, dict[Version, None]] = {}
+    for report in reports:
+        records = [(key, state.record) for key, states in report.states.items() for state in states]
+        records += [(key, record) for key, hints in report.hints.items() for record in hints]
+        for key, record in records:
+            seen.setdefault(key, {}).update(dict.fromkeys(record.versions))
+    owed: dict[str, list[Version]] = {}
+    for key, own in seen.items():
+        name, latest = key.removeprefix(PREFIX), dict[int, Version]()
+        for version in sorted(own, key=lambda each: -each.counter):
+            if version.actor not in latest and _is_acknowledged(name, version, acknowledged):
+                latest[version.actor] = version
+        if latest:
+            owed[key] = [*latest.values()]
+    return owed
+
+
+def _is_acknowledged(key: str, version: Version, acknowledged: Acknowledged) -> bool:
+    if version.deleted:
+        return key in acknowledged.deleted
+    id = _ID.match(version.body)
+    return id is not None and (key, int(id[1])) not in acknowledged.excepted
+
+
+def _has_all(record: Record, owed: Sequence[Version]) -> bool:
+    """Whether a record has each of these versions, or a successor."""
+    if not record.versions:  # a replica may have removed its tombstone earlier than the others
+        return all(version.deleted for version in owed)
+    if not record.clock:  # the last write wins
+        return max(map(_order, record.versions)) >= max(map(_order, owed))
+    known = versions.counters(record.clock)
+    # A truncated clock may have lost the entry of a version that it has replaced.
+    return all(v.counter <= known[v.actor] if v.actor in known else record.truncated for v in owed)
+
+
+def _order(version: Version) -> tuple[int, int, int]:
+    return version.wall_ns, version.actor, version.counter

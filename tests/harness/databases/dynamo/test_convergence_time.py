@@ -1,0 +1,170 @@
+"""The convergence time of the built-in store counts from the heal, also while clients go on."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+from commands import ROOT
+
+import sunder
+from sunder.checkers.health.agreement import Agreement
+from sunder.checkers.verdict import Valid
+from sunder.harness.config.configuration import REGISTRIES
+from sunder.harness.core.spec.inspector import Inspector
+from sunder.harness.databases.dynamo.inspector import DynamoInspector
+from sunder.harness.results.report.facts import list_main
+from sunder.harness.results.tally import read_measured_agreement
+from sunder.history.generator import SECOND
+from sunder.store import changes
+from sunder.store.hints import Hints
+from sunder.store.write import Write
+
+ONLY_HINTS = {"read_repair": "off", "anti_entropy": False}
+NO_REPAIR = ONLY_HINTS | {"hinted_handoff": False}
+KILL = "- {at: 0.5s, fault: kill, nodes: n1, for: 1s}\n"
+HEALED_SECONDS = 1.5
+
+
+def run(faults: str = KILL, options: dict[str, Any] = ONLY_HINTS, **more: Any) -> sunder.Result:
+    settings = {"workload": "register", "keys": 200, "rate": 30, "time": "2s", "seed": 1} | more
+    return sunder.run(faults=faults, options={"draw_constants": False} | options, **settings)
+
+
+def measure(result: sunder.Result) -> Agreement:
+    time = read_measured_agreement(result.checks)
+    assert time is not None, result.message
+    return time
+
+
+@pytest.fixture
+def delay_hints(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
+    """Lets no node deliver a hint until so many seconds after the heal."""
+    deliver = Hints._deliver
+    start = Hints.start
+
+    def delay(seconds: float) -> None:
+        def note_start(self: Any) -> None:
+            self.due_ns = self._runtime.clock.mono_ns() + int((HEALED_SECONDS + seconds) * SECOND)
+            start(self)
+
+        async def deliver_late(self: Any, target: str) -> bool:
+            await self._runtime.sleep(self.due_ns - self._runtime.clock.mono_ns())
+            return await deliver(self, target)
+
+        monkeypatch.setattr(Hints, "start", note_start)
+        monkeypatch.setattr(Hints, "_deliver", deliver_late)
+
+    return delay
+
+
+@pytest.mark.parametrize(
+    ("lag", "load"),
+    [(0.5, "1.5s"), (3, "5s")]
+    + [
+        pytest.param(*each, marks=pytest.mark.nightly)
+        for each in ((0.5, "5s"), (3, "1.5s"), (6, "1.5s"), (6, "9s"))
+    ],
+)
+def test_a_planted_lag_is_reported_with_and_without_load(delay_hints: Any, lag: float, load: str) -> None:
+    delay_hints(lag)
+    result = run(time=load, convergence_max="2s")
+    time = measure(result)
+    assert (time.seconds, time.is_quiet) == (pytest.approx(lag, abs=0.1), False)
+    assert time.came_last.startswith("n1 got k") and time.came_last.endswith(" last, by a hint")
+    assert time.came_last in dict(list_main(result))["data"]
+    assert result.verdict is (Valid.INVALID if lag > 2 else Valid.VALID)
+    assert (time.came_last in result.message) == (lag > 2)
+
+
+@pytest.mark.parametrize(
+    ("cause", "options", "more"),
+    [
+        ("anti-entropy", NO_REPAIR | {"anti_entropy": True}, {}),
+        ("a read", NO_REPAIR | {"read_repair": "blocking"}, {"keys": 2, "time": "3s", "workload": "set"}),
+        ("a client's write", NO_REPAIR, {"keys": 2, "time": "3s"}),
+    ],
+)
+def test_the_last_replica_names_what_repaired_it(
+    cause: str, options: dict[str, Any], more: dict[str, Any]
+) -> None:
+    assert measure(run(options=options, **more)).came_last.endswith(f" last, by {cause}")
+
+
+def test_measuring_repairs_no_replica_and_changes_no_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    def describe(result: sunder.Result) -> list[Any]:
+        seen = [*result.history.client, *result.history.select_observations("replica")]
+        return [(op.f, op.key, op.node, op.value, op.end_ns) for op in seen]
+
+    measured = run(options=NO_REPAIR | {"read_repair": "blocking"})
+    time = measure(measured)
+    assert time.seconds is None and time.came_last.startswith("n1 was still behind on k")
+    monkeypatch.setattr(DynamoInspector, "follow_writes", Inspector.follow_writes)
+    assert describe(run(options=NO_REPAIR | {"read_repair": "blocking"})) == describe(measured)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("limit", "verdict"), [("0.5s", Valid.INVALID), ("3s", Valid.VALID)])
+def test_a_heal_that_the_next_fault_cuts_short_has_only_a_lower_bound(
+    delay_hints: Any, limit: str, verdict: Valid
+) -> None:
+    delay_hints(2.5)
+    result = run(KILL + "- {at: 2.5s, fault: pause, nodes: n2, for: 1s}", time="4s", convergence_max=limit)
+    time = measure(result)
+    [cut], [_] = time.cut_short, time.rounds
+    assert (cut.lower, cut.upper) == (pytest.approx(1, abs=0.05), None)
+    assert result.verdict is verdict
+    assert ("had not agreed when the next fault began" in result.message) == (verdict is Valid.INVALID)
+
+
+def test_no_replica_is_late_for_a_write_that_was_never_acknowledged(monkeypatch: pytest.MonkeyPatch) -> None:
+    send = Write._send_to_primaries
+
+    def send_most(self: Any) -> None:
+        if self._key != b"b/k0":
+            send(self)
+
+    monkeypatch.setattr(Write, "_send_to_primaries", send_most)
+    faults = "- {at: 1.5s, fault: pause, nodes: n2, for: 0.01s}"
+    result = run(faults, NO_REPAIR, keys=2, convergence_max="1s", recovery_time="2s")
+    assert any(op.type == "info" for op in result.history.select("put") if op.key == "k0")
+    assert measure(result).seconds == pytest.approx(0, abs=0.1)
+    assert not any(each.fails for each in result.checks if each.checker == "convergence")
+
+
+def test_a_wiped_node_is_late_for_keys_from_before_an_earlier_heal() -> None:
+    faults = (
+        "- {at: 1s, fault: pause, nodes: n2, for: 0.01s}\n- {at: 1.02s, fault: wipe, nodes: n1, for: 0.01s}"
+    )
+    time = measure(run(faults, NO_REPAIR, time="1.1s"))
+    assert time.seconds is None and time.curve[0][1] > 2
+
+
+def test_a_node_that_has_forgotten_its_changes_gives_wider_bounds(
+    delay_hints: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    delay_hints(1)
+    monkeypatch.setattr(changes, "BYTES_MAX", 0)
+    time = measure(run())
+    assert 0 <= time.differed_seconds < 1 < (time.seconds or 0) + 0.05 < 1.4
+
+
+@pytest.mark.slow
+def test_a_slow_heal_is_checked_and_replayed_alike(delay_hints: Any, tmp_path: Path) -> None:
+    delay_hints(2)
+    result = run(time="4s", convergence_max="1s", runs=tmp_path)
+    assert result.folder is not None and "Slow convergence" in result.message
+    assert sunder.check(result.folder).message == sunder.replay(result.folder).message == result.message
+
+
+def test_the_nightly_campaign_runs_each_standard_preset_and_both_campaigns_have_a_limit() -> None:
+    nightly, short = (
+        yaml.safe_load((ROOT / "examples" / name).read_text())
+        for name in ("campaigns/nightly.yaml", "dynamo-campaign.yaml")
+    )
+    presets = [name for part in nightly["parts"] for name in part.get("presets", ())]
+    assert sorted(presets) == sorted(REGISTRIES["preset"])
+    assert nightly["parts"][0]["defaults"]["convergence_max"] and short["defaults"]["convergence_max"]
