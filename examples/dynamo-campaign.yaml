@@ -6,6 +6,10 @@
 workloads: [register, set, cart]
 nemeses: [[partition, kill, clock]]
 worlds: [docker]
-defaults: {time: 60s, nemesis_interval: 3s, rate: 50}
+defaults:
+  time: 60s
+  nemesis_interval: 3s
+  rate: 50
+  convergence_max: 5s       # the unchanged store needs up to about 2 s after a heal
 seeds: 100 new
 budget: 30m                 # `--budget 8h` lets it run all night
