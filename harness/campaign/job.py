@@ -15,6 +15,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from sunder.checkers.health import errors
+from sunder.checkers.health.agreement import Agreement
 from sunder.checkers.health.steps import family_of
 from sunder.checkers.obligations import HARNESS, Status, sort_open
 from sunder.checkers.verdict import Valid
@@ -143,7 +144,6 @@ class Job(Task, frozen=True, kw_only=True):
             case Valid.INVALID:
                 pass
         cost, agreed = costs.read_costs(result.checks), read_measured_agreement(result.checks)
-        seconds = agreed and (agreed.watched_seconds if agreed.seconds is None else agreed.seconds)
         return self._make_outcome(
             verdict,
             result.message.removeprefix(f"{verdict}: "),
@@ -158,9 +158,8 @@ class Job(Task, frozen=True, kw_only=True):
             functions=result.recorded.functions,
             inputs=tuple(result.recorded.environment.get("inputs", ())),
             outages=cost.down_seconds if cost else {},
-            convergence=agreed and (agreed.seconds is not None, seconds),
-            rounds=tuple(each.upper for each in agreed.rounds) if agreed else (),
             tally=make_tally(result.checks),
+            **(_describe_convergence(agreed) if agreed else {}),
         )
 
     def _make_error(self, name: ErrorName, message: str, error: str, *, is_lost: bool = False) -> Outcome:
@@ -202,6 +201,16 @@ def copy_sighting(attempt: Path, job: Outcome, known: Collection[str], runs: Pat
         conditions=find_conditions(saved, source.schedule),
         lines=unusual.list_templates(run_folder.read_logs(folder)),
     )
+
+
+def _describe_convergence(agreed: Agreement) -> dict[str, Any]:
+    """Slow heals are cut short more often than quick ones. So such a heal counts too, with the time until the next fault."""
+    longest = agreed.slower_cut_short.lower if agreed.slower_cut_short else agreed.seconds
+    return {
+        "convergence": (False, agreed.watched_seconds) if longest is None else (True, longest),
+        "rounds": (*(each.upper for each in agreed.rounds), *(each.lower for each in agreed.cut_short)),
+        "came_last": (agreed.slower_cut_short or agreed).came_last,
+    }
 
 
 def _sort_failures(system: str, result: Result) -> list[tuple[Failure, str]]:

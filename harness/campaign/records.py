@@ -106,7 +106,8 @@ class Outcome(Record, frozen=True, kw_only=True):
     convergence: tuple[bool, float] | None = None
     """Whether the replicas agreed after its slowest heal, and after how many seconds, or for how long they were watched."""
     rounds: tuple[float | None, ...] = ()
-    """The convergence time after each heal in seconds. None if the replicas never agreed."""
+    """The convergence time after each heal in seconds. None if the replicas never agreed. If the next fault came first, the
+    time until then."""
     came_last: str = ""
     """Which node and key came last after its slowest heal, in words."""
     tally: dict[str, int] = {}

@@ -148,7 +148,11 @@ def _explain(symptom: str, failed: set[int], jobs: Sequence[Outcome]) -> Iterato
             Rate(together[trait], had[trait]).likely - without.likely,
         )
 
-    suspect = max((each for each in together if together[each] > 1), key=weigh, default=None)
+    # A setting that every job has had is compared with nothing, and perhaps no seed can avoid it.
+    possible = (
+        each for each in together if together[each] > 1 and (each in families or had[each] < len(jobs))
+    )
+    suspect = max(possible, key=weigh, default=None)
     if suspect is not None and weigh(suspect) > (False, False, 0):
         yield suspect
         yield from _explain(symptom, failed, [each for each in jobs if suspect not in each.traits])

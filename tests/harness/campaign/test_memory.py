@@ -297,3 +297,13 @@ def test_a_remedy_first_removes_the_fault_that_the_witness_names() -> None:
     failed = red("a", outage, blamed={outage.symptom: ("slow-disk",)}, **had("partition", "slow-disk"))
     jobs = [failed, failed, green(**had("kill", "slow-disk"))]
     assert remedies.find_suspects(jobs) == ["slow-disk"]
+
+
+def test_a_setting_that_every_job_has_is_no_suspect() -> None:
+    def fail(*families: str) -> Outcome:
+        return red("a", STALE, traits=(*families, "nodes=3"), settings=Settings(nemesis=families), seconds=1)
+
+    assert (
+        remedies.find_suspects([*[fail("pause", "kill")] * 2, *[fail("pause")] * 3, fail("kill")])[0]
+        == "pause"
+    )

@@ -530,7 +530,9 @@ def test_a_run_moves_to_the_simulator_if_it_fails_there_unless_the_user_names_a_
 ) -> None:
     searches = list[tuple[str, float, float | None]]()
 
-    def note(_: Input, settings: Settings, wanted: Failure, end: float, seconds: float | None) -> Any:
+    def note(
+        _: Input, settings: Settings, wanted: Failure, end: float, seconds: float | None, others: None
+    ) -> Any:
         searches.append((settings.world, end, seconds))
         return settings, None
 
