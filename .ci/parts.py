@@ -163,6 +163,7 @@ MEASURE = (
         minutes_max=240,
         commands=benchmarks(
             "compare.py",
+            'bench_campaign_page.py "$CI_FOLDER/page"',
             "bench_faults.py",
             "bench_faults.py 60 1 lockstep",
             "bench_http.py",

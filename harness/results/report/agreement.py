@@ -5,13 +5,10 @@ import statistics
 from collections.abc import Sequence
 
 from sunder.checkers.health.agreement import Agreement, Bounds
+from sunder.harness.results.report.charts.bars import BOTTOM, HEIGHT, LEFT, RIGHT, TOP, WIDTH, Bar, draw_bars
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import heading, picture
 from sunder.harness.results.wording import duration
-
-WIDTH, HEIGHT = 640, 150
-LEFT, RIGHT, TOP, BOTTOM = 48, 600, 24, 124
-"""The edges of the area in which the curve is drawn."""
 
 
 def in_words(time: Agreement) -> str:
@@ -55,60 +52,21 @@ def chart(time: Agreement) -> Markup:
 
 def draw_rounds(rounds: Sequence[Bounds], limit_seconds: float | None) -> Markup:
     """Draws a bar for each round. It is dark up to the lower bound, and light up to the upper one."""
-    most = max(0.001, limit_seconds or 0, *(each.upper or each.lower for each in rounds))
-    step = (RIGHT - LEFT) / len(rounds)
-    width = round(max(0.5, min(24, step * 0.7)), 1)
 
-    def y(seconds: float) -> float:
-        return round(BOTTOM - (BOTTOM - TOP) * seconds / most, 1)
-
-    def bar(at: int, each: Bounds) -> Markup:
-        x, top = round(LEFT + step * (at + 0.5) - width / 2, 1), min(y(each.upper or each.lower), BOTTOM - 1)
+    def make_bar(each: Bounds) -> Bar:
         said = f"not within {_text(each.lower)}"
         if each.upper is not None:
             said = f"between {_text(each.lower)} and {_text(each.upper)}"
         said += "" if each.siblings is None else f"; keys with siblings: {each.siblings:,}"
         is_late = each.upper is None or each.lower > (limit_seconds or math.inf)
-        return el(
-            "g",
-            el("title", f"Round {each.round}: {said}"),
-            el("path", d=f"M{x} {BOTTOM}V{top}h{width}V{BOTTOM}Z", class_="upper"),
-            el(
-                "path",
-                d=f"M{x} {BOTTOM}V{y(each.lower)}h{width}V{BOTTOM}Z",
-                class_="late" if is_late else "lower",
-            ),
-        )
+        style, label = "late" if is_late else "lower", [f"round {each.round:,}"]
+        return Bar(f"Round {each.round}: {said}", each.lower, each.upper or each.lower, label, style)
 
-    limit = (
-        ()
-        if limit_seconds is None
-        else (
-            el("path", d=f"M{LEFT} {y(limit_seconds)}H{RIGHT}", class_="limit"),
-            el("text", "limit", x=RIGHT + 4, y=y(limit_seconds) + 4),
-        )
-    )
     left = [each.siblings for each in rounds if each.siblings is not None]
     siblings = f"; up to {max(left):,} keys had siblings afterwards" if any(left) else ""
-    return picture(
-        WIDTH,
-        HEIGHT,
-        "The convergence time of each round",
-        el(
-            "text",
-            f"each round: dark while replicas differed, light until they were seen to agree{siblings}",
-            x=LEFT,
-            y=12,
-        ),
-        *(bar(at, each) for at, each in enumerate(rounds)),
-        el("path", d=f"M{LEFT} {TOP}V{BOTTOM}H{RIGHT}", class_="axis"),
-        el("text", _text(most), x=LEFT - 6, y=TOP + 4, text_anchor="end"),
-        el("text", "0", x=LEFT - 6, y=BOTTOM + 4, text_anchor="end"),
-        el("text", f"round {rounds[0].round:,}", x=LEFT, y=BOTTOM + 18),
-        el("text", f"round {rounds[-1].round:,}", x=RIGHT, y=BOTTOM + 18, text_anchor="end"),
-        *limit,
-        kind="agreement",
-    )
+    legend = f"each round: dark while replicas differed, light until they were seen to agree{siblings}"
+    bars = [*map(make_bar, rounds)]
+    return draw_bars("The convergence time of each round", bars, _text, legend=legend, limit=limit_seconds)
 
 
 def _draw_curve(time: Agreement) -> Markup:

@@ -1,15 +1,11 @@
-"""Builds pages with lists, for example of all jobs. Readers can search, sort and compare the rows in the browser."""
+"""Builds long lists, for example of all jobs. Readers can search, sort and compare the rows in the browser."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
 
-from sunder.harness.results.report.markup import Content, el
-from sunder.harness.results.report.parts import document
-
-STYLES = ("base.css", "lists.css")
-SCRIPTS = ("copy.js", "common.js", "lists.js")
+from sunder.harness.results.report.markup import Markup, el
 
 INDEX = "index.html"
 """The page that web servers show for a folder."""
@@ -23,36 +19,19 @@ class List(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     title: str
-    lead: str = ""
-    folded: bool = False
-    """Whether the list is hidden until the reader opens it."""
+    lead: str
     columns: dict[str, str]
     rows: Sequence[Mapping[str, Any]]
 
 
-def page(
-    title: str,
-    *content: Content,
-    lists: Mapping[str, List],
-    verdict: str = "valid",
-    reload_seconds: int | None = None,
-) -> str:
-    """Returns an HTML document with this content, followed by the lists.
-
-    Browsers reload the page every `reload_seconds` seconds, unless the reader is using it.
-    """
-    no_script = el("noscript", el("p", "These lists need JavaScript.", class_="note"))
-    places = (
-        el(
-            "details",
-            el("summary", el("h2", each.title)),
-            el("p", each.lead, class_="soft") if each.lead else None,
-            el("div", data_list=name),
-            id=name,
-            open=not each.folded,
-        )
-        for name, each in lists.items()
+def place(name: str, listed: List) -> Markup:
+    """Returns the place in which lists.js draws the list that the page's data has under this name in `lists`."""
+    return el(
+        "details",
+        el("summary", el("h3", listed.title)),
+        el("p", listed.lead, class_="soft"),
+        el("noscript", el("p", "This list needs JavaScript.", class_="notice")),
+        el("div", data_list=name),
+        id=name,
+        class_="fold",
     )
-    body = el("main", *content, no_script, *places, class_=f"tone-{verdict}")
-    data = {"lists": lists, "reload_seconds": reload_seconds}
-    return document(verdict, title, body, data, styles=STYLES, scripts=SCRIPTS)

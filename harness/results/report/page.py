@@ -34,7 +34,9 @@ from sunder.harness.results.report.parts import (
     facts,
     format_message,
     icon,
+    labelled,
     titled_section,
+    top_bar,
 )
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import explanation
@@ -122,21 +124,10 @@ def render(
         "Evidence": sections.evidence(verdicts),
         "Setup": sections.setup(history.header, environment),
     }
-    links = (
-        el("a", name, href=f"#{name.lower()}")
-        for name, part in parts.items()
-        if f'id="{name.lower()}"' in part
-    )
-    brand = el("a", icon(result.verdict), "sunder", class_=f"brand tone-{result.verdict}", href="#verdict")
+    sections_shown = (name for name, part in parts.items() if f'id="{name.lower()}"' in part)
     made = "Made by sunder. This file is complete: it loads nothing from the network."
     body = join(
-        el(
-            "header",
-            brand,
-            el("span", title, class_="run"),
-            el("nav", *links, aria_label="Sections"),
-            class_="bar-top",
-        ),
+        top_bar(result.verdict, title, sections_shown),
         Markup(asset("definitions.svg")),
         el(
             "main",
@@ -215,8 +206,7 @@ def _summary(result: Result, run: RunData, environment: Mapping[str, Any], steps
 
 
 def _list_facts(listed: Iterable[Fact]) -> Markup:
-    rows = [join(el("dt", label), el("dd", format_message(text))) for label, text in listed if text]
-    return el("dl", *rows, class_="labelled") if rows else Markup()
+    return labelled((label, format_message(text)) for label, text in listed if text)
 
 
 def _short(anomaly: Anomaly) -> str:

@@ -113,8 +113,16 @@ def facts(values: Mapping[str, Content]) -> Markup:
     return el("dl", *shown, class_="properties")
 
 
-def picture(width: float, height: float, title: str, *content: Content, kind: str = "") -> Markup:
-    """Returns a diagram. `title` describes it in words."""
+def labelled(rows: Iterable[tuple[str, Content]]) -> Markup:
+    """Returns lines that each have a label. Those without content are left out."""
+    shown = [join(el("dt", label), el("dd", content)) for label, content in rows if content]
+    return el("dl", *shown, class_="labelled") if shown else Markup()
+
+
+def picture(
+    width: float, height: float, title: str, *content: Content, kind: str = "", has_links: bool = False
+) -> Markup:
+    """Returns a diagram. `title` describes it in words. Screen readers do not look for links in a mere image."""
     return el(
         "svg",
         el("title", title),
@@ -123,8 +131,15 @@ def picture(width: float, height: float, title: str, *content: Content, kind: st
         viewBox=f"0 0 {width:.0f} {height:.0f}",
         width=f"{width:.0f}",
         height=f"{height:.0f}",
-        role="img",
+        role="group" if has_links else "img",
     )
+
+
+def top_bar(verdict: str, title: str, sections: Iterable[str]) -> Markup:
+    """Returns the bar at the top of a page. The id of each section is its name in lower case."""
+    brand = el("a", icon(verdict), "sunder", class_=f"brand tone-{verdict}", href="#verdict")
+    links = el("nav", *(el("a", name, href=f"#{name.lower()}") for name in sections), aria_label="Sections")
+    return el("header", brand, el("span", title, class_="run"), links, class_="bar-top")
 
 
 def command_box(command: str, purpose: str = "") -> Markup:

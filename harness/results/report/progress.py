@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from sunder.checkers.health.digests import Catchup
-from sunder.harness.results.report.agreement import LEFT, RIGHT, WIDTH
+from sunder.harness.results.report.charts.bars import LEFT, RIGHT, WIDTH
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import heading, picture
 from sunder.harness.results.wording import duration

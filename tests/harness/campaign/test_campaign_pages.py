@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import shutil
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 from browser import opened
+from campaign_scenes import green, summarize
 from playwright.sync_api import Page, expect
 from tiny_projects import CALM, Project
+
+from sunder.harness.campaign.render.page import render
 
 pytestmark = pytest.mark.browser
 
@@ -60,5 +64,32 @@ def test_an_entry_leads_to_its_jobs_and_the_address_keeps_the_search(index: Path
 
 def test_the_trend_leads_to_the_page_of_an_earlier_campaign(index: Path, page: Page) -> None:
     opened(page, index)
-    page.get_by_label("campaign 1:").first.click()
+    page.locator("#trend").get_by_role("link", name="Campaign 1 (").first.click()
     expect(page.locator("h1")).to_have_text("tiny found no bug.")
+
+
+def test_the_keyboard_leads_from_the_last_bar_to_an_earlier_campaign(index: Path, page: Page) -> None:
+    opened(page, index)
+    page.locator("#trend a:not([tabindex])").first.focus()
+    page.keyboard.press("ArrowLeft")
+    expect(page.locator(".chart p").first).to_contain_text("Campaign 1 (")
+    page.keyboard.press("Enter")
+    expect(page.locator("h1")).to_have_text("tiny found no bug.")
+
+
+def test_the_first_screen_of_a_phone_has_the_changes_and_the_next_command(index: Path, page: Page) -> None:
+    page.set_viewport_size({"width": 390, "height": 700})
+    opened(page, index)
+    expect(page.locator("#verdict")).to_contain_text("was valid. New: ")
+    expect(page.locator("#next .command")).to_be_in_viewport(ratio=1)
+
+
+@pytest.mark.parametrize(("minutes", "is_running"), [(1, True), (60, False)])
+def test_a_page_says_running_only_while_it_is_recent(
+    tmp_path: Path, page: Page, minutes: int, is_running: bool
+) -> None:
+    summary = summarize([green()], state="running")
+    (file := tmp_path / "index.html").write_text(render(summary))
+    page.clock.set_fixed_time(summary.at + timedelta(minutes=minutes))
+    opened(page, file)
+    assert page.locator("#verdict .notice").inner_text().startswith("Running.") == is_running

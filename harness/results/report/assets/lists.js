@@ -1,7 +1,7 @@
 // Lists that readers can search, sort and compare. The address contains what they chose, so that it can be shared.
 
 const SHOWN = matchMedia("(max-width: 720px)").matches ? 15 : 50;
-const MARKS = { invalid: "✕", "harness-error": "!", unknown: "?", unfinished: "…", valid: "✓" };
+const MARKS = { invalid: "✕", "harness-error": "!", unknown: "?", unfinished: "…", killed: "…", valid: "✓" };
 
 const present = (value) => [value].flat().filter((one) => one !== null && one !== undefined && one !== "").map(String);
 
@@ -31,7 +31,7 @@ function matcher(query, fields) {
 }
 
 function shown(name, value) {
-  if (name === "verdict") return node("span", { class: `verdict tone-${value}` }, `${MARKS[value] ?? "?"} ${value.replace("-", " ")}`);
+  if (name === "verdict") return node("span", { class: `state tone-${value}` }, `${MARKS[value] ?? "?"} ${value.replace("-", " ")}`);
   if (name === "seconds") return value === undefined ? "" : `${value >= 10 ? Math.round(value).toLocaleString("en") : +value.toFixed(1)} s`;
   if (name === "started") return (value ?? "").replace("T", " ").replace("Z", "");
   if (name === "command") return node("code", {}, value);
@@ -77,6 +77,7 @@ function list(root, name, { columns, rows }) {
     if (search.value.trim()) hash.set(name, search.value.trim());
     if (order) hash.set(`${name}.sort`, order);
     for (const id of picked) hash.append(`${name}.pick`, id);
+    for (const [key, value] of [...hash]) if (!value) hash.delete(key); // the name of a section
     history.replaceState(null, "", `#${hash}`);
   }
 
@@ -141,7 +142,7 @@ function list(root, name, { columns, rows }) {
 }
 
 async function main() {
-  const { lists, reload_seconds: pause } = await inflate(document.getElementById("data").textContent);
+  const { lists } = await inflate(document.getElementById("data").textContent);
   const chosen = new URLSearchParams(location.hash.slice(1));
   for (const root of document.querySelectorAll("[data-list]")) {
     const name = root.dataset.list, details = root.closest("details");
@@ -152,12 +153,7 @@ async function main() {
     if (chosen.has(name)) details.scrollIntoView();
   }
   // Links to a search in this page change only the address.
-  addEventListener("hashchange", () => location.reload());
-  if (!pause) return;
-  // A reader who is using the page is not interrupted.
-  let used = 0;
-  for (const kind of ["pointerdown", "keydown", "wheel"]) addEventListener(kind, () => { used = Date.now(); });
-  setInterval(() => { if (!document.hidden && Date.now() - used > pause * 1000) location.reload(); }, pause * 1000);
+  addEventListener("hashchange", () => { if (location.hash.includes("=")) location.reload(); });
 }
 
 // Tests and screenshots wait for this attribute.

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.config.registry import WORLDS
-from sunder.harness.results.report.markup import Markup, el
+from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import more
 from sunder.harness.results.wording import count
 
@@ -20,12 +20,11 @@ LIMITS = (
 )
 
 
-def render_unreached(s: Summary) -> Markup | None:
-    """Returns None if all jobs run in the simulator, which has its coverage goals instead."""
+def render_unreached(s: Summary) -> Markup:
+    """Returns nothing if all jobs run in the simulator, which has its coverage goals instead."""
     real = {name for name in WORLDS if not WORLDS[name].simulated}
     systems = sorted({each.system for each in s.started.configurations.values() if each.world in real})
-    parts = [part for system in systems for part in _render_system(system, s)]
-    return el("section", el("h2", "Functions that no job has reached"), *parts) if parts else None
+    return join(*(part for system in systems for part in _render_system(system, s)))
 
 
 def _render_system(system: str, s: Summary) -> Iterator[Markup]:

@@ -1,0 +1,175 @@
+"""The entries of a campaign: new, still open, not seen, and accepted. Each has its proof and its next command."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from hashlib import sha256
+from pathlib import Path
+from textwrap import dedent
+from urllib.parse import quote
+
+from sunder.checkers.verdict import Valid
+from sunder.checkers.witness.explanation import witness_lines
+from sunder.harness.campaign.entries import Entry, Run
+from sunder.harness.campaign.records import Commit
+from sunder.harness.campaign.render import exports, text
+from sunder.harness.campaign.render.page.links import link_jobs, locate_report
+from sunder.harness.campaign.small_runs import TEST
+from sunder.harness.campaign.triage import Summary
+from sunder.harness.common.errors import UsageError
+from sunder.harness.judging import run_files
+from sunder.harness.judging.failure import Failure
+from sunder.harness.results import run_folder
+from sunder.harness.results.report.markup import Markup, el, join
+from sunder.harness.results.report.parts import command_box, format_message, labelled, more, titled_section
+from sunder.harness.results.wording import count, join_items
+from sunder.history.history import Malformed
+from sunder.history.journal import read_journal
+from sunder.history.stream import find_windowed_header
+
+ENTRIES_SHOWN, LINES_SHOWN, WITNESS_LINES_SHOWN = 8, 5, 10
+"""Longer lists are folded or cut."""
+
+FILES = {"Report": run_files.REPORT, "Regression test": TEST, "Capsule for colleagues": exports.CAPSULE}
+
+GROUPS = {
+    "new": ("New", ""),
+    "still open": ("Still open", ""),
+    "not seen": ("Not seen", "They stay open until a fix is confirmed, or until you close them."),
+    "reason": ("Reasons for unknown jobs", "`sunder bugs ID --mute` accepts a reason."),
+    "accepted": (
+        "Muted, known, or in the base",
+        "These do not fail the campaign. A new bug may hide in their runs.",
+    ),
+}
+"""The heading and the explanation of each group."""
+
+SYMPTOMS = "A symptom stands for failed runs that were not shrunk. One bug may cause several symptoms."
+
+
+def render(s: Summary) -> Markup:
+    parts = list[Markup]()
+    for group, (title, hint) in GROUPS.items():
+        if entries := [each for each in s.entries if _find_group(each) == group]:
+            cards = [_render_entry(each, s) for each in entries]
+            rest = cards[ENTRIES_SHOWN:]
+            parts.append(
+                el("h3", f"{title} ({len(cards):,}) ", el("span", format_message(hint), class_="hint"))
+            )
+            parts += [*cards[:ENTRIES_SHOWN], more(len(rest), *rest)]
+    lead = SYMPTOMS if any(text.noun(each) == "symptom" for each in s.red) else ""
+    return titled_section("Bugs", lead, *parts) if parts else Markup()
+
+
+def _find_group(entry: Entry) -> str:
+    return "reason" if entry.is_reason and not entry.is_accepted else entry.status
+
+
+def link_entry(entry: Entry) -> Markup:
+    return el("a", format_message(text.title(entry)), href=f"#{_make_anchor(entry)}")
+
+
+def _make_anchor(entry: Entry) -> str:
+    """An id may contain any text of the database."""
+    return f"bug-{sha256(entry.id.encode(errors='replace')).hexdigest()[:8]}"
+
+
+def _render_entry(entry: Entry, s: Summary) -> Markup:
+    """Says what broke, its cause if that is known, its proof, what only its runs have logged, and the next step."""
+    run, trace = entry.example, entry.trace
+    tone = "measured" if entry.is_accepted else entry.verdict if entry.is_present else Valid.UNKNOWN
+    command, purpose = text.make_next_command(entry, s)
+    rows = {
+        "Status": _describe(entry, s),
+        "Small run": run.small and run.small.events,
+        "Options": None if entry.needs else ", ".join(map("=".join, run.job.conditions.options.items())),
+        "Also in its runs": _make_list([*_list_also(entry)]),
+        "Log": _render_rare_lines(entry),
+        "Builds": _make_list([*map(join, trace.builds)]) if trace else None,
+    }
+    heading = el("h4", format_message(text.title(entry)))
+    return el(
+        "article",
+        el("header", heading, el("span", text.noun(entry), class_="state")),
+        el("p", format_message(f"{text.message(entry).rstrip('.')}.")),
+        labelled(rows.items()),
+        _render_witness(entry, s),
+        el("p", el("b", "Optional: " if entry.is_accepted else "Next: "), f"{purpose.capitalize()}."),
+        command_box(command, purpose),
+        el("p", *_list_links(entry, s), el("code", entry.id, title="Its id"), class_="links"),
+        id=_make_anchor(entry),
+        class_=f"anomaly bug tone-{tone}",
+    )
+
+
+def _describe(entry: Entry, s: Summary) -> Markup:
+    """The guilty commit stands out, and leads to its page if it has one."""
+    said = text.describe(entry, s)
+    if not (commit := entry.trace and entry.trace.commit):
+        return format_message(said)
+    before, name, after = said.partition(f"commit {commit.id}")
+    if not name:
+        return join(format_message(said), " Introduced by ", _link_commit(str(commit), commit), ".")
+    return join(before, _link_commit(name, commit), format_message(after))
+
+
+def _link_commit(words: str, commit: Commit) -> Markup:
+    return el("b", el("a", words, href=commit.url) if commit.url else words)
+
+
+def _list_also(entry: Entry) -> Iterator[Markup]:
+    for failure, said in entry.also.items() if entry.is_failure else ():
+        yield join(format_message(f"{text.shorten(said)}. "), el("code", failure.fingerprint, class_="soft"))
+
+
+def _make_list(items: Sequence[Markup]) -> Markup:
+    shown, rest = ([el("li", each) for each in part] for part in (items[:LINES_SHOWN], items[LINES_SHOWN:]))
+    return join(el("ul", *shown), more(len(rest), el("ul", *rest))) if items else Markup()
+
+
+def _render_rare_lines(entry: Entry) -> Markup:
+    lines = [join(el("code", line), _link_runs(runs)) for line, runs in text.list_rare_lines(entry)]
+    return join(text.introduce_lines(entry), _make_list(lines)) if lines else Markup()
+
+
+def _link_runs(runs: Sequence[Run]) -> Markup:
+    links = [el("a", f"seed {run.job.settings.seed}", href=locate_report(run.job)) for run in runs]
+    return el("span", " in ", Markup(join_items(links, 3)), class_="soft")
+
+
+def _list_links(entry: Entry, s: Summary) -> Iterator[Markup]:
+    for title, name in FILES.items() if (folder := entry.example.folder) else ():
+        if (s.folder / folder / name).is_file():
+            yield el("a", title, href=quote(f"{folder}/{name}"))
+    if entry.runs:
+        yield link_jobs(count(len(entry.runs), "run"), f'bug:"{entry.id}"')
+
+
+def _render_witness(entry: Entry, s: Summary) -> Markup | None:
+    """A witness needs its whole history, so only the first entries get one."""
+    is_wanted = any(entry is each for each in s.red[:ENTRIES_SHOWN])
+    if not (is_wanted and (lines := read_witness(entry, s))):
+        return None
+    proof = el("div", el("pre", dedent("\n".join(lines)), tabindex=0), class_="trace")
+    return el("details", el("summary", "Witness"), proof, open=entry is s.red[0])
+
+
+def read_witness(entry: Entry, s: Summary) -> Sequence[str]:
+    """Returns the lines that prove an entry, or nothing if its run is missing, damaged, or too long to load."""
+    run = entry.example
+    return _read_witness(s.folder.absolute() / run.folder, entry.failure, run.small and run.small.size)
+
+
+@lru_cache(maxsize=64)
+def _read_witness(run: Path, failure: Failure, size: int | None) -> Sequence[str]:
+    """`size` renews the cache when shrinking has replaced the run."""
+    with suppress(OSError, UsageError, Malformed, LookupError):
+        result, file = run_folder.read_run(run).result, run_files.find_history(run)
+        checks = result.checks if result and not find_windowed_header(file) else ()
+        for checker, anomaly in ((v.checker, each) for v in checks if v.fails for each in v.anomalies):
+            if Failure.of(failure.system, checker, anomaly).symptom == failure.symptom:
+                lines = witness_lines(anomaly, read_journal(file), proof=False)
+                return [*lines[:WITNESS_LINES_SHOWN], *(["..."] if lines[WITNESS_LINES_SHOWN:] else [])]
+    return ()

@@ -1,0 +1,180 @@
+"""The top of the page: the verdict, what has changed since the last campaign, and what to do."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign.entries import Entry
+from sunder.harness.campaign.figures import CONVERGENCE, OUTAGE
+from sunder.harness.campaign.records import Outcome
+from sunder.harness.campaign.render import text
+from sunder.harness.campaign.render.page.bugs import link_entry
+from sunder.harness.campaign.render.page.links import file_of, format_time, name_commit
+from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Night, Summary
+from sunder.harness.results import run_folder
+from sunder.harness.results.report.markup import Content, Markup, el, join
+from sunder.harness.results.report.parts import command_box, format_message, icon, labelled
+from sunder.harness.results.wording import count, join_items
+
+RESUME = "run the same command with `--resume`"
+
+
+def render(s: Summary, progress: str) -> Markup:
+    about = [f"campaign {s.started.campaign}", format_time(s.started.at), name_commit(s.started)]
+    about += [f"pull request against {s.started.base[:10]}"] if s.started.base else []
+    warnings = (
+        join(" ", el("span", format_message(each), class_="warning")) for each in text.list_warnings(s)
+    )
+    said, command = _advise(s)
+    rows = {
+        "Changes": _compare_with_base(s) if s.started.base else _compare_with_previous(s),
+        "Jobs": _describe_jobs(s),
+        "Gaps": _list_other_gaps(s),
+    }
+    return make_section(
+        s.verdict,
+        "no verdict" if s.started.state in NOT_ENDED and not s.red else s.verdict.replace("-", " "),
+        about,
+        el("h1", format_message(text.conclude(s)), *warnings),
+        _say_unfinished(s, progress),
+        labelled(rows.items()),
+        el("div", el("p", el("b", "Next: "), said), command and command_box(command), id="next"),
+    )
+
+
+def make_section(verdict: Valid, word: str, about: Sequence[str], *content: Content) -> Markup:
+    by = (el("span", each, class_="by") for each in about if each)
+    first = el("div", icon(verdict), word, *by, class_="word")
+    return el("section", first, *content, id="verdict", class_=f"verdict tone-{verdict}")
+
+
+def _say_unfinished(s: Summary, progress: str) -> Markup | None:
+    """Only the script says that the campaign is running, and only while this page is recent."""
+    if s.started.state != "running":
+        return None
+    said = f"The campaign had not ended at {format_time(s.at)}{f': {progress}' if progress else '.'}"
+    return el("p", said, class_="notice", data_written=s.at.isoformat())
+
+
+def _describe_jobs(s: Summary) -> Markup:
+    missing = {"Skipped": s.started.skipped, "Not tested": s.started.untested}
+    named = [f" {words}: {join_items([*own], NAMED_MAX)}." for words, own in missing.items() if own]
+    said = f"{text.count_jobs(s)}." if s.jobs or s.not_run else "None has ended."
+    why = join(" ", el("a", "Why?", href="#tested")) if named else None
+    return join(el("b", said) if s.not_run else said, *(el("b", each) for each in named), why)
+
+
+def _list_other_gaps(s: Summary) -> Markup:
+    """The headline has the first gap. In a red or unfinished campaign, most gaps only follow from that."""
+    gaps = [] if s.red or s.started.state in NOT_ENDED else s.gaps[1 if s.jobs else 0 :]
+    items = [format_message(f"{_capitalize(text.shorten(each))}.") for each in gaps[:NAMED_MAX]]
+    items += [el("a", f"{len(gaps[NAMED_MAX:]):,} more", href="#tested")] if gaps[NAMED_MAX:] else []
+    return el("ul", *(el("li", each) for each in items)) if items else Markup()
+
+
+# What has changed
+
+
+def _compare_with_base(s: Summary) -> Markup:
+    failures = [each for each in s.entries if each.is_failure and each.is_seen]
+    groups = {
+        "Not in the base": [each for each in failures if each.on_base == "lacks it"],
+        "Perhaps in the base": [each for each in failures if each.verdict is Valid.UNKNOWN],
+        "Also in the base": [each for each in failures if each.is_inherited],
+    }
+    return join(*(_name_entries(*each) for each in groups.items())) or join(
+        "The pull request shows no failure."
+    )
+
+
+def _compare_with_previous(s: Summary) -> Markup:
+    if (previous := s.previous) is None:
+        return join("No earlier campaign has results. ", _name_entries("New", s.red))
+    then, now = name_commit(previous.started), name_commit(s.started)
+    is_same = previous.started.revision == s.started.revision
+    commit = "" if not then else ", same commit" if is_same and now else f", {then}"
+    link = el("a", f"Campaign {previous.started.campaign}", href=file_of(previous.started.campaign))
+    verdict = previous.report.verdict.replace("-", " ")
+    was = f"was {verdict}{' too' if previous.report.verdict is s.verdict else ''}"
+    was = "was killed" if previous.started.state in NOT_ENDED else was
+    if {each.name for each in s.worse} & {each.name for each in previous.report.worse}:
+        was += ", and already worse than earlier ones"
+    if empty := sum(each.started.campaign > previous.started.campaign for each in s.earlier):
+        was += f". {count(empty, 'later campaign')} stopped before any job had ended"
+    changes = join(*_list_changes(s, previous))
+    if not changes and s.jobs:
+        changes = join("No failure is new", " so far." if s.started.state == "running" else ".")
+    return join(link, f" ({previous.started.at:%Y-%m-%d}{commit}) {was}. ", changes)
+
+
+def _list_changes(s: Summary, previous: Night) -> Iterator[Markup]:
+    """An id grows when its failure is shrunk, so only its symptom tells whether the earlier campaign had it."""
+    had = {re.split("[+@]", each)[0] for each in previous.report.entries}
+    old = [each for each in s.red if not each.is_new]
+    unseen = [each for each in s.entries if each.status == "not seen" and each.id in previous.report.entries]
+    yield _name_entries("New", [each for each in s.red if each.is_new])
+    yield _name_entries("Back again", [e for e in old if e.is_failure and e.failure.symptom not in had])
+    yield _name_entries("Still open", [e for e in old if not e.is_failure or e.failure.symptom in had])
+    yield _name_entries("No longer seen", unseen)
+    if closed := had - {each.failure.symptom for each in s.entries}:
+        yield join(f"{count(len(closed), 'failure was', 'failures were')} closed. ")
+
+
+def _name_entries(words: str, entries: Sequence[Entry]) -> Markup:
+    names = Markup(join_items([*map(link_entry, entries)], NAMED_MAX))
+    return join(el("b", f"{words}: "), names, ". ") if entries else Markup()
+
+
+# What to do
+
+
+def _advise(s: Summary) -> tuple[Markup, str]:
+    """Returns the most urgent step in words, and its command if it has one."""
+
+    def handle(entry: Entry) -> tuple[Markup, str]:
+        command, purpose = text.make_next_command(entry, s)
+        return join(f"{_capitalize(purpose)}: ", link_entry(entry), f" ({text.origin(entry)})."), command
+
+    def say(words: str, command: str = "") -> tuple[Markup, str]:
+        return format_message(words), command
+
+    if s.red:
+        return handle(s.red[0])
+    if s.started.state == "running":
+        return say(f"If the campaign no longer runs, {RESUME}.")
+    if s.started.untested:
+        name, why = next(iter(s.started.untested.items()))
+        return say(f"Make {name} run on this machine: {why.rstrip('.')}.")
+    if s.started.state != "ended" or (s.gaps and s.not_run):
+        return say(f"To continue the campaign, {RESUME}.")
+    if s.gaps:
+        causes = (
+            each for each in s.entries if each.awaits_recheck or (each.is_reason and not each.is_excused)
+        )
+        if cause := next(causes, None):
+            return handle(cause)
+        return say("Let the campaign test more: give it a larger `--budget`, more seeds, or longer jobs.")
+    if slowest := _find_slowest(s):
+        words = (
+            "Repeat the slowest job, and read its report. Only a declared limit makes a slow campaign red."
+        )
+        return say(words, run_folder.command_of(slowest.settings))
+    reasons = (each for each in s.entries if each.is_reason and each.status == "new" and s.worse)
+    if entry := next(iter([*reasons, *s.unproved]), None):
+        return handle(entry)
+    if s.not_run:
+        return say(f"To run the other jobs, {RESUME}.")
+    return say("Nothing needs your attention.")
+
+
+def _find_slowest(s: Summary) -> Outcome | None:
+    """Returns the job with the longest of the times that have become worse."""
+    jobs = [(f"{each.system}: {CONVERGENCE}", each.job) for each in s.convergence]
+    jobs += [(f"{each.system}: {OUTAGE.format(each.kind)}", each.job) for each in s.outages]
+    return next((job for name, job in jobs if any(each.name == name for each in s.worse)), None)
+
+
+def _capitalize(words: str) -> str:
+    return f"{words[:1].upper()}{words[1:]}"

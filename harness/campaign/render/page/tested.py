@@ -1,0 +1,164 @@
+"""The folded end of the page: what was tested and what was not, how the times are distributed, and all jobs."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cache
+from itertools import product
+from typing import Any
+
+from msgspec.structs import replace
+
+from sunder.checkers.verdict import PRECEDENCE, Valid
+from sunder.harness.campaign import coverage
+from sunder.harness.campaign.records import Outcome
+from sunder.harness.campaign.render.page.functions import render_unreached
+from sunder.harness.campaign.render.page.links import link_job, locate_report
+from sunder.harness.campaign.render.page.measures import format_duration
+from sunder.harness.campaign.triage import Longest, Summary, count_verdicts
+from sunder.harness.reproduce.determinism import SAME
+from sunder.harness.results import run_folder, tally
+from sunder.harness.results.next_steps import next_commands
+from sunder.harness.results.report import lists
+from sunder.harness.results.report.charts.bars import Bar, draw_bars
+from sunder.harness.results.report.markup import Content, Markup, el, join
+from sunder.harness.results.report.parts import format_message, heading, labelled, more, table
+from sunder.harness.results.wording import count
+
+JOBS_MAX, ROWS_SHOWN, GOALS_SHOWN = 5_000, 12, 40
+"""Longer lists are cut or folded."""
+
+CHART_WIDTH, CHART_MARGIN = 376, 6
+"""Three charts fit beside each other, and one fits on a phone."""
+
+HISTOGRAMS = {
+    tally.ROUNDS: "by the seconds within which the replicas agreed",
+    tally.MEMBERS: "by the seconds within which each had caught up",
+}
+
+
+def render(s: Summary) -> Markup:
+    histograms = [*_draw_times(s)]
+    return join(
+        fold("What was tested, and what was not", *_render_coverage(s), name="tested"),
+        fold("Functions that no job has reached", render_unreached(s)),
+        fold(
+            "Convergence times and outages",
+            el("div", *histograms, class_="charts") if histograms else None,
+            table(map(_describe_outage, s.outages), most=ROWS_SHOWN),
+        ),
+    )
+
+
+def fold(title: str, *content: Content, name: str | None = None) -> Markup:
+    summary = el("summary", el("h3", title))
+    return el("details", summary, *content, class_="fold", id=name) if any(content) else Markup()
+
+
+def draw_chart(
+    title: str,
+    legend: str,
+    bars: Sequence[Bar],
+    format_value: Callable[[float], str],
+    width: int = CHART_WIDTH,
+) -> Markup:
+    chart = draw_bars(title, bars, format_value, width=width, right=width - CHART_MARGIN)
+    return el("figure", heading(title, legend), el("div", chart, class_="scroll"), class_="chart")
+
+
+def describe_counts(counts: Mapping[Valid, int]) -> str:
+    return ", ".join(f"{jobs:,} {verdict}" for verdict, jobs in counts.items()) or "none"
+
+
+def _render_coverage(s: Summary) -> Iterator[Markup]:
+    started, systems = s.started, sorted(s.figures)
+    jobs = {name: count_verdicts([j for j in s.jobs if j.settings.system == name]) for name in systems}
+    repeated = sum(each.again == SAME for each in s.jobs)
+    rows = [
+        *(("Tested", f"{name}: {describe_counts(counts)}") for name, counts in jobs.items()),
+        *(("Not tested", f"{name}: {why}") for name, why in started.untested.items()),
+        *(("Skipped", f"{name}: {why}") for name, why in started.skipped.items()),
+        ("Did not run", count(s.not_run, "job") if s.not_run else ""),
+        ("Workloads left out", ", ".join(started.omitted)),
+        ("Waived", ", ".join(started.waived)),
+        *(("Gap", each) for each in s.gaps),
+        ("Repeated", f"{count(repeated, 'job')} ran twice and gave the same history." if repeated else ""),
+        ("Revision", started.revision or ""),
+    ]
+    yield labelled((name, format_message(words)) for name, words in rows)
+    for kind, counts in s.coverage.items():
+        yield from _render_goals(kind, counts) if counts else ()
+
+
+def _render_goals(kind: str, counts: Counter[str]) -> Iterator[Markup]:
+    order = counts.items() if kind == coverage.SETTING else counts.most_common()
+    reached = [el("li", name, " ", el("b", f"{times:,}")) for name, times in order if times]
+    never = [el("li", name, class_="never") for name, times in order if not times]
+    yield heading(coverage.KINDS[kind], "and how often each happened")
+    yield _list_goals(reached)
+    if never and kind == coverage.FAILPOINT:
+        said = f"{len(never):,} of {len(counts):,} known failpoints were not hit. Later jobs prefer them."
+        yield el("p", said, class_="hint")
+    elif never:
+        yield join(el("p", "Never happened in this campaign:", class_="hint"), _list_goals(never))
+
+
+def _list_goals(goals: Sequence[Markup]) -> Markup:
+    shown, rest = goals[:GOALS_SHOWN], goals[GOALS_SHOWN:]
+    return join(el("ul", *shown, class_="goals"), more(len(rest), el("ul", *rest, class_="goals")))
+
+
+def _describe_outage(outage: Longest) -> dict[str, str]:
+    seconds = link_job(format_duration(outage.seconds), outage.job) if outage.seconds else "—"
+    return {"System": outage.system, "Fault": str(outage.kind), "Longest outage": seconds}
+
+
+def _draw_times(s: Summary) -> Iterator[Markup]:
+    """Yields histograms of the times of all rounds and members."""
+    *usual, last = tally.BOUNDS_SECONDS
+    buckets = {**{f"{seconds:g}": seconds for seconds in usual}, f">{usual[-1]}": last, "∞": None}
+    for (system, own), (kind, legend) in product(s.figures.items(), HISTOGRAMS.items()):
+        bars = list[Bar]()
+        for label, seconds in buckets.items():
+            number = own.tally.get(name := tally.name_bucket(kind, seconds), 0)
+            style, top = "lower" if seconds else "late", f"{number:,}" if number else ""
+            bars.append(Bar(f"{number:,} {name}", number, number, [label], style, top))
+        if any(each.upper for each in bars):
+            yield draw_chart(f"{kind.capitalize()} of {system}", legend, bars, "{:,.0f}".format)
+
+
+def list_jobs(s: Summary) -> lists.List:
+    order = {verdict: place for place, verdict in enumerate((*PRECEDENCE, None))}
+    jobs = sorted([*s.jobs, *s.unfinished], key=lambda each: order[each.verdict])
+    entries, make_run_command = defaultdict[object, list[str]](list), cache(run_folder.command_of)
+    for entry in s.entries:
+        for run in entry.runs:
+            entries[run.job.key].append(entry.id)
+
+    def describe(job: Outcome) -> dict[str, Any]:
+        if job.run and job.verdict is Valid.INVALID:
+            command = dict(next_commands(s.folder / job.run, job.settings))["replay"]
+        else:
+            command = f"{make_run_command(replace(job.settings, seed=None))} --seed {job.settings.seed}"
+        about = {
+            "id": f"{job.configuration} seed {job.settings.seed}",
+            "href": locate_report(job),
+            "verdict": job.verdict or "unfinished",
+            "job": job.configuration,
+            "seed": job.settings.seed,
+            "result": job.message,
+            "seconds": round(job.seconds, 2),
+            "system": job.settings.system,
+            "world": job.settings.world,
+            "bug": entries.get(job.key),
+            "again": job.again,
+            "error": job.error,
+            "command": command,
+        }
+        return {name: value for name, value in about.items() if value not in (None, "")}
+
+    rows, total = [*map(describe, jobs[:JOBS_MAX])], count(len(jobs), "job")
+    title = f"The first {JOBS_MAX:,} of {total}" if len(jobs) > JOBS_MAX else f"All {total}"
+    columns = {"verdict": "Verdict", "job": "Job", "seed": "Seed", "result": "Result", "seconds": "Duration"}
+    return lists.List(title=title, lead="Failures come first.", columns=columns, rows=rows)

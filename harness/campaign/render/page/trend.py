@@ -1,0 +1,201 @@
+"""The trend: a chart for the verdict and for each figure, in which each bar leads to the page of its campaign."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign.figures import CONVERGENCE, OUTAGE
+from sunder.harness.campaign.records import Figures
+from sunder.harness.campaign.render.page.links import file_of, format_time, name_commit
+from sunder.harness.campaign.render.page.measures import (
+    COUNTED,
+    DOWNTIME,
+    format_duration,
+    format_longest,
+    read_count,
+)
+from sunder.harness.campaign.render.page.tested import CHART_WIDTH, describe_counts, draw_chart, fold
+from sunder.harness.campaign.triage import NOT_ENDED, Night, Summary
+from sunder.harness.results.report import lists
+from sunder.harness.results.report.charts.bars import Bar
+from sunder.harness.results.report.markup import Markup, el
+from sunder.harness.results.report.parts import titled_section
+from sunder.harness.results.wording import count
+
+RECENT, CAMPAIGNS_MAX = 30, 366
+"""The charts show the recent campaigns. Wider ones, which are folded away, show at most CAMPAIGNS_MAX."""
+
+LONG_WIDTH = 1200
+
+MARKS = {Valid.VALID: "", Valid.INVALID: "✕", Valid.UNKNOWN: "?", Valid.HARNESS_ERROR: "!"}
+
+SLOWER = "tone-unknown"
+"""The style of a time that was clearly worse."""
+
+STOPPED = {"running": "not ended", "killed": "killed", "interrupted": "interrupted", "failed": "failed"}
+
+
+class Point(NamedTuple):
+    """What one campaign has measured. The other fields are those of a `Bar`."""
+
+    words: str = "not measured"
+    lower: float = 0
+    upper: float | None = None
+    top: str = ""
+    style: str = "lower"
+
+
+class Series(NamedTuple):
+    title: str
+    legend: str
+    format_value: Callable[[float], str]
+    points: Sequence[Point]
+
+
+def render(s: Summary) -> Markup:
+    """Each pull request tests another branch, so it has no trend, and is in none."""
+    nights = [each for each in s.nights if not each.started.base][-CAMPAIGNS_MAX:]
+    if s.started.base or len(nights) < 2:
+        return Markup()
+    recent = nights[-RECENT:]
+    _, *figures = _list_series(recent)
+    lead = f"The last {len(recent)} campaigns. Each bar leads to its page."
+    if any(each.started.state in STOPPED for each in recent):
+        lead += " A dashed frame marks a campaign that did not reach its end."
+    if any(p.upper is None for each in figures for p in each.points):
+        lead += " A dash means that nothing was measured."
+    if any(p.style == SLOWER for each in figures for p in each.points):
+        lead += " An amber time was clearly slower than before."
+    year = None
+    if len(nights) > RECENT:
+        year = fold(f"The last {len(nights)} campaigns", *_draw_charts(nights, LONG_WIDTH))
+    return titled_section("Trend", lead, *_draw_charts(recent, CHART_WIDTH), year)
+
+
+def _draw_charts(nights: Sequence[Night], width: int) -> Iterator[Markup]:
+    """A figure that was always zero gets a few words, and no empty chart."""
+    is_daily = len({each.started.at.date() for each in nights}) > 1
+    blanks = [_make_blank_bar(each, is_daily=is_daily) for each in nights]
+
+    def draw(series: Series) -> Markup:
+        bars = [
+            bar._replace(
+                title=f"{bar.title}: {p.words}", lower=p.lower, upper=p.upper, top=p.top, style=p.style
+            )
+            for bar, p in zip(blanks, series.points, strict=True)
+        ]
+        return draw_chart(series.title, series.legend, bars, series.format_value, width)
+
+    jobs, *figures = _list_series(nights)
+    shown = [jobs, *(each for each in figures if any(point.upper for point in each.points))]
+    yield el("div", *map(draw, shown), class_="charts long" if width == LONG_WIDTH else "charts")
+    if zeros := [each.title[0].lower() + each.title[1:] for each in figures if each not in shown]:
+        yield el("p", f"Zero in each campaign that measured it: {', '.join(zeros)}.", class_="soft")
+
+
+def _make_blank_bar(night: Night, *, is_daily: bool) -> Bar:
+    started, commit = night.started, name_commit(night.started)
+    about = ", ".join(filter(None, (format_time(started.at), commit, STOPPED.get(started.state))))
+    when = f"{started.at:%b} {started.at.day}" if is_daily else f"{started.at:%H:%M}"
+    return Bar(
+        f"Campaign {started.campaign} ({about})",
+        0,
+        None,
+        [when, commit] if commit else [when],
+        href=file_of(started.campaign),
+        is_partial=started.state in STOPPED,
+    )
+
+
+def _list_series(nights: Sequence[Night]) -> Iterator[Series]:
+    """Yields the verdicts, and each figure that some campaign has. A slow system must not hide that a fast one has changed."""
+    legend = "height: jobs; ✕ invalid, ? unknown, ! harness error"
+    yield Series("Verdict", legend, _format_count, [*map(_read_verdict, nights)])
+    systems = sorted({system for each in nights for system in each.report.figures})
+    for system in systems:
+        for each in _list_figures(system, nights):
+            if any(point.upper is not None for point in each.points):
+                yield each._replace(title=f"{each.title} in {system}") if systems[1:] else each
+
+
+def _read_verdict(night: Night) -> Point:
+    """The bar has the colour of the verdict, even if that comes from an open failure and no job has failed."""
+    verdict, jobs = night.report.verdict, sum(night.report.jobs.values())
+    words = f"{verdict.replace('-', ' ')}; jobs: {describe_counts(night.report.jobs)}"
+    return Point(words, jobs, jobs, MARKS[verdict], f"tone-{verdict}")
+
+
+def _list_figures(system: str, nights: Sequence[Night]) -> Iterator[Series]:
+    figures = [each.report.figures.get(system, Figures()) for each in nights]
+
+    def mark_worse(measure: str, points: Iterator[Point]) -> list[Point]:
+        marked = list[Point]()
+        for night, point in zip(nights, points, strict=True):
+            is_worse = any(each.name.startswith(f"{system}: {measure}") for each in night.report.worse)
+            worse = point._replace(words=f"{point.words}; clearly slower", style=SLOWER)
+            marked.append(worse if is_worse else point)
+        return marked
+
+    for title in COUNTED:
+        points = [_read_count(read_count(each, title)) for each in figures]
+        yield Series(title, "in all jobs", _format_count, points)
+    times = mark_worse(CONVERGENCE, map(_read_convergence, figures))
+    yield Series("Convergence time", "lower part: median; whole bar: longest", format_duration, times)
+    outages = mark_worse(OUTAGE.format(""), map(_read_outage, figures))
+    yield Series(DOWNTIME, "the time in which no client was served", format_duration, outages)
+
+
+def _read_count(number: int | None) -> Point:
+    return Point() if number is None else Point(f"{number:,}", number, number, f"{number:,}", "late")
+
+
+def _read_convergence(figures: Figures) -> Point:
+    if (time := figures.convergence) is None:
+        return Point()
+    words = f"median {format_duration(time.median_seconds)}, longest {format_longest(time)}"
+    words += f", no agreement after {count(time.never, 'heal')}" if time.never else ""
+    return Point(words, time.median_seconds, time.longest_seconds, format_longest(time))
+
+
+def _read_outage(figures: Figures) -> Point:
+    if (seconds := figures.outage_seconds) is None:
+        return Point()
+    return Point(format_duration(seconds), seconds, seconds, format_duration(seconds))
+
+
+def _format_count(number: float) -> str:
+    """Fits beside an axis.
+
+    >>> _format_count(1546), _format_count(250_400)
+    ('1,546', '250k')
+    """
+    return f"{number:,.0f}" if number < 100_000 else f"{number / 1000:.0f}k"
+
+
+def list_campaigns(s: Summary) -> lists.List:
+    def describe(night: Night) -> dict[str, object]:
+        started, report = night
+        is_killed = started.state in NOT_ENDED and report.verdict is Valid.UNKNOWN
+        stopped = "killed" if started.state == "killed" else "unfinished"
+        return {
+            "id": f"campaign {started.campaign}",
+            "href": file_of(started.campaign),
+            "verdict": stopped if is_killed else report.verdict,
+            "campaign": started.campaign,
+            "started": f"{started.at:%Y-%m-%dT%H:%M:%SZ}",
+            "commit": name_commit(started),
+            "result": describe_counts(report.jobs),
+            "base": started.base,
+            "bugs": report.entries,
+            "worse": [each.words for each in report.worse],
+        }
+
+    columns = {"verdict": "Verdict", "campaign": "Campaign", "started": "Started (UTC)"}
+    return lists.List(
+        title="All campaigns",
+        lead="Select two campaigns to compare them.",
+        columns=columns | {"commit": "Commit", "result": "Jobs"},
+        rows=[*map(describe, reversed(s.nights))],
+    )

@@ -1,0 +1,159 @@
+"""What the page of a campaign says without a browser, for logs that are built in memory."""
+
+import html
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from campaign_scenes import DIVERGED, LOST, MUTED, PANIC, STALE, day, green, red, summarize, trace
+from msgspec.structs import replace as change
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign.records import AnyRecord, Commit, Outcome, Reported
+from sunder.harness.campaign.render import page, text
+from sunder.harness.campaign.triage import Night, Summary
+from sunder.harness.config.settings import Settings
+
+HOSTILE = "<img src=x onerror=alert(1)>"
+
+
+def summarize_all(*campaigns: Sequence[AnyRecord], **more: Any) -> Summary:
+    """Each earlier campaign has saved its report."""
+    ended: list[Sequence[AnyRecord]] = []
+    for records in campaigns[:-1]:
+        ended.append([*records, summarize(*ended, records).report])
+    return summarize(*ended, campaigns[-1], **more)
+
+
+def find(s: Summary, section: str) -> str:
+    """Returns the HTML of a section, or "" if the page lacks it."""
+    found = re.search(f'<section id="{section}".*?</section>', page.render(s), re.DOTALL)
+    return found[0] if found else ""
+
+
+def read(markup: str) -> str:
+    spaced = re.sub("</(dt|dd|h.|p|text|title|li)>", " ", markup)
+    return " ".join(html.unescape(re.sub("<[^>]*>", "", spaced)).split())
+
+
+def measured(seconds: float = 1.0, lost: int = 0) -> dict[str, Any]:
+    tally = {"acknowledged writes": 2000, "lost writes": lost}
+    return {"rounds": (seconds, 2 * seconds, seconds), "convergence": (True, 2 * seconds), "tally": tally}
+
+
+def calm(seconds: float = 1.0) -> list[Outcome]:
+    return [green(**measured(seconds)) for _ in range(5)]
+
+
+def test_the_top_names_what_is_new_and_what_is_still_open_and_gives_one_command() -> None:
+    s = summarize_all([green(), red("a", STALE)], [green(), red("b", STALE), red("c", LOST)])
+    top = read(find(s, "verdict"))
+    assert "Campaign 1 (2027-01-01) was invalid too. New: Vanished. Still open: Stale-read." in top
+    assert "sunder replay runs/c" in top
+
+
+def test_a_green_campaign_that_is_slower_says_so_and_offers_its_slowest_job() -> None:
+    s = summarize_all(calm(), [*calm(4), green(**measured(5))])
+    top = read(find(s, "verdict"))
+    assert s.worse and text.state(s) in top
+    assert re.search("Repeat the slowest job.* --seed 6", top)
+    assert "Median convergence 4 s after 18 heals last campaign 1 s" in read(find(s, "figures"))
+    assert "clearly slower" in find(s, "trend")
+
+
+def test_the_top_says_that_a_campaign_in_between_has_tested_nothing() -> None:
+    top = read(find(summarize_all(calm(), calm(4), [], calm(4)), "verdict"))
+    assert "already worse than earlier ones. 1 later campaign stopped before any job had ended." in top
+
+
+def test_lost_writes_do_not_look_like_none() -> None:
+    assert "tone-" not in find(summarize(calm()), "figures")
+    figures = find(summarize_all(calm(), [red("a", **measured(lost=1546))]), "figures")
+    assert '"tile tone-invalid"><dt>Lost writes' in figures
+    assert "Lost writes 1,546 of 2,000 acknowledged last campaign 0" in read(figures)
+
+
+def test_a_round_without_agreement_in_a_green_job_is_counted_but_is_no_alarm() -> None:
+    figures = find(summarize([green(rounds=(1.0, None, 2.0), convergence=(True, 2.0))]), "figures")
+    assert "≥ 2 s no agreement after 1 of 3 heals" in read(figures) and "tone-" not in figures
+
+
+def test_each_system_shows_only_the_figures_that_it_has() -> None:
+    etcd = green(settings=Settings(system="etcd"), outages={"kill": 3.0})
+    assert read(find(summarize([*calm(), etcd]), "figures")).endswith("etcd Longest outage 3 s after kill")
+
+
+def test_what_did_not_run_is_said_at_the_top() -> None:
+    s = summarize([green()], planned=300, skipped={"dynamo in docker": "no engine answers"})
+    assert "299 did not run. Skipped: dynamo in docker." in read(find(s, "verdict"))
+    assert "dynamo in docker: no engine answers" in read(find(s, "details"))
+
+
+def test_an_unknown_campaign_lists_its_gaps_and_a_remedy() -> None:
+    top = read(find(summarize([green()], configurations=dict.fromkeys("abc", Settings())), "verdict"))
+    assert "no job has ended for b" in top and "No job has ended for c" in top and "--budget" in top
+
+
+def test_bugs_are_grouped_by_their_state_and_each_has_its_own_next_command() -> None:
+    first, second = [red("a", STALE), red("b", DIVERGED)], [red("c", STALE), red("d", LOST), red("e", PANIC)]
+    s = summarize_all(first, second, notes={PANIC.symptom: MUTED})
+    expected = "New .*replay runs/d.*Still open .*replay runs/c.*Not seen .*fixed runs/b.*Muted.* --clear"
+    assert re.search(expected, read(find(s, "bugs")))
+
+
+def test_a_bug_lists_the_other_failures_of_its_runs_and_links_its_commit() -> None:
+    commit = Commit(
+        id="1a2b3c", author="Ada", date="2027-01-01", subject="Cache", url="https://example.org/c"
+    )
+    bugs = find(summarize([red("a", LOST, DIVERGED), trace("a", commit=commit)]), "bugs")
+    assert DIVERGED.fingerprint in bugs and '<a href="https://example.org/c">commit 1a2b3c</a>' in bugs
+
+
+def test_a_pull_request_is_compared_with_its_base_and_has_no_trend() -> None:
+    s = summarize_all(calm(), [green(), red("a"), trace("a", on_base="lacks it")], base="0f9e8d")
+    assert "Not in the base: Vanished." in read(find(s, "verdict"))
+    assert not find(s, "trend")
+
+
+def test_the_trend_has_dates_and_commits_and_shows_killed_campaigns_and_missing_figures() -> None:
+    s = summarize_all(calm(), calm(), revision="1a2b3c4d5e6f")
+    killed = Night(change(s.earlier[0].started, state="killed"), Reported(at=day(1), verdict=Valid.UNKNOWN))
+    trend = find(replace(s, earlier=[killed]), "trend")
+    assert (
+        '<a href="campaign-1.html"><title>Campaign 1 (2027-01-01 00:00 UTC, 1a2b3c4, killed): not measured'
+        in trend
+    )
+    assert 'class="partial"' in trend and "Jan 2 1a2b3c4" in read(trend)
+
+
+def test_a_year_of_campaigns_is_folded_behind_the_last_month() -> None:
+    s = summarize_all(calm(), calm())
+    started, report = s.earlier[0]
+    year = [Night(change(started, campaign=number), report) for number in range(3, 367)]
+    month, _, folded = find(replace(s, earlier=year), "trend").partition("<details")
+    assert [len({*re.findall(r"campaign-\d+", each)}) for each in (month, folded)] == [30, 365]
+
+
+def test_the_text_of_a_running_campaign_stays_true_if_it_is_killed() -> None:
+    top = read(find(summarize([green()], state="running"), "verdict"))
+    assert "had not ended at 2027-01-01 00:00 UTC" in top and "Running" not in top
+
+
+def test_a_campaign_that_is_preparing_links_to_the_last_page(tmp_path: Path) -> None:
+    assert "campaign-" not in page.render_preparing(tmp_path, day(1))
+    for number in (9, 10):
+        (tmp_path / page.file_of(number)).touch()
+    assert 'href="campaign-10.html"' in page.render_preparing(tmp_path, day(1))
+
+
+def test_text_from_the_database_or_from_git_is_escaped() -> None:
+    failure = change(PANIC, origin=HOSTILE)
+    commit = Commit(id=HOSTILE, author=HOSTILE, date=HOSTILE, subject=HOSTILE)
+    more = measured() | {"came_last": HOSTILE, "outages": {HOSTILE: 1.0}, "coverage": {"goal": {HOSTILE: 1}}}
+    job = change(red(HOSTILE, **more), failures=((failure, HOSTILE), (LOST, HOSTILE)))
+    records = [job, trace(HOSTILE, commit=commit, builds=(HOSTILE,))]
+    s = summarize_all(records, records, revision=HOSTILE, skipped={HOSTILE: HOSTILE})
+    written = page.render(s, HOSTILE)
+    assert "<img" not in written and "&lt;img" in written
