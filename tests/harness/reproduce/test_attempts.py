@@ -86,7 +86,7 @@ def test_an_attempt_fails_in_the_same_way_if_it_shows_any_failure_of_the_origina
     for wanted in ([], [LOST], [STALE, LOST], [STALE]):
         outcome = "failed differently" if wanted == [STALE] else "failed"
         assert Original(wanted, (), (), ["cart"]).judge(1, result(shows=LOST)) == Attempt(
-            1, outcome, "said", (LOST,), ("cart",)
+            1, outcome, "said", (LOST,), ("cart",), messages=("",)
         )
     original = Original([], (), (), ["cart"])
     assert original.judge(1, result()) == Attempt(1, "passed", tested=("cart",))
