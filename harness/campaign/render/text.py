@@ -86,10 +86,8 @@ def _count_red(entries: Sequence[Entry]) -> Iterator[str]:
 def count_jobs(s: Summary) -> str:
     """Says how many jobs have passed, and how many of the listed ones have not run."""
     passed = f"{s.counts.get(Valid.VALID, 0):,} of {count(len(s.jobs) + s.not_run, 'job')} passed"
-    others = {
-        "stayed unknown": s.counts.get(Valid.UNKNOWN),
-        "have not run yet" if s.started.state == "running" else "did not run": s.not_run,
-    }
+    missing = "have not run yet" if s.started.state == "running" else "did not run"
+    others = {"stayed unknown": s.counts.get(Valid.UNKNOWN), missing: s.not_run}
     return ", and ".join((passed, *(f"{jobs:,} {words}" for words, jobs in others.items() if jobs)))
 
 
