@@ -12,6 +12,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from itertools import count, islice
+from math import inf
 
 from msgspec.structs import replace
 
@@ -49,7 +50,8 @@ def choose_run_for_base(entry: Entry) -> Run | None:
     if len(traces) >= BASE_RUNS_MAX or not all(each.is_one_run and each.is_complete for each in traces):
         return None
     exact = (run for run in entry.runs if run.job.run and find_world(run.job.settings.world).deterministic)
-    return min((run for run in exact if not run.trace), key=lambda run: run.job.seconds, default=None)
+    # A job without a duration was stopped, and may take any time.
+    return min((run for run in exact if not run.trace), key=lambda run: run.job.seconds or inf, default=None)
 
 
 def on_commit(

@@ -160,7 +160,7 @@ def origin(entry: Entry) -> str:
     elif entry.last_seen.base and entry.is_failure and not entry.is_excused:
         since = "the base gave no verdict" if trace else "the base was not tried"
     if entry.is_present and not entry.is_seen:
-        since = f"campaign {entry.last_seen.campaign} saw it on the same build, {since}"
+        since = f"{since}, and last seen in campaign {entry.last_seen.campaign}; this build has shown it"
     elif not entry.is_seen:
         since = f"not seen since campaign {entry.last_seen.campaign}"
         since = f"seen only on {build}" if (build := _name_other_build(entry)) else since

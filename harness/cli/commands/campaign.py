@@ -354,7 +354,7 @@ def explain_rest(running: Campaign) -> str:
         return "the budget was too short for one job, so raise --budget"
     if left and not running.plan.shares:  # otherwise, the budget is meant to end the jobs
         return f"the budget is spent, and {count(left, 'job')} did not run"
-    if running.has_work or running.is_untraced:
+    if summary.red and (running.has_work or running.is_untraced):
         return "the budget is spent before all failures were shrunk and traced"
     return "something is still open" if summary.verdict is Valid.UNKNOWN else ""
 
