@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
 from datetime import UTC, datetime
 from functools import partial
+from math import inf
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -139,14 +140,14 @@ class Campaign:
         """Works until the budget is spent, or nothing is left to do. Raises MachineProblem if it cannot go on."""
         self._recheck(self.budget.take(shares.RECHECK))
         if self._is_resumed and not self.plan.base:  # the user has resumed in order to finish this
-            self._shrink(self.budget.take(shares.BACKLOG))
+            self._shrink(end := self.budget.take(shares.BACKLOG), end)
             self._trace(self.budget.take(shares.BACKLOG))
         while True:
             before = len(self.log.records)
             turn = self.budget.plan_turn(shrinks=self.plan.shrinks, trace_seconds=self._trace_seconds)
             self._search(turn)
             self._try_base(self.budget.end)
-            self._shrink(self.budget.take(1 if self._is_first else turn.shrink_share))
+            self._shrink(self.budget.take(1 if self._is_first else turn.shrink_share), self.budget.end)
             self._trace(
                 self.budget.end if self._may_trace_on() else self.budget.take_seconds(self._trace_seconds)
             )
@@ -207,22 +208,22 @@ class Campaign:
     def _search_end(self) -> Deadline:
         return self.budget.leave_for_base(self.planner.longest_seconds) if self.plan.base else self.budget.end
 
-    def _shrink(self, end: Deadline) -> None:
+    def _shrink(self, own_end: Deadline, latest_end: Deadline) -> None:
+        """Shrinks until `own_end`. While nothing can be traced, a run may also take the time until `latest_end`."""
         began, jobs = _now(), dict[str, Outcome]()
 
         def choose(full: Collection[str]) -> small_runs.Shrink | None:
             busy = [each.failure for each in self.executor.running if isinstance(each, small_runs.Shrink)]
             backlog = [(e, run) for e, run in self._list_backlog() if not e.failure.is_among(busy)]
             others = sum(entry.needs is None for entry, _ in backlog[1:]) // (1 + len(busy))
+            left = (own_end if self._list_affordable() else latest_end).seconds_left
             for entry, run in backlog:
-                if run.job.settings.world not in full and run.job.seconds < end.seconds_left:
+                if run.job.settings.world not in full and small_runs.estimate_attempt(run) < left:
                     jobs[run.job.run] = run.job
-                    return small_runs.plan_turn(
-                        self.plan, entry, run, end.seconds_left, others, self._list_known()
-                    )
+                    return small_runs.plan_turn(self.plan, entry, run, left, others, self._list_known())
             return None
 
-        with closing(self.executor.run(choose, self.build, end.has_passed)) as answers:
+        with closing(self.executor.run(choose, self.build, latest_end.has_passed)) as answers:
             for task, answer in answers:
                 if not isinstance(answer, NoAnswer):
                     self.log.append(answer)
@@ -239,21 +240,22 @@ class Campaign:
         def step(checkout: Checkout) -> bool:
             entry, run = self._list_untried()[0]
             tracer = self._make_tracer(entry, run._replace(small=None), checkout, end)
-            if trace := tracer.try_base(run.job.run, has_symptom=entry.is_inherited):
+            waiting = [e for e in self._list_traceable(Valid.INVALID) if commits.waits_for_base(e, run.job)]
+            for trace in (traces := tracer.try_base(run.job.run, waiting)):
                 self.log.append(trace)
-            return trace is not None
+            return bool(traces)
 
         self._test_commits(self._list_untried, step, end)
 
     def _trace(self, end: Deadline) -> None:
         def step(checkout: Checkout) -> bool:
-            self._trace_first(self._list_untraced(), checkout, end)
+            self._trace_first(self._list_affordable(), checkout, end)
             return not (
                 self.plan.base and any(each.trace and each.trace.commit for each in self._refresh().red)
             )
 
         began = time.monotonic()
-        self._test_commits(self._list_untraced, step, end)
+        self._test_commits(self._list_affordable, step, end)
         self._trace_seconds -= 0 if self.plan.base else time.monotonic() - began
         self._refresh()
 
@@ -321,6 +323,11 @@ class Campaign:
         reasons = self._list_traceable(Valid.UNKNOWN) if self.plan.base else []
         entries = [*self._list_traceable(Valid.INVALID), *reasons]
         return [each for each in entries if not (each.trace and each.trace.is_complete)]
+
+    def _list_affordable(self) -> list[Entry]:
+        """Returns those of them that need not wait for a small run. The verdict on a pull request cannot wait."""
+        seconds = inf if self.plan.base else self.budget.end.seconds_left / commits.ATTEMPTS_MIN
+        return [e for e in self._list_untraced() if e.example.small or e.example.job.seconds < seconds]
 
     def _list_traceable(self, verdict: Valid) -> list[Entry]:
         if not (self.plan.traces and (repository := self.plan.repository)):
@@ -415,7 +422,7 @@ class Campaign:
     def _refresh(self) -> Summary:
         began = time.monotonic()
         self.summary = triage(self.plan.folder, self.log.records, self.plan.notes, _now())
-        traces = self._list_untried() or (self._trace_seconds > 0 and self._list_untraced())
+        traces = self._list_untried() or (self._trace_seconds > 0 and self._list_affordable())
         self.has_work = bool(self._list_backlog() or traces)
         render.write_progress(self.plan, self.summary, self.budget.describe())
         ended = time.monotonic()

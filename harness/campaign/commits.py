@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from sunder.harness.campaign.entries import Entry, Run
 from sunder.harness.campaign.job import Job
-from sunder.harness.campaign.records import Commit, OnBase, Trace
+from sunder.harness.campaign.records import Commit, OnBase, Outcome, Trace
 from sunder.harness.campaign.repository import UNUSABLE, Checkout, explain
 from sunder.harness.common import scratch, screen
 from sunder.harness.common.building import BuildFailed
@@ -33,6 +33,9 @@ from sunder.harness.results import wording
 PASSES_MIN = 2
 """The smallest number of attempts after which the search takes a commit for good."""
 
+ATTEMPTS_MIN = 15
+"""It takes about this many attempts to name a commit."""
+
 BASE_JOBS_MAX = 100
 """The base of a pull request gets at most this many jobs to show why one of the branch was unknown."""
 
@@ -46,12 +49,21 @@ def choose_run_for_base(entry: Entry) -> Run | None:
     That settles most old bugs in one attempt. If the base passes, the change has a new bug or another timing, and only
     the rates can tell.
     """
-    traces = [run.trace for run in entry.runs if run.trace]
-    if len(traces) >= BASE_RUNS_MAX or not all(each.is_one_run and each.is_complete for each in traces):
+    if not _takes_more_runs(entry):
         return None
     exact = (run for run in entry.runs if run.job.run and find_world(run.job.settings.world).deterministic)
     # A job without a duration was stopped, and may take any time.
     return min((run for run in exact if not run.trace), key=lambda run: run.job.seconds or inf, default=None)
+
+
+def waits_for_base(entry: Entry, job: Outcome) -> bool:
+    """Whether a repetition of this job on the base would say something about an entry."""
+    return _takes_more_runs(entry) and any(run.job.run == job.run and not run.trace for run in entry.runs)
+
+
+def _takes_more_runs(entry: Entry) -> bool:
+    traces = [run.trace for run in entry.runs if run.trace]
+    return len(traces) < BASE_RUNS_MAX and all(each.is_one_run and each.is_complete for each in traces)
 
 
 def on_commit(
@@ -98,24 +110,31 @@ class Tracer:
     _uses_new_runs: bool = False
     _has_pins: bool = False
 
-    def try_base(self, job: str, *, has_symptom: bool) -> Trace | None:
-        """Repeats a run with its own seed on the base, where it is exact. Returns None if the time was too short.
+    def try_base(self, job: str, entries: Sequence[Entry]) -> list[Trace]:
+        """Repeats a run with its own seed on the base, where it is exact.
 
-        `has_symptom` says that the base has repeated another run of the same entry.
+        Returns a trace for each of the `entries` of this run, or none if the time was too short.
         """
         (before := self._open(self.base)).extend([ORIGINAL])
         if (attempt := before.attempts.get(ORIGINAL)) is None:
-            return None
-        has_it = attempt.outcome == "failed"
-        return Trace(
-            job=job,
-            failure=self.repeater.failure,
-            on_base="has it" if has_it else "may have it" if has_symptom else None,
-            base_symptoms=tuple(sorted({each.symptom for each in attempt.failures})),
-            builds=(f"{before.name}, {attempt}",),
-            is_complete=has_it,
-            is_one_run=True,
-        )
+            return []
+
+        def conclude(entry: Entry) -> Trace:
+            has_it = entry.failure.is_among(attempt.failures)
+            return Trace(
+                job=job,
+                failure=entry.failure,
+                on_base="has it" if has_it else "may have it" if entry.is_inherited else None,
+                base_symptoms=tuple(sorted({each.symptom for each in attempt.failures})),
+                builds=(
+                    f"{before.name}: {'fails' if has_it else 'does not fail so'} with the seed of this run",
+                ),
+                is_complete=has_it,
+                is_one_run=True,
+            )
+
+        # The attempt has looked only for the log lines of one entry.
+        return [conclude(each) for each in entries if each.failure.marks in ((), self.repeater.failure.marks)]
 
     def trace(self, job: str, suspects: Iterable[Commit]) -> Trace:
         """`job` names the run for the log. `suspects` have caused other failures, and one bug often causes several."""

@@ -21,7 +21,7 @@ CONVERGENCE, OUTAGE = "convergence", "the outage after {}"
 EARLIER_MAX = 7
 """A campaign is compared with at most this many earlier ones."""
 
-RISK = 0.005
+RISK = 0.01
 """How often chance may make the convergence of an unchanged system look slower. All its outages share the same risk."""
 
 FACTOR_MIN, SECONDS_MIN = 1.5, 0.1
@@ -53,6 +53,7 @@ def _sum_up_system(jobs: Sequence[Outcome]) -> Figures:
         for fault, seconds in job.outages.items():
             times[OUTAGE.format(fault)][job.configuration].append(seconds)
     never = sum(job.rounds.count(None) for job in jobs)
+    rounds = [each for each in rounds if each] or rounds  # after most heals, no replica lacks anything
     return Figures(
         passed=sum(job.verdict is Valid.VALID for job in jobs),
         plain=sum(job.is_plain for job in jobs),

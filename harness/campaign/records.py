@@ -222,7 +222,7 @@ class Spread(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Convergence(msgspec.Struct, frozen=True):
-    """The convergence times of all rounds. A round without agreement counts as the slowest."""
+    """The convergence times of the heals that left something to repair. One without agreement counts as the slowest."""
 
     rounds: int
     median_seconds: float

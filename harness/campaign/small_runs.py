@@ -21,7 +21,7 @@ from sunder.harness.campaign.entries import Entry, Run
 from sunder.harness.campaign.job import name_run
 from sunder.harness.campaign.records import Recheck, SmallRun
 from sunder.harness.config import configuration
-from sunder.harness.config.registry import find_world
+from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.reproduce import emitting, inputs, shrinking
 from sunder.harness.reproduce.attempts import RED, Repeater
@@ -33,6 +33,7 @@ from sunder.harness.reproduce.other_failures import OtherFailures
 from sunder.harness.reproduce.series import Series, make_key
 from sunder.harness.results.run_folder import read_run
 from sunder.harness.results.wording import count
+from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
 from sunder.nemeses.fault import tag_of
 
 TEST = "test_bug.py"
@@ -135,6 +136,12 @@ def _list_candidates(entry: Entry) -> Sequence[Run]:
     if entry.last_seen.base or not entry.runs:
         return [entry.example] if entry.is_present and not entry.example.small else []
     return entry.runs
+
+
+def estimate_attempt(run: Run) -> float:
+    """Returns the seconds that the first attempt to shrink a run takes. If it can, that runs in the simulator."""
+    can_simulate = not needs_real_nodes(DATABASES[run.job.settings.system])
+    return min(run.job.seconds, Simulator.attempt_seconds) if can_simulate else run.job.seconds
 
 
 def _estimate_cost(run: Run) -> tuple[bool, float, int]:

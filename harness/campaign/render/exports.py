@@ -121,7 +121,9 @@ def metrics(s: Summary) -> str:
     longest = {own: each.longest_seconds for own, each in times.items()}
     medians = {own: each.median_seconds for own, each in times.items()}
     gauge("convergence_seconds", "Longest time from a heal until all replicas agreed.", longest)
-    gauge("convergence_median_seconds", "Median time from a heal until all replicas agreed.", medians)
+    gauge(
+        "convergence_median_seconds", "The median of these times, if there was something to repair.", medians
+    )
     gauge(
         "unproved_bugs", "Open failures that were not seen, and are not proved fixed.", {"": len(s.unproved)}
     )

@@ -62,7 +62,7 @@ def xml(s: Summary) -> str:
 
 def _entry(entry: Entry, s: Summary, *, is_red: bool) -> Case:
     name, verdict = f"{text.title(entry)} ({entry.id})", entry.verdict if is_red else Valid.UNKNOWN
-    details = "\n".join((text.describe(entry, s), *text.list_also(entry), text.make_command(entry, s)))
+    details = "\n".join((text.describe(entry, s), *text.list_also(entry, s), text.make_command(entry, s)))
     return Case(f"{text.noun(entry)}s", name, verdict, text.message(entry), details)
 
 

@@ -202,9 +202,9 @@ def explain(entry: Entry, s: Summary) -> Iterator[str]:
         yield "It appeared while another failure was shrunk or repeated."
 
 
-def list_also(entry: Entry) -> list[str]:
+def list_also(entry: Entry, s: Summary) -> list[str]:
     """Returns a sentence for each other failure of an entry's runs."""
-    others = entry.also.items() if entry.is_failure else ()
+    others = s.list_also(entry).items()
     return [f"Its runs also show {each.fingerprint}: {shorten(said)}." for each, said in others]
 
 
@@ -269,7 +269,7 @@ def markdown(s: Summary) -> str:
             f"  {literal(describe(entry, s))}",
             f"  {code(make_next_command(entry, s)[0])}",
         ]
-        lines += [f"  * {literal(each)}" for each in list_also(entry)]
+        lines += [f"  * {literal(each)}" for each in list_also(entry, s)]
         lines += [f"  * {code(line)}" for line, _ in list_rare_lines(entry)[:NAMED_MAX]]
         lines += [f"  * {literal(each)}" for each in (entry.trace.builds if entry.trace else ())]
     if not s.red and (never := list_never(s)):

@@ -102,11 +102,9 @@ def bugs(
             notes.Note() if clears else note, **{k: v for k, v in updates.items() if v is not None}
         )
         screen.out(f"{name}: {str(decided[name]) or 'nothing recorded'}")
-        others = [each.fingerprint for each in entries[name].also] if closes and name in entries else []
-        if others := [
-            each for each in others if not any(e.failure.fingerprint == each for e in entries.values())
-        ]:
-            screen.note(f"this also closes what its runs showed beside it: {', '.join(others)}")
+        if closes and summary and name in entries and (others := summary.list_also(entries[name])):
+            names_of_others = ", ".join(each.fingerprint for each in others)
+            screen.note(f"this also closes what its runs showed beside it: {names_of_others}")
     notes.write(notes_file, decided)
     if records and (until or mutes) and (red := triage(folder, records, decided, now).red):
         screen.note(f"still failing the campaign: {', '.join(each.id for each in red)}")
@@ -124,7 +122,7 @@ def list_entries(folder: Path, summary: Summary | None) -> int:
         flags = ""
         with suppress(UsageError):  # the run was deleted
             flags = loading(read_run(folder / entry.example.folder).plugins)
-        said = text.message(entry), text.describe(entry, summary), *text.list_also(entry), *rare
+        said = text.message(entry), text.describe(entry, summary), *text.list_also(entry, summary), *rare
         for line in (*said, text.make_command(entry, summary) + flags):
             screen.out(f"  {line}")
     return exits.VALID

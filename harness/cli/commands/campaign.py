@@ -375,7 +375,7 @@ def print_summary(s: Summary) -> None:
         for line in (
             *clue,
             text.describe(entry, s),
-            *text.list_also(entry),
+            *text.list_also(entry, s),
             *(entry.trace.builds if entry.trace and s.started.base else ()),
         ):
             screen.prose(f"{'':7}  {line}")

@@ -85,7 +85,7 @@ def _render_entry(entry: Entry, s: Summary) -> Markup:
         "Status": _describe(entry, s),
         "Small run": run.small and run.small.events,
         "Options": None if entry.needs else ", ".join(map("=".join, run.job.conditions.options.items())),
-        "Also in its runs": _make_list([*_list_also(entry)]),
+        "Also in its runs": _make_list([*_list_also(entry, s)]),
         "Log": _render_rare_lines(entry),
         "Builds": _make_list([*map(join, trace.builds)]) if trace else None,
     }
@@ -119,8 +119,8 @@ def _link_commit(words: str, commit: Commit) -> Markup:
     return el("b", el("a", words, href=commit.url) if commit.url else words)
 
 
-def _list_also(entry: Entry) -> Iterator[Markup]:
-    for failure, said in entry.also.items() if entry.is_failure else ():
+def _list_also(entry: Entry, s: Summary) -> Iterator[Markup]:
+    for failure, said in s.list_also(entry).items():
         yield join(format_message(f"{text.shorten(said)}. "), el("code", failure.fingerprint, class_="soft"))
 
 
