@@ -209,21 +209,30 @@ class Campaign:
         return self.budget.leave_for_base(self.planner.longest_seconds) if self.plan.base else self.budget.end
 
     def _shrink(self, own_end: Deadline, latest_end: Deadline) -> None:
-        """Shrinks until `own_end`. While nothing can be traced, a run may also take the time until `latest_end`."""
-        began, jobs = _now(), dict[str, Outcome]()
+        """Shrinks until `own_end`. While nothing can be traced, a run may also take the time until `latest_end`.
+
+        Further runs of a bug wait until it is traced.
+        """
+        began, jobs, end = _now(), dict[str, Outcome](), latest_end
 
         def choose(full: Collection[str]) -> small_runs.Shrink | None:
+            nonlocal end
             busy = [each.failure for each in self.executor.running if isinstance(each, small_runs.Shrink)]
-            backlog = [(e, run) for e, run in self._list_backlog() if not e.failure.is_among(busy)]
+            traces = self._trace_seconds > 0 and bool(self._list_affordable())
+            waiting = ((e, run) for e, run in self._list_backlog() if not (traces and e.needs))
+            backlog = [(e, run) for e, run in waiting if not e.failure.is_among(busy)]
             others = sum(entry.needs is None for entry, _ in backlog[1:]) // (1 + len(busy))
-            left = (own_end if self._list_affordable() else latest_end).seconds_left
+            left = (limit := own_end if traces else latest_end).seconds_left
             for entry, run in backlog:
                 if run.job.settings.world not in full and small_runs.estimate_attempt(run) < left:
-                    jobs[run.job.run] = run.job
+                    jobs[run.job.run], end = run.job, Deadline(max(limit.at, end.at if busy else 0))
                     return small_runs.plan_turn(self.plan, entry, run, left, others, self._list_known())
             return None
 
-        with closing(self.executor.run(choose, self.build, latest_end.has_passed)) as answers:
+        def is_late() -> bool:
+            return end.has_passed()
+
+        with closing(self.executor.run(choose, self.build, is_late)) as answers:
             for task, answer in answers:
                 if not isinstance(answer, NoAnswer):
                     self.log.append(answer)
