@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from sunder.store.node import Node
 
 Cause = Literal["write", "hint", "read", "anti-entropy", "transfer", "removal"]
+"""Only the reaper makes a "removal". A node that hands a key over to others drops it by a "transfer"."""
 
 BYTES_MAX = 2 << 20
 """The memory for all changes. The oldest ones are forgotten first."""

@@ -192,7 +192,7 @@ class Reaper:
         for key, record in reap.entries:
             c.epochs.retire(versions.decode(record).clock)
             if c.replica.load(key) == record:
-                c.replica.drop(key)
+                c.replica.drop(key, "removal")
                 c.metrics.reaped += 1
                 c.runtime.check_invariant(TombstoneRemoved(key, record))
 

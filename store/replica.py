@@ -99,10 +99,10 @@ class Replica:
         token_range.put(key, key_token, record)
         return future
 
-    def drop(self, key: bytes) -> Future:
+    def drop(self, key: bytes, cause: Cause = "transfer") -> Future:
         """Removes a key. Returns a future that is set once the removal is durable."""
         future = self._log.append(pack_payload(DROP, key), key)
-        self.changes.note(key, self.load(key), "removal")
+        self.changes.note(key, self.load(key), cause)
         key_token = token(key)
         self.ranges[key_token * self._token_ranges >> 64].drop(key, key_token)
         return future
