@@ -1,8 +1,7 @@
-"""Says and draws how long the replicas needed to agree after each round, as the checker `convergence` measured it."""
+"""Says and draws how long the replicas needed to agree after each heal or round, as the checker `convergence` measured it."""
 
 import math
 import statistics
-from collections.abc import Sequence
 
 from sunder.checkers.health.agreement import Agreement, Bounds
 from sunder.harness.results.report.charts.bars import BOTTOM, HEIGHT, LEFT, RIGHT, TOP, WIDTH, Bar, draw_bars
@@ -54,16 +53,17 @@ def in_words(time: Agreement) -> str:
 
 
 def chart(time: Agreement) -> Markup:
-    """Draws the time of each round, and how the differences shrank after the slowest one."""
+    """Draws the time of each heal or round, and how the differences shrank after the slowest one."""
     return join(
         heading("Convergence", f"replicas agreed {in_words(time)}"),
-        draw_rounds(time.rounds, time.limit_seconds) if len(time.rounds) > 1 else None,
+        _draw_times(time) if len(time.rounds) > 1 else None,
         _draw_curve(time),
     )
 
 
-def draw_rounds(rounds: Sequence[Bounds], limit_seconds: float | None) -> Markup:
-    """Draws a bar for each round. It is dark up to the lower bound, and light up to the upper one."""
+def _draw_times(time: Agreement) -> Markup:
+    """Draws a bar for each heal or round. It is dark up to the lower bound, and light up to the upper one."""
+    rounds, limit_seconds, counted = time.rounds, time.limit_seconds, "round" if time.is_quiet else "heal"
 
     def make_bar(each: Bounds) -> Bar:
         said = f"not within {_text(each.lower)}"
@@ -72,14 +72,19 @@ def draw_rounds(rounds: Sequence[Bounds], limit_seconds: float | None) -> Markup
         said += f"; {each.came_last}" if each.came_last else ""
         said += "" if each.siblings is None else f"; keys with siblings: {each.siblings:,}"
         is_late = each.upper is None or each.lower > (limit_seconds or math.inf)
-        style, label = "late" if is_late else "lower", [f"round {each.round:,}"]
-        return Bar(f"Round {each.round}: {said}", each.lower, each.upper or each.lower, label, style)
+        label = f"round {each.round:,}" if time.is_quiet else f"at {each.at_seconds:,.1f} s"
+        name = f"Round {each.round}" if time.is_quiet else f"The heal {label}, in round {each.round}"
+        return Bar(
+            f"{name}: {said}", each.lower, each.upper or each.lower, [label], "late" if is_late else "lower"
+        )
 
     left = [each.siblings for each in rounds if each.siblings is not None]
     siblings = f"; up to {max(left):,} keys had siblings afterwards" if any(left) else ""
-    legend = f"each round: dark while replicas differed, light until they were seen to agree{siblings}"
+    legend = f"each {counted}: dark while replicas differed, light until they were seen to agree{siblings}"
     bars = [*map(make_bar, rounds)]
-    return draw_bars("The convergence time of each round", bars, _text, legend=legend, limit=limit_seconds)
+    return draw_bars(
+        f"The convergence time of each {counted}", bars, _text, legend=legend, limit=limit_seconds
+    )
 
 
 def _draw_curve(time: Agreement) -> Markup:
