@@ -22,7 +22,15 @@ from typing import Any, cast
 import msgspec
 
 from sunder.checkers.guarantees import ConvergenceGuarantee, guarantee_of
-from sunder.checkers.health.agreement import Agreement, Measured, measure, measure_rounds, rounds, summarize
+from sunder.checkers.health.agreement import (
+    Agreement,
+    Measured,
+    list_doubts,
+    measure,
+    measure_rounds,
+    rounds,
+    summarize,
+)
 from sunder.checkers.health.steps import evidence, seen_after
 from sunder.checkers.observations import Stage, find_primaries, stage
 from sunder.checkers.registers.version_graph import Expiry, Graph, version_graphs
@@ -79,12 +87,13 @@ class Convergence(Checker):
             for each in measure_rounds(history, guarantee.seconds_max)
             if guarantee.same_hashes or not each.agreement.is_quiet
         ]
+        unproved = list_doubts(history, guarantee.seconds_max)
         if (
             after == "replication"
             or history.select_observations("answer")
             or history.select_observations("agreement")
         ):
-            return _compare_answers(history, KeyCounts(), measured, times)
+            return _compare_answers(history, KeyCounts(), measured, times, unproved)
         doubts: list[str] = []
         undecided: list[str] = []
         diverged = _diverged_keys(history, after, counts, doubts)
@@ -102,6 +111,7 @@ class Convergence(Checker):
         found += _judge_times(
             guarantee, measured, times, undecided, keys_differ=bool(counts.keys_diverged or doubts)
         )
+        undecided += unproved
         if guarantee.comes_to_rest:
             found += _endless_anti_entropy(history)
         scope = Scope.of(history.select_observations("replica"), "states of replicas")
@@ -198,7 +208,11 @@ def _cover_comparisons(history: History, keys: int) -> Scope:
 
 
 def _compare_answers(
-    history: History, counts: KeyCounts, measured: Measured | None, times: Sequence[Measured]
+    history: History,
+    counts: KeyCounts,
+    measured: Measured | None,
+    times: Sequence[Measured],
+    unproved: Sequence[str],
 ) -> Verdict:
     """Judges the comparison of all nodes' answers after the heal (harness/core/rounds/comparison.py)."""
     keys: dict[Any, list[Operation]] = {}
@@ -211,7 +225,7 @@ def _compare_answers(
         # A key that was written after the heal is not among the keys of a round.
         counts.keys, no_data = max(last.keys, len(found)) if len(last.nodes) > 1 else 0, last.empty
     refused = {o.node: o.error for o in history.harness_operations if o.f == "answer" and o.type == "fail"}
-    undecided: list[str] = []
+    undecided = [*unproved]
     found = found or _too_slow(times, undecided, needs_times=False)
     if not counts.keys and len(history.header.serving) != 1:
         undecided.append("fewer than two nodes answered reads at the end, so no replicas were compared")

@@ -5,6 +5,7 @@ or a successor (harness/core/rounds/heal_timer.py). If the next fault comes firs
 
 Most databases do not show which writes a replica has. The harness can then only compare "quiet" replicas, after each round.
 If clients went on writing after the heal, that time begins with their last write (harness/core/rounds/stopwatch.py).
+Such a time also stands in for the last heal of a round if that heal could not be measured.
 
 Each time has two bounds: replicas still differed at the lower one, and agreed at the upper one. The harness records them
 as an observation `convergence`.
@@ -15,8 +16,8 @@ through every node, and records the result as an observation `agreement`.
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
-from typing import Annotated, Literal
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -56,11 +57,15 @@ class RoundTime(msgspec.Struct, frozen=True, kw_only=True):
     """What the time counts from."""
     is_quiet: bool = True
     """Whether only quiet replicas were compared."""
+    is_measured: bool = True
+    """False if a node did not show its writes in time, or if the round has ended without a complete heal."""
     is_cut_short: bool = False
     """Whether the next fault began before the replicas agreed, and before the run had waited for them."""
     lower_ns: int
     upper_ns: int | None
     """None if the replicas were never seen to agree."""
+    followed_ns: int = 0
+    """How long the harness followed the heal."""
     unit: Unit
     nodes: tuple[str, ...]
     """The nodes that were compared."""
@@ -169,11 +174,11 @@ def measure_rounds(history: History, limit_seconds: float | None) -> list[Measur
     heals: list[Measured] = []
     quiet: dict[int, Measured] = {}
     settles = [op for op in history.nemesis if op.f == SETTLE]
-    for snapshot, time in read_observations(history, OBSERVATION, RoundTime):
-        at = bisect_left(settles, snapshot.index, key=lambda op: op.index) - 1
-        seen = seen_after(settles[at]) if at >= 0 and snapshot.index < settles[at].end else {}
-        if not time.is_quiet:  # it may be recorded at any time
-            seen = seen_after(settles[time.round - 1]) if 0 < time.round <= len(settles) else {}
+    times = read_observations(history, OBSERVATION, RoundTime)
+    for snapshot, time in times:
+        if not time.is_measured:
+            continue
+        seen = _find_seen(history, settles, snapshot, time)
         bounds = Bounds(
             round=time.round,
             at_seconds=_seconds(time.began_ns),
@@ -199,7 +204,47 @@ def measure_rounds(history: History, limit_seconds: float | None) -> list[Measur
             quiet[time.round] = Measured(agreement, difference)
         else:
             heals.append(Measured(agreement, difference))
-    return heals if any(each.agreement.rounds for each in heals) else [*heals, *quiet.values()]
+    if not any(each.agreement.rounds for each in heals):
+        return [*heals, *quiet.values()]
+    last = _find_last_heals(time for _, time in times)
+    return [*heals, *(each for n, each in quiet.items() if n in last and not last[n].is_measured)]
+
+
+def list_doubts(history: History, limit_seconds: float | None) -> list[str]:
+    """Describes the heals without an upper bound that may have broken the limit unseen."""
+    if limit_seconds is None:
+        return []
+    times = [time for _, time in read_observations(history, OBSERVATION, RoundTime)]
+    doubts = [
+        f"the replicas could not be followed for {limit_seconds:g} s after the heal at {time.began_ns / 1e9:.1f} s"
+        f"{f' ({time.what})' if time.what else ''}, so their convergence time is unknown; see the logs of the nodes"
+        for time in times
+        if (time.is_cut_short or not time.is_measured)
+        and _seconds(time.lower_ns) <= limit_seconds < _seconds(time.followed_ns)
+    ]
+    compared = {time.round for time in times if time.is_quiet}
+    return doubts or [
+        f"the replicas were not compared after the last heal of round {number}, so their convergence time is unknown"
+        for number, time in _find_last_heals(times).items()
+        if not (time.is_measured or time.is_cut_short or number in compared)
+    ]
+
+
+def _find_last_heals(times: Iterable[RoundTime]) -> dict[int, RoundTime]:
+    return {time.round: time for time in sorted(times, key=lambda each: each.began_ns) if not time.is_quiet}
+
+
+def _find_seen(
+    history: History, settles: Sequence[Operation], snapshot: Operation, time: RoundTime
+) -> dict[str, Any]:
+    """Returns what the harness saw at the end of a time's round. A window of a run may begin with any round."""
+    if time.is_quiet:
+        at = bisect_left(settles, snapshot.index, key=lambda op: op.index) - 1
+        return seen_after(settles[at]) if at >= 0 and snapshot.index < settles[at].end else {}
+    if time.began_ns < history.event(0).time:  # its round may have ended before this window
+        return {}
+    at = bisect_left(settles, time.began_ns, key=lambda op: op.end_ns)
+    return seen_after(settles[at]) if at < len(settles) else {}
 
 
 def _describe_last(time: RoundTime) -> str:

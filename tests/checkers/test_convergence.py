@@ -287,6 +287,30 @@ def test_a_round_shows_its_siblings_if_they_were_counted(seen: dict[str, Any], s
     assert bounds["siblings"] == siblings
 
 
+def test_a_heal_shows_the_siblings_of_its_own_round_in_a_window_that_begins_later() -> None:
+    def settle(second: int, siblings: int) -> Events:
+        step = call(NEMESIS, "settle", {"after": {"keys": 4, "siblings": siblings}})
+        return [replace(op, time=ns(second)) for op in step]
+
+    heal = timed(0, 1, round=2, is_quiet=False, began_ns=3 * SECOND)
+    verdict = check(AGREED, settle(5, 2), settle(9, 3), [replace(op, time=ns(9)) for op in heal])
+    assert [each["siblings"] for each in verdict.evidence["agreement"]["rounds"]] == [2]
+
+
+@pytest.mark.parametrize("is_measured", [True, False])
+def test_a_heal_that_nobody_saw_at_the_limit_leaves_it_unproved(is_measured: bool) -> None:
+    for followed, expected in ((5, "valid"), (6, "unknown")):
+        more = {"is_measured": is_measured, "followed_ns": followed * SECOND}
+        unseen = timed(0, None, is_quiet=False, is_cut_short=True, **more)
+        assert sum_up(check(AGREED, unseen, timed(0, 1, is_quiet=False), seconds_max=5)) == expected
+
+
+def test_quiet_replicas_count_only_in_a_round_whose_last_heal_was_not_measured() -> None:
+    heals = [timed(0, 1, is_quiet=False), timed(0, None, round=2, is_quiet=False, is_measured=False)]
+    for quiet, expected in (([], "unknown"), (timed(0, 1, round=2), "valid"), (timed(6, 7, round=2), "slow")):
+        assert sum_up(check(AGREED, *heals, timed(6, 7), quiet, seconds_max=5)) == expected
+
+
 def test_a_difference_is_blamed_on_the_digests_only_if_all_values_agree() -> None:
     for more in ([], replica("n2"), primaries("n3")):
         found = check(RECOVERY, digests("a", "b"), AGREED, more, digests_seconds=1).anomalies[-1]

@@ -19,16 +19,19 @@ from sunder.harness.core.session import Session
 from sunder.harness.core.spec.inspector import Acknowledged, Backlog, Lag
 from sunder.harness.core.writes import Writes
 from sunder.history.generator import MS, NEVER
-from sunder.nemeses.harm import DISK_ERRORS, Harm
+from sunder.nemeses.harm import DISK_ERRORS, TO_FILES, Harm
 
 PAUSE_NS_MIN, PAUSE_NS_MAX = 50 * MS, 250 * MS
-"""The pause between two looks at the replicas grows with the time since the heal, within these bounds."""
+"""The pause between two polls of the replicas grows with the time since the heal, within these bounds."""
 
 LIMIT_FACTOR = 1.2
 """The run waits a little longer than the limit, because only a difference after the limit proves a violation."""
 
-LOSES_COPIES = Harm.WIPED | Harm.ROLLED_BACK | Harm.DAMAGED | Harm.MEMBERS | Harm.UNDECLARED | DISK_ERRORS
+LOSES_COPIES = TO_FILES | Harm.MEMBERS | Harm.UNDECLARED
 """After these harms, a replica may lack any key, and not only those that were written lately."""
+
+HIDES_DAMAGE = Harm.DAMAGED | Harm.UNDECLARED | DISK_ERRORS
+"""After these harms, a node may serve records from memory that its files lack. Any later restart may lose them."""
 
 
 @dataclass
@@ -54,6 +57,7 @@ class HealTimer:
         self._healed_ns = self._faulted_ns = -1
         self._lost_ns: int | None = None
         """When the latest fault began that may have destroyed copies. None if the replicas have agreed since."""
+        self._has_hidden_damage = False
         self._task: Any = None
         self._pause: Any = None
         if session.inspector.follows_writes and (session.test.observes or self._limit_seconds):
@@ -68,7 +72,8 @@ class HealTimer:
     def _note_fault(self, harm: Harm) -> None:
         self._faulted_ns = self._world.now_ns()
         self._healed_ns = -1
-        if harm & LOSES_COPIES:
+        self._has_hidden_damage |= bool(harm & HIDES_DAMAGE)
+        if harm & LOSES_COPIES or (self._has_hidden_damage and harm & Harm.DOWN):
             self._lost_ns = self._faulted_ns
         self._cut(self._faulted_ns)
 
@@ -84,9 +89,9 @@ class HealTimer:
     def _cut(self, at_ns: int) -> None:
         if self._heals:
             self._heals[-1].cut_ns = min(self._heals[-1].cut_ns, at_ns)
-            self._look_now()
+            self._end_pause()
 
-    def _look_now(self) -> None:
+    def _end_pause(self) -> None:
         if self._pause is not None:
             self._pause.cancel()
 
@@ -95,7 +100,11 @@ class HealTimer:
 
         `gave_up` says that the run has already waited in vain for equal replicas.
         """
-        self._look_now()
+        self._end_pause()
+        if (
+            self._faulted_ns >= 0 and not self.is_in_use
+        ):  # no time began, for example because a heal has failed
+            self._record(_Heal(self._find_round(), self._world.now_ns(), was_awaited=True))
         if self._limit_seconds and self._heals:
             allowed_ns = max(self._session.test.recovery_ns, self._limit_seconds * LIMIT_FACTOR * 1e9)
             end_ns = self._heals[-1].at_ns + allowed_ns + 2 * PAUSE_NS_MAX
@@ -105,8 +114,8 @@ class HealTimer:
             return ""
         heal = self._heals[-1]
         heal.was_awaited = True
-        time = _measure(heal) if self._limit_seconds else None
-        return time.what if time and time.upper_ns is None else ""
+        time = _measure(heal, self._world.now_ns())
+        return time.what if self._limit_seconds and time.is_measured and time.upper_ns is None else ""
 
     async def finish(self) -> None:
         """Records the last heal. Call it before the final reads, because they repair replicas."""
@@ -118,7 +127,7 @@ class HealTimer:
             self._record(self._heals.popleft())
 
     async def aclose(self) -> None:
-        self._look_now()
+        self._end_pause()
         if self._task is not None:
             self._task.cancel()
 
@@ -152,9 +161,7 @@ class HealTimer:
         return self._writes.find_acknowledged(heal.at_ns, of_all_keys=self._lost_ns is not None)
 
     def _record(self, heal: _Heal) -> None:
-        time = _measure(heal)
-        if time is None:
-            return
+        time = _measure(heal, self._world.now_ns())
         self._session.recorder.observe(OBSERVATION, msgspec.to_builtins(time))
         if time.upper_ns is not None:
             self._writes.note_agreement(heal.at_ns)
@@ -162,11 +169,26 @@ class HealTimer:
                 self._lost_ns = None
 
 
-def _measure(heal: _Heal) -> RoundTime | None:
-    """Returns the time of a heal, as far as it is known. None if the replicas were not seen before the next fault."""
+def _measure(heal: _Heal, now_ns: int) -> RoundTime:
+    """Returns the time of a heal, as far as it is known."""
     backlog = heal.backlog
+    unmeasured = RoundTime(
+        round=heal.round,
+        began_ns=heal.at_ns,
+        after="heal",
+        is_quiet=False,
+        is_measured=False,
+        is_cut_short=not heal.was_awaited,
+        lower_ns=0,
+        upper_ns=None,
+        followed_ns=min(heal.cut_ns, now_ns) - heal.at_ns,
+        unit="keys",
+        nodes=(),
+        what=f"{', '.join(backlog.silent)} did not answer" if backlog and backlog.silent else "",
+        curve=((0, 0),),
+    )
     if backlog is None or backlog.known_ns is None or backlog.known_ns > heal.cut_ns:
-        return None
+        return unmeasured
 
     def find_end_ns(lag: Lag) -> int:
         return NEVER if lag.arrived_ns is None or lag.arrived_ns > heal.cut_ns else lag.arrived_ns
@@ -177,15 +199,12 @@ def _measure(heal: _Heal) -> RoundTime | None:
     lower_ns = min(max((lag.lacked_ns for lag in backlog.lags), default=heal.at_ns), heal.cut_ns) - heal.at_ns
     ends_ns = {lag.key: find_end_ns(lag) - heal.at_ns for lag in sorted(backlog.lags, key=find_end_ns)}
     upper_ns = max(lower_ns, agreed_ns - heal.at_ns) if has_agreed else None
-    return RoundTime(
-        round=heal.round,
-        began_ns=heal.at_ns,
-        after="heal",
-        is_quiet=False,
+    return msgspec.structs.replace(
+        unmeasured,
+        is_measured=True,
         is_cut_short=not (has_agreed or heal.was_awaited),
         lower_ns=lower_ns,
         upper_ns=upper_ns,
-        unit="keys",
         nodes=backlog.nodes,
         what=f"{last.node} still lacked a write of {last.key} from before the heal" if last else "",
         last=Last(last.node, last.key, last.cause if has_agreed else "") if last else None,

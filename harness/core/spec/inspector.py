@@ -21,10 +21,10 @@ class Acknowledged:
 
     keys: Sequence[str] | None
     """The keys of which a replica may lack such a write. None if that may be any key."""
-    excepted: Collection[tuple[str, object]]
-    """The key and the id of each put that is not among these writes, but may have taken effect."""
-    deleted: Collection[str]
-    """The keys with deletes that are all among these writes."""
+    has_put: Callable[[str, int], bool]
+    """Whether the put with this key and id is among these writes. Ask only about puts that have taken effect."""
+    has_deletes: Callable[[str], bool]
+    """Whether this key has deletes, and all of them are among these writes."""
 
 
 @dataclass
@@ -48,6 +48,8 @@ class Backlog:
         self.lags: list[Lag] = []
         self.nodes: tuple[str, ...] = ()
         """The nodes that are followed."""
+        self.silent: tuple[str, ...] = ()
+        """The nodes whose first answer is still missing."""
         self.known_ns: int | None = None
         """The time since which the lags are known: the heal, or later. None until all nodes have answered."""
 

@@ -1,9 +1,9 @@
 """Finds out when each primary replica of the built-in store got the writes that were acknowledged before a heal.
 
-Theory of operation. Each node remembers the latest changes of its records (store/changes.py). The first look asks every
+Theory of operation. Each node remembers the latest changes of its records (store/changes.py). The first poll asks every
 node for its records and hints since just before the heal. The versions among them whose writes were acknowledged by then
-are owed to all primary replicas of their keys. Further looks ask only about the keys that a replica still lacks. A node
-says how long ago each change came, so neither its wall clock nor the pauses between the looks affect the times.
+are owed to all primary replicas of their keys. Further polls ask only about the keys that a replica still lacks. A node
+says how long ago each change came, so neither its wall clock nor the pauses between the polls affect the times.
 
 Weak spots: a write is not followed if no node has any trace of it; the checker `lost_writes` judges that. Tombstones have
 no ids, so they are followed only for keys whose deletes were all acknowledged. A truncated vector clock is assumed to
@@ -37,7 +37,7 @@ _ID = re.compile(rb'{"id":(\d+)[,}]')
 """The beginning of each value that a workload writes (workloads/body.py)."""
 
 
-class _Look(NamedTuple):
+class _Answer(NamedTuple):
     """The answer of one node. The node made it at some time between `asked_ns` and `answered_ns`."""
 
     asked_ns: int
@@ -70,6 +70,8 @@ class DynamoBacklog(Backlog):
         super().__init__()
         self._probes, self._rings, self._now_ns = probes, rings, now_ns
         self._healed_ns, self._find_acknowledged = healed_ns, find_acknowledged
+        self._first: dict[str, _Answer] = {}
+        """The first answer of each node, until all members have answered."""
         self._owed: dict[str, list[Version]] = {}
         self._primaries: dict[str, Sequence[str]] = {}
         self._open: dict[tuple[str, str], Lag] = {}
@@ -85,39 +87,46 @@ class DynamoBacklog(Backlog):
         for _, key in self._open:
             for node in self._primaries[key]:
                 wanted.setdefault(node, {})[key] = None
-        self._follow(await self._look({node: [*keys] for node, keys in wanted.items()}, only_changes=True))
+        self._follow(await self._ask({node: [*keys] for node, keys in wanted.items()}, only_changes=True))
 
     async def _begin(self) -> None:
-        """Finds the owed versions, and the replicas that lacked them. Does nothing unless all members answer."""
+        """Finds the owed versions, and the replicas that lacked them. This needs one answer from each member."""
         written = self._find_acknowledged().keys
         keys = None if written is None else [PREFIX + key for key in written]
-        looks = await self._look(dict.fromkeys(self._probes, keys), only_changes=False)
-        if not looks:
+        answers = self._first
+        answers |= await self._ask(
+            {node: keys for node in self._probes if node not in answers}, only_changes=False
+        )
+        self.silent = tuple(node for node in self._probes if node not in answers)
+        if not answers:
             return
-        newest = max(looks, key=lambda node: looks[node].report.ring)
+        newest = max(answers, key=lambda node: answers[node].report.ring)
         try:
-            ranges = await self._rings.list_primaries(self._probes[newest], looks[newest].report.ring)
+            ranges = await self._rings.list_primaries(self._probes[newest], answers[newest].report.ring)
         except (Refused, Silence):
+            del answers[newest]  # its ring may have changed by the next attempt
+            self.silent += (newest,)
             return
         members = set[str]().union(*ranges)
-        if not members <= looks.keys():
+        self.silent = tuple(node for node in self.silent if node in members)
+        if not members <= answers.keys():
             return
-        looks = {node: look for node, look in looks.items() if node in members}
-        self._owed = _find_owed([look.report for look in looks.values()], self._find_acknowledged())
+        answers, self._first = {node: answers[node] for node in self._probes if node in members}, {}
+        self._owed = _find_owed([answer.report for answer in answers.values()], self._find_acknowledged())
         for key in self._owed:
             self._primaries[key] = ranges[token(key.encode()) * len(ranges) >> 64]
             for node in self._primaries[key]:
                 self._open[node, key] = Lag(node, key.removeprefix(PREFIX), self._healed_ns)
-        self.nodes = tuple(looks)
+        self.nodes = tuple(answers)
         self.known_ns = max(
-            self._healed_ns, *(each.answered_ns - each.report.age_ns for each in looks.values())
+            self._healed_ns, *(each.answered_ns - each.report.age_ns for each in answers.values())
         )
-        self._follow(looks)
+        self._follow(answers)
 
-    async def _look(self, keys: Mapping[str, list[str] | None], *, only_changes: bool) -> dict[str, _Look]:
+    async def _ask(self, keys: Mapping[str, list[str] | None], *, only_changes: bool) -> dict[str, _Answer]:
         """Asks each node about its keys. Leaves out the nodes that do not answer."""
 
-        async def ask(node: str) -> _Look | None:
+        async def ask(node: str) -> _Answer | None:
             asked_ns = self._now_ns()
             # The node counts back from the arrival of the request, which may take as long as its time limit.
             age_ns = asked_ns - self._seen_ns.get(node, self._healed_ns) + PROBE_TIMEOUT_NS
@@ -125,24 +134,24 @@ class DynamoBacklog(Backlog):
                 report = await self._probes[node].changes(Query(age_ns, keys[node], only_changes))
             except (Refused, Silence):
                 return None
-            return _Look(asked_ns, self._now_ns(), report)
+            return _Answer(asked_ns, self._now_ns(), report)
 
-        looks = await asyncio.gather(*map(ask, keys))
-        return {node: look for node, look in zip(keys, looks, strict=True) if look}
+        answers = await asyncio.gather(*map(ask, keys))
+        return {node: answer for node, answer in zip(keys, answers, strict=True) if answer}
 
-    def _follow(self, looks: Mapping[str, _Look]) -> None:
+    def _follow(self, answers: Mapping[str, _Answer]) -> None:
         """Ends the lags of the replicas that have got their writes, and extends the others."""
-        # Nodes remove a key only after all of them have agreed that they hold none of its values.
+        # Only the reaper reports a removal, after all nodes have agreed that they hold none of the key's values.
         removed = {
             key
-            for look in looks.values()
-            for key, states in look.report.states.items()
+            for answer in answers.values()
+            for key, states in answer.report.states.items()
             if states[-1].cause and any(state.cause == "removal" for state in states)
         }
         for (node, key), lag in [*self._open.items()]:
-            look = looks.get(node)
-            if look is not None:
-                self._extend(lag, look, self._owed[key], look.report.states.get(key))
+            answer = answers.get(node)
+            if answer is not None:
+                self._extend(lag, answer, self._owed[key], answer.report.states.get(key))
             if key in removed and lag.arrived_ns is None:
                 lag.arrived_ns = lag.lacked_ns
             if lag.arrived_ns is not None:
@@ -150,21 +159,23 @@ class DynamoBacklog(Backlog):
             was_behind = lag.arrived_ns is None or (lag.cause and lag.arrived_ns > self._healed_ns)
             if was_behind and node not in self._seen_ns:
                 self.lags.append(lag)
-        self._seen_ns |= {node: look.asked_ns for node, look in looks.items()}
+        self._seen_ns |= {node: answer.asked_ns for node, answer in answers.items()}
 
-    def _extend(self, lag: Lag, look: _Look, owed: Sequence[Version], states: Sequence[State] | None) -> None:
+    def _extend(
+        self, lag: Lag, answer: _Answer, owed: Sequence[Version], states: Sequence[State] | None
+    ) -> None:
         seen_ns = self._seen_ns.get(lag.node)
         if states is None and seen_ns is None:
-            states = [State(look.report.age_ns, None, EMPTY)]
+            states = [State(answer.report.age_ns, None, EMPTY)]
         arrival = next((state for state in states or () if _has_all(state.record, owed)), None)
         if arrival is None:
-            # A node that has restarted since the last look may have got the write, and lost it again.
-            if seen_ns is None or look.asked_ns - look.report.age_ns <= seen_ns:
-                lag.lacked_ns = look.asked_ns
+            # A node that has restarted since the last poll may have got the write, and lost it again.
+            if seen_ns is None or answer.asked_ns - answer.report.age_ns <= seen_ns:
+                lag.lacked_ns = answer.asked_ns
             return
         if arrival.cause:
-            lag.lacked_ns = max(lag.lacked_ns, look.asked_ns - arrival.age_ns)
-        lag.arrived_ns, lag.cause = look.answered_ns - arrival.age_ns, CAUSES.get(arrival.cause, "")
+            lag.lacked_ns = max(lag.lacked_ns, answer.asked_ns - arrival.age_ns)
+        lag.arrived_ns, lag.cause = answer.answered_ns - arrival.age_ns, CAUSES.get(arrival.cause, "")
 
 
 def _find_owed(reports: Iterable[Report], acknowledged: Acknowledged) -> dict[str, list[Version]]:
@@ -188,9 +199,9 @@ def _find_owed(reports: Iterable[Report], acknowledged: Acknowledged) -> dict[st
 
 def _is_acknowledged(key: str, version: Version, acknowledged: Acknowledged) -> bool:
     if version.deleted:
-        return key in acknowledged.deleted
+        return acknowledged.has_deletes(key)
     id = _ID.match(version.body)
-    return id is not None and (key, int(id[1])) not in acknowledged.excepted
+    return id is not None and acknowledged.has_put(key, int(id[1]))
 
 
 def _has_all(record: Record, owed: Sequence[Version]) -> bool:

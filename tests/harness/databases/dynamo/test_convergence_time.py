@@ -14,11 +14,17 @@ import sunder
 from sunder.checkers.health.agreement import Agreement
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.configuration import REGISTRIES
+from sunder.harness.core import writes
+from sunder.harness.core.nemesis.effects import Effects
 from sunder.harness.core.spec.inspector import Inspector
+from sunder.harness.core.spec.transport import Silence
 from sunder.harness.databases.dynamo.inspector import DynamoInspector
+from sunder.harness.databases.dynamo.probe import Probe
+from sunder.harness.results.report.agreement import chart
 from sunder.harness.results.report.facts import list_main
 from sunder.harness.results.tally import read_measured_agreement
 from sunder.history.generator import SECOND
+from sunder.history.op import Op
 from sunder.store import changes
 from sunder.store.hints import Hints
 from sunder.store.write import Write
@@ -27,6 +33,7 @@ ONLY_HINTS = {"read_repair": "off", "anti_entropy": False}
 NO_REPAIR = ONLY_HINTS | {"hinted_handoff": False}
 KILL = "- {at: 0.5s, fault: kill, nodes: n1, for: 1s}\n"
 HEALED_SECONDS = 1.5
+EARLY_HEAL = "- {at: 0.3s, fault: pause, nodes: n2, for: 0.001s}\n"
 
 
 def run(faults: str = KILL, options: dict[str, Any] = ONLY_HINTS, **more: Any) -> sunder.Result:
@@ -141,6 +148,94 @@ def test_a_wiped_node_is_late_for_keys_from_before_an_earlier_heal() -> None:
     )
     time = measure(run(faults, NO_REPAIR, time="1.1s"))
     assert time.seconds is None and time.curve[0][1] > 2
+
+
+def silence_n3(monkeypatch: pytest.MonkeyPatch, timeouts: float) -> list[str]:
+    """Lets so many requests to n3 time out after the first heal. Returns the nodes that are asked for all records."""
+    ask, asked = Probe.changes, list[str]()
+
+    async def ask_or_fail(self: Probe, query: changes.Query) -> changes.Report:
+        asked.extend(() if query.only_changes else [self.node])
+        if self.node == "n3" and 1 < asked.count("n3") <= 1 + timeouts:
+            raise Silence("timeout")
+        return await ask(self, query)
+
+    monkeypatch.setattr(Probe, "changes", ask_or_fail)
+    return asked
+
+
+def test_only_the_node_that_timed_out_is_asked_again(
+    delay_hints: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    delay_hints(0.5)
+    asked = silence_n3(monkeypatch, 2)
+    result = run(EARLY_HEAL + KILL, convergence_max="1s")
+    assert (result.verdict, measure(result).seconds) == (Valid.VALID, pytest.approx(0.5, abs=0.1))
+    assert (asked.count("n2"), asked.count("n3")) == (2, 4)
+    drawn = str(chart(measure(result)))
+    assert "each heal" in drawn and "The heal at 1.5 s, in round 1" in drawn and "each round" not in drawn
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("lag", "verdict"), [(0, Valid.UNKNOWN), (3, Valid.INVALID)])
+def test_an_earlier_heal_does_not_prove_the_limit_for_one_that_a_silent_node_hides(
+    delay_hints: Any, monkeypatch: pytest.MonkeyPatch, lag: float, verdict: Valid
+) -> None:
+    delay_hints(lag)
+    silence_n3(monkeypatch, float("inf"))
+    result = run(EARLY_HEAL + KILL, convergence_max="1s", recovery_time="4s")
+    assert result.verdict is verdict
+    assert ("Slow convergence" if lag else "n3 did not answer") in result.message
+
+
+@pytest.mark.slow
+def test_quiet_replicas_are_judged_if_the_last_heal_of_a_round_is_unverified(
+    delay_hints: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    delay_hints(3)
+    is_whole: Any = Effects.is_whole
+    monkeypatch.setattr(
+        Effects, "is_whole", property(lambda self: is_whole.fget(self) and self.ended_ns < SECOND)
+    )
+    assert "Slow convergence" in run(EARLY_HEAL + KILL, convergence_max="1s").message
+
+
+@pytest.mark.slow
+def test_rot_that_shows_only_at_a_later_restart_is_followed() -> None:
+    faults = "- {at: 2s, fault: rot, nodes: n1, flips: 20, for: 0.1s}\n- {at: 3s, fault: kill, nodes: n1, for: 0.01s}"
+    result = run(faults, rate=40, time="3.2s", convergence_max="1s", recovery_time="2s")
+    assert measure(result).came_last.startswith("n1 was still behind")
+
+
+def test_a_long_run_forgets_old_writes_and_takes_none_of_them_for_acknowledged(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(writes, "REMEMBERED_MAX", 2)
+    seen = writes.Writes()
+    for id in range(1, 7):
+        put, delete = Op(0, "invoke", "put", f"k{id}", id), Op(0, "invoke", "delete", f"k{id}")
+        seen.note([put, put.complete_as("info" if id % 2 == 0 else "ok")])
+        seen.note([delete, delete.complete_as("info" if id == 6 else "ok")])
+    found = seen.find_acknowledged(SECOND, of_all_keys=True)
+    assert [id for id in range(1, 7) if found.has_put(f"k{id}", id)] == [3, 5]
+    assert [id for id in range(1, 7) if found.has_deletes(f"k{id}")] == [5]
+
+
+def test_a_node_that_hands_a_key_over_excuses_no_other_replica(
+    delay_hints: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    delay_hints(1)
+    report = changes.Changes.report
+
+    def hand_over_and_report(self: Any, query: changes.Query) -> changes.Report:
+        replica = self._node.replica
+        for key, record in [*replica.items()]:
+            replica.drop(key)
+            replica.store(key, record, "transfer")
+        return report(self, query)
+
+    monkeypatch.setattr(changes.Changes, "report", hand_over_and_report)
+    assert measure(run()).seconds == pytest.approx(1, abs=0.1)
 
 
 def test_a_node_that_has_forgotten_its_changes_gives_wider_bounds(
