@@ -6,6 +6,7 @@ check reads the wall clock, and neither adds an event.
 
 import ast
 import linecache
+import math
 import os
 import signal
 import sys
@@ -30,13 +31,11 @@ TICK_SECONDS = 0.05
 WHILE_SECONDS, SECONDS_MAX = 4.0, 60.0
 """An event may stay in a `while` for the first time, plus all that the run has needed before, because a node may read all
 its data again. A `for` nearly always ends, so it gets the second."""
-AGAIN_SECONDS = 0.3
-"""The limit for a loop that this process has already found, so that a campaign pays the full time only once."""
 TRACING_FACTOR = 10
 """A debugger or a measurement of coverage makes each limit so many times longer."""
 
 STORMS_MAX = 3
-"""A node loops forever if it has caused so many storms of events by itself."""
+"""A node loops forever if it has caused so many storms of events by itself, with no quiet time between them."""
 STORM_SAMPLES = 1_000
 MESSAGES_SHARE_MAX, FUNCTION_SHARE_MIN = 0.1, 0.05
 """With more messages, a storm is not the work of one node. A function with fewer events is no part of the loop."""
@@ -44,8 +43,6 @@ MESSAGES_SHARE_MAX, FUNCTION_SHARE_MIN = 0.1, 0.05
 _SIMULATOR = os.path.dirname(__file__) + os.sep
 
 Stack = tuple[Frame, ...]
-
-_found: set[Stack] = set()
 
 
 class _Place(NamedTuple):
@@ -68,6 +65,9 @@ class LoopWatch:
         self._earlier_ticks, self._ticked = 0, 0.0
         self._is_ending = False
         self._storms = Counter[SimProcess]()
+        """The nodes whose storms have proved no loop, each with its number of storms since the last quiet time."""
+        self._series = 0
+        """How many series of storms have begun since the last proved loop."""
         self.has_interrupted = False
         """Whether a process was ended in the middle of an event. The real processor has decided where."""
         loop.blame_storm = self._blame_storm
@@ -75,7 +75,7 @@ class LoopWatch:
     @property
     def has_open_storm(self) -> bool:
         """Whether nodes have caused storms, but too few to prove a loop."""
-        return 0 < max(self._storms.values(), default=0) < STORMS_MAX
+        return bool(self._storms)
 
     # Loops inside one event
 
@@ -97,7 +97,14 @@ class LoopWatch:
     def _tick(self, _number: int, frame: FrameType | None) -> None:
         if time.thread_time() < self._ticked + TICK_SECONDS / 2:  # other threads have used the time
             return
-        self._ticked, frames = time.thread_time(), list[FrameType]()
+        self._ticked = math.inf  # a slow sample must not be interrupted by the next one
+        try:
+            self._sample(frame)
+        finally:
+            self._ticked = time.thread_time()
+
+    def _sample(self, frame: FrameType | None) -> None:
+        frames = list[FrameType]()
         while frame and frame.f_code is not SimLoop.drive.__code__:
             frames.insert(0, frame)
             frame = frame.f_back
@@ -113,7 +120,7 @@ class LoopWatch:
     def _end_if_endless(self, variables: dict[str, Any]) -> bool:
         """`variables` are those of `SimLoop.drive`. It would be slower if it stored its event elsewhere."""
         seconds = len(self._samples) * TICK_SECONDS / (TRACING_FACTOR if sys.gettrace() else 1)
-        if seconds < AGAIN_SECONDS:
+        if seconds < WHILE_SECONDS:
             return False
         recent = zip(*self._samples[len(self._samples) // 2 :], strict=False)
         lasting = [frames[0] for frames in recent if len({*frames}) == 1]
@@ -123,17 +130,18 @@ class LoopWatch:
             return False
         stack, is_while = _find_loop(places), any(map(_find_while, places))
         limit = WHILE_SECONDS + self._earlier_ticks * TICK_SECONDS if is_while else SECONDS_MAX
-        if seconds < min(limit, SECONDS_MAX) and stack not in _found:
+        if seconds < min(limit, SECONDS_MAX):
             return False
-        _found.add(stack)
         self.has_interrupted = True
         self._end(process, stack)
         return True
 
     # Chains of events
 
-    def _blame_storm(self) -> Blame:
+    def _blame_storm(self, is_new: bool) -> Blame:
         """Implements `SimLoop.blame_storm`."""
+        if is_new:
+            self._storms, self._series = Counter(dict.fromkeys(self._storms, 0)), self._series + 1
         loops, messages = Counter[tuple[SimProcess, Stack]](), 0
         for _ in range(STORM_SAMPLES):
             fn, args, gate = yield
@@ -150,7 +158,9 @@ class LoopWatch:
             if self._storms[process] >= STORMS_MAX and process.machine.process:
                 stacks = (stack for each, stack in found if each is process)
                 self._end(process, min(stacks, key=lambda stack: stack[0].function))
-        return True
+                del self._storms[process]
+                self._series = 0
+        return self._series < STORMS_MAX  # further bursts would only cost time
 
     # Both
 

@@ -19,6 +19,8 @@ import msgspec
 from sunder.harness.common.errors import NoProgress
 from sunder.harness.worlds.simulator.future import Future
 
+QUIET_NS = 20_000_000
+"""If POLL_EVENTS events take this long, a storm has ended."""
 STORM_EVENTS, STORM_NS, STORM_REQUESTS = 1_000_000, 5_000_000_000, 1_000
 """A run makes no progress if this many events happen in less than this time, for fewer than this many requests of clients."""
 
@@ -99,7 +101,9 @@ class SimLoop(asyncio.BaseEventLoop):
         self.requests = 0
         """The number of clients' requests since `_counted_ns`."""
         self._events = self._counted_ns = 0
-        self.blame_storm: Callable[[], Blame] | None = None
+        self.blame_storm: Callable[[bool], Blame] | None = None
+        """Its argument says whether there was a quiet time since the last storm."""
+        self._polled_ns, self._was_quiet = 0, True
         self._blame: Blame | None = None
         self.storm = ""
         """Describes the last storm of events."""
@@ -194,6 +198,8 @@ class SimLoop(asyncio.BaseEventLoop):
         if self._blame:
             return self._show_next_event(self._blame)
         self._events += POLL_EVENTS
+        self._was_quiet |= self.now_ns - self._polled_ns >= QUIET_NS
+        self._polled_ns = self.now_ns
         if len(self.heap) + len(self.ready) > WAITING_MAX:
             self.storm = f"more than {WAITING_MAX:,} events were waiting"
             self.give_up()
@@ -202,9 +208,11 @@ class SimLoop(asyncio.BaseEventLoop):
             self._events, self._counted_ns, self.requests = 0, self.now_ns, 0
             if passed_ns < STORM_NS and requests < STORM_REQUESTS:
                 self.storm = f"{STORM_EVENTS:,} events took only {passed_ns / 1e9:.3f} simulated seconds"
-                self._blame = self.blame_storm() if self.blame_storm else self.give_up()
+                self._blame = self.blame_storm(self._was_quiet) if self.blame_storm else self.give_up()
+                self._was_quiet = False
                 next(self._blame)
                 return 1
+            self._was_quiet = True
         return POLL_EVENTS
 
     def _show_next_event(self, blame: Blame) -> int:

@@ -16,7 +16,7 @@ from sunder.store.runtime import Runtime
 
 @pytest.fixture(autouse=True)
 def _short_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, seconds in (("TICK_SECONDS", 0.004), ("WHILE_SECONDS", 0.08), ("AGAIN_SECONDS", 0.08)):
+    for name, seconds in (("TICK_SECONDS", 0.004), ("WHILE_SECONDS", 0.08)):
         monkeypatch.setattr(endless_loops, name, seconds)
     monkeypatch.setattr(endless_loops, "TRACING_FACTOR", 1)
     monkeypatch.setattr(loop, "STORM_EVENTS", 5_000)
@@ -93,6 +93,14 @@ class Node:
         if left:
             self.runtime.call_later(0, self.yield_often, left - 1)
 
+    def burst_thrice(self) -> None:
+        for each in range(3):
+            self.runtime.call_later(each * 200 * MS, self.yield_often)
+
+    def work_until(self, end: float) -> None:
+        while time.thread_time() < end:
+            sum(range(1000))
+
 
 def wait_a_while() -> None:
     end = time.thread_time() + 0.2
@@ -151,3 +159,17 @@ def test_a_node_is_not_blamed_for_the_loop_of_a_checker_or_a_client() -> None:
 def test_a_storm_that_ends_proves_nothing() -> None:
     with pytest.raises(NoProgress):
         list_loops(Node.yield_often)
+
+
+def test_separate_storms_do_not_add_up_to_a_loop() -> None:
+    with pytest.raises(NoProgress):
+        list_loops(Node.burst_thrice)
+
+
+def test_a_loop_of_an_earlier_run_shortens_no_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    def work_for(seconds: float) -> list[tuple[str, str]]:
+        return list_loops(lambda node: node.work_until(time.thread_time() + seconds))
+
+    assert work_for(100) == [("n2", "Node.work_until")]
+    monkeypatch.setattr(endless_loops, "WHILE_SECONDS", 4)
+    assert work_for(0.4) == []
