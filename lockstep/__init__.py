@@ -39,8 +39,8 @@ Weak spots
 * Timeouts end up to a millisecond late, as in a kernel without high-resolution timers.
 * A thread that waits in a loop without system calls costs real time. If it counts its turns, the count differs between
   runs. A loop that computes for seconds in little memory looks the same.
-* An endless loop is recognized only if it makes no system call that concerns others (supervisor/deaths.py). In Go, the
-  runtime makes such calls.
+* An endless loop is recognized only if it makes no system call, and does not read the clock (supervisor/deaths.py).
+  In Go, the runtime makes such calls.
 * A race between two plain instructions is found only within some thousand instructions after a system call.
 * A seed belongs to one version of all files that the run reads. The run folder has their hashes.
 * Python still reads existing `.pyc` files in an image, and if it ignores its environment, as with `-I`.

@@ -44,7 +44,7 @@ class Kernel:
         self.proc = ProcFiles(scheduler, self.sockets.ports, self.metadata)
         self.files = Files(self.descriptors, regular, self.metadata, self.proc, Fifos(scheduler))
         self.processes = Processes(scheduler, self.futexes, self.files, self.descriptors, self.tracer)
-        self.deaths = Deaths(scheduler, self.processes, self.sockets.links)
+        self.deaths = Deaths(scheduler, self.processes)
         self.polling = Polling(scheduler, self.descriptors)
         self.signals = Signals(scheduler, self.processes, self.descriptors)
         self.timers = Timers(scheduler, self.time, self.signals, self.descriptors)

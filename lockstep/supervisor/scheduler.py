@@ -85,7 +85,7 @@ class Node:
     turns: int = 0
     """When its threads last ran, and how many turns they had then."""
     worked_ns: int = 0
-    """When one of its threads last made a step that was no turn of a waiting loop."""
+    """When one of its threads last made a step that was no turn of a cycle (deaths.py)."""
 
 
 @dataclass(eq=False)

@@ -91,8 +91,6 @@ POLLING = {
 }
 """The calls that may be part of a loop that polls."""
 SPINS, READS_CLOCK = "spins", OWN_CALLS[SPIN]
-LOOPING = {SPINS, READS_CLOCK, Call.sched_yield.name}
-"""The steps of a thread that only waits in a loop."""
 ENDLESS = -5
 """Like the results of a walk (preemption.py): the thread has computed for too long."""
 JOB_CONTROL = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
@@ -198,23 +196,19 @@ class Stepper:
                 thread.steps, thread.quiet_calls = thread.steps + 1, 0
                 if not thread.node.is_controller:  # only what it sends counts
                     scheduler.trace.add(scheduler.now_ns, thread.label, what)
-                    (self._notice_spin if what in LOOPING else self._kernel.deaths.notice_work)(thread)
+                    if status != preemption.CYCLING:
+                        self._kernel.deaths.notice_work(thread)
                 return not thread.is_dead
             thread.quiet_calls += 1
             if not thread.quiet_calls % QUIET_CALLS_MAX:  # it may be waiting for a file
                 scheduler.trace.add(scheduler.now_ns, thread.label, "makes quiet calls in a loop")
-                self._notice_spin(thread)
-                if not thread.is_dead:
-                    self._rest(thread, QUIET_CALLS_MAX * STEP_NS)
+                self._kernel.deaths.notice_work(thread)
+                self._rest(thread, QUIET_CALLS_MAX * STEP_NS)
                 return False
             if not self._finish_call(thread):
                 return False
         scheduler.add(thread)
         return False
-
-    def _notice_spin(self, thread: Thread) -> None:
-        if self._kernel.deaths.notice_spin(thread):
-            self._kernel.deaths.end_loop(thread, self._make_quiet_call)
 
     def _make_quiet_call(self, thread: Thread) -> bool:
         """Returns False if the call at which a thread has stopped is not quiet, or must wait."""
@@ -343,7 +337,7 @@ class Stepper:
                 spread(self._scheduler.get_stream("walks", thread.node.name), 50 * US, 6)
             )
             return "is preempted"
-        if status == ENDLESS:
+        if status == ENDLESS or (status == preemption.CYCLING and kernel.deaths.notice_cycle(thread)):
             kernel.deaths.end_loop(thread, self._make_quiet_call)
             return "loops forever"
         if status in (preemption.SPINNING, preemption.CYCLING):

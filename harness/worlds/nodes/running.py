@@ -180,6 +180,7 @@ class NodesWorld:
                 await self._set_up_mechanisms()
                 await concurrently(self._start_node(node) for node in self._nodes.values())
         except TimeoutError:
+            await self._notice_early_exits()
             raise NotReady(await self._explain_late_start(start_seconds)) from None
         self._watch.answered_ns = time.monotonic_ns()
         await self.provider.check(self._nodes)
@@ -253,7 +254,13 @@ class NodesWorld:
         with explain_delay(node.name, lambda: node.obstacle):
             is_ready = await node.answers(node.program.start_seconds)
         if not is_ready:
+            await self._notice_early_exits()
             raise NotReady(f"{node.name} does not answer: {node.obstacle}; {await node.log_end()}")
+
+    async def _notice_early_exits(self) -> None:
+        """A node that does not start may have been killed in an endless loop. That is a failure, and no error."""
+        async with self._watch.lock:
+            await self._watch.notice_exits(fresh_s=0)
 
     async def stop(self) -> None:
         """Collects the logs, and frees all machines. This ends all faults. Further calls do nothing."""
