@@ -70,7 +70,7 @@ def test_failures_of_a_campaign_are_deleted_only_if_all_their_bugs_are_closed(ru
     many_runs.add_campaign(folder, {lost: [loss], both: [loss, panic]})
     assert call(["prune", "--keep", "0", "--yes"]) == 0
     assert [run.is_dir() for run in (lost, both, unknown)] == [True, True, True]
-    assert close_entry(lost, loss) == "lost"
+    assert close_entry(lost, loss, [loss]) == ("lost", [])
     assert call(["prune", "--keep", "0", "--yes"]) == 0
     assert [run.is_dir() for run in (lost, both, unknown)] == [False, True, True]
 
