@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from math import log, sqrt
+from math import log, prod, sqrt
 from statistics import NormalDist, fmean, median
 
 from sunder.checkers.verdict import Valid
@@ -89,7 +89,10 @@ def list_slower(now: Mapping[str, Figures], earlier: Sequence[Reported]) -> Iter
             name = f"{system}: {measure}"
             before = _find_baseline(earlier, system, measure, name)
             pairs = [(before[label], each) for label, each in spreads.items() if label in before]
-            if means := _compare(pairs, RISK if measure == CONVERGENCE else RISK / outages):
+            risk = RISK if measure == CONVERGENCE else RISK / outages
+            # The longest outage of a job jumps between values. So a few jobs prove nothing, however far apart they are.
+            has_jobs = measure == CONVERGENCE or _chance_of_order(pairs) <= risk
+            if has_jobs and (means := _compare(pairs, risk)):
                 subject = f"{measure} in {system}" if len(now) > 1 else measure
                 yield Worse(name, _describe(subject, *means))
 
@@ -104,6 +107,11 @@ def _find_baseline(earlier: Sequence[Reported], system: str, measure: str, name:
         for label, spread in report.figures[system].spreads[measure].items():
             spreads[label].append(spread)
     return {label: _pool(own) for label, own in spreads.items()}
+
+
+def _chance_of_order(pairs: Iterable[tuple[Spread, Spread]]) -> float:
+    """Returns the chance that the new jobs are the slowest of each configuration, if nothing has changed."""
+    return prod(n / (before.jobs + n) for before, now in pairs for n in range(1, now.jobs + 1))
 
 
 def _compare(pairs: Sequence[tuple[Spread, Spread]], risk: float) -> tuple[float, float] | None:

@@ -87,8 +87,10 @@ def count_jobs(s: Summary) -> str:
     """Says how many jobs have passed, and how many of the listed ones have not run."""
     passed = f"{s.counts.get(Valid.VALID, 0):,} of {count(len(s.jobs) + s.not_run, 'job')} passed"
     missing = "have not run yet" if s.started.state == "running" else "did not run"
-    others = {"stayed unknown": s.counts.get(Valid.UNKNOWN), missing: s.not_run}
-    return ", and ".join((passed, *(f"{jobs:,} {words}" for words, jobs in others.items() if jobs)))
+    failed = s.counts.get(Valid.INVALID) if s.not_run else 0  # otherwise, these are simply the rest
+    others = {"failed": failed, "stayed unknown": s.counts.get(Valid.UNKNOWN), missing: s.not_run}
+    *first, last = passed, *(f"{jobs:,} {words}" for words, jobs in others.items() if jobs)
+    return f"{', '.join(first)}, and {last}" if first else last
 
 
 def rest(s: Summary) -> str:

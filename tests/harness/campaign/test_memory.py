@@ -249,6 +249,11 @@ def test_a_longer_outage_and_a_new_reason_are_worse() -> None:
     assert not summarize(before, after, reports=True, base="main").worse
 
 
+def test_a_few_jobs_prove_no_longer_outage() -> None:
+    before, after = ([green(outages={"partition": each})] * 4 for each in (0.3, 3))
+    assert not summarize(before, after, reports=True).worse
+
+
 # What did not run
 
 

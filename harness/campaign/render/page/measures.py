@@ -108,7 +108,7 @@ def _list_tiles(
             Valid.INVALID if catchup == "never" else None,
         )
     if figures.outage_seconds is not None:
-        tone = Valid.UNKNOWN if any(each.startswith(OUTAGE.format("")) for each in worse) else None
+        tone = Valid.UNKNOWN if outage and OUTAGE.format(outage.kind) in worse else None
         note = (
             link_job(f"after {outage.kind}", outage.job)
             if outage and outage.seconds
