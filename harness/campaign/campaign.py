@@ -164,7 +164,9 @@ class Campaign:
         for entry in sorted(self.summary.unproved, key=lambda each: not each.awaits_recheck):
             then = entry.example.job.settings
             alike = [s for s in self.plan.configurations if s.system == then.system]
-            if entry.example.folder in self._rechecked or not (alike and self._has_folder(entry.example)):
+            if not alike or entry.example.folder in self._rechecked:
+                continue
+            if not (entry.awaits_recheck or self._has_folder(entry.example)):
                 continue
             own = configuration.own_settings(min(alike, key=lambda s: s.world != then.world))
             others = {each.failure.symptom for each in self.summary.entries if each.id != entry.id}
@@ -173,7 +175,7 @@ class Campaign:
             key = self.summary.started.at, sorted(self.hashes.items())
             try:
                 found = small_runs.recheck(entry, repeater, self.build, own, key, others)
-            except UsageError as problem:  # its folder is damaged, or from another release
+            except UsageError as problem:  # its folder is gone, damaged, or from another release
                 found = Recheck(run=entry.example.folder, passes=None, message=str(problem))
             if found:
                 self._rechecked.add(found.run)

@@ -177,7 +177,9 @@ def recheck(
     """Repeats the example of an entry with new seeds, and a small run also with variations. Returns None if the time was too short.
 
     `own` has the paths and hosts of this campaign, and `key` identifies it. `others` are the symptoms of other entries.
+    Raises UsageError if the run cannot be read.
     """
+    saved = read_run(repeater.run)
     make, saved_as = partial(repeater.repeat, build, own), make_key(key, entry.failure)
     series = Series("this campaign", make, repeater.run, saved_as, entry.failure, ignored=others)
     if entry.example.small:
@@ -190,8 +192,13 @@ def recheck(
             return Recheck(run=entry.example.folder, passes=False, message=str(attempt))
     passes = passes or None  # another failure has an entry of its own
     if passes is None and repeater.is_late():
-        return None
-    if passes and (warning := check_scheduling(read_run(repeater.run))):
+        # The entry stays open in any case, so a few passes are enough.
+        passed = sum(each.outcome == "passed" for each in series.attempts.values())
+        said = f"the time allowed only {count(passed, 'attempt')}"
+        return (
+            Recheck(run=entry.example.folder, passes=True, message=said) if passed >= WHOLE_ATTEMPTS else None
+        )
+    if passes and (warning := check_scheduling(saved)):
         return Recheck(run=entry.example.folder, passes=None, message=warning)
     problem = None if passes else series.find(*RED) or series.find_void()
     return Recheck(run=entry.example.folder, passes=passes, message=str(problem or ""))

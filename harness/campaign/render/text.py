@@ -78,9 +78,11 @@ def _count_red(entries: Sequence[Entry]) -> Iterator[str]:
         yield count(len(bugs) - new, "old bug")
     counted = {run.job.key for each in entries if each.is_bug for run in each.runs}
     for kind, words in {"symptom": f"{'other ' if bugs else ''}failed run", "error": "harness error"}.items():
-        runs = {run.job.key for e in entries if noun(e) == kind for run in e.runs or [e.example]}
+        runs = {run.job.key for e in entries if noun(e) == kind for run in e.runs}
         if runs - counted:
             yield count(len(runs - counted), words)
+    if old := sum(not (each.is_bug or each.runs) for each in entries):
+        yield count(old, "old failure")
 
 
 def count_jobs(s: Summary) -> str:
@@ -101,10 +103,13 @@ def rest(s: Summary) -> str:
     )
     if not s.gaps and (reason := next((each for each in s.entries if each.is_reason), None)):
         parts.append(f"a reason for unknown jobs: {shorten(message(reason))}")
-    if s.red and s.started.state != "ended":
+    if (s.red and s.started.state != "ended") or (s.started.doubt and not s.jobs):
         parts.append("the campaign has not ended" if s.started.state == "running" else s.gaps[0])
-    if hidden := sum(len(each.runs) for each in s.entries if each.is_failure and each.is_excused):
-        parts.append(f"a new bug may hide in {count(hidden, 'failed run')} with a known or muted symptom")
+    if hidden := sum(len(each.runs) for each in s.entries if each.is_failure and each.is_accepted):
+        old = (
+            "a symptom that is known, muted or in the base" if s.started.base else "a known or muted symptom"
+        )
+        parts.append(f"a new bug may hide in {count(hidden, 'failed run')} with {old}")
     lists = {
         "not seen in this campaign": [*{title(each): None for each in s.entries if not each.is_present}],
         "not tested": [f"{system} ({why.rstrip('.')})" for system, why in s.started.untested.items()],
@@ -176,6 +181,8 @@ def _name_other_build(entry: Entry) -> str:
 
 def _explain_limit(entry: Entry) -> str:
     """Says why a decision does not cover an entry."""
+    if entry.note.closed and not entry.is_closed:
+        return "but it has come back"
     if entry.has_outgrown_note:
         then, now = entry.note.rate, entry.rate
         return f"but for {then.matched:,} of {count(then.times, 'job')}, and now it is in {now.matched:,} of {now.times:,}"
@@ -267,10 +274,8 @@ def markdown(s: Summary) -> str:
     lines = [f"# {literal(state(s))}", "", literal(rest(s)), ""]
     for entry in s.entries:
         lines += [f"* **{noun(entry).title()}** {code(entry.id)}: {literal(message(entry).rstrip('.'))}."]
-        lines += [
-            f"  {literal(describe(entry, s))}",
-            f"  {code(make_next_command(entry, s)[0])}",
-        ]
+        command, purpose = make_next_command(entry, s)
+        lines += [f"  {literal(describe(entry, s))}", f"  To {purpose}: {code(command)}"]
         lines += [f"  * {literal(each)}" for each in list_also(entry, s)]
         lines += [f"  * {code(line)}" for line, _ in list_rare_lines(entry)[:NAMED_MAX]]
         lines += [f"  * {literal(each)}" for each in (entry.trace.builds if entry.trace else ())]

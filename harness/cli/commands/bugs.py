@@ -123,7 +123,12 @@ def list_entries(folder: Path, summary: Summary | None) -> int:
         with suppress(UsageError):  # the run was deleted
             flags = loading(read_run(folder / entry.example.folder).plugins)
         said = text.message(entry), text.describe(entry, summary), *text.list_also(entry, summary), *rare
-        for line in (*said, text.make_command(entry, summary) + flags):
+        command = (
+            text.make_next_command(entry, summary)[0]
+            if entry.needs_recheck
+            else text.make_command(entry, summary)
+        )
+        for line in (*said, command + flags):
             screen.out(f"  {line}")
     return exits.VALID
 

@@ -382,5 +382,7 @@ def print_summary(s: Summary) -> None:
     screen.out(f"page     {s.folder / lists.INDEX}")
     if s.red:
         screen.out(f"next     {text.make_command(s.red[0], s)}")
+    elif s.unproved and not entries:
+        screen.out(f"next     {text.make_next_command(s.unproved[0], s)[0]}")
     elif entries:
         screen.out(f"accept   sunder bugs {shlex.join([str(s.folder), entries[0].id])} --mute")

@@ -167,7 +167,7 @@ def fixed(
     clock.tell("")
     _report(answer, comparison, as_json=as_json)
     if gone and (closed := old_runs.close_entry(source.folder, asked, gone)):
-        screen.note(f"{closed[0]} is closed, so campaigns no longer list it")
+        screen.note(f"{closed[0]} is closed, so the campaigns in its folder no longer list it")
         if others_gone := [each.fingerprint for each in gone if each.symptom != asked.symptom]:
             screen.note(f"its runs no longer show their other failures either: {', '.join(others_gone)}")
         for other in closed[1]:

@@ -65,8 +65,8 @@ def unknown(error_class: str, kind: str = "errors") -> Outcome:
 @pytest.mark.parametrize(
     ("later", "verdict", "headline"),
     [
-        ([build("1")], "invalid", "a still has 1 failed run."),
-        ([build("2"), Recheck(run="a", passes=False)], "invalid", "a shows 1 failed run."),
+        ([build("1")], "invalid", "a still has 1 old failure."),
+        ([build("2"), Recheck(run="a", passes=False)], "invalid", "a shows 1 old failure."),
         (
             [build("2"), Recheck(run="a", passes=True)],
             "valid",
@@ -117,6 +117,11 @@ def test_a_build_stays_red_after_another_build_or_a_pull_request() -> None:
 def test_a_run_that_a_mute_does_not_cover_is_not_forgotten() -> None:
     first, worse = [red("a", conditions=having("kill"))], [build("1"), red("b", conditions=having())]
     assert summarize(first, worse, [build("1"), green()], notes=mute(first)).verdict == "invalid"
+
+
+def test_a_fix_does_not_make_the_build_with_the_bug_green() -> None:
+    first: list[AnyRecord] = [build("1"), red("a"), Closed(entry="lost", at=day(1))]
+    assert [summarize(first, [build(each), green()]).verdict for each in "12"] == ["invalid", "valid"]
 
 
 def test_a_fix_closes_only_the_failures_of_the_compared_run() -> None:
