@@ -1,7 +1,7 @@
 """Looks up and closes the bugs in the campaign of a run, and finds the old runs that `sunder prune` deletes."""
 
 import os
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -55,16 +55,19 @@ def list_other_entries(run: Path, failure: Failure) -> dict[str, str]:
     return found
 
 
-def list_companions(run: Path, failure: Failure) -> list[tuple[Path, Failure]]:
-    """Returns the other failures that the runs of an entry have shown, each with the folder of one such run."""
-    found: dict[str, tuple[Path, Failure]] = {}
+def list_companions(run: Path, failure: Failure) -> dict[Path, list[Failure]]:
+    """Returns the other failures that the runs of an entry have shown, by the folder of the shortest run with each."""
+    found, seen = defaultdict[Path, list[Failure]](list), {failure.symptom}
     for folder, job in _find_campaigns(run):
         with suppress(UsageError, log.NotWritten), log.open_log(folder) as opened:
             entries = (each for each in _list_entries(opened) if _has_run(each, job, failure))
-            for own in (each.job for entry in entries for each in entry.all_runs):
-                if (folder / own.run / run_files.SETTINGS).is_file():
-                    found |= {each.symptom: (folder / own.run, each) for each, _ in own.failures}
-    return [each for symptom, each in found.items() if symptom != failure.symptom]
+            jobs = (each.job for entry in entries for each in entry.all_runs)
+            saved = (each for each in jobs if (folder / each.run / run_files.SETTINGS).is_file())
+            for own in sorted(saved, key=lambda each: each.seconds):
+                for other in (each for each, _ in own.failures if each.symptom not in seen):
+                    seen.add(other.symptom)
+                    found[folder / own.run].append(other)
+    return found
 
 
 def _find_campaigns(run: Path) -> Iterator[tuple[Path, str]]:

@@ -189,11 +189,11 @@ def _list_gone(
         [each for attempt in new.attempts.values() for each in attempt.failures],
     )
     gone = [repeater.failure, *(f for f in failures if not (f.is_among(shown) or f.is_named(ignore)))]
-    for job, other in old_runs.list_companions(repeater.run, repeater.failure):
-        if not (other.is_among([*failures, *shown]) or other.is_named(ignore)):
-            again = replace(builds, repeater=structs.replace(repeater, run=job, failure=other)).open(after)
-            again.count_only(other)
-            gone += [other] if repeat_whole_run(again) else []
+    for job, others in old_runs.list_companions(repeater.run, repeater.failure).items():
+        if left := [f for f in others if not (f.is_among([*failures, *shown]) or f.is_named(ignore))]:
+            again = replace(builds, repeater=structs.replace(repeater, run=job, failure=left[0])).open(after)
+            if repeat_whole_run(again):
+                gone += left
     return gone
 
 
