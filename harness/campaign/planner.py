@@ -70,6 +70,7 @@ class Planner:
         self._seconds = defaultdict[str, float](float)
         self.longest_seconds = 0.0
         """The duration of the longest job so far."""
+        self._known_factor = remedies.PULL_REQUEST_FACTOR if plan.base else 1
         self._attempts = Counter[object]()
         self._again = deque[Job]()
         done = set[tuple[str, int | None]]()
@@ -110,7 +111,9 @@ class Planner:
             return self._draw(label, [seed], ())
         if label := self._choose_configuration(full):
             self._begun[label] += 1
-            suspects = remedies.find_suspects(self._recent[self.configurations[label].system])
+            suspects = remedies.find_suspects(
+                self._recent[self.configurations[label].system], self._known_factor
+            )
             return self._draw(label, islice(self._seeds[label], SEEDS_MAX), suspects)
         return None
 
@@ -238,7 +241,7 @@ class Planner:
         world = find_world(s.world)
         if not s.dense or world.simulated or not world.deterministic or is_long(make_test(s)):
             return s
-        share = remedies.measure_known_share(self._recent[s.system])
+        share = remedies.measure_known_share(self._recent[s.system]) / self._known_factor
         if self.plan.shares and share > remedies.KNOWN_SHARE_HIGH:
             return replace(s, fail_fast=True)
         decided = (name for note in self.plan.notes.values() if note.is_decision for name in note.symptoms)

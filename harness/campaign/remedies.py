@@ -39,6 +39,9 @@ KNOWN_SHARE_MAX, KNOWN_SHARE_HIGH = 0.1, 0.15
 Above the second, no time is left to try the mild remedies first, or to look behind a known failure.
 """
 
+PULL_REQUEST_FACTOR = 5
+"""A pull request allows this many times both shares. Its change must meet the faults that old bugs need, too."""
+
 SUSPECTS_MAX = 3
 
 FAILED = Valid.INVALID, Valid.HARNESS_ERROR
@@ -88,14 +91,17 @@ def measure_known_share(jobs: Sequence[Outcome]) -> float:
     return seconds and seconds / sum(each.seconds for each in jobs)
 
 
-def find_suspects(jobs: Sequence[Outcome]) -> list[str]:
-    """Returns the traits that the next job of a system should avoid, the likeliest first. `jobs` are its recent ones, in order."""
+def find_suspects(jobs: Sequence[Outcome], factor: float = 1) -> list[str]:
+    """Returns the traits that the next job of a system should avoid, the likeliest first.
+
+    `jobs` are its recent ones, in order. Known failures may take `factor` times their usual share.
+    """
     failed, failures = defaultdict[str, list[Outcome]](list), dict[str, Failure]()
     for job in (each for each in jobs if each.verdict in FAILED):
         failures |= (own := {failure.symptom: failure for failure, _ in job.failures})
         for symptom in own:
             failed[symptom].append(job)
-    share = measure_known_share(jobs)
+    share = measure_known_share(jobs) / factor
     suspects = list[str]()
     for symptom, own in failed.items():
         if own[0].verdict is Valid.HARNESS_ERROR:

@@ -57,6 +57,23 @@ def test_jobs_end_at_a_known_failure_once_it_takes_most_of_the_time() -> None:
     assert jobs[2].settings.fail_fast
 
 
+def test_a_pull_request_keeps_the_faults_of_an_old_bug_in_more_jobs() -> None:
+    def count_kills(base: str) -> int:
+        defaults = {"dense": True, "nemesis": ["kill", "clock"]}
+        plan = config.plan({"workloads": "cart", "worlds": "sim", "defaults": defaults}, name="a", source="a")
+        planner, kills = Planner(replace(plan, base=base, shares={("sim", "cart"): 1}), 1, [], Counter()), 0
+        failures = ((Failure("dynamo", "cart", "stale"), ""),)
+        for _ in range(40):
+            job = planner.choose(())
+            assert job
+            outcome = replace(passes(job), traits=job.traits)
+            kills += (has_kills := "kill" in job.settings.nemesis)
+            planner.add(replace(outcome, verdict=Valid.INVALID, failures=failures) if has_kills else outcome)
+        return kills
+
+    assert count_kills("") < 8 < 16 < count_kills("main")
+
+
 def test_later_jobs_get_the_family_that_has_had_the_fewest_effects() -> None:
     effects = {"fault": {"partition": 900, "kill": 600, "pause": 300, "disk-full": 1}}
     jobs = search(lambda job: replace(passes(job), coverage=effects), "lockstep", nemesis="all", vary="all")
