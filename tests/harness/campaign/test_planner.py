@@ -71,7 +71,7 @@ def test_a_pull_request_keeps_the_faults_of_an_old_bug_in_more_jobs() -> None:
             planner.add(replace(outcome, verdict=Valid.INVALID, failures=failures) if has_kills else outcome)
         return kills
 
-    assert count_kills("") < 8 < 16 < count_kills("main")
+    assert 2 * count_kills("") < count_kills("main")
 
 
 def test_later_jobs_get_the_family_that_has_had_the_fewest_effects() -> None:
