@@ -25,7 +25,16 @@ from sunder.harness.campaign.entries import Entry, Run, list_entries, list_repor
 from sunder.harness.campaign.job import Job, copy_sighting, name_run
 from sunder.harness.campaign.log import Log, NotWritten
 from sunder.harness.campaign.planner import Planner
-from sunder.harness.campaign.records import Hashes, Outcome, Recheck, Reported, SmallRun, Started, State
+from sunder.harness.campaign.records import (
+    Hashes,
+    Outcome,
+    Recheck,
+    Reported,
+    SmallRun,
+    Started,
+    State,
+    Trace,
+)
 from sunder.harness.campaign.repository import Checkout, copy_repository, explain
 from sunder.harness.campaign.triage import Summary, triage
 from sunder.harness.common import screen
@@ -307,7 +316,10 @@ class Campaign:
     def _make_tracer(self, entry: Entry, run: Run, checkout: Checkout, end: Deadline) -> commits.Tracer:
         latest = environment.commit_of(self.summary.started.revision or "HEAD")
         own, latest = configuration.own_settings(run.job.settings), checkout.git("rev-parse", f"{latest}^0")
-        return commits.Tracer(self._make_repeater(entry, run, end), own, checkout, latest, self.plan.base)
+        shown = {symptom for each in self.log.select(Trace) for symptom in each.base_symptoms}
+        return commits.Tracer(
+            self._make_repeater(entry, run, end), own, checkout, latest, self.plan.base, shown
+        )
 
     def _make_repeater(self, entry: Entry, run: Run, end: Deadline) -> Repeater:
         self.budget.tell(f"repeating {entry.id}")

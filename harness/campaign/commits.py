@@ -8,7 +8,7 @@ itself takes a commit for good after a few passes. That is sometimes wrong, but 
 from __future__ import annotations
 
 import subprocess
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from itertools import count, islice
@@ -106,6 +106,8 @@ class Tracer:
     latest: str
     base: str = ""
     """The base of a pull request."""
+    base_symptoms: Collection[str] = ()
+    """What the base has shown when it repeated other runs."""
     _series: dict[tuple[str, ...], Series] = field(default_factory=dict[tuple[str, ...], Series])
     _uses_new_runs: bool = False
     _has_pins: bool = False
@@ -191,7 +193,7 @@ class Tracer:
             return "has it"
         symptom = replace(self.repeater.failure, marks=())
         red = (each for each in before.attempts.values() if each.outcome in RED)
-        if any(symptom.is_among(each.failures) for each in red):
+        if symptom.symptom in self.base_symptoms or any(symptom.is_among(each.failures) for each in red):
             return "may have it"
         return "lacks it" if before.find("passed") else None
 
