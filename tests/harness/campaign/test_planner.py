@@ -1,12 +1,15 @@
 """How a search divides its time, in cases that would take a real campaign many minutes."""
 
+import time
 from collections import Counter
 from collections.abc import Callable
 
+import pytest
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import config, unaimed
+from sunder.harness.campaign.budget import Budget
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.planner import Planner
 from sunder.harness.campaign.records import Outcome
@@ -99,6 +102,14 @@ def test_a_short_search_begins_with_its_largest_share_and_shortens_the_others() 
     seconds = {each.workload: each.time_seconds for each in plan.configurations}
     assert (job := Planner(plan, 1, [], Counter()).choose(())) and job.settings.workload == "watch"
     assert seconds["watch"] == 2 * seconds["lock"]
+
+
+def test_a_first_campaign_leaves_three_quarters_to_searching_and_shrinking(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(time, "monotonic", lambda: 30)  # the preparation has taken this long
+    budget = Budget(began=0, seconds=400)
+    assert [budget.allow_tracing(is_first=each) for each in (True, False)] == [70, 160]
 
 
 def test_shrink_true_means_the_default() -> None:

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import subprocess
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from campaign_scenes import summarize
 from tiny_projects import CALM, KILLS, Project, finish
 from waiting import wait_for
+
+from sunder.harness.campaign import config, render
+from sunder.harness.results import run_folder
 
 pytestmark = pytest.mark.slow
 
@@ -94,6 +100,23 @@ def test_a_build_that_changes_during_a_campaign_is_not_green(tmp_path: Path) -> 
     wait_for(lambda: any(project.results.glob("*/*/history.jsonl.gz")))
     subprocess.run("cc -O0 -o new server.c && mv new server", shell=True, cwd=project.folder, check=True)
     assert "changed while it ran" in finish(running, code=2).said
+
+
+def test_a_file_that_a_full_disk_refuses_is_missing_and_not_old(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(path: Path, content: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    plan, summary = (
+        config.plan({"workloads": "cart"}, name="a", source="a"),
+        replace(summarize([]), folder=tmp_path),
+    )
+    render.write_progress(plan, summary, "")
+    assert (tmp_path / "metrics.prom").exists()
+    monkeypatch.setattr(run_folder, "write_file", refuse)
+    render.write_progress(plan, summary, "")
+    assert not [*tmp_path.iterdir()]
 
 
 def test_a_damaged_log_is_refused_in_one_sentence(tmp_path: Path) -> None:
